@@ -60,7 +60,7 @@ async fn start(program: Option<PathBuf>, config: String) -> Outcome<Server> {
     Server::launch(options).await
 }
 
-/// A hub, and a leaf node with `remotes`, in which `PORT` is the hub's. Both have `more` in their configuration.
+/// A hub, and a leaf node with `remotes`, in which `DEFAULT_PORT` is the hub's. Both have `more` in their configuration.
 async fn linked((hub, leaf): Pair, more: &str, remotes: &str) -> Outcome<(Server, Server)> {
     let port = free_ports(1)?[0];
     let hub_config = format!(

@@ -81,7 +81,7 @@ struct Prefix {
 }
 
 const CLIENTS: &[Party] = &[Party::Client, Party::SystemClient];
-const EVERYBODY: &[Party] = &[Party::Client, Party::SystemClient, Party::Leaf, Party::Route];
+const ALL_PARTIES: &[Party] = &[Party::Client, Party::SystemClient, Party::Leaf, Party::Route];
 const INTEREST: &[Action] = &[Action::Subscribe, Action::Announce];
 const MESSAGES: &[Action] = &[Action::Publish, Action::Deliver];
 const TRAFFIC: &[Action] = &[
@@ -138,7 +138,7 @@ const PREFIXES: [Prefix; 10] = [
     // The message is finally delivered on the subject after the prefix.
     Prefix {
         prefixes: &[GATEWAY_REPLY],
-        parties: EVERYBODY,
+        parties: ALL_PARTIES,
         actions: MESSAGES,
         treatment: Treatment::GatewayReply,
     },
@@ -204,15 +204,15 @@ pub fn decide(
     match (request.treatment(subject), permissions) {
         (Some((Treatment::Reserved, _)), _) => Verdict::Reserved,
         (Some((Treatment::Exempt, _)), _) | (_, None) => Verdict::Allowed,
-        (None, Some(permissions)) => request.by_lists(permissions, subject),
+        (None, Some(permissions)) => request.check_lists(permissions, subject),
         (Some((treatment, rest)), Some(permissions)) => {
-            request.by_treatment(permissions, subject, treatment, rest)
+            request.check_prefixed(permissions, subject, treatment, rest)
         }
     }
 }
 
 /// Strips all gateway reply prefixes from `subject`.
-fn behind_gateway_reply(mut subject: &[u8]) -> &[u8] {
+fn strip_gateway_reply(mut subject: &[u8]) -> &[u8] {
     while subject.starts_with(GATEWAY_REPLY)
         && let Some([b'.', rest @ ..]) = subject.get(GATEWAY_REPLY_LEN - 1..)
     {
@@ -229,10 +229,10 @@ fn has_empty_token(subject: &[u8]) -> bool {
 /// Whether a subscription to the subject of `rule` gets a message on `subject`, in which `>` is an ordinary token.
 fn would_receive(rule: &Rule, subject: &[u8]) -> bool {
     let mut rest = tokens(subject);
-    for wanted in tokens(rule.subject.as_bytes()) {
-        match (wanted, rest.next()) {
+    for pattern in tokens(rule.subject.as_bytes()) {
+        match (pattern, rest.next()) {
             (b">", Some(_)) => return true,
-            (_, Some(token)) if wanted == b"*" || wanted == token => {}
+            (_, Some(token)) if pattern == b"*" || pattern == token => {}
             _ => return false,
         }
     }
@@ -267,17 +267,17 @@ impl Request<'_> {
     }
 
     /// Decides by the allow and deny lists alone.
-    pub(crate) fn by_lists(&self, permissions: &Permissions, subject: &[u8]) -> Verdict {
+    pub(crate) fn check_lists(&self, permissions: &Permissions, subject: &[u8]) -> Verdict {
         match self.rules(permissions) {
             Some(rules) if !self.is_listed(rules, subject) || self.is_denied(rules, subject) => {
                 Verdict::Denied
             }
-            Some(rules) => self.granted(rules, subject),
+            Some(rules) => self.allowed_verdict(rules, subject),
             None => Verdict::Allowed,
         }
     }
 
-    fn by_treatment(
+    fn check_prefixed(
         &self,
         permissions: &Permissions,
         subject: &[u8],
@@ -289,7 +289,7 @@ impl Request<'_> {
         };
         let (is_listed, effective) = match treatment {
             Treatment::GatewayReply => {
-                let reply = behind_gateway_reply(subject);
+                let reply = strip_gateway_reply(subject);
                 (self.is_listed(rules, reply), reply)
             }
             Treatment::MqttTopic => (
@@ -301,11 +301,11 @@ impl Request<'_> {
         if !is_listed || self.is_denied(rules, subject) || self.is_denied(rules, effective) {
             return Verdict::Denied;
         }
-        self.granted(rules, subject)
+        self.allowed_verdict(rules, subject)
     }
 
     /// The verdict on an allowed `subject`: a subscription that overlaps a deny entry is filtered.
-    fn granted(&self, rules: &SubjectRules, subject: &[u8]) -> Verdict {
+    fn allowed_verdict(&self, rules: &SubjectRules, subject: &[u8]) -> Verdict {
         if self.action == Action::Subscribe
             && self.overlaps(&rules.deny, subject)
             && !has_empty_token(subject)
@@ -342,7 +342,7 @@ impl Request<'_> {
                 .filter(|rule| is_subset(subject, rule.subject.as_bytes()))
         };
         let by_queue = self.queue.is_some() && covering().any(|rule| rule.queue.is_some());
-        covering().any(|rule| rule.queue.is_some() == by_queue && self.concerns(rule))
+        covering().any(|rule| rule.queue.is_some() == by_queue && self.applies_to_queue(rule))
     }
 
     /// Whether an entry denies all of `subject`. An entry for a queue group denies only that group.
@@ -351,9 +351,9 @@ impl Request<'_> {
             (Party::Client | Party::SystemClient, Action::Publish) => would_receive(rule, subject),
             (Party::Route, Action::Announce) => rule.subject.matches(subject),
             (_, Action::Subscribe | Action::Announce) => {
-                self.concerns(rule) && is_subset(subject, rule.subject.as_bytes())
+                self.applies_to_queue(rule) && is_subset(subject, rule.subject.as_bytes())
             }
-            _ => self.concerns(rule) && would_receive(rule, subject),
+            _ => self.applies_to_queue(rule) && would_receive(rule, subject),
         };
         rules.deny.iter().any(denies) && !has_empty_token(subject)
     }
@@ -362,14 +362,14 @@ impl Request<'_> {
     fn overlaps(&self, rules: &[Rule], subject: &[u8]) -> bool {
         rules
             .iter()
-            .any(|rule| self.concerns(rule) && collides(rule.subject.as_bytes(), subject))
+            .any(|rule| self.applies_to_queue(rule) && collides(rule.subject.as_bytes(), subject))
     }
 
     /// Whether `rule` applies to the queue group of the request.
-    fn concerns(&self, rule: &Rule) -> bool {
+    fn applies_to_queue(&self, rule: &Rule) -> bool {
         match (&rule.queue, self.queue) {
             (None, _) => true,
-            (Some(wanted), Some(queue)) => is_subset(queue, wanted.as_bytes()),
+            (Some(pattern), Some(queue)) => is_subset(queue, pattern.as_bytes()),
             (Some(_), None) => false,
         }
     }

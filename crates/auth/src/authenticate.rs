@@ -172,7 +172,7 @@ impl Directory {
     /// `kind`.
     #[must_use]
     pub fn login_as_no_auth_user(&self, kind: &str) -> Option<Identity> {
-        admit(self.anonymous()?, kind)
+        identity_for(self.anonymous()?, kind)
     }
 
     /// Authenticates `credentials` on a connection of type `kind` (`STANDARD`, `WEBSOCKET`…); `None` means refused.
@@ -190,13 +190,13 @@ impl Directory {
     #[must_use]
     pub fn login(&self, credentials: &Credentials<'_>, kind: &str) -> Login {
         if !self.requires_auth() {
-            return Login::Admitted(self.nobody());
+            return Login::Admitted(self.default_identity());
         }
-        let record = users::claimed(self, &HashSet::new(), credentials);
+        let record = users::find_record(self, &HashSet::new(), credentials);
         record.map_or(Login::Refused, |record| record.verify(self, credentials, kind))
     }
 
-    pub(crate) fn nobody(&self) -> Identity {
+    pub(crate) fn default_identity(&self) -> Identity {
         Identity {
             user: None,
             account: GLOBAL_ACCOUNT.into(),
@@ -212,7 +212,7 @@ impl From<Option<Identity>> for Login {
 }
 
 /// Compares a plain-text secret immediately; returns a `PasswordCheck` for a hashed one.
-pub(crate) fn compare(configured: &str, presented: Option<&str>, identity: Identity) -> Login {
+pub(crate) fn check_secret(configured: &str, presented: Option<&str>, identity: Identity) -> Login {
     let presented = presented.unwrap_or_default();
     if password::is_bcrypt(configured) {
         return Login::Password(PasswordCheck {
@@ -227,7 +227,7 @@ pub(crate) fn compare(configured: &str, presented: Option<&str>, identity: Ident
 }
 
 /// The identity of `user`, if it may use the connection type `kind`.
-pub(crate) fn admit(user: &User, kind: &str) -> Option<Identity> {
+pub(crate) fn identity_for(user: &User, kind: &str) -> Option<Identity> {
     if !user.connection_types.is_empty()
         && !user.connection_types.iter().any(|t| t.eq_ignore_ascii_case(kind))
     {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_configured_admits_everybody() {
+    fn an_empty_directory_accepts_any_client() {
         let identity = Directory::default()
             .authenticate(&with("x", "y"), "STANDARD")
             .unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn only_hashed_passwords_take_time() {
+    fn only_hashed_passwords_are_deferred() {
         let hash = bcrypt::hash("ph", 4).unwrap();
         let mut limited = user("w", &hash, "$G");
         limited.1.connection_types = vec!["WEBSOCKET".into()];
@@ -370,7 +370,7 @@ mod tests {
             ..Directory::default()
         };
         let signature = data_encoding::BASE64URL_NOPAD.encode(&pair.sign(b"nonce").unwrap());
-        let asked = |key, signature, nonce| {
+        let authenticate = |key, signature, nonce| {
             let credentials = Credentials {
                 nkey: Some(key),
                 signature,
@@ -379,15 +379,15 @@ mod tests {
             };
             directory.authenticate(&credentials, "STANDARD")
         };
-        let identity = asked(&key, Some(&signature), "nonce").unwrap();
+        let identity = authenticate(&key, Some(&signature), "nonce").unwrap();
         assert_eq!(
             (identity.user.as_deref(), identity.account.as_str()),
             (Some(key.as_str()), "K")
         );
-        assert!(asked(&key, Some(&signature), "other").is_none());
-        assert!(asked(&key, Some("AAAA"), "nonce").is_none());
-        assert!(asked(&key, None, "nonce").is_none());
-        assert!(asked("UNKNOWN", Some(&signature), "nonce").is_none());
+        assert!(authenticate(&key, Some(&signature), "other").is_none());
+        assert!(authenticate(&key, Some("AAAA"), "nonce").is_none());
+        assert!(authenticate(&key, None, "nonce").is_none());
+        assert!(authenticate("UNKNOWN", Some(&signature), "nonce").is_none());
         assert!(
             directory
                 .authenticate(&Credentials::default(), "STANDARD")

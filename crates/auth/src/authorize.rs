@@ -80,19 +80,29 @@ mod tests {
     fn reserved_subjects_refuse_all_clients() {
         let all = Permissions::default();
         for user in [None, Some(&all)] {
-            let ask = |operation, subject: &str, queue| authorize(user, operation, subject.as_bytes(), queue);
+            let verdict =
+                |operation, subject: &str, queue| authorize(user, operation, subject.as_bytes(), queue);
             for subject in ["_GR_.a.b", "$GR.a", "$NRG.x"] {
-                assert_eq!(ask(Operation::Publish, subject, None), Verdict::Reserved);
+                assert_eq!(verdict(Operation::Publish, subject, None), Verdict::Reserved);
             }
             for reply in ["$JS.ACK.S.C.1", "$JS.API.INFO", "_R_.x", "_GR_.x", "$GR.x"] {
-                assert_eq!(ask(Operation::Reply, reply, None), Verdict::Reserved);
+                assert_eq!(verdict(Operation::Reply, reply, None), Verdict::Reserved);
             }
-            assert_eq!(ask(Operation::Publish, "$JS.ACK.S.C.1", None), Verdict::Allowed);
-            assert_eq!(ask(Operation::Reply, "_INBOX.x", None), Verdict::Allowed);
-            assert_eq!(ask(Operation::Subscribe, "a", Some(b"_sys_")), Verdict::Reserved);
-            assert_eq!(ask(Operation::Subscribe, "$NRG.>", None), Verdict::Allowed);
-            assert_eq!(ask(Operation::Relay, "$NRG.x", None), Verdict::Allowed);
-            assert_eq!(ask(Operation::Announce, "a", Some(b"_sys_")), Verdict::Allowed);
+            assert_eq!(
+                verdict(Operation::Publish, "$JS.ACK.S.C.1", None),
+                Verdict::Allowed
+            );
+            assert_eq!(verdict(Operation::Reply, "_INBOX.x", None), Verdict::Allowed);
+            assert_eq!(
+                verdict(Operation::Subscribe, "a", Some(b"_sys_")),
+                Verdict::Reserved
+            );
+            assert_eq!(verdict(Operation::Subscribe, "$NRG.>", None), Verdict::Allowed);
+            assert_eq!(verdict(Operation::Relay, "$NRG.x", None), Verdict::Allowed);
+            assert_eq!(
+                verdict(Operation::Announce, "a", Some(b"_sys_")),
+                Verdict::Allowed
+            );
         }
     }
 
@@ -107,19 +117,19 @@ mod tests {
             subscribe: rules("b.>", "b.x"),
             responses: None,
         };
-        let ask = |operation, subject: &str| authorize(Some(&user), operation, subject.as_bytes(), None);
-        assert_eq!(ask(Operation::Publish, "a.b"), Verdict::Allowed);
-        assert_eq!(ask(Operation::Publish, "a.x"), Verdict::Denied);
-        assert_eq!(ask(Operation::Relay, "a.x"), Verdict::Denied);
-        assert_eq!(ask(Operation::Announce, "c"), Verdict::Denied);
-        assert_eq!(ask(Operation::Subscribe, "b.y"), Verdict::Allowed);
-        assert_eq!(ask(Operation::Subscribe, "b.*"), Verdict::Filtered);
-        assert_eq!(ask(Operation::Subscribe, "c"), Verdict::Denied);
+        let verdict = |operation, subject: &str| authorize(Some(&user), operation, subject.as_bytes(), None);
+        assert_eq!(verdict(Operation::Publish, "a.b"), Verdict::Allowed);
+        assert_eq!(verdict(Operation::Publish, "a.x"), Verdict::Denied);
+        assert_eq!(verdict(Operation::Relay, "a.x"), Verdict::Denied);
+        assert_eq!(verdict(Operation::Announce, "c"), Verdict::Denied);
+        assert_eq!(verdict(Operation::Subscribe, "b.y"), Verdict::Allowed);
+        assert_eq!(verdict(Operation::Subscribe, "b.*"), Verdict::Filtered);
+        assert_eq!(verdict(Operation::Subscribe, "c"), Verdict::Denied);
         // No list covers a subject with an empty token.
-        assert_eq!(ask(Operation::Subscribe, "b..y"), Verdict::Denied);
-        assert_eq!(ask(Operation::Publish, "a..b"), Verdict::Denied);
-        assert_eq!(ask(Operation::Receive, "b.x"), Verdict::Denied);
-        assert_eq!(ask(Operation::Receive, "b.y"), Verdict::Allowed);
+        assert_eq!(verdict(Operation::Subscribe, "b..y"), Verdict::Denied);
+        assert_eq!(verdict(Operation::Publish, "a..b"), Verdict::Denied);
+        assert_eq!(verdict(Operation::Receive, "b.x"), Verdict::Denied);
+        assert_eq!(verdict(Operation::Receive, "b.y"), Verdict::Allowed);
         assert!(Verdict::Filtered.is_allowed() && !Verdict::Reserved.is_allowed());
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use crate::authenticate::{Directory, User, admit};
+use crate::authenticate::{Directory, User, identity_for};
 
 /// Short names of attributes, as RFC 4514 and nats-server write them.
 const ATTRIBUTES: [(&str, &str); 9] = [
@@ -22,7 +22,7 @@ const GO_ORDER: [&str; 9] = [
     "2.5.4.6", "2.5.4.8", "2.5.4.7", "2.5.4.9", "2.5.4.17", "2.5.4.10", "2.5.4.11", "2.5.4.3", "2.5.4.5",
 ];
 /// Attributes of which Go keeps only the last one.
-const SINGLE: [&str; 2] = ["2.5.4.3", "2.5.4.5"];
+const SINGLE_VALUED: [&str; 2] = ["2.5.4.3", "2.5.4.5"];
 const DOMAIN_COMPONENT: &str = "0.9.2342.19200300.100.1.25";
 
 /// An attribute of a certificate's subject.
@@ -48,7 +48,7 @@ pub struct CertificateNames {
 }
 
 /// A distinguished name normalized for comparison: RDNs of (upper-case type, value) pairs.
-type Name = Vec<Vec<(String, String)>>;
+type DistinguishedName = Vec<Vec<(String, String)>>;
 
 impl CertificateNames {
     /// The subject as Go's `pkix.Name` writes it.
@@ -61,24 +61,24 @@ impl CertificateNames {
             .flatten()
             .filter(|a| !is_known(a))
             .map(|a| vec![a]);
-        let names: Vec<_> = others.chain(self.sequence()).collect();
-        text(&names)
+        let names: Vec<_> = others.chain(self.rdn_sequence()).collect();
+        format_rdns(&names)
     }
 
     /// Whether one of the names is exactly `user`.
     #[must_use]
-    pub fn stands_for(&self, user: &str) -> bool {
-        let sequence = text(&self.sequence());
+    pub fn matches_user(&self, user: &str) -> bool {
+        let sequence = format_rdns(&self.rdn_sequence());
         let with_domain = format!("{sequence},{}", self.domain_components());
         let mut alternatives = self.emails.iter().chain(&self.dns).chain(&self.uris);
         !user.is_empty() && (alternatives.any(|name| name == user) || sequence == user || with_domain == user)
     }
 
     /// The attributes that Go knows, grouped into one RDN per type.
-    fn sequence(&self) -> Vec<Vec<&Attribute>> {
+    fn rdn_sequence(&self) -> Vec<Vec<&Attribute>> {
         let of_type = |oid: &&str| {
             let mut found: Vec<_> = self.subject.iter().flatten().filter(|a| a.oid == **oid).collect();
-            if SINGLE.contains(oid) && found.len() > 1 {
+            if SINGLE_VALUED.contains(oid) && found.len() > 1 {
                 found.drain(..found.len() - 1);
             }
             found
@@ -97,7 +97,7 @@ impl CertificateNames {
     }
 
     /// The subject normalized for comparison, last RDN first. `None` if an attribute type has no short name.
-    fn name(&self) -> Option<Name> {
+    fn distinguished_name(&self) -> Option<DistinguishedName> {
         let short = |attribute: &Attribute| {
             let known = ATTRIBUTES.iter().find(|(oid, _)| *oid == attribute.oid);
             let domain = (attribute.oid == DOMAIN_COMPONENT).then_some("DC");
@@ -110,7 +110,7 @@ impl CertificateNames {
 }
 
 /// Formats an RDN sequence as Go does, last RDN first.
-fn text(names: &[Vec<&Attribute>]) -> String {
+fn format_rdns(names: &[Vec<&Attribute>]) -> String {
     let part = |attributes: &Vec<&Attribute>| {
         let all: Vec<_> = attributes
             .iter()
@@ -124,7 +124,7 @@ fn text(names: &[Vec<&Attribute>]) -> String {
 fn attribute_text(attribute: &Attribute) -> String {
     let Attribute { oid, value } = attribute;
     let Some((_, name)) = ATTRIBUTES.iter().find(|(known, _)| known == oid) else {
-        return format!("{oid}=#{}", encoded(value));
+        return format!("{oid}=#{}", der_hex(value));
     };
     let mut text = format!("{name}=");
     for (at, c) in value.char_indices() {
@@ -141,7 +141,7 @@ fn attribute_text(attribute: &Attribute) -> String {
 }
 
 /// Encodes `value` as DER in hexadecimal: a `PrintableString` if its characters allow, otherwise a `UTF8String`.
-fn encoded(value: &str) -> String {
+fn der_hex(value: &str) -> String {
     let is_printable = |b: u8| b.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&b);
     let tag = if value.bytes().all(is_printable) {
         0x13
@@ -154,17 +154,17 @@ fn encoded(value: &str) -> String {
     let long = (value.len() > 127).then(|| 0x80 + length.len());
     for byte in long.into_iter().chain(length.iter().map(|b| usize::from(*b))) {
         // Writing to a `String` cannot fail.
-        let _fits = write!(text, "{byte:02x}");
+        let _infallible = write!(text, "{byte:02x}");
     }
     for byte in value.bytes() {
-        let _fits = write!(text, "{byte:02x}");
+        let _infallible = write!(text, "{byte:02x}");
     }
     text
 }
 
 /// Parses an RFC 4514 distinguished name like nats-server's `ldap.ParseDN`. Returns `None` if it is invalid.
-fn parse(text: &str) -> Option<Name> {
-    let (mut name, mut part) = (Name::new(), Vec::new());
+fn parse(text: &str) -> Option<DistinguishedName> {
+    let (mut name, mut part) = (DistinguishedName::new(), Vec::new());
     let (mut kind, mut value, mut spaces) = (String::new(), Vec::new(), 0);
     let finished = |value: &mut Vec<u8>, spaces: &mut usize| {
         value.truncate(value.len() - std::mem::take(spaces));
@@ -221,20 +221,20 @@ fn parse(text: &str) -> Option<Name> {
 }
 
 /// Whether two RDNs have the same attributes, in any order.
-fn same_part(a: &[(String, String)], b: &[(String, String)]) -> bool {
+fn same_rdn(a: &[(String, String)], b: &[(String, String)]) -> bool {
     a.len() == b.len() && a.iter().all(|x| b.contains(x)) && b.iter().all(|x| a.contains(x))
 }
 
-fn same(a: &Name, b: &Name) -> bool {
-    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_part(a, b))
+fn same_dn(a: &DistinguishedName, b: &DistinguishedName) -> bool {
+    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_rdn(a, b))
 }
 
 /// Whether two distinguished names have the same RDNs, in any order.
-fn same_parts(a: &Name, b: &Name) -> bool {
+fn same_dn_unordered(a: &DistinguishedName, b: &DistinguishedName) -> bool {
     let mut left: Vec<_> = b.iter().collect();
     a.len() == b.len()
         && a.iter().all(|part| {
-            let found = left.iter().position(|other| same_part(part, other));
+            let found = left.iter().position(|other| same_rdn(part, other));
             found.map(|at| left.swap_remove(at)).is_some()
         })
 }
@@ -254,7 +254,7 @@ impl Directory {
     /// ```
     #[must_use]
     pub fn user_of_certificate(&self, names: &CertificateNames, kind: &str) -> Option<(&User, &'static str)> {
-        let allowed = |user: &&User| admit(user, kind).is_some();
+        let allowed = |user: &&User| identity_for(user, kind).is_some();
         let named = |name: &String| {
             self.users
                 .get(name)
@@ -270,18 +270,18 @@ impl Directory {
                 return Some((user, by));
             }
         }
-        if let Some(subject) = names.name().filter(|subject| !subject.is_empty()) {
+        if let Some(subject) = names.distinguished_name().filter(|subject| !subject.is_empty()) {
             let users = self.users.values().filter(allowed);
-            let read: Vec<_> = users
+            let parsed: Vec<_> = users
                 .filter_map(|user| Some((user, parse(&user.name)?)))
                 .collect();
-            let exact = read.iter().find(|(_, name)| same(name, &subject));
-            let found = exact.or_else(|| read.iter().find(|(_, name)| same_parts(name, &subject)));
+            let exact = parsed.iter().find(|(_, name)| same_dn(name, &subject));
+            let found = exact.or_else(|| parsed.iter().find(|(_, name)| same_dn_unordered(name, &subject)));
             if let Some((user, _)) = found {
                 return Some((*user, "DistinguishedNameMatch"));
             }
         }
-        let sequence = text(&names.sequence());
+        let sequence = format_rdns(&names.rdn_sequence());
         let components = names.domain_components();
         if !components.is_empty()
             && let Some(user) = named(&format!("{sequence},{components}"))
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn users_for_other_connections_are_passed_over() {
+    fn users_of_other_connection_types_are_skipped() {
         let mut directory = directory(&["a@b", "d.e"]);
         directory.users.get_mut("a@b").unwrap().connection_types = vec!["WEBSOCKET".into()];
         let names = CertificateNames {
@@ -418,9 +418,9 @@ mod tests {
         for text in [
             "a", "a,b", "CN=#0402", "CN=a\\", "CN=a\\z1", "CN=a\\f", ",", "CN=\\ff",
         ] {
-            let read = parse(text);
-            assert!(read.is_none(), "{text}: {read:?}");
+            let parsed = parse(text);
+            assert!(parsed.is_none(), "{text}: {parsed:?}");
         }
-        assert_eq!(parse("").unwrap(), Name::new());
+        assert_eq!(parse("").unwrap(), DistinguishedName::new());
     }
 }

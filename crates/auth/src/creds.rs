@@ -39,9 +39,9 @@ pub fn parse(text: &str) -> Result<(&str, &str), CredsError> {
 /// # Errors
 /// [`CredsError::Seed`] if `seed` is invalid.
 pub fn sign(seed: &str, nonce: &str) -> Result<(String, String), CredsError> {
-    let wrong = |error: nkeys::error::Error| CredsError::Seed(error.to_string());
-    let pair = KeyPair::from_seed(seed.trim()).map_err(wrong)?;
-    let signature = pair.sign(nonce.as_bytes()).map_err(wrong)?;
+    let invalid_seed = |error: nkeys::error::Error| CredsError::Seed(error.to_string());
+    let pair = KeyPair::from_seed(seed.trim()).map_err(invalid_seed)?;
+    let signature = pair.sign(nonce.as_bytes()).map_err(invalid_seed)?;
     Ok((pair.public_key(), BASE64URL_NOPAD.encode(&signature)))
 }
 
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_of_the_nonce() {
+    fn signatures_verify_only_for_their_nonce() {
         let seed = "SUACH75SWCM5D2JMJM6EKLR2WDARVGZT4QC6LX3AGHSWOMVAKERABBBRWM";
         let (key, signature) = sign(seed, "nonce").unwrap();
         assert!(crate::nkey::has_signed(&key, "nonce", &signature));

@@ -4,7 +4,7 @@ use nkeys::{KeyPair, KeyPairType};
 use serde_json::{Map, Value};
 
 use crate::jwt::{AccountClaims, Claims, Moment, OperatorClaims, Presented, Trust, UserClaims};
-use crate::jwt::{decode, decode_any, encode, in_text};
+use crate::jwt::{decode, decode_any, encode, extract_token};
 use crate::{creds, nkey};
 
 /// The fixed current time, in Unix seconds.
@@ -17,11 +17,11 @@ fn key(kind: KeyPairType) -> KeyPair {
 /// Decodes `input` as a JWT, without checking that its issuer is trusted.
 pub fn token(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    let text = in_text(&text);
+    let text = extract_token(&text);
     if let Ok(claims) = decode_any(text) {
         assert!(nkey::is_public(&claims.issuer), "the issuer is a public key");
     }
-    let _refused = (
+    let _result = (
         decode::<OperatorClaims>(text),
         decode::<AccountClaims>(text),
         decode::<UserClaims>(text),
@@ -39,11 +39,11 @@ pub fn public_key(input: &[u8]) {
     ]
     .map(|is| is(&text));
     assert!(
-        kinds.iter().filter(|is_so| **is_so).count() <= 1,
+        kinds.iter().filter(|is_match| **is_match).count() <= 1,
         "a key is of one kind"
     );
     assert!(!nkey::has_signed(&text, "nonce", &text));
-    let _refused = nkey::is_curve(&text);
+    let _result = nkey::is_curve(&text);
 }
 
 /// Parses `input` as a credentials file, and signs with its seed.
@@ -59,9 +59,9 @@ pub fn credentials(input: &[u8]) {
         }
     }
     if let Err(error) = creds::sign(&text, "nonce") {
-        let shown = error.to_string();
+        let message = error.to_string();
         assert!(
-            text.trim().len() < 20 || !shown.contains(text.trim()),
+            text.trim().len() < 20 || !message.contains(text.trim()),
             "errors must not contain the seed"
         );
     }
@@ -92,9 +92,9 @@ pub fn claims(input: &[u8]) {
     let name = account.public_key();
     let token = sign(&operator, &account, "account");
     if let Ok(claims) = decode::<AccountClaims>(&token) {
-        let _told: (Vec<String>, Option<&str>) = (Claims::issues(&claims), claims.untimely(NOW));
+        let _errors: (Vec<String>, Option<&str>) = (Claims::issues(&claims), claims.time_error(NOW));
     }
-    let _refused = trust.admit(&name, &token);
+    let _result = trust.admit(&name, &token);
     let _links = trust.drafts(NOW);
     let token = sign(&account, &user, "user");
     let client = Presented {
@@ -103,7 +103,7 @@ pub fn claims(input: &[u8]) {
         kind: "STANDARD",
         ..Presented::default()
     };
-    let _refused = trust.enter(&client, &Moment::at(NOW, &|_| Some(1)));
+    let _result = trust.enter(&client, &Moment::at(NOW, &|_| Some(1)));
 }
 
 /// Runs all targets.
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn committed_corpus_holds() {
+    fn committed_corpus_passes() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
         let mut files = 0;
         for entry in std::fs::read_dir(folder).unwrap() {
@@ -159,29 +159,29 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_answered(input in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_bytes_do_not_panic(input in proptest::collection::vec(any::<u8>(), 0..80)) {
             fuzz_one(&input);
         }
 
         #[test]
-        fn near_tokens_are_answered(input in "eyJ[a-zA-Z0-9_-]{0,20}\\.[a-zA-Z0-9_-]{0,40}\\.[a-zA-Z0-9_-]{0,20}") {
+        fn almost_valid_tokens_do_not_panic(input in "eyJ[a-zA-Z0-9_-]{0,20}\\.[a-zA-Z0-9_-]{0,40}\\.[a-zA-Z0-9_-]{0,20}") {
             token(input.as_bytes());
         }
 
         #[test]
-        fn near_keys_are_answered(input in "[OAUNX][A-Z2-7]{50,60}") {
+        fn almost_valid_keys_do_not_panic(input in "[OAUNX][A-Z2-7]{50,60}") {
             public_key(input.as_bytes());
         }
 
         #[test]
-        fn near_credentials_are_answered(
+        fn almost_valid_credentials_do_not_panic(
             lines in proptest::collection::vec("(-----BEGIN NATS USER JWT-----|-----BEGIN USER NKEY SEED-----|------END|S[UAONX][A-Z2-7]{0,56}|eyJ|)\r?", 0..8)
         ) {
             credentials(lines.join("\n").as_bytes());
         }
 
         #[test]
-        fn near_claims_are_answered(value in value()) {
+        fn almost_valid_claims_do_not_panic(value in value()) {
             claims(value.to_string().as_bytes());
         }
     }

@@ -20,6 +20,7 @@ pub mod account;
 pub mod authenticate;
 pub mod authorize;
 pub mod certificate;
+mod compat;
 pub mod creds;
 #[cfg(any(fuzzing, test, feature = "fuzz"))]
 pub mod fuzz;

@@ -8,9 +8,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::jwt::callout::{Approval, Callout, Decider, Home, Service, without_asking, without_overhearing};
+use crate::jwt::callout::{
+    Approval, Callout, Decider, Service, TargetAccount, deny_callout_requests, deny_callout_traffic,
+};
 use crate::jwt::{Admission, Entry, Expiry, Moment, Presented, Refusal, Trust};
-use crate::proxy::{Passage, Proxies};
+use crate::proxy::{Proxies, ProxyStatus};
 use crate::users::Users;
 use crate::{CertificateNames, Credentials, Identity, Login, PasswordCheck};
 
@@ -26,7 +28,7 @@ pub struct Listener<'a> {
     /// Trusted proxies, and the users that must come through one.
     pub proxies: &'a Proxies,
     /// Looks up an account that an auth callout has chosen.
-    pub home: &'a dyn Fn(&str) -> Option<Home>,
+    pub target_account: &'a dyn Fn(&str) -> Option<TargetAccount>,
 }
 
 impl std::fmt::Debug for Listener<'_> {
@@ -62,7 +64,7 @@ impl Attempt<'_> {
             nonce: self.credentials.nonce,
             kind: self.kind,
             address: self.address,
-            is_proxied: evidence.passage.is_trusted(),
+            is_proxied: evidence.proxy.is_trusted(),
         }
     }
 }
@@ -71,7 +73,7 @@ impl Attempt<'_> {
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
     /// Whether the connection comes through a trusted proxy.
-    pub passage: Passage,
+    pub proxy: ProxyStatus,
     /// The user that `verify_and_map` found for the client certificate, and the certificate field that matched.
     pub certified: Option<(String, &'static str)>,
     /// The last check of a hashed password, and whether the password was right.
@@ -105,7 +107,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    const fn of(identity: Identity) -> Self {
+    const fn new(identity: Identity) -> Self {
         Self {
             identity,
             admission: None,
@@ -157,26 +159,28 @@ pub enum Step {
     /// The connection is refused.
     Refuse(Denial),
     /// Run this slow check, store the result in [`Evidence::password`], and call again.
-    Check(PasswordCheck),
+    CheckPassword(PasswordCheck),
     /// Call this service, store its approval in [`Evidence::approval`], and call again. In operator mode the request
     /// describes the client's own JWT.
-    Ask(Service, Option<Arc<Admission>>),
+    Callout(Service, Option<Arc<Admission>>),
 }
 
 impl Listener<'_> {
     /// Returns the next step for `attempt`, given the results in `evidence`.
     pub fn log_in(&self, attempt: &Attempt<'_>, evidence: &mut Evidence, now: &Moment<'_>) -> Step {
-        evidence.passage = self
+        evidence.proxy = self
             .proxies
-            .passage(attempt.credentials.nonce, attempt.proxy_signature);
-        if evidence.passage == Passage::Untrusted {
+            .status(attempt.credentials.nonce, attempt.proxy_signature);
+        if evidence.proxy == ProxyStatus::Untrusted {
             return Step::Refuse(Denial::UntrustedProxy);
         }
         match (self.trust, &self.users.servers) {
             (Some(trust), _) => self.by_token(trust, attempt, evidence, now),
             (None, None) => self.by_users(attempt, evidence),
             (None, Some(servers)) => match attempt.certificate {
-                Some(names) if servers.admit(names) => Step::Admit(Grant::of(self.users.nobody())),
+                Some(names) if servers.accepts(names) => {
+                    Step::Admit(Grant::new(self.users.default_identity()))
+                }
                 Some(_) => Step::Refuse(Denial::UnknownCertificate),
                 None => Step::Refuse(Denial::NoCertificate),
             },
@@ -186,7 +190,7 @@ impl Listener<'_> {
     fn by_users(&self, attempt: &Attempt<'_>, evidence: &mut Evidence) -> Step {
         let (users, credentials) = (self.users, &attempt.credentials);
         evidence.certified = None;
-        let record = if users.maps(credentials, attempt.kind) {
+        let record = if users.maps_certificate(credentials, attempt.kind) {
             let names = attempt.certificate.ok_or(Denial::NoCertificate);
             let found = names.and_then(|names| {
                 users
@@ -206,18 +210,18 @@ impl Listener<'_> {
             Some(Decider::DirectoryFirst) if attempt.kind.starts_with("LEAFNODE") => Decider::Service,
             decider => decider.unwrap_or(Decider::Directory),
         };
-        if !evidence.passage.is_trusted() && users.needs_proxy(self.proxies, user) {
+        if !evidence.proxy.is_trusted() && users.needs_proxy(self.proxies, user) {
             // nats-server still calls the service, so that it sees every attempt.
             return match self.callout {
                 Some(callout) if decider == Decider::Service && evidence.approval.is_none() => {
-                    Step::Ask(Service::Configured(Arc::clone(callout)), None)
+                    Step::Callout(Service::Configured(Arc::clone(callout)), None)
                 }
                 _ => Step::Refuse(Denial::ProxyRequired),
             };
         }
         let login = match &record {
             _ if decider == Decider::Service => Login::Refused,
-            _ if !users.requires_auth() => Login::Admitted(users.nobody()),
+            _ if !users.requires_auth() => Login::Admitted(users.default_identity()),
             Ok(record) => record.verify(&users.directory, credentials, attempt.kind),
             Err(_) => Login::Refused,
         };
@@ -228,13 +232,13 @@ impl Listener<'_> {
                 let known = evidence.password.as_ref();
                 match known.and_then(|(done, is_right)| Some((check.answered_by(done)?, *is_right))) {
                     Some((identity, is_right)) => is_right.then_some(identity),
-                    None => return Step::Check(check),
+                    None => return Step::CheckPassword(check),
                 }
             }
         };
         match (identity, self.callout) {
-            (Some(identity), Some(callout)) => Step::Admit(Grant::of(callout.kept_from_asking(identity))),
-            (Some(identity), None) => Step::Admit(Grant::of(identity)),
+            (Some(identity), Some(callout)) => Step::Admit(Grant::new(callout.restrict_identity(identity))),
+            (Some(identity), None) => Step::Admit(Grant::new(identity)),
             (None, Some(callout)) if decider != Decider::Directory => self.by_callout(callout, evidence),
             (None, _) => Step::Refuse(record.err().unwrap_or(Denial::Credentials)),
         }
@@ -244,10 +248,15 @@ impl Listener<'_> {
     fn by_callout(&self, callout: &Arc<Callout>, evidence: &Evidence) -> Step {
         let service = Service::Configured(Arc::clone(callout));
         match &evidence.approval {
-            Some(approval) if approval.stands(&service, (self.home)(&approval.identity.account).as_ref()) => {
+            Some(approval)
+                if approval.is_current(
+                    &service,
+                    (self.target_account)(&approval.identity.account).as_ref(),
+                ) =>
+            {
                 approved(approval, &service)
             }
-            _ => Step::Ask(service, None),
+            _ => Step::Callout(service, None),
         }
     }
 
@@ -258,7 +267,7 @@ impl Listener<'_> {
         evidence: &mut Evidence,
         now: &Moment<'_>,
     ) -> Step {
-        let (admission, is_sentinel) = match verified(trust, attempt, evidence, now) {
+        let (admission, is_sentinel) = match verify_jwt(trust, attempt, evidence, now) {
             Ok(token) => evidence.token.insert(token).clone(),
             Err(denial) => return Step::Refuse(denial),
         };
@@ -271,13 +280,13 @@ impl Listener<'_> {
         }
         let service = Service::OfAccount(Arc::clone(&admission.tenant));
         let Some(approval) = &mut evidence.approval else {
-            return Step::Ask(service, Some(admission));
+            return Step::Callout(service, Some(admission));
         };
         // Revalidate the JWT that the callout issued instead of calling out again: a new JWT would have a new user key, and
         // so escape a revocation.
-        let home = (self.home)(&approval.identity.account);
-        if !approval.stands(&service, home.as_ref()) {
-            match approval.renewed(&service, home, now) {
+        let target = (self.target_account)(&approval.identity.account);
+        if !approval.is_current(&service, target.as_ref()) {
+            match approval.revalidate(&service, target, now) {
                 Ok(renewed) => *approval = Arc::new(renewed),
                 Err(refusal) => return Step::Refuse(Denial::Token(refusal)),
             }
@@ -287,14 +296,14 @@ impl Listener<'_> {
 }
 
 /// Verifies the JWT of `attempt`, unless its account is unchanged since the last check.
-fn verified(
+fn verify_jwt(
     trust: &Trust,
     attempt: &Attempt<'_>,
     evidence: &Evidence,
     now: &Moment<'_>,
 ) -> Result<(Arc<Admission>, bool), Denial> {
     let known = evidence.token.as_ref();
-    if let Some(token) = known.filter(|(known, _)| trust.stands_by(known)) {
+    if let Some(token) = known.filter(|(known, _)| trust.is_current(known)) {
         return Ok(token.clone());
     }
     let entry = trust
@@ -310,7 +319,7 @@ fn verified(
         }
         Entry::Admitted(mut admission) => {
             if admission.tenant.has_callout() {
-                deny_asking(&mut admission.identity);
+                deny_requests(&mut admission.identity);
             }
             Ok((Arc::new(admission), false))
         }
@@ -320,7 +329,7 @@ fn verified(
 fn approved(approval: &Arc<Approval>, service: &Service) -> Step {
     let mut identity = approval.identity.clone();
     if identity.account == service.account() {
-        identity.permissions = Some(Arc::new(without_overhearing(identity.permissions.as_deref())));
+        identity.permissions = Some(Arc::new(deny_callout_traffic(identity.permissions.as_deref())));
     }
     Step::Admit(Grant {
         identity,
@@ -330,8 +339,8 @@ fn approved(approval: &Arc<Approval>, service: &Service) -> Step {
 }
 
 /// Only servers may send requests to the auth callout.
-fn deny_asking(identity: &mut Identity) {
-    identity.permissions = Some(Arc::new(without_asking(identity.permissions.as_deref())));
+fn deny_requests(identity: &mut Identity) {
+    identity.permissions = Some(Arc::new(deny_callout_requests(identity.permissions.as_deref())));
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ pub(crate) fn user_key(entropy: [u8; 32]) -> Result<String, nkeys::error::Error>
     Ok(KeyPair::new_from_raw(KeyPairType::User, entropy)?.public_key())
 }
 
-fn is(key: &str, kind: KeyPairType) -> bool {
+fn has_key_type(key: &str, kind: KeyPairType) -> bool {
     KeyPair::from_public_key(key).is_ok_and(|pair| pair.key_pair_type() == kind)
 }
 
@@ -103,25 +103,25 @@ pub fn is_public(key: &str) -> bool {
 /// Whether `key` is the public key of a user.
 #[must_use]
 pub fn is_user(key: &str) -> bool {
-    is(key, KeyPairType::User)
+    has_key_type(key, KeyPairType::User)
 }
 
 /// Whether `key` is the public key of an operator.
 #[must_use]
 pub fn is_operator(key: &str) -> bool {
-    is(key, KeyPairType::Operator)
+    has_key_type(key, KeyPairType::Operator)
 }
 
 /// Whether `key` is the public key of an account.
 #[must_use]
 pub fn is_account(key: &str) -> bool {
-    is(key, KeyPairType::Account)
+    has_key_type(key, KeyPairType::Account)
 }
 
 /// Whether `key` is the public key of a server.
 #[must_use]
 pub fn is_server(key: &str) -> bool {
-    is(key, KeyPairType::Server)
+    has_key_type(key, KeyPairType::Server)
 }
 
 /// Whether `key` is a public curve key.

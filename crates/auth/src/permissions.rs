@@ -107,7 +107,7 @@ impl Permissions {
     /// The verdict for a client by these lists alone, without reserved subjects.
     pub(crate) fn verdict(&self, action: Action, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
         let party = Party::Client;
-        Request { party, action, queue }.by_lists(self, subject)
+        Request { party, action, queue }.check_lists(self, subject)
     }
 }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use crate::User;
 use crate::nkey;
 
+pub use crate::compat::Passage;
+
 /// Trusted proxies, and the clients that must come through one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -21,7 +23,7 @@ pub struct Proxies {
 /// How a client reached the server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Passage {
+pub enum ProxyStatus {
     /// Directly, or through a proxy that did not sign.
     #[default]
     Direct,
@@ -31,7 +33,7 @@ pub enum Passage {
     Untrusted,
 }
 
-impl Passage {
+impl ProxyStatus {
     /// Whether the client connects through a trusted proxy.
     #[must_use]
     pub const fn is_trusted(&self) -> bool {
@@ -42,13 +44,13 @@ impl Passage {
 impl Proxies {
     /// Finds the proxy that signed `nonce`. If there are no trusted proxies, signatures are ignored.
     #[must_use]
-    pub fn passage(&self, nonce: &str, signature: Option<&str>) -> Passage {
+    pub fn status(&self, nonce: &str, signature: Option<&str>) -> ProxyStatus {
         let Some(signature) = signature.filter(|text| !text.is_empty() && !self.trusted.is_empty()) else {
-            return Passage::Direct;
+            return ProxyStatus::Direct;
         };
         let mut keys = self.trusted.iter();
         keys.find(|key| nkey::has_signed(key, nonce, signature))
-            .map_or(Passage::Untrusted, |key| Passage::Trusted(key.clone()))
+            .map_or(ProxyStatus::Untrusted, |key| ProxyStatus::Trusted(key.clone()))
     }
 
     /// Whether a client that claims to be `user`, or an unknown user, must come through a proxy.
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_trusted_proxies_stand_for_clients() {
+    fn only_trusted_proxy_signatures_are_accepted() {
         let pair = |seed| KeyPair::new_from_raw(KeyPairType::Server, [seed; 32]).unwrap();
         let sign = |pair: &KeyPair| BASE64URL_NOPAD.encode(&pair.sign(b"nonce").unwrap());
         let (known, other) = (pair(1), pair(2));
@@ -77,20 +79,20 @@ mod tests {
         };
         let signature = sign(&known);
         assert_eq!(
-            proxies.passage("nonce", Some(&signature)),
-            Passage::Trusted(known.public_key())
+            proxies.status("nonce", Some(&signature)),
+            ProxyStatus::Trusted(known.public_key())
         );
         for (nonce, signature) in [
             ("other", signature.as_str()),
             ("nonce", &sign(&other)),
             ("nonce", "?"),
         ] {
-            assert_eq!(proxies.passage(nonce, Some(signature)), Passage::Untrusted);
+            assert_eq!(proxies.status(nonce, Some(signature)), ProxyStatus::Untrusted);
         }
-        assert_eq!(proxies.passage("nonce", None), Passage::Direct);
+        assert_eq!(proxies.status("nonce", None), ProxyStatus::Direct);
         assert_eq!(
-            Proxies::default().passage("nonce", Some(&signature)),
-            Passage::Direct
+            Proxies::default().status("nonce", Some(&signature)),
+            ProxyStatus::Direct
         );
     }
 }

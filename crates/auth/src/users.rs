@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::authenticate::{admit, compare};
+use crate::authenticate::{check_secret, identity_for};
 use crate::proxy::Proxies;
 use crate::{CertificateNames, Credentials, Directory, Identity, Login, Permissions, User, nkey};
 
@@ -42,16 +42,17 @@ pub(crate) struct Record<'a> {
 impl Record<'_> {
     /// Checks the claim; `directory` is the one that the record was found in.
     pub(crate) fn verify(&self, directory: &Directory, credentials: &Credentials<'_>, kind: &str) -> Login {
-        let identity = self
-            .user
-            .map_or_else(|| Some(directory.nobody()), |user| admit(user, kind));
+        let identity = self.user.map_or_else(
+            || Some(directory.default_identity()),
+            |user| identity_for(user, kind),
+        );
         let Some(identity) = identity else {
             return Login::Refused;
         };
         match (self.method, self.claim) {
             (_, Claim::Anonymous) => Login::Admitted(identity),
-            (Method::Password(secret), _) => compare(secret, credentials.password, identity),
-            (Method::Token(secret), _) => compare(secret, credentials.token, identity),
+            (Method::Password(secret), _) => check_secret(secret, credentials.password, identity),
+            (Method::Token(secret), _) => check_secret(secret, credentials.token, identity),
             (Method::Nkey(key), _) => {
                 let signs = |signature| nkey::has_signed(key, credentials.nonce, signature);
                 credentials
@@ -61,14 +62,14 @@ impl Record<'_> {
                     .into()
             }
             // As in nats-server, a password sent along with the certificate counts as wrong.
-            (Method::Certificate, Claim::Certificate) => compare("", credentials.password, identity),
+            (Method::Certificate, Claim::Certificate) => check_secret("", credentials.password, identity),
             (Method::Certificate, Claim::Credentials) => Login::Refused,
         }
     }
 }
 
 /// Finds the record that `credentials` name in `directory`. Users in `certified` authenticate by certificate.
-pub(crate) fn claimed<'a>(
+pub(crate) fn find_record<'a>(
     directory: &'a Directory,
     certified: &HashSet<String>,
     credentials: &Credentials<'_>,
@@ -119,14 +120,14 @@ pub struct KnownServers {
 }
 
 impl KnownServers {
-    pub(crate) fn admit(&self, names: &CertificateNames) -> bool {
-        let is_known = |name: &String| self.hosts.iter().any(|host| names_host(name, host));
-        names.dns.iter().any(is_known) || self.user.as_ref().is_some_and(|user| names.stands_for(user))
+    pub(crate) fn accepts(&self, names: &CertificateNames) -> bool {
+        let is_known = |name: &String| self.hosts.iter().any(|host| matches_host(name, host));
+        names.dns.iter().any(is_known) || self.user.as_ref().is_some_and(|user| names.matches_user(user))
     }
 }
 
 /// Whether a certificate's DNS name, which may begin with `*.`, matches `host`.
-fn names_host(name: &str, host: &str) -> bool {
+fn matches_host(name: &str, host: &str) -> bool {
     match name.strip_prefix("*.") {
         Some(rest) => host
             .split_once('.')
@@ -164,7 +165,7 @@ impl Users {
         let is_certified = |user: &&User| {
             user.password.is_empty()
                 && directory.no_auth_user.as_ref() != Some(&user.name)
-                && mapped.iter().any(|kind| admit(user, kind).is_some())
+                && mapped.iter().any(|kind| identity_for(user, kind).is_some())
         };
         let certified = directory.users.values().filter(is_certified);
         Self {
@@ -222,7 +223,7 @@ impl Users {
     }
 
     /// Whether the connection's user is mapped from its certificate. As in nats-server, an nkey takes precedence.
-    pub(crate) fn maps(&self, credentials: &Credentials<'_>, kind: &str) -> bool {
+    pub(crate) fn maps_certificate(&self, credentials: &Credentials<'_>, kind: &str) -> bool {
         let directory = &self.directory;
         self.mapped.contains(&kind) && (credentials.nkey.is_none() || directory.nkeys.is_empty())
     }
@@ -239,7 +240,7 @@ impl Users {
 
     /// The record that `credentials` name.
     pub(crate) fn by_credentials(&self, credentials: &Credentials<'_>) -> Option<Record<'_>> {
-        claimed(&self.directory, &self.certified, credentials)
+        find_record(&self.directory, &self.certified, credentials)
     }
 
     /// Whether a client that claims to be `user` must come through a trusted proxy.
@@ -250,7 +251,7 @@ impl Users {
     }
 
     /// The identity of connections without a user.
-    pub(crate) fn nobody(&self) -> Identity {
-        self.directory.nobody()
+    pub(crate) fn default_identity(&self) -> Identity {
+        self.directory.default_identity()
     }
 }

@@ -13,47 +13,47 @@ pub enum Role {
     /// Answer from the local replica of a stream that has no quorum.
     FromReplica,
     /// List the consumer names of an offline stream.
-    NameConsumers,
+    ListConsumerNames,
     /// Record the deletion of a consumer whose stream has no leader.
     DeleteConsumer(String),
 }
 
 /// The state of a group, as this server sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum GroupStatus {
     Leads,
     /// The group has no quorum, and this server answers in place of a leader.
     NoQuorum,
     /// All servers of the group are offline.
     Offline,
     /// The stream is moving to this server, and its previous servers are offline.
-    AwaitsCopy,
-    Elsewhere,
+    AwaitsMove,
+    LedElsewhere,
 }
 
 /// Decides this server's role in `call`. `meta` is the state of the meta group, and `stream` that of the stream named
 /// by [`responsible_stream`], if it exists. `is_deleted` says whether a consumer of that stream has a tombstone.
 pub fn role(
     call: &ApiCall<'_>,
-    meta: Standing,
-    stream: Option<Standing>,
+    meta: GroupStatus,
+    stream: Option<GroupStatus>,
     is_deleted: impl Fn(&str) -> bool,
 ) -> Role {
     let role = match (stream, meta) {
-        _ if is_unknown(call) => return Role::Silent,
-        _ if !is_for_meta_leader(call) && stream_led(call).is_none() => Role::Answer,
+        _ if is_unsupported(call) => return Role::Silent,
+        _ if !is_for_meta_leader(call) && responsible_stream(call).is_none() => Role::Answer,
         // The meta leader also reports a missing stream.
-        (None, Standing::Leads) | (Some(Standing::Leads), _) => Role::Answer,
+        (None, GroupStatus::Leads) | (Some(GroupStatus::Leads), _) => Role::Answer,
         // As on nats-server, a restore gets no answer then.
-        (None, Standing::NoQuorum) if !matches!(call, ApiCall::StreamRestore { .. }) => {
+        (None, GroupStatus::NoQuorum) if !matches!(call, ApiCall::StreamRestore { .. }) => {
             Role::Refuse(errors::CLUSTER_NOT_AVAIL)
         }
-        (Some(Standing::NoQuorum), _) => without_quorum(call),
-        (Some(Standing::AwaitsCopy), _) => Role::Refuse(errors::STREAM_OFFLINE),
-        (Some(Standing::Offline), Standing::Leads) => while_offline(call),
+        (Some(GroupStatus::NoQuorum), _) => without_quorum(call),
+        (Some(GroupStatus::AwaitsMove), _) => Role::Refuse(errors::STREAM_OFFLINE),
+        (Some(GroupStatus::Offline), GroupStatus::Leads) => while_offline(call),
         _ => return Role::Silent,
     };
-    of_deleted(call, is_deleted).map_or(role, Role::Refuse)
+    tombstone_error(call, is_deleted).map_or(role, Role::Refuse)
 }
 
 /// The stream that a call is about.
@@ -94,7 +94,7 @@ pub const fn is_for_meta_leader(call: &ApiCall<'_>) -> bool {
 }
 
 /// Whether the call gets no answer in a cluster.
-pub const fn is_unknown(call: &ApiCall<'_>) -> bool {
+pub const fn is_unsupported(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
         ApiCall::TemplateCreate { .. }
@@ -105,7 +105,7 @@ pub const fn is_unknown(call: &ApiCall<'_>) -> bool {
 }
 
 /// The stream whose leader answers the call.
-pub const fn stream_led<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
+pub const fn responsible_stream<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
     match *call {
         ApiCall::StreamSnapshot { stream }
         | ApiCall::StreamLeaderStepDown { stream }
@@ -143,14 +143,14 @@ fn while_offline(call: &ApiCall<'_>) -> Role {
         }
         ApiCall::StreamInfo { .. } => errors::STREAM_OFFLINE,
         ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
-            return Role::NameConsumers;
+            return Role::ListConsumerNames;
         }
         _ => return Role::Silent,
     })
 }
 
 /// The error for a call about a consumer that has a tombstone, which its stream may not have applied yet.
-fn of_deleted(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<ApiError> {
+fn tombstone_error(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<ApiError> {
     match *call {
         ApiCall::ConsumerInfo { consumer, .. }
         | ApiCall::ConsumerDelete { consumer, .. }
@@ -171,7 +171,7 @@ fn of_deleted(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<A
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Elsewhere, Leads, NoQuorum, Offline};
+    use super::GroupStatus::{Leads, LedElsewhere, NoQuorum, Offline};
     use super::*;
 
     #[test]
@@ -179,8 +179,8 @@ mod tests {
         let info = |meta, stream| role(&ApiCall::StreamInfo { stream: "S" }, meta, stream, |_| false);
         assert_eq!(info(Leads, None), Role::Answer);
         assert_eq!(info(Leads, Some(Offline)), Role::Refuse(errors::STREAM_OFFLINE));
-        assert_eq!(info(Leads, Some(Elsewhere)), Role::Silent);
-        assert_eq!(info(Elsewhere, Some(Offline)), Role::Silent);
+        assert_eq!(info(Leads, Some(LedElsewhere)), Role::Silent);
+        assert_eq!(info(LedElsewhere, Some(Offline)), Role::Silent);
         assert_eq!(info(NoQuorum, Some(Leads)), Role::Answer);
         assert_eq!(info(NoQuorum, Some(NoQuorum)), Role::FromReplica);
     }

@@ -25,7 +25,7 @@ pub async fn transfer<Rt: AsyncRuntime>(
         return Ok(());
     }
     for candidate in successors(peers, me, &voters, placement)? {
-        if member.transfer(candidate).await.is_ok() {
+        if member.transfer_leadership(candidate).await.is_ok() {
             return Ok(());
         }
     }

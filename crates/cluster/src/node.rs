@@ -11,7 +11,7 @@ use natterjack_jetstream::{Now, StreamGroup};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_raft::Member;
-use natterjack_raft::member::{Lack, Position, ServerId, Status};
+use natterjack_raft::member::{NeedsSnapshot, Position, ServerId, Status};
 use natterjack_store::GroupId;
 
 use crate::Peer;
@@ -59,7 +59,7 @@ pub enum Notice<'a> {
     /// This server's replica of a stream, whose log ends at this position, is about to be promoted.
     Promoting(&'a Assigned, Position),
     /// This server has installed a snapshot of this group.
-    Copied(u64),
+    SnapshotInstalled(u64),
     /// The repair of this group's replica has failed.
     RepairFailed(u64),
 }
@@ -97,7 +97,7 @@ pub trait LocalReplica<Rt: AsyncRuntime>: Send + Sync + 'static {
     /// The raft member, or `None` while the replica is suspended.
     fn member(&self) -> Option<Arc<Member<Rt>>>;
     /// The snapshot that the replica needs or is installing.
-    fn lack(&self) -> Option<Lack>;
+    fn needs_snapshot(&self) -> Option<NeedsSnapshot>;
     /// Whether the replica is damaged or has diverged, and a repair is due.
     fn needs_repair(&self) -> bool;
     fn has_diverged(&self) -> bool;
@@ -109,7 +109,7 @@ pub trait LocalReplica<Rt: AsyncRuntime>: Send + Sync + 'static {
         work: impl FnOnce(&mut ReplicaDriver<Rt>, &mut StreamGroup, Now) -> T + Send + 'static,
     ) -> BoxFuture<'_, Option<T>>;
     /// Stops serving, and calls [`ReplicaDriver::suspend`].
-    fn suspend(&self, lack: Option<Lack>) -> BoxFuture<'_, Option<Arc<Member<Rt>>>>;
+    fn suspend(&self, needed: Option<NeedsSnapshot>) -> BoxFuture<'_, Option<Arc<Member<Rt>>>>;
     /// Calls [`ReplicaDriver::resume`], and attaches the new member.
     fn resume(&self);
 
@@ -138,14 +138,14 @@ pub trait Node: Send + Sync + 'static {
     fn peers(&self) -> Vec<Peer>;
     fn is_online(&self, server: ServerId) -> bool;
     /// Whether `server` is online, and its last heartbeat said that it leads `group`.
-    fn claims_lead(&self, server: ServerId, group: u64) -> bool;
+    fn claims_leadership(&self, server: ServerId, group: u64) -> bool;
     /// The number of other servers that the routes name, and how many of them are known to have no JetStream.
     fn routed(&self) -> BoxFuture<'_, (usize, usize)>;
     /// Calls a server, which may be this one.
     fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>>;
     fn is_rescuing(&self) -> bool;
     /// Servers that groups here may wait for, and that have been silent for [a while](crate::membership::quorum::LOST_AFTER).
-    fn silent(&self) -> BTreeSet<ServerId>;
+    fn unresponsive(&self) -> BTreeSet<ServerId>;
     /// Sets the unresponsive servers that were removed from the cluster.
     fn set_lost(&self, lost: BTreeSet<ServerId>);
 
@@ -162,7 +162,7 @@ pub trait Node: Send + Sync + 'static {
     /// Disposes of a replica that is not open, as [`crate::reconcile::cleanup::disposal`] decides.
     fn dispose_stored(&self, group: u64) -> BoxFuture<'_, Result<(), String>>;
     /// Transfers the leadership of a stream to one of `peers`.
-    fn hand_over_replica(
+    fn transfer_stream_leadership(
         &self,
         replica: Self::Replica,
         peers: Vec<Peer>,

@@ -24,7 +24,7 @@ pub struct Peer {
     /// Whether a heartbeat has arrived recently.
     pub is_online: bool,
     /// Time since its last heartbeat as a server of this cluster. Zero for this server.
-    pub last_heard: Duration,
+    pub last_seen: Duration,
     pub has_jetstream: bool,
     /// Whether its disk is full or hangs, or its link is slow.
     pub should_not_lead: bool,

@@ -14,20 +14,26 @@ const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A disk that takes longer than this to save a checkpoint counts as failed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn pause<Rt: AsyncRuntime>(time: Duration) {
+pub(crate) async fn sleep<Rt: AsyncRuntime>(time: Duration) {
     let _elapsed = Rt::timeout(time, pending::<()>()).await;
 }
 
 /// Returns the output of `task`, or `None` if `cancel` completes first.
-pub(crate) async fn unless<T>(cancel: impl Future<Output = ()>, task: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn cancel_on<T>(
+    cancel: impl Future<Output = ()>,
+    task: impl Future<Output = T>,
+) -> Option<T> {
     match select(pin!(task), pin!(cancel)).await {
         Either::Left((outcome, _)) => Some(outcome),
         Either::Right(_) => None,
     }
 }
 
-pub(crate) async fn within<Rt: AsyncRuntime, T>(limit: Duration, task: impl Future<Output = T>) -> Option<T> {
-    unless(pause::<Rt>(limit), task).await
+pub(crate) async fn timeout<Rt: AsyncRuntime, T>(
+    limit: Duration,
+    task: impl Future<Output = T>,
+) -> Option<T> {
+    cancel_on(sleep::<Rt>(limit), task).await
 }
 
 pub(crate) fn random<Rt: AsyncRuntime>() -> u64 {
@@ -43,11 +49,11 @@ pub async fn await_saved<Rt: AsyncRuntime, F: Future<Output = Option<bool>>>(
 ) -> Result<(), String> {
     let waiting = async {
         while !is_saved().await.ok_or("the stream has stopped")? {
-            pause::<Rt>(SAVE_POLL_INTERVAL).await;
+            sleep::<Rt>(SAVE_POLL_INTERVAL).await;
         }
         Ok(())
     };
-    within::<Rt, _>(SAVE_TIMEOUT, waiting)
+    timeout::<Rt, _>(SAVE_TIMEOUT, waiting)
         .await
         .ok_or("timed out saving a checkpoint")?
 }

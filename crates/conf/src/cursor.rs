@@ -14,12 +14,12 @@ pub(crate) enum Stop {
     /// bytes read of an unfinished string.
     End(usize),
     /// The input is invalid.
-    Refused(Error),
+    Invalid(Error),
 }
 
 impl From<Error> for Stop {
     fn from(error: Error) -> Self {
-        Self::Refused(error)
+        Self::Invalid(error)
     }
 }
 
@@ -99,7 +99,7 @@ impl<'a> Cursor<'a> {
         self.at - self.line_start
     }
 
-    pub(crate) fn fail(&self, text: impl Into<String>) -> Error {
+    pub(crate) fn syntax_error(&self, text: impl Into<String>) -> Error {
         Error::Syntax {
             line: self.line,
             text: text.into(),
@@ -132,7 +132,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Advances to `quote` without consuming it. Returns `false` if the input ends first.
-    pub(crate) fn until(&mut self, quote: char) -> bool {
+    pub(crate) fn advance_to(&mut self, quote: char) -> bool {
         while self.peek() != quote {
             if self.peek() == END {
                 return false;
@@ -144,6 +144,6 @@ impl<'a> Cursor<'a> {
 }
 
 /// Formats a character as nats-server does in errors.
-pub(crate) fn shown(c: char) -> String {
+pub(crate) fn escape_char(c: char) -> String {
     if c == '\n' { "\\n".into() } else { c.into() }
 }

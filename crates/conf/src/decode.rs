@@ -1,7 +1,7 @@
 //! Decodes the bytes of a configuration file as UTF-8 or UTF-16.
 
 /// Replaces invalid bytes. The parser rejects it in keys and values, and ignores it in comments.
-pub(crate) const UNREADABLE: char = char::REPLACEMENT_CHARACTER;
+pub(crate) const REPLACEMENT: char = char::REPLACEMENT_CHARACTER;
 
 /// Decodes `bytes` as UTF-8, or as UTF-16 if there is a byte-order mark for it. The mark is removed. Invalid bytes
 /// become U+FFFD, which [`parse`](crate::parse()) rejects with a line number, except in comments.
@@ -17,9 +17,9 @@ pub fn decode(bytes: &[u8]) -> String {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let units = pairs.iter().map(|pair| unit(*pair));
-        let half = (!rest.is_empty()).then_some(UNREADABLE);
+        let half = (!rest.is_empty()).then_some(REPLACEMENT);
         char::decode_utf16(units)
-            .map(|c| c.unwrap_or(UNREADABLE))
+            .map(|c| c.unwrap_or(REPLACEMENT))
             .chain(half)
             .collect()
     };

@@ -3,7 +3,7 @@
 //! Bare words are classified as by nats-server's lexer (`conf/lex.go`), quirks included: `[1]` is an unterminated list,
 //! because a `]` directly after digits belongs to a bare string.
 
-use crate::cursor::{Cursor, END, Stop, is_blank, is_newline, shown};
+use crate::cursor::{Cursor, END, Stop, escape_char, is_blank, is_newline};
 use crate::number;
 
 /// A scalar as found in the text.
@@ -16,7 +16,7 @@ pub(crate) enum Scalar {
     Time(String),
     Variable(String),
     /// An integer with an unknown suffix, which nats-server silently drops.
-    Nothing,
+    Dropped,
 }
 
 /// Whether `c` ends a bare word.
@@ -37,17 +37,17 @@ impl Cursor<'_> {
             '"' => self.double_quoted(),
             '(' => self.block(),
             '-' => self.negative(),
-            '.' => Err(self.fail("Floats must start with a digit").into()),
+            '.' => Err(self.syntax_error("Floats must start with a digit").into()),
             c if is_newline(c) => {
                 self.bump();
-                Err(self.fail("Expected value but found new line").into())
+                Err(self.syntax_error("Expected value but found new line").into())
             }
             c if c.is_ascii_digit() => self.number(),
             c @ ('“' | '”' | '„' | '‘' | '’') => {
                 let text = format!(
                     "Found the curly quote {c}: use straight ones, also around a value that begins with it"
                 );
-                Err(self.fail(text).into())
+                Err(self.syntax_error(text).into())
             }
             _ => self.word(self.offset()),
         }
@@ -56,7 +56,7 @@ impl Cursor<'_> {
     fn single_quoted(&mut self) -> Result<Scalar, Stop> {
         self.bump();
         let start = self.offset();
-        if !self.until('\'') {
+        if !self.advance_to('\'') {
             return Err(self.unclosed(start, 0));
         }
         let text = self.since(start).to_owned();
@@ -70,7 +70,7 @@ impl Cursor<'_> {
         if self.at_end() && self.offset() == start {
             Stop::End(pending)
         } else {
-            self.fail("Unexpected EOF.").into()
+            self.syntax_error("Unexpected EOF.").into()
         }
     }
 
@@ -108,9 +108,9 @@ impl Cursor<'_> {
             '\\' => Ok(b'\\'),
             'x' => self.hexadecimal(),
             c => Err(self
-                .fail(format!(
+                .syntax_error(format!(
                     "Invalid escape character '{}'. Only the following escape characters are allowed: \\xXX, \\t, \\n, \\r, \\\", \\\\.",
-                    shown(c)
+                    escape_char(c)
                 ))
                 .into()),
         }
@@ -120,7 +120,7 @@ impl Cursor<'_> {
         for _ in 0..2 {
             if is_newline(self.bump()) {
                 let text = "Expected two hexadecimal digits after '\\x', but hit end of line";
-                return Err(self.fail(text).into());
+                return Err(self.syntax_error(text).into());
             }
         }
         let digits = String::from_utf8_lossy(self.last_two_bytes());
@@ -130,7 +130,7 @@ impl Cursor<'_> {
             return Ok(byte);
         }
         let text = format!("Expected two hexadecimal digits after '\\x', but got '{digits}'");
-        Err(self.fail(text).into())
+        Err(self.syntax_error(text).into())
     }
 
     /// Lexes a block string: everything up to a `)` alone on its line. As in nats-server, a `)` at the very end of the
@@ -150,7 +150,7 @@ impl Cursor<'_> {
                 return Ok(Scalar::Text(self.since(start).to_owned()));
             }
             if c == END {
-                return Err(self.fail("Unexpected EOF processing block.").into());
+                return Err(self.syntax_error("Unexpected EOF processing block.").into());
             }
             before = c;
         }
@@ -161,11 +161,13 @@ impl Cursor<'_> {
         self.bump();
         let c = self.bump();
         if c == '.' {
-            return Err(self.fail("Floats must start with a digit, not '.'.").into());
+            return Err(self
+                .syntax_error("Floats must start with a digit, not '.'.")
+                .into());
         }
         if !c.is_ascii_digit() {
-            let text = format!("Expected a digit but got '{}'.", shown(c));
-            return Err(self.fail(text).into());
+            let text = format!("Expected a digit but got '{}'.", escape_char(c));
+            return Err(self.syntax_error(text).into());
         }
         self.digits();
         match self.peek() {
@@ -196,7 +198,7 @@ impl Cursor<'_> {
 
     fn integer(&self, start: usize) -> Result<Scalar, Stop> {
         let value = number::integer(self.since(start))?;
-        Ok(value.map_or(Scalar::Nothing, Scalar::Integer))
+        Ok(value.map_or(Scalar::Dropped, Scalar::Integer))
     }
 
     fn suffixed(&mut self, start: usize) -> Result<Scalar, Stop> {
@@ -222,9 +224,9 @@ impl Cursor<'_> {
         if !c.is_ascii_digit() {
             let text = format!(
                 "Floats must have a digit after the '.', but got '{}' instead.",
-                shown(c)
+                escape_char(c)
             );
-            return Err(self.fail(text).into());
+            return Err(self.syntax_error(text).into());
         }
         self.digits();
         if self.peek() == '.' {
@@ -241,23 +243,23 @@ impl Cursor<'_> {
         self.bump();
         if self.since(start).len() != 5 {
             let text = "All ISO8601 dates must be in full Zulu form.";
-            return Err(self.fail(text).into());
+            return Err(self.syntax_error(text).into());
         }
-        for wanted in "00-00T00:00:00Z".chars() {
+        for expected in "00-00T00:00:00Z".chars() {
             let c = self.bump();
-            if wanted == '0' && !c.is_ascii_digit() {
+            if expected == '0' && !c.is_ascii_digit() {
                 let text = format!(
                     "Expected digit in ISO8601 datetime, but found '{}' instead.",
-                    shown(c)
+                    escape_char(c)
                 );
-                return Err(self.fail(text).into());
+                return Err(self.syntax_error(text).into());
             }
-            if wanted != '0' && wanted != c {
+            if expected != '0' && expected != c {
                 let text = format!(
-                    "Expected '{wanted}' in ISO8601 datetime, but found '{}' instead.",
-                    shown(c)
+                    "Expected '{expected}' in ISO8601 datetime, but found '{}' instead.",
+                    escape_char(c)
                 );
-                return Err(self.fail(text).into());
+                return Err(self.syntax_error(text).into());
             }
         }
         Ok(Scalar::Time(number::date(self.since(start))?))

@@ -1,13 +1,13 @@
 //! Parses nested maps and lists. The top level has its own rules and is in `parse`.
 
-use crate::cursor::{Cursor, END, Stop, is_blank, is_newline, shown};
+use crate::cursor::{Cursor, END, Stop, escape_char, is_blank, is_newline};
 use crate::parse::Parser;
 use crate::value::Value;
 
 impl Parser<'_> {
     /// Parses a map into the innermost scope, up to its `}`. The `{` is already consumed.
     pub(crate) fn map(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
-        self.deeper(cursor)?;
+        self.enter_nested(cursor)?;
         loop {
             cursor.skip_space();
             if cursor.skip_comment() {
@@ -21,7 +21,7 @@ impl Parser<'_> {
                 _ => self.map_entry(cursor)?,
             };
             if ended {
-                self.shallower();
+                self.leave_nested();
                 return Ok(());
             }
         }
@@ -29,11 +29,11 @@ impl Parser<'_> {
 
     /// Parses a key, its value and the terminator. Returns whether the map ended.
     fn map_entry(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
-        let refused = |text: String| Err(cursor.fail(text).into());
+        let fail = |text: String| Err(cursor.syntax_error(text).into());
         match cursor.peek() {
-            c @ (':' | '=') => return refused(format!("Unexpected key separator '{c}'.")),
-            ']' => return refused("Unexpected array end ']' processing map.".into()),
-            END => return refused("Unexpected EOF processing map.".into()),
+            c @ (':' | '=') => return fail(format!("Unexpected key separator '{c}'.")),
+            ']' => return fail("Unexpected array end ']' processing map.".into()),
+            END => return fail("Unexpected EOF processing map.".into()),
             quote @ ('"' | '\'') => self.quoted_key(cursor, quote)?,
             c => {
                 if c == '/' {
@@ -53,7 +53,9 @@ impl Parser<'_> {
         match cursor.peek() {
             ',' => {
                 cursor.bump();
-                Err(cursor.fail("Unexpected map value terminator \",\".").into())
+                Err(cursor
+                    .syntax_error("Unexpected map value terminator \",\".")
+                    .into())
             }
             // The key stays on the stack and becomes the key of this map.
             '}' => {
@@ -71,10 +73,10 @@ impl Parser<'_> {
         cursor.bump();
         let start = cursor.offset();
         let (line, column) = (cursor.line(), cursor.column());
-        if !cursor.until(quote) {
+        if !cursor.advance_to(quote) {
             let kind = if quote == '"' { "double quoted" } else { "quoted" };
             let text = format!("Unexpected EOF processing {kind} map key.");
-            return Err(cursor.fail(text).into());
+            return Err(cursor.syntax_error(text).into());
         }
         self.push_key(cursor.since(start), line, column);
         cursor.bump();
@@ -83,7 +85,7 @@ impl Parser<'_> {
 
     /// Parses list items up to `]`. The `[` is already consumed.
     pub(crate) fn list(&mut self, cursor: &mut Cursor<'_>) -> Result<Vec<Value>, Stop> {
-        self.deeper(cursor)?;
+        self.enter_nested(cursor)?;
         let mut items = Vec::new();
         loop {
             cursor.skip_space();
@@ -98,18 +100,18 @@ impl Parser<'_> {
                 ',' | '/' => {
                     cursor.bump();
                     let text = "Unexpected array value terminator ','.";
-                    return Err(cursor.fail(text).into());
+                    return Err(cursor.syntax_error(text).into());
                 }
                 _ => {}
             }
-            if let Some((kind, at)) = self.kind(cursor)? {
+            if let Some((kind, at)) = self.value_with_position(cursor)? {
                 items.push(Value::new(kind, at));
             }
             if list_value_end(cursor)? {
                 break;
             }
         }
-        self.shallower();
+        self.leave_nested();
         Ok(items)
     }
 }
@@ -125,9 +127,9 @@ fn map_value_end(cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
             c => {
                 let text = format!(
                     "Expected a map value terminator \",\" or a map terminator \"}}\", but got '{}' instead.",
-                    shown(c)
+                    escape_char(c)
                 );
-                return Err(cursor.fail(text).into());
+                return Err(cursor.syntax_error(text).into());
             }
         }
     }
@@ -144,9 +146,9 @@ fn list_value_end(cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
             c => {
                 let text = format!(
                     "Expected an array value terminator \",\" or an array terminator \"]\", but got '{}' instead.",
-                    shown(c)
+                    escape_char(c)
                 );
-                return Err(cursor.fail(text).into());
+                return Err(cursor.syntax_error(text).into());
             }
         }
     }

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_exist() {
+    fn dates_are_validated() {
         for text in [
             "2024-02-29T23:59:59Z",
             "2000-02-29T00:00:00Z",
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_look_like_gos() {
+    fn floats_are_formatted_as_in_go() {
         for (number, expected) in [
             (5.5, "5.5"),
             (1.0, "1"),

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::cursor::{Cursor, END, Stop, is_blank, is_newline, shown};
-use crate::decode::UNREADABLE;
+use crate::cursor::{Cursor, END, Stop, escape_char, is_blank, is_newline};
+use crate::decode::REPLACEMENT;
 use crate::error::Error;
 use crate::lex::Scalar;
 use crate::source::Source;
@@ -25,7 +25,7 @@ pub(crate) const VARIABLE_DEPTH_MAX: usize = 16;
 /// # Errors
 /// An [`Error`] with nats-server's text.
 pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap<String, Value>, Error> {
-    let tree = Parser::new(file, source, Outer::default()).file(text)?;
+    let tree = Parser::new(file, source, Context::default()).parse_input(text)?;
     if tree.is_empty() {
         return Err(Error::Empty {
             file: file.to_owned(),
@@ -36,7 +36,7 @@ pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap
 
 /// The files that include the current input, outermost first, and the environment variables being resolved.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outer {
+pub(crate) struct Context {
     pub(crate) includes: Vec<Rc<str>>,
     pub(crate) variables: Vec<String>,
 }
@@ -51,7 +51,7 @@ struct Key {
 /// One file or one environment variable being parsed.
 pub(crate) struct Parser<'s> {
     pub(crate) source: &'s mut dyn Source,
-    pub(crate) outer: Outer,
+    pub(crate) context: Context,
     pub(crate) file: Rc<str>,
     /// The open maps, outermost first. Variables are looked up in them.
     pub(crate) scopes: Vec<BTreeMap<String, Value>>,
@@ -62,10 +62,10 @@ pub(crate) struct Parser<'s> {
 }
 
 impl<'s> Parser<'s> {
-    pub(crate) fn new(file: &str, source: &'s mut dyn Source, outer: Outer) -> Self {
+    pub(crate) fn new(file: &str, source: &'s mut dyn Source, context: Context) -> Self {
         Self {
             source,
-            outer,
+            context,
             file: file.into(),
             scopes: vec![BTreeMap::new()],
             keys: Vec::new(),
@@ -75,10 +75,10 @@ impl<'s> Parser<'s> {
     }
 
     /// Parses a complete input. Maps and lists that are still open at its end are dropped.
-    pub(crate) fn file(mut self, text: &str) -> Result<BTreeMap<String, Value>, Error> {
+    pub(crate) fn parse_input(mut self, text: &str) -> Result<BTreeMap<String, Value>, Error> {
         let mut cursor = Cursor::new(text);
-        let pending = match self.top(&mut cursor) {
-            Err(Stop::Refused(error)) => return Err(error),
+        let pending = match self.top_level(&mut cursor) {
+            Err(Stop::Invalid(error)) => return Err(error),
             Err(Stop::End(pending)) => pending,
             Ok(()) => 0,
         };
@@ -92,7 +92,7 @@ impl<'s> Parser<'s> {
         Ok(self.scopes.swap_remove(0))
     }
 
-    fn top(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
+    fn top_level(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         loop {
             cursor.skip_space();
             if cursor.skip_comment() {
@@ -101,7 +101,7 @@ impl<'s> Parser<'s> {
             }
             match cursor.peek() {
                 END if cursor.at_end() => return Ok(()),
-                END | '/' => return Err(cursor.fail("Unexpected EOF.").into()),
+                END | '/' => return Err(cursor.syntax_error("Unexpected EOF.").into()),
                 '{' => {
                     cursor.bump();
                     self.block(cursor)?;
@@ -125,9 +125,9 @@ impl<'s> Parser<'s> {
                 c if is_newline(c) || matches!(c, END | ';' | ',' | '}') => return Ok(()),
                 c => {
                     return Err(cursor
-                        .fail(format!(
+                        .syntax_error(format!(
                             "Expected a top-level value to end with a new line, comment or EOF, but got '{}' instead.",
-                            shown(c)
+                            escape_char(c)
                         ))
                         .into());
                 }
@@ -137,7 +137,7 @@ impl<'s> Parser<'s> {
 
     /// Parses a JSON-style block, whose entries go into the enclosing scope. The `{` is already consumed.
     fn block(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
-        self.deeper(cursor)?;
+        self.enter_nested(cursor)?;
         loop {
             cursor.skip_space();
             if cursor.skip_comment() {
@@ -146,7 +146,7 @@ impl<'s> Parser<'s> {
             }
             let ended = match cursor.peek() {
                 END if cursor.at_end() => return Err(Stop::End(0)),
-                END | '/' => return Err(cursor.fail("Unexpected EOF.").into()),
+                END | '/' => return Err(cursor.syntax_error("Unexpected EOF.").into()),
                 '}' => {
                     cursor.bump();
                     true
@@ -180,9 +180,9 @@ impl<'s> Parser<'s> {
                 '}' => return Ok(true),
                 c => {
                     return Err(cursor
-                        .fail(format!(
+                        .syntax_error(format!(
                             "Expected a block-level value to end with a new line, comment or EOF, but got '{}' instead.",
-                            shown(c)
+                            escape_char(c)
                         ))
                         .into());
                 }
@@ -204,9 +204,9 @@ impl<'s> Parser<'s> {
                 c => {
                     let text = format!(
                         "Expected a block-level to end with a '}}', but got '{}' instead.",
-                        shown(c)
+                        escape_char(c)
                     );
-                    return Err(cursor.fail(text).into());
+                    return Err(cursor.syntax_error(text).into());
                 }
             }
         }
@@ -218,21 +218,21 @@ impl<'s> Parser<'s> {
         match quote {
             ':' | '=' => {
                 let text = format!("Unexpected key separator '{quote}'");
-                return Err(cursor.fail(text).into());
+                return Err(cursor.syntax_error(text).into());
             }
             '"' | '\'' => {
                 cursor.bump();
                 let start = cursor.offset();
                 let (line, column) = (cursor.line(), cursor.column());
-                if !cursor.until(quote) {
+                if !cursor.advance_to(quote) {
                     let lone = cursor.offset() == start;
                     return Err(if lone {
                         Stop::End(0)
                     } else {
-                        cursor.fail("Unexpected EOF.").into()
+                        cursor.syntax_error("Unexpected EOF.").into()
                     });
                 }
-                Self::readable(cursor, start)?;
+                Self::check_encoding(cursor, start)?;
                 self.push_key(cursor.since(start), line, column);
                 cursor.bump();
             }
@@ -255,26 +255,26 @@ impl<'s> Parser<'s> {
     }
 
     /// Rejects invalid bytes in the key or value that began at `start`.
-    pub(crate) fn readable(cursor: &Cursor<'_>, start: usize) -> Result<(), Stop> {
-        if cursor.since(start).contains(UNREADABLE) {
+    pub(crate) fn check_encoding(cursor: &Cursor<'_>, start: usize) -> Result<(), Stop> {
+        if cursor.since(start).contains(REPLACEMENT) {
             let text = "Found invalid UTF-8: save the file as UTF-8";
-            return Err(cursor.fail(text).into());
+            return Err(cursor.syntax_error(text).into());
         }
         Ok(())
     }
 
     /// Parses a bare key up to white space or a separator. Returns `true` if it was an `include`, which has then been
     /// processed.
-    pub(crate) fn bare_key(&mut self, cursor: &mut Cursor<'_>, end_ends_it: bool) -> Result<bool, Stop> {
+    pub(crate) fn bare_key(&mut self, cursor: &mut Cursor<'_>, allow_eof: bool) -> Result<bool, Stop> {
         let start = cursor.offset();
         let (line, column) = (cursor.line(), cursor.column());
         // Whatever the first character is, it belongs to the key.
         cursor.bump();
         loop {
             match cursor.peek() {
-                END if !end_ends_it => {
+                END if !allow_eof => {
                     let text = "Unexpected EOF processing map key.";
-                    return Err(cursor.fail(text).into());
+                    return Err(cursor.syntax_error(text).into());
                 }
                 c if c.is_whitespace() => {
                     if cursor.since(start).eq_ignore_ascii_case("include") {
@@ -289,7 +289,7 @@ impl<'s> Parser<'s> {
                 }
             }
         }
-        Self::readable(cursor, start)?;
+        Self::check_encoding(cursor, start)?;
         self.push_key(cursor.since(start), line, column);
         Ok(false)
     }
@@ -318,7 +318,7 @@ impl<'s> Parser<'s> {
 
     /// Parses a value and assigns it to the pending key.
     pub(crate) fn value(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
-        if let Some((kind, _)) = self.kind(cursor)? {
+        if let Some((kind, _)) = self.value_with_position(cursor)? {
             self.set(kind);
         }
         Ok(())
@@ -326,7 +326,10 @@ impl<'s> Parser<'s> {
 
     /// Parses a value, and returns it with its position, which only list items use. Returns `None` for values that
     /// nats-server drops.
-    pub(crate) fn kind(&mut self, cursor: &mut Cursor<'_>) -> Result<Option<(Kind, Position)>, Stop> {
+    pub(crate) fn value_with_position(
+        &mut self,
+        cursor: &mut Cursor<'_>,
+    ) -> Result<Option<(Kind, Position)>, Stop> {
         let mut column = cursor.column();
         let start = cursor.offset();
         let kind = match cursor.peek() {
@@ -349,7 +352,7 @@ impl<'s> Parser<'s> {
             opening => {
                 let line = cursor.line();
                 let scalar = cursor.scalar()?;
-                Self::readable(cursor, start)?;
+                Self::check_encoding(cursor, start)?;
                 self.after_key = false;
                 column += match (&scalar, opening) {
                     // Escapes and the closing quote make the source longer than the string.
@@ -364,7 +367,7 @@ impl<'s> Parser<'s> {
                     Scalar::Bool(b) => Kind::Bool(b),
                     Scalar::Time(t) => Kind::Time(t),
                     Scalar::Variable(name) => self.variable(&name, line)?,
-                    Scalar::Nothing => return Ok(None),
+                    Scalar::Dropped => return Ok(None),
                 }
             }
         };
@@ -377,21 +380,21 @@ impl<'s> Parser<'s> {
     }
 
     /// Enters a nesting level, and fails beyond `DEPTH_MAX`.
-    pub(crate) fn deeper(&mut self, cursor: &Cursor<'_>) -> Result<(), Stop> {
+    pub(crate) fn enter_nested(&mut self, cursor: &Cursor<'_>) -> Result<(), Stop> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(cursor.fail("configuration is nested too deeply").into());
+            return Err(cursor.syntax_error("configuration is nested too deeply").into());
         }
         Ok(())
     }
 
     /// Records that an include was processed.
-    pub(crate) const fn included(&mut self) {
+    pub(crate) const fn end_include(&mut self) {
         self.after_key = false;
     }
 
     /// Leaves a nesting level.
-    pub(crate) const fn shallower(&mut self) {
+    pub(crate) const fn leave_nested(&mut self) {
         self.depth -= 1;
     }
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use crate::cursor::{Cursor, END, Stop, is_blank, is_newline};
 use crate::error::Error;
-use crate::parse::{INCLUDE_DEPTH_MAX, Outer, Parser, VARIABLE_DEPTH_MAX};
+use crate::parse::{Context, INCLUDE_DEPTH_MAX, Parser, VARIABLE_DEPTH_MAX};
 use crate::value::Kind;
 
 /// Key under which the text of an environment variable is parsed.
@@ -32,7 +32,7 @@ impl Parser<'_> {
 
     /// Parses an environment variable as a value.
     fn environment(&mut self, name: &str) -> Result<Option<Kind>, Error> {
-        let mut variables = self.outer.variables.clone();
+        let mut variables = self.context.variables.clone();
         if variables.iter().any(|v| v == name) || variables.len() > VARIABLE_DEPTH_MAX {
             return Err(Error::Cycle {
                 name: name.to_owned(),
@@ -42,12 +42,12 @@ impl Parser<'_> {
             return Ok(None);
         };
         variables.push(name.to_owned());
-        let outer = Outer {
-            includes: self.outer.includes.clone(),
+        let context = Context {
+            includes: self.context.includes.clone(),
             variables,
         };
         let text = format!("{ENVIRONMENT_KEY}={text}");
-        let mut tree = Parser::new("", self.source, outer).file(&text)?;
+        let mut tree = Parser::new("", self.source, context).parse_input(&text)?;
         Ok(tree.remove(ENVIRONMENT_KEY).map(|value| value.kind))
     }
 
@@ -59,26 +59,26 @@ impl Parser<'_> {
             let path = path.clone();
             Error::Include { path, reason }
         };
-        if self.outer.includes.len() >= INCLUDE_DEPTH_MAX {
+        if self.context.includes.len() >= INCLUDE_DEPTH_MAX {
             return Err(failed("includes are nested too deeply".into()).into());
         }
         let (name, text) = self.source.include(&self.file, &path).map_err(failed)?;
-        let mut includes = self.outer.includes.clone();
+        let mut includes = self.context.includes.clone();
         includes.push(Rc::clone(&self.file));
         if includes.iter().any(|file| **file == *name) {
             return Err(failed(format!("{name} includes itself")).into());
         }
-        let outer = Outer {
+        let context = Context {
             includes,
-            variables: self.outer.variables.clone(),
+            variables: self.context.variables.clone(),
         };
-        let tree = Parser::new(&name, self.source, outer)
-            .file(&text)
+        let tree = Parser::new(&name, self.source, context)
+            .parse_input(&text)
             .map_err(|error| failed(error.to_string()))?;
         if let Some(scope) = self.scopes.last_mut() {
             scope.extend(tree);
         }
-        self.included();
+        self.end_include();
         Ok(())
     }
 }
@@ -86,21 +86,21 @@ impl Parser<'_> {
 /// Parses an include path, with or without quotes. Escapes and variables are not interpreted.
 fn include_path(cursor: &mut Cursor<'_>) -> Result<String, Stop> {
     cursor.skip_blanks();
-    let refused = |what: &str| format!("Expected include value but found {what}");
+    let unexpected = |found: &str| format!("Expected include value but found {found}");
     let text = match cursor.peek() {
         quote @ ('"' | '\'') => return quoted(cursor, quote),
-        '[' => refused("start of an array"),
-        '{' => refused("start of a map"),
-        '(' => refused("start of a block"),
-        '-' | '0'..='9' => refused("start of a number"),
-        '\\' => refused("escape sequence"),
+        '[' => unexpected("start of an array"),
+        '{' => unexpected("start of a map"),
+        '(' => unexpected("start of a block"),
+        '-' | '0'..='9' => unexpected("start of a number"),
+        '\\' => unexpected("escape sequence"),
         c if is_newline(c) => {
             cursor.bump();
-            refused("new line")
+            unexpected("new line")
         }
         _ => return Ok(bare(cursor)),
     };
-    Err(cursor.fail(text).into())
+    Err(cursor.syntax_error(text).into())
 }
 
 fn bare(cursor: &mut Cursor<'_>) -> String {
@@ -125,10 +125,10 @@ fn bare(cursor: &mut Cursor<'_>) -> String {
 fn quoted(cursor: &mut Cursor<'_>, quote: char) -> Result<String, Stop> {
     cursor.bump();
     let start = cursor.offset();
-    if !cursor.until(quote) {
+    if !cursor.advance_to(quote) {
         let kind = if quote == '"' { "double quoted" } else { "quoted" };
         let text = format!("Unexpected EOF in {kind} include");
-        return Err(cursor.fail(text).into());
+        return Err(cursor.syntax_error(text).into());
     }
     let path = cursor.since(start).to_owned();
     cursor.bump();

@@ -8,7 +8,7 @@ fn tree(text: &str) -> BTreeMap<String, Value> {
     parse(text, "c.conf", &mut NoSource).unwrap_or_else(|e| panic!("{text:?}: {e}"))
 }
 
-fn refusal(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     parse(text, "c.conf", &mut NoSource)
         .map_or_else(|e| e.to_string(), |tree| panic!("{text:?} gave {tree:?}"))
 }
@@ -77,12 +77,12 @@ fn blocks() {
 
 /// Files and environment of a test.
 #[derive(Default)]
-struct Given {
+struct FakeSource {
     files: BTreeMap<String, String>,
     environment: BTreeMap<String, String>,
 }
 
-impl Given {
+impl FakeSource {
     fn new(files: &[(&str, &str)], environment: &[(&str, &str)]) -> Self {
         let owned = |list: &[(&str, &str)]| {
             let pair = |(k, v): &(&str, &str)| ((*k).to_owned(), (*v).to_owned());
@@ -95,7 +95,7 @@ impl Given {
     }
 }
 
-impl Source for Given {
+impl Source for FakeSource {
     fn include(&mut self, from: &str, path: &str) -> Result<(String, String), String> {
         let path = include_path(from, path);
         match self.files.get(&path) {
@@ -112,12 +112,12 @@ impl Source for Given {
 
 #[test]
 fn variables_from_inner_to_outer_then_environment() {
-    let mut given = Given::new(
+    let mut source = FakeSource::new(
         &[("inc.conf", "inner: 7\nother: $SIZE")],
         &[("SIZE", "1KB"), ("LIST", "[$SIZE , b]")],
     );
     let text = "TOP: 5\na { TOP: 6, b: $TOP }\nc: $TOP\nd: $SIZE\ne: $LIST\ninclude ./inc.conf;\n";
-    let tree = parse(text, "c", &mut given).unwrap();
+    let tree = parse(text, "c", &mut source).unwrap();
     assert_eq!(tree["a"].as_map().unwrap()["b"].kind, Kind::Integer(6));
     assert_eq!(tree["c"].kind, Kind::Integer(5));
     assert_eq!(tree["d"].kind, Kind::Integer(1024));
@@ -129,15 +129,15 @@ fn variables_from_inner_to_outer_then_environment() {
 }
 
 #[test]
-fn endless_includes_and_variables_are_refused() {
+fn include_and_variable_cycles_are_refused() {
     let files = [("a.conf", "include b.conf"), ("b.conf", "include a.conf")];
-    let mut given = Given::new(&files, &[("A", "$B"), ("B", "{x: $A }")]);
-    let text = parse("include a.conf", "c", &mut given).unwrap_err().to_string();
+    let mut source = FakeSource::new(&files, &[("A", "$B"), ("B", "{x: $A }")]);
+    let text = parse("include a.conf", "c", &mut source).unwrap_err().to_string();
     assert!(
         text.ends_with("error parsing include file 'a.conf', a.conf includes itself"),
         "{text}"
     );
-    let text = parse("include c", "c", &mut Given::new(&[("c", "x: 1")], &[]))
+    let text = parse("include c", "c", &mut FakeSource::new(&[("c", "x: 1")], &[]))
         .unwrap_err()
         .to_string();
     assert_eq!(text, "error parsing include file 'c', c includes itself");
@@ -148,16 +148,16 @@ fn endless_includes_and_variables_are_refused() {
         .iter()
         .map(|(name, text)| (name.as_str(), text.as_str()))
         .collect();
-    let text = parse("include '0'", "c", &mut Given::new(&deep, &[]))
+    let text = parse("include '0'", "c", &mut FakeSource::new(&deep, &[]))
         .unwrap_err()
         .to_string();
     assert!(text.ends_with("includes are nested too deeply"), "{text}");
-    let text = parse("x: $A", "c", &mut given).unwrap_err().to_string();
+    let text = parse("x: $A", "c", &mut source).unwrap_err().to_string();
     assert!(text.ends_with("variable reference cycle for 'A'"), "{text}");
 }
 
 #[test]
-fn positions_are_the_keys() {
+fn values_have_the_position_of_their_key() {
     let tree = tree("a: 1\n  \"b\": { c: 2 }\n");
     let at = |v: &Value| (v.at.line, v.at.column);
     assert_eq!(at(&tree["a"]), (1, 0));
@@ -167,8 +167,8 @@ fn positions_are_the_keys() {
 
 #[test]
 fn deep_nesting_is_refused() {
-    assert!(refusal(&"a {".repeat(10_000)).contains("nested too deeply"));
-    assert!(refusal(&format!("a: {}", "[".repeat(10_000))).contains("nested too deeply"));
+    assert!(parse_error(&"a {".repeat(10_000)).contains("nested too deeply"));
+    assert!(parse_error(&format!("a: {}", "[".repeat(10_000))).contains("nested too deeply"));
 }
 
 fn unescape(field: &str) -> String {
@@ -190,7 +190,7 @@ fn unescape(field: &str) -> String {
 }
 
 /// Whether `answer` is a parser error, as opposed to an error about what the keys mean.
-fn is_parsers(answer: &str) -> bool {
+fn is_parser_error(answer: &str) -> bool {
     let starts = [
         "Parse error",
         "variable reference",
@@ -224,7 +224,7 @@ fn agrees(outcome: &Result<BTreeMap<String, Value>, Error>, answer: &str) -> boo
                 })
                 .collect();
             let simple = |line: &&str| line.contains("unknown field") && !line.contains('\\');
-            !is_parsers(answer)
+            !is_parser_error(answer)
                 && answer
                     .split(" | ")
                     .filter(simple)
@@ -234,42 +234,45 @@ fn agrees(outcome: &Result<BTreeMap<String, Value>, Error>, answer: &str) -> boo
 }
 
 #[test]
-fn verdicts_are_those_of_nats_server() {
-    let mut wrong = Vec::new();
+fn results_match_nats_server() {
+    let mut mismatches = Vec::new();
     let lines: Vec<&str> = include_str!("../testdata/verdicts.txt")
         .lines()
         .filter(|line| !line.starts_with('#'))
         .collect();
     for line in &lines {
         let fields: Vec<String> = line.split('\t').map(unescape).collect();
-        let mut given = Given::default();
+        let mut source = FakeSource::default();
         for extra in &fields[1..fields.len() - 1] {
             let (name, value) = extra[1..].split_once('=').unwrap();
             let into = if extra.starts_with('$') {
-                &mut given.environment
+                &mut source.environment
             } else {
-                &mut given.files
+                &mut source.files
             };
             into.insert(name.to_owned(), value.to_owned());
         }
         let answer = fields.last().unwrap();
-        let outcome = parse(&fields[0], "m.conf", &mut given);
+        let outcome = parse(&fields[0], "m.conf", &mut source);
         if !agrees(&outcome, answer) {
-            wrong.push(format!("{:?}\n  nats-server: {answer}\n  ours: {outcome:?}", fields[0]));
+            mismatches.push(format!(
+                "{:?}\n  nats-server: {answer}\n  ours: {outcome:?}",
+                fields[0]
+            ));
         }
     }
     assert!(lines.len() > 400, "{} cases", lines.len());
-    let n = wrong.len();
+    let n = mismatches.len();
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{n} of {} differ:\n{}",
         lines.len(),
-        wrong.join("\n")
+        mismatches.join("\n")
     );
 }
 
 #[test]
-fn committed_corpus_holds() {
+fn committed_corpus_passes() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
     let mut files = 0;
     for entry in std::fs::read_dir(folder).unwrap() {
@@ -281,44 +284,44 @@ fn committed_corpus_holds() {
 
 proptest::proptest! {
     #[test]
-    fn any_text_is_answered(text in "[a-c0-9{}\\[\\]()\"'=:,;#$\\\\ .\n-]{0,60}") {
+    fn arbitrary_text_does_not_panic(text in "[a-c0-9{}\\[\\]()\"'=:,;#$\\\\ .\n-]{0,60}") {
         fuzz_one(text.as_bytes());
     }
 
     #[test]
-    fn any_bytes_are_answered(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..60)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..60)) {
         fuzz_one(&bytes);
     }
 }
 
 #[test]
 fn invalid_characters_are_reported_with_their_line() {
-    let said = |bytes: &[u8]| match parse(&decode(bytes), "c", &mut NoSource) {
+    let outcome = |bytes: &[u8]| match parse(&decode(bytes), "c", &mut NoSource) {
         Ok(_) => "ok".to_owned(),
         Err(error) => error.to_string(),
     };
-    let unreadable = "Parse error on line 2: 'Found invalid UTF-8: save the file as UTF-8'";
-    for (bytes, wanted) in [
+    let invalid_utf8 = "Parse error on line 2: 'Found invalid UTF-8: save the file as UTF-8'";
+    for (bytes, expected) in [
         (&b"# caf\xe9\na: 1 # \xe9\n// \xe9\n"[..], "ok"),
-        (b"a: 1\nb: caf\xe9\n", unreadable),
-        (b"a: 1\nb: \"caf\xe9\"\n", unreadable),
-        (b"a: 1\ncaf\xe9: b\n", unreadable),
-        (b"a: 1\nc { d: [ 'caf\xe9' ] }\n", unreadable),
+        (b"a: 1\nb: caf\xe9\n", invalid_utf8),
+        (b"a: 1\nb: \"caf\xe9\"\n", invalid_utf8),
+        (b"a: 1\ncaf\xe9: b\n", invalid_utf8),
+        (b"a: 1\nc { d: [ 'caf\xe9' ] }\n", invalid_utf8),
         (b"a: \"\\xe9\"\n", "ok"),
     ] {
-        assert_eq!(said(bytes), wanted, "{}", String::from_utf8_lossy(bytes));
+        assert_eq!(outcome(bytes), expected, "{}", String::from_utf8_lossy(bytes));
     }
-    let curly = said("a: 1\nb: “secret”\n".as_bytes());
+    let curly = outcome("a: 1\nb: “secret”\n".as_bytes());
     assert!(
         curly.starts_with("Parse error on line 2: 'Found the curly quote “: "),
         "{curly}"
     );
-    assert_eq!(said("a: \"“quoted”\"\n".as_bytes()), "ok");
+    assert_eq!(outcome("a: \"“quoted”\"\n".as_bytes()), "ok");
     assert_eq!(kind("\u{a0}north\u{a0}"), Kind::Text("north".into()));
 }
 
 #[test]
-fn errors_show_no_value_of_a_map() {
+fn errors_omit_the_contents_of_maps_and_lists() {
     let tree = tree("a { password: secret, b: [secret, word] }, c: [secret]");
     assert_eq!(tree["a"].go_value(), "map[b:… password:…]");
     assert_eq!(tree["c"].go_value(), "[…]");

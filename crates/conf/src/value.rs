@@ -121,9 +121,9 @@ impl Value {
 
 /// Formats a float like Go's `%v`: with a two-digit exponent from 1e6 up and below 1e-4.
 fn go_float(n: f64) -> String {
-    let shown = format!("{n:e}");
-    let Some((digits, exponent)) = shown.split_once('e') else {
-        return shown;
+    let formatted = format!("{n:e}");
+    let Some((digits, exponent)) = formatted.split_once('e') else {
+        return formatted;
     };
     match exponent.parse::<i32>() {
         Ok(exponent) if !(-4..6).contains(&exponent) => {

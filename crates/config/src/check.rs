@@ -12,7 +12,7 @@ use crate::options::Options;
 pub struct StartError(pub String);
 
 /// Returns why `text` is not a valid `host` or `host:port`. An IPv6 host needs brackets.
-pub(crate) fn address_fault(text: &str) -> Option<&'static str> {
+pub(crate) fn address_error(text: &str) -> Option<&'static str> {
     let (host, rest) = match text.strip_prefix('[').map(|inner| inner.split_once(']')) {
         Some(None) => return Some("missing ']' in address"),
         Some(Some(parts)) => parts,
@@ -30,7 +30,7 @@ pub(crate) fn address_fault(text: &str) -> Option<&'static str> {
 }
 
 /// Checks that a domain is a single subject token.
-fn domain(name: &str) -> Result<(), StartError> {
+fn check_domain(name: &str) -> Result<(), StartError> {
     let derived = format!("$JS.{name}.API.>");
     if !name.is_empty() && !is_valid_subject(derived.as_bytes()) {
         let derived = quoted(derived);
@@ -46,7 +46,7 @@ fn domain(name: &str) -> Result<(), StartError> {
 }
 
 /// Checks the accounts of `default_domains`: each exists, has no JetStream of its own, and is not the system account.
-fn default_domains(options: &Options, has_operators: bool) -> Result<(), StartError> {
+fn check_default_domains(options: &Options, has_operators: bool) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     let domains = &options.default_domains;
     for (name, domain) in domains.iter().filter(|(name, _)| *name != "$G") {
@@ -86,21 +86,21 @@ fn default_domains(options: &Options, has_operators: bool) -> Result<(), StartEr
 }
 
 /// Checks that the `no_auth_user` exists.
-pub(crate) fn no_auth_user(options: &Options, name: &str) -> Result<(), StartError> {
+pub(crate) fn check_no_auth_user(options: &Options, name: &str) -> Result<(), StartError> {
     let accounts = options.accounts.iter().flat_map(|account| &account.users);
     let mut users = options.authorization.users.iter().chain(accounts).peekable();
-    let why = if users.peek().is_none() {
+    let reason = if users.peek().is_none() {
         "present, but users/nkeys are not defined"
     } else if !users.any(|u| u.name == name || u.nkey.as_deref() == Some(name)) {
         "not present as user or nkey in authorization block or account configuration"
     } else {
         return Ok(());
     };
-    Err(StartError(format!("no_auth_user: {} {why}", quoted(name))))
+    Err(StartError(format!("no_auth_user: {} {reason}", quoted(name))))
 }
 
 /// Checks that every user can log in, and that the `no_auth_user` and the system account exist.
-fn logins(options: &Options) -> Result<(), StartError> {
+fn check_logins(options: &Options) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     // The file parser already rejects this, but flags can introduce it.
     if options.accounts.iter().any(|account| !account.users.is_empty()) {
@@ -111,7 +111,7 @@ fn logins(options: &Options) -> Result<(), StartError> {
         }
     }
     if let Some(name) = &options.no_auth_user {
-        no_auth_user(options, name)?;
+        check_no_auth_user(options, name)?;
     }
     let system = &options.system_account;
     let known = ["", "$SYS", "$G"].contains(&system.as_str());
@@ -133,12 +133,12 @@ pub fn check(options: &Options) -> Result<(), StartError> {
 pub(crate) fn check_in_mode(options: &Options, has_operators: bool) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     let limits = &options.limits;
-    let shown = |ns: u64| Nanos(i64::try_from(ns).unwrap_or(i64::MAX));
+    let nanos = |ns: u64| Nanos(i64::try_from(ns).unwrap_or(i64::MAX));
     if limits.lame_duck_grace_ns >= limits.lame_duck_duration_ns {
         return fail(format!(
             "lame duck grace period ({}) should be strictly lower than lame duck duration ({})",
-            shown(limits.lame_duck_grace_ns),
-            shown(limits.lame_duck_duration_ns)
+            nanos(limits.lame_duck_grace_ns),
+            nanos(limits.lame_duck_duration_ns)
         ));
     }
     if limits.max_payload_bytes > limits.max_pending_bytes {
@@ -150,9 +150,9 @@ pub(crate) fn check_in_mode(options: &Options, has_operators: bool) -> Result<()
     if options.server_name.contains(' ') {
         return fail("server name cannot contain spaces".into());
     }
-    logins(options)?;
-    default_domains(options, has_operators)?;
-    domain(&options.jetstream.domain)?;
+    check_logins(options)?;
+    check_default_domains(options, has_operators)?;
+    check_domain(&options.jetstream.domain)?;
     if let Some(first) = options.unsupported.first() {
         return fail(format!(
             "{}: {:?} is not supported by this version of natterjack, and ignoring it would not be safe",
@@ -167,23 +167,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_domain_is_refused_in_nats_servers_words() {
-        for (name, wanted) in [
+    fn invalid_domains_get_nats_server_error_texts() {
+        for (name, expected) in [
             ("a.b", "may not contain ., * or >"),
             ("*", "may not contain ., * or >"),
             (">", "derived \"$JS.>.API.>\" is not a valid subject"),
             ("a b", "derived \"$JS.a b.API.>\" is not a valid subject"),
         ] {
-            let error = domain(name).unwrap_err().to_string();
-            assert_eq!(error, format!("invalid domain name: {wanted}"));
+            let error = check_domain(name).unwrap_err().to_string();
+            assert_eq!(error, format!("invalid domain name: {expected}"));
         }
-        assert_eq!((domain(""), domain("hub")), (Ok(()), Ok(())));
+        assert_eq!((check_domain(""), check_domain("hub")), (Ok(()), Ok(())));
     }
 
     #[test]
-    fn default_domains_are_refused_in_nats_servers_words() {
+    fn invalid_default_domains_get_nats_server_error_texts() {
         let accounts = "accounts { A { users: [] }, B { jetstream: enabled } }\n";
-        for (text, wanted) in [
+        for (text, expected) in [
             (
                 "default_js_domain { B: hub }",
                 "default_js_domain contains account name \"B\" with enabled JetStream",
@@ -210,8 +210,8 @@ mod tests {
                 Options::default(),
             );
             let checked = check(&loaded.unwrap().options);
-            let said = checked.err().map(|e| e.to_string()).unwrap_or_default();
-            assert_eq!(said, wanted, "{text}");
+            let message = checked.err().map(|e| e.to_string()).unwrap_or_default();
+            assert_eq!(message, expected, "{text}");
         }
     }
 }

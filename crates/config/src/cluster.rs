@@ -2,15 +2,15 @@
 
 use natterjack_auth::SubjectRules;
 
-use crate::link::{RttThresholds, Writes};
+use crate::link::{RttThresholds, WritePolicy};
 use crate::options::Secret;
 use crate::tls::Tls;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The port for route URLs without one.
-const PORT: u16 = 6222;
+const DEFAULT_PORT: u16 = 6222;
 /// The default number of routes to each other server.
-const POOL: usize = 3;
+const DEFAULT_POOL_SIZE: usize = 3;
 /// The maximum ping interval of a route, in nanoseconds, regardless of the configuration.
 pub const PING_INTERVAL_NS_MAX: u64 = 30 * SECOND_NS;
 
@@ -36,12 +36,12 @@ impl RouteUrl {
     /// Parses `nats://user:password@host:port`. Everything but the host is optional.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        Self::read(text, PORT)
+        Self::parse_with_port(text, DEFAULT_PORT)
     }
 
     /// Like [`Self::parse`], with `default_port` for URLs without a port. Any scheme is accepted, and only `tls` has an
     /// effect.
-    pub(crate) fn read(text: &str, usual: u16) -> Option<Self> {
+    pub(crate) fn parse_with_port(text: &str, default_port: u16) -> Option<Self> {
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").unwrap_or(("nats", text));
         let is_scheme = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
@@ -56,16 +56,19 @@ impl RouteUrl {
         };
         let (host, port) = match address.rsplit_once(':') {
             // An IPv6 address without a port.
-            Some((host, _)) if host.contains(':') && !host.ends_with(']') => (address, usual),
+            Some((host, _)) if host.contains(':') && !host.ends_with(']') => (address, default_port),
             Some((host, port)) => (host, port.parse().ok()?),
-            None => (address, usual),
+            None => (address, default_port),
         };
         let host = host.trim_matches(['[', ']']);
         if host.trim_matches(':').is_empty() || host.contains(|c: char| c.is_whitespace() || c == '"') {
             return None;
         }
         let (user, password) = match login.map(|login| login.split_once(':').unwrap_or((login, ""))) {
-            Some((user, password)) => (Some(decoded(user)), Some(Secret::new(decoded(password)))),
+            Some((user, password)) => (
+                Some(percent_decode(user)),
+                Some(Secret::new(percent_decode(password))),
+            ),
             None => (None, None),
         };
         Some(Self {
@@ -95,7 +98,7 @@ pub(crate) fn address(host: &str, port: u16) -> String {
 }
 
 /// Decodes percent escapes such as `%41`; invalid ones are kept as they are.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let [first, left @ ..] = rest {
@@ -262,7 +265,7 @@ impl Default for Cluster {
             connect_backoff: false,
             import: SubjectRules::default(),
             export: SubjectRules::default(),
-            pool_size: POOL,
+            pool_size: DEFAULT_POOL_SIZE,
             accounts: Vec::new(),
             compression: "accept".into(),
             rtt_thresholds: RttThresholds::default(),
@@ -278,8 +281,8 @@ impl Default for Cluster {
 impl Cluster {
     /// `write_deadline` and `write_timeout` of routes.
     #[must_use]
-    pub const fn writes(&self) -> Writes {
-        Writes {
+    pub const fn write_policy(&self) -> WritePolicy {
+        WritePolicy {
             deadline_ns: self.write_deadline_ns,
             retry: self.write_retry,
         }
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn route_urls_are_read_as_people_write_them() {
+    fn route_urls_are_parsed_leniently() {
         let plain = |address: &str| Some((address.to_owned(), None, false));
         assert_eq!(read("nats://h:1"), plain("h:1"));
         assert_eq!(read("nats-route://h"), plain("h:6222"));
@@ -331,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_with_jetstream_may_have_a_port_of_their_own() {
+    fn raft_traffic_may_have_its_own_port() {
         let address = |raft_host: &str, raft_port| {
             let cluster = Cluster {
                 host: "h".into(),

@@ -11,7 +11,7 @@ use crate::table::{Reload, Section, jetstream, operator, presentation, server, t
 /// Substrings of key names whose values are secret.
 const SECRETS: [&str; 6] = ["pass", "token", "key", "seed", "secret", "jwt"];
 /// Keys that contain such a substring but are not secret.
-const OPEN: [&str; 3] = ["key_file", "verify_and_map", "trusted_keys"];
+const NOT_SECRET: [&str; 3] = ["key_file", "verify_and_map", "trusted_keys"];
 const HIDDEN: &str = "(not shown)";
 
 type Map = BTreeMap<String, Value>;
@@ -25,8 +25,8 @@ struct Line {
 }
 
 /// Formats a value on one line. Blocks and lists are summarized.
-fn shown(key: &str, value: &Value) -> String {
-    let is_secret = SECRETS.iter().any(|word| key.contains(word)) && !OPEN.contains(&key);
+fn format_value(key: &str, value: &Value) -> String {
+    let is_secret = SECRETS.iter().any(|word| key.contains(word)) && !NOT_SECRET.contains(&key);
     match &value.kind {
         _ if is_secret => HIDDEN.to_owned(),
         Kind::Map(map) => format!("{{ {} }}", map.keys().cloned().collect::<Vec<_>>().join(", ")),
@@ -53,13 +53,13 @@ fn explain_section<T>(lines: &mut Vec<Line>, section: &Section<T>, tree: &Map, f
         .split(" { ")
         .filter(|name| !name.is_empty() && !name.starts_with('…'))
         .collect();
-    let written = block(tree, &path);
+    let block_in_file = block(tree, &path);
     for key in section.keys {
         let reload = match key.reload {
-            Reload::Live | Reload::Told(_) => "at once",
+            Reload::Live | Reload::Logged(_) => "at once",
             Reload::Restart(..) => "restart",
-            Reload::Ruled(when) => when,
-            Reload::Later => continue,
+            Reload::Custom(when) => when,
+            Reload::Unsupported => continue,
         };
         let name = path
             .iter()
@@ -67,11 +67,11 @@ fn explain_section<T>(lines: &mut Vec<Line>, section: &Section<T>, tree: &Map, f
             .copied()
             .collect::<Vec<_>>()
             .join(".");
-        let found = written.and_then(|map| {
+        let found = block_in_file.and_then(|map| {
             map.iter()
                 .find(|(given, _)| key.names.iter().any(|name| given.eq_ignore_ascii_case(name)))
         });
-        let (value, origin) = match (flags.given(&name), found) {
+        let (value, origin) = match (flags.flag_for_key(&name), found) {
             (Some((flag, value)), _) => {
                 let value = if SECRETS.iter().any(|word| name.contains(word)) {
                     HIDDEN
@@ -81,7 +81,7 @@ fn explain_section<T>(lines: &mut Vec<Line>, section: &Section<T>, tree: &Map, f
                 (value.to_owned(), format!("flag -{flag}"))
             }
             (None, Some((_, value))) => (
-                shown(key.names[0], value),
+                format_value(key.names[0], value),
                 format!("{}:{}", value.at.file, value.at.line),
             ),
             (None, None) => {

@@ -16,7 +16,7 @@ use crate::presentation::Presentation;
 use crate::sections::{cluster, gateways, leafnodes, links, logins, top, websocket};
 use crate::table::{mqtt, operator, presentation, tls};
 use crate::tls::Encryption;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 use crate::websocket::WebSocket;
 
 /// A loaded configuration and its warnings.
@@ -64,62 +64,62 @@ pub(crate) fn read(
     source: &mut dyn Source,
     mut options: Options,
 ) -> Result<(Loaded, Sections), Vec<String>> {
-    let mut findings = Findings::default();
+    let mut diagnostics = Diagnostics::default();
     let tree = match natterjack_conf::parse(text, file, source) {
         Ok(tree) => tree,
         // An empty file is only a warning: the server starts with its defaults.
         Err(empty @ natterjack_conf::Error::Empty { .. }) => {
-            findings.warnings.push(empty.to_string());
+            diagnostics.warnings.push(empty.to_string());
             BTreeMap::new()
         }
         Err(error) => return Err(vec![error.to_string()]),
     };
     options.config_file = Some(file.to_owned());
     options.config_digest = natterjack_conf::digest(&tree);
-    top::read(&tree, &mut options, &mut findings);
+    top::read(&tree, &mut options, &mut diagnostics);
     let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("cluster"));
     let mut sections = Sections {
-        cluster: block.and_then(|(_, value)| cluster::read(value, &mut findings)),
+        cluster: block.and_then(|(_, value)| cluster::read(value, &mut diagnostics)),
         ..Sections::default()
     };
     let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("gateway"));
-    sections.gateways = block.and_then(|(_, value)| gateways::read(value, &mut findings));
+    sections.gateways = block.and_then(|(_, value)| gateways::read(value, &mut diagnostics));
     let block = tree
         .iter()
         .find(|(name, _)| ["leafnodes", "leaf"].contains(&name.to_lowercase().as_str()));
     if let Some((_, value)) = block {
-        sections.leafnodes = leafnodes::read(value, &mut findings);
+        sections.leafnodes = leafnodes::read(value, &mut diagnostics);
     }
     let block = tree
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case("accounts"));
     if let Some((_, value)) = block {
-        sections.links = links::read(value, &options.accounts, &mut findings);
+        sections.links = links::read(value, &options.accounts, &mut diagnostics);
     }
-    sections.logins = logins::read(&tree, &options.accounts, &mut findings);
+    sections.logins = logins::read(&tree, &options.accounts, &mut diagnostics);
     let block = tree.iter().find(|(name, _)| name.eq_ignore_ascii_case("mqtt"));
     if let Some((_, value)) = block {
-        sections.mqtt = mqtt::read(value, &mut findings);
+        sections.mqtt = mqtt::read(value, &mut diagnostics);
     }
     for (name, value) in &tree {
         if matches!(name.to_lowercase().as_str(), "websocket" | "ws") {
-            sections.websocket = websocket::read(value, &mut findings);
+            sections.websocket = websocket::read(value, &mut diagnostics);
         }
-        tls::TOP.read(name, value, &mut sections.encryption, &mut findings);
-        operator::TOP.read(name, value, &mut sections.operators, &mut findings);
-        presentation::TOP.read(name, value, &mut sections.presentation, &mut findings);
-        presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut findings);
-        presentation::REPORTS.read(name, value, &mut sections.presentation, &mut findings);
+        tls::TOP.read(name, value, &mut sections.encryption, &mut diagnostics);
+        operator::TOP.read(name, value, &mut sections.operators, &mut diagnostics);
+        presentation::TOP.read(name, value, &mut sections.presentation, &mut diagnostics);
+        presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut diagnostics);
+        presentation::REPORTS.read(name, value, &mut sections.presentation, &mut diagnostics);
     }
-    options.unsupported = findings.unsupported;
-    sections.remarks = findings.remarks;
-    if findings.errors.is_empty() {
+    options.unsupported = diagnostics.unsupported;
+    sections.remarks = diagnostics.remarks;
+    if diagnostics.errors.is_empty() {
         let loaded = Loaded {
             options,
-            warnings: findings.warnings,
+            warnings: diagnostics.warnings,
         };
         return Ok((loaded, sections));
     }
-    findings.warnings.extend(findings.errors);
-    Err(findings.warnings)
+    diagnostics.warnings.extend(diagnostics.errors);
+    Err(diagnostics.warnings)
 }

@@ -5,7 +5,7 @@ mod usage;
 pub use usage::USAGE;
 
 use crate::cluster::{Cluster, RouteUrl};
-use crate::known::no_profiler;
+use crate::known::profiler_warning;
 use crate::options::Options;
 use crate::settings::Settings;
 use crate::tls::{KeyPair, Tls};
@@ -197,7 +197,7 @@ pub fn parse(args: &[String]) -> Command {
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         let Some(body) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
-            return word(arg, rest.as_slice());
+            return subcommand(arg, rest.as_slice());
         };
         if body.is_empty() || body.starts_with(['-', '=']) {
             return refused(format!("bad flag syntax: {arg}"));
@@ -265,7 +265,7 @@ fn parse_bool(value: &str) -> Option<bool> {
 }
 
 /// Handles a positional argument, which must be a subcommand.
-fn word(word: &str, rest: &[String]) -> Command {
+fn subcommand(word: &str, rest: &[String]) -> Command {
     match word {
         "version" => Command::Version,
         "help" => Command::Help,
@@ -381,7 +381,7 @@ impl Flags {
     }
 
     /// The flag that was given for a key of the configuration file, with its value.
-    pub(crate) fn given(&self, key: &str) -> Option<(&'static str, &str)> {
+    pub(crate) fn flag_for_key(&self, key: &str) -> Option<(&'static str, &str)> {
         let ids: &[Id] = match key {
             "host" => &[Id::Addr],
             "port" => &[Id::Port],
@@ -478,7 +478,7 @@ impl Flags {
             match id {
                 // An empty address disables a cluster configured in the file.
                 Id::Cluster if value.is_empty() => settings.cluster = None,
-                Id::Cluster => listen(value, settings.cluster.get_or_insert_default())?,
+                Id::Cluster => apply_cluster_url(value, settings.cluster.get_or_insert_default())?,
                 Id::Routes => {
                     let urls = value.split(',').filter(|url| !url.trim().is_empty());
                     let routes = urls.map(|url| {
@@ -496,7 +496,7 @@ impl Flags {
                 Id::HttpsPort => settings.encryption.https_port = port(value),
                 Id::Syslog => settings.presentation.syslog = on,
                 Id::RemoteSyslog => settings.presentation.remote_syslog.clone_from(value),
-                Id::Profile if port(value) != 0 => settings.remarks.push(no_profiler("--profile")),
+                Id::Profile if port(value) != 0 => settings.remarks.push(profiler_warning("--profile")),
                 Id::ConnectRetries => {
                     let retries = value.parse().unwrap_or(0);
                     settings.cluster.get_or_insert_default().connect_retries = retries;
@@ -505,11 +505,11 @@ impl Flags {
             }
         }
         settings.name_cluster();
-        self.encrypt(settings)
+        self.apply_tls(settings)
     }
 
     /// Replaces the file's TLS certificate with the one from the flags, like nats-server's `overrideTLS`.
-    fn encrypt(&self, settings: &mut Settings) -> Result<(), String> {
+    fn apply_tls(&self, settings: &mut Settings) -> Result<(), String> {
         let is_on = |id| self.last(id).and_then(parse_bool);
         let named = [Id::Tls, Id::TlsVerify, Id::TlsCert, Id::TlsKey, Id::TlsCaCert];
         if is_on(Id::Tls) == Some(false) {
@@ -542,8 +542,8 @@ impl Flags {
 }
 
 /// Parses the `nats://user:password@host:port` of `--cluster`; the port may be -1.
-fn listen(text: &str, cluster: &mut Cluster) -> Result<(), String> {
-    let wrong = || {
+fn apply_cluster_url(text: &str, cluster: &mut Cluster) -> Result<(), String> {
+    let invalid = || {
         format!(
             "error parsing --cluster: {}",
             text.rsplit('@').next().unwrap_or_default()
@@ -553,7 +553,7 @@ fn listen(text: &str, cluster: &mut Cluster) -> Result<(), String> {
         Some(rest) => (rest, true),
         None => (text, false),
     };
-    let url = RouteUrl::parse(rest).ok_or_else(wrong)?;
+    let url = RouteUrl::parse(rest).ok_or_else(invalid)?;
     cluster.port = if free { -1 } else { url.port.into() };
     cluster.host = url.host;
     if url.user.is_some() {
@@ -603,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_as_in_nats_server() {
+    fn errors_match_nats_server() {
         let text = |line: &str| match run(line) {
             Command::Refused { text, status, .. } => (text, status),
             other => panic!("{other:?}"),

@@ -2,16 +2,16 @@
 
 use crate::check::StartError;
 use crate::cluster::{Cluster, RouteUrl};
-use crate::link::Writes;
+use crate::link::WritePolicy;
 use crate::options::{Options, Secret};
-use crate::reload::{NotReloadable, same_block};
+use crate::reload::{NotReloadable, require_block_unchanged};
 use crate::tls::Tls;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The default authentication timeout, in nanoseconds.
 pub(crate) const AUTH_TIMEOUT_NS: u64 = 2 * SECOND_NS;
 /// The port for gateway URLs without one.
-const PORT: u16 = 7222;
+const DEFAULT_PORT: u16 = 7222;
 
 /// The `gateway` block. All servers of a cluster use the same name, and each has its own listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Gateways {
     /// Whether clusters that are not in `remotes` are refused.
     pub reject_unknown: bool,
     /// When a stalled connection is closed.
-    pub writes: Writes,
+    pub write_policy: WritePolicy,
     /// Other clusters to connect to.
     pub remotes: Vec<Remote>,
 }
@@ -59,7 +59,7 @@ impl Default for Gateways {
             connect_retries: 0,
             connect_backoff: false,
             reject_unknown: false,
-            writes: Writes::default(),
+            write_policy: WritePolicy::default(),
             remotes: Vec::new(),
         }
     }
@@ -81,13 +81,13 @@ impl Remote {
     /// Parses a gateway URL.
     #[must_use]
     pub fn url(text: &str) -> Option<RouteUrl> {
-        RouteUrl::read(text, PORT)
+        RouteUrl::parse_with_port(text, DEFAULT_PORT)
     }
 }
 
 impl Gateways {
     /// Whether the gateway is enabled. nats-server ignores a block that has neither a name nor a port.
-    pub(crate) const fn is_on(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         !self.name.is_empty() || self.port != 0
     }
 
@@ -104,11 +104,11 @@ impl Gateways {
             let has_tls: (bool, Vec<bool>) = (has_tls.0, has_tls.1.collect());
             let mut rest = gateways.clone();
             rest.tls = None;
-            rest.writes = Writes::default();
+            rest.write_policy = WritePolicy::default();
             rest.remotes.iter_mut().for_each(|remote| remote.tls = None);
             (has_tls, rest)
         };
-        same_block("Gateway", &old.map(rest), &new.map(rest))
+        require_block_unchanged("Gateway", &old.map(rest), &new.map(rest))
     }
 
     /// Validates the block before the server starts, with nats-server's error texts.
@@ -172,10 +172,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_refused_in_nats_servers_words() {
+    fn invalid_blocks_get_nats_server_error_texts() {
         let within = |more: &str| format!("gateway {{ name: A, port: 7222, {more} }}");
         let b = "gateways: [ { name: B, url: \"nats://h:1\" } ]";
-        for (text, wanted) in [
+        for (text, expected) in [
             ("gateway { port: 7222 }".into(), "gateway has no name"),
             (
                 "gateway { name: A }".into(),
@@ -224,7 +224,7 @@ mod tests {
                 "leaf nodes and gateways (both being defined) require a system account to also be configured",
             ),
         ] {
-            assert_eq!(read(&text).unwrap_err(), wanted, "{text}");
+            assert_eq!(read(&text).unwrap_err(), expected, "{text}");
         }
     }
 

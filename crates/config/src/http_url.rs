@@ -70,7 +70,7 @@ impl HttpUrl {
 
     /// The quoted URL of the account `key` for log lines, without credentials.
     #[must_use]
-    pub fn shown(&self, key: &str) -> String {
+    pub fn redacted(&self, key: &str) -> String {
         let scheme = if self.tls { "https" } else { "http" };
         quoted(format!("{scheme}://{}{}{key}", self.address(), self.path))
     }
@@ -81,8 +81,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read_as_people_write_them() {
-        for (text, wanted) in [
+    fn urls_are_parsed_leniently() {
+        for (text, expected) in [
             (
                 "http://localhost:9090/jwt/v1/accounts/",
                 "\"http://localhost:9090/jwt/v1/accounts/A\"",
@@ -95,7 +95,7 @@ mod tests {
             ("http://[::1]/x", "\"http://[::1]:80/x/A\""),
         ] {
             let server = HttpUrl::parse(text).unwrap();
-            assert_eq!(server.shown("A"), wanted);
+            assert_eq!(server.redacted("A"), expected);
             assert!(!format!("{server:?}").contains("hidden"));
         }
         for text in [

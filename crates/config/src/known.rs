@@ -2,11 +2,11 @@
 
 use natterjack_conf::Value;
 
-use crate::table::{asks, cluster, presentation};
-use crate::walk::Findings;
+use crate::table::{cluster, is_enabled, presentation};
+use crate::walk::Diagnostics;
 
 /// Keys that belong to [`crate::Settings`] rather than to [`crate::Options`].
-const READ_APART: &[&str] = &[
+const SETTINGS_KEYS: &[&str] = &[
     "tls",
     "https",
     "https_port",
@@ -44,20 +44,20 @@ const READ_APART: &[&str] = &[
 ];
 
 /// The warning that a profiling option, such as `prof_port`, is ignored.
-pub(crate) fn no_profiler(name: &str) -> String {
+pub(crate) fn profiler_warning(name: &str) -> String {
     format!("{name:?} is ignored: there is no Go profiler")
 }
 
 /// Handles a top-level `key` that is not part of `Options`: records it as unsupported unless it is switched off.
 /// Returns `false` if the key is unknown.
-pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool {
+pub(crate) fn handle_key(key: &str, value: &Value, findings: &mut Diagnostics) -> bool {
     if matches!(key, "prof_port" | "prof_block_rate") {
-        if asks(value) {
-            findings.remark(value, &no_profiler(key));
+        if is_enabled(value) {
+            findings.remark(value, &profiler_warning(key));
         }
         return true;
     }
-    if !READ_APART.contains(&key) {
+    if !SETTINGS_KEYS.contains(&key) {
         return presentation::REPORTS.has(key);
     }
     // Checked here, not where the block is read, to report errors in the order of the top-level keys.
@@ -68,8 +68,8 @@ pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool
             }
         }
     }
-    if asks(value) && !(key == "remote_syslog" && value.as_text() == Some("")) {
-        findings.not_yet(key, value);
+    if is_enabled(value) && !(key == "remote_syslog" && value.as_text() == Some("")) {
+        findings.add_unsupported(key, value);
     }
     true
 }

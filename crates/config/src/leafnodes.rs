@@ -6,7 +6,7 @@ use natterjack_auth::{GLOBAL_ACCOUNT, User};
 
 use crate::check::StartError;
 use crate::cluster::{Compression, RouteUrl};
-use crate::link::{RttThresholds, Writes};
+use crate::link::{RttThresholds, WritePolicy};
 use crate::options::{Options, Secret};
 pub use crate::reload::Hubs;
 use crate::reload::leafnode_changes;
@@ -16,9 +16,9 @@ const SECOND_NS: u64 = 1_000_000_000;
 /// The default authentication timeout, in nanoseconds.
 pub(crate) const AUTH_TIMEOUT_NS: u64 = 2 * SECOND_NS;
 /// The port for remote URLs without one.
-const PORT: u16 = 7422;
+const DEFAULT_PORT: u16 = 7422;
 /// The path at which hubs accept leaf nodes over WebSocket.
-const PATH: &str = "leafnode";
+const WEBSOCKET_PATH: &str = "leafnode";
 /// The lowest allowed value of `min_version`.
 pub(crate) const MIN_VERSION: [u64; 3] = [2, 8, 0];
 
@@ -59,7 +59,7 @@ pub struct LeafNodes {
     /// The round-trip times at which `s2_auto` changes its level on accepted connections.
     pub rtt_thresholds: RttThresholds,
     /// When a stalled connection is closed, in both directions.
-    pub writes: Writes,
+    pub write_policy: WritePolicy,
     /// Whether interest is not propagated between leaf nodes.
     pub isolate: bool,
     /// Hubs that this server is a leaf node of.
@@ -85,7 +85,7 @@ impl Default for LeafNodes {
             min_version: String::new(),
             compression: "s2_auto".into(),
             rtt_thresholds: RttThresholds::default(),
-            writes: Writes::default(),
+            write_policy: WritePolicy::default(),
             isolate: false,
             remotes: Vec::new(),
         }
@@ -221,7 +221,7 @@ impl Remote {
     /// Describes the remote as nats-server's log does.
     #[must_use]
     pub fn named(&self) -> String {
-        let urls: Vec<_> = self.urls.iter().map(Self::shown).collect();
+        let urls: Vec<_> = self.urls.iter().map(Self::redacted_url).collect();
         let login = match (self.credentials.as_str(), &self.nkey) {
             ("", None) => String::new(),
             ("", Some(_)) => ", nkey=\"[REDACTED]\"".to_owned(),
@@ -231,7 +231,7 @@ impl Remote {
     }
 
     /// Formats a URL without its credentials.
-    fn shown(url: &RouteUrl) -> String {
+    fn redacted_url(url: &RouteUrl) -> String {
         let scheme = match (url.websocket.is_some(), url.tls) {
             (true, true) => "wss",
             (true, false) => "ws",
@@ -249,17 +249,17 @@ impl Remote {
         let plain = match scheme.to_ascii_lowercase().as_str() {
             "ws" => "nats",
             "wss" => "tls",
-            _ => return RouteUrl::read(text, PORT),
+            _ => return RouteUrl::parse_with_port(text, DEFAULT_PORT),
         };
-        let mut url = RouteUrl::read(&format!("{plain}://{rest}"), PORT)?;
+        let mut url = RouteUrl::parse_with_port(&format!("{plain}://{rest}"), DEFAULT_PORT)?;
         let path = rest.split(['?', '#']).next().unwrap_or_default();
-        let above = path
+        let base_path = path
             .split_once('/')
             .map_or("", |(_, path)| path.trim_matches('/'));
-        let is_text = above.bytes().all(|byte| byte.is_ascii_graphic());
-        url.websocket = is_text.then(|| match above {
-            "" => format!("/{PATH}"),
-            above => format!("/{above}/{PATH}"),
+        let is_text = base_path.bytes().all(|byte| byte.is_ascii_graphic());
+        url.websocket = is_text.then(|| match base_path {
+            "" => format!("/{WEBSOCKET_PATH}"),
+            base_path => format!("/{base_path}/{WEBSOCKET_PATH}"),
         });
         url.websocket.is_some().then_some(url)
     }
@@ -335,8 +335,8 @@ impl LeafNodes {
             remote.is_by_websocket() && remote.urls.iter().any(|url| url.websocket.is_none())
         };
         if let Some(mixed) = self.remotes.iter().find(is_mixed) {
-            let shown = mixed.urls.iter().map(Remote::shown);
-            let urls: Vec<_> = shown.map(|url| format!("{url:?}")).collect();
+            let redacted = mixed.urls.iter().map(Remote::redacted_url);
+            let urls: Vec<_> = redacted.map(|url| format!("{url:?}")).collect();
             let urls = urls.join(" ");
             return fail(format!(
                 "remote leaf node configuration cannot have a mix of websocket and non-websocket urls: [{urls}]"

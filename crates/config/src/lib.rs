@@ -17,6 +17,7 @@
 
 mod check;
 pub mod cluster;
+mod compat;
 mod explain;
 mod file;
 pub mod flags;

@@ -3,12 +3,12 @@
 use natterjack_conf::{Kind, Value};
 
 use crate::cluster::Compression;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// `write_deadline` and `write_timeout` of a `cluster`, `gateway` or `leafnodes` block.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Writes {
+pub struct WritePolicy {
     /// `write_deadline`, nanoseconds.
     pub deadline_ns: Option<u64>,
     /// `write_timeout`: `true` for `retry`, `false` for `close`.
@@ -16,7 +16,7 @@ pub struct Writes {
 }
 
 /// Parses a `write_timeout` into [`WritePolicy::retry`].
-pub(crate) fn write_timeout(value: &Value, f: &mut Findings) -> Option<bool> {
+pub(crate) fn write_timeout(value: &Value, f: &mut Diagnostics) -> Option<bool> {
     match f.text(value)?.as_str() {
         "retry" => Some(true),
         "close" => Some(false),
@@ -56,7 +56,7 @@ impl RttThresholds {
     }
 
     /// Reads the list `rtt_thresholds`.
-    pub(crate) fn read(value: &Value, f: &mut Findings) -> Self {
+    pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Self {
         let Kind::List(items) = &value.kind else {
             f.mismatch(value, "[]interface {}");
             return Self::default();
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn thresholds_choose_the_level() {
-        for (times, wanted) in [
+        for (times, expected) in [
             (&[10, 20, 30][..], [Uncompressed, Fast, Better, Best]),
             (&[10, 20, 30, 35], [Uncompressed, Fast, Better, Best]),
             (&[10], [Uncompressed; 4]),
@@ -107,7 +107,7 @@ mod tests {
             let thresholds = RttThresholds::new(times).unwrap();
             assert_eq!(
                 [10, 20, 30, 40].map(|ns| thresholds.mode(ns)),
-                wanted,
+                expected,
                 "{times:?}"
             );
         }

@@ -21,7 +21,7 @@ pub struct Logins {
 }
 
 /// Formats a list of keys as Go does.
-fn shown(keys: &[&String]) -> String {
+fn format_keys(keys: &[&String]) -> String {
     let keys: Vec<String> = keys.iter().map(|key| format!("{key:?}")).collect();
     format!("[{}]", keys.join(" "))
 }
@@ -30,10 +30,10 @@ impl Logins {
     /// Lists the changes of a reload to `new`, as lines for the log.
     #[must_use]
     pub fn changes(&self, new: &Self) -> Vec<String> {
-        let missing = |here: &'_ Self, there: &Self| {
-            let keys = here.proxies.trusted.iter();
-            let keys: Vec<_> = keys.filter(|key| !there.proxies.trusted.contains(key)).collect();
-            (!keys.is_empty()).then(|| shown(&keys))
+        let missing = |from: &'_ Self, to: &Self| {
+            let keys = from.proxies.trusted.iter();
+            let keys: Vec<_> = keys.filter(|key| !to.proxies.trusted.contains(key)).collect();
+            (!keys.is_empty()).then(|| format_keys(&keys))
         };
         let removed =
             missing(self, new).map(|keys| format!("Reloaded: proxies trusted keys {keys} were removed"));

@@ -2,7 +2,7 @@
 
 use crate::check::StartError;
 use crate::options::Options;
-use crate::reload::{NotReloadable, same};
+use crate::reload::{NotReloadable, require_unchanged};
 use crate::tls::Tls;
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -131,40 +131,44 @@ impl Mqtt {
     /// # Errors
     /// [`NotReloadable`] for the first option that would need a restart.
     pub fn changes(&self, new: &Self) -> Result<Vec<String>, NotReloadable> {
-        same("MQTT.Host", &self.host, &new.host)?;
-        same("MQTT.Port", self.port, new.port)?;
-        same("MQTT.JsDomain", &self.domain, &new.domain)?;
+        require_unchanged("MQTT.Host", &self.host, &new.host)?;
+        require_unchanged("MQTT.Port", self.port, new.port)?;
+        require_unchanged("MQTT.JsDomain", &self.domain, &new.domain)?;
         let mut lines = Vec::new();
-        let mut told = |name: &str, changed: bool, value: String| {
+        let mut log_change = |name: &str, changed: bool, value: String| {
             if changed {
                 lines.push(format!("Reloaded: MQTT {name} = {value}"));
             }
         };
         let ack_wait = natterjack_jsapi::Nanos(new.ack_wait_ns);
-        told(
+        log_change(
             "ack_wait",
             self.ack_wait_ns != new.ack_wait_ns,
             ack_wait.to_string(),
         );
-        let most = new.max_ack_pending;
-        told("max_ack_pending", self.max_ack_pending != most, most.to_string());
+        let max_pending = new.max_ack_pending;
+        log_change(
+            "max_ack_pending",
+            self.max_ack_pending != max_pending,
+            max_pending.to_string(),
+        );
         let replicas = new.stream_replicas;
-        told(
+        log_change(
             "stream_replicas",
             self.stream_replicas != replicas,
             replicas.to_string(),
         );
         let memory = new.consumer_memory_storage;
-        told(
+        log_change(
             "consumer_memory_storage",
             self.consumer_memory_storage != memory,
             memory.to_string(),
         );
         let inactive = new.consumer_inactive_threshold_ns;
-        told(
+        log_change(
             "consumer_inactive_threshold",
             self.consumer_inactive_threshold_ns != inactive,
-            crate::reload::shown(inactive).to_string(),
+            crate::reload::go_duration(inactive).to_string(),
         );
         Ok(lines)
     }
@@ -201,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_in_the_file_are_worded_as_by_nats_server() {
-        for (text, wanted) in [
+    fn invalid_values_get_nats_server_error_texts() {
+        for (text, expected) in [
             ("mqtt: 5", "a.conf:1:0: Expected mqtt to be a map, got int64"),
             (
                 "mqtt { max_ack_pending: 70000 }",
@@ -218,14 +222,14 @@ mod tests {
                 "a.conf:1:23: unknown field \"users\"",
             ),
         ] {
-            assert_eq!(settings(text).unwrap_err(), [wanted], "{text}");
+            assert_eq!(settings(text).unwrap_err(), [expected], "{text}");
         }
     }
 
     #[test]
-    fn a_server_that_could_not_serve_does_not_start() {
+    fn unusable_mqtt_settings_prevent_start() {
         let js = "jetstream: true";
-        for (text, wanted) in [
+        for (text, expected) in [
             (
                 "mqtt { port: 1883 }".to_owned(),
                 "mqtt requires JetStream to be enabled if running in standalone mode",
@@ -254,7 +258,7 @@ mod tests {
             ),
         ] {
             let error = settings(&text).unwrap().check().unwrap_err();
-            assert_eq!(error.0, wanted, "{text}");
+            assert_eq!(error.0, expected, "{text}");
         }
         assert!(settings("mqtt { }").unwrap().check().is_ok());
         let leaf = "mqtt { port: 1883, js_domain: H }, leafnodes { remotes: [ { url: \"nats://h:1\" } ] }";

@@ -51,7 +51,7 @@ impl Resolver {
 
     /// Whether accounts can be fetched or pushed at run time.
     #[must_use]
-    pub const fn is_growing(&self) -> bool {
+    pub const fn is_dynamic(&self) -> bool {
         !matches!(self, Self::Memory)
     }
 }
@@ -127,7 +127,7 @@ fn fail<T>(text: impl Into<String>) -> Result<T, StartError> {
 
 impl Settings {
     /// Rejects settings that conflict with operator mode.
-    fn check_beside_operators(&self, operators: &[Claims<OperatorClaims>]) -> Result<(), StartError> {
+    fn check_operator_conflicts(&self, operators: &[Claims<OperatorClaims>]) -> Result<(), StartError> {
         let (mode, options) = (&self.operators, &self.options);
         if operators.is_empty() {
             return Ok(());
@@ -208,7 +208,7 @@ impl Settings {
             let server = HttpUrl::parse(&format!("{url}/accounts"));
             self.operators.resolver = server.map(Resolver::Url);
         }
-        self.check_beside_operators(&operators)?;
+        self.check_operator_conflicts(&operators)?;
         if let ([operator], "") = (operators.as_slice(), self.options.system_account.as_str()) {
             self.options
                 .system_account
@@ -235,24 +235,24 @@ impl Settings {
         {
             trust = trust.with_provisional_account(&self.options.system_account);
         }
-        self.admit_preloaded(&mut trust, now_s);
+        self.add_preloaded(&mut trust, now_s);
         let system = &self.options.system_account;
         let is_needed = !["", "$SYS", "$G"].contains(&system.as_str());
-        let may_come = self.operators.resolver.as_ref().is_some_and(Resolver::is_growing);
-        let is_valid = |tenant: &Arc<Tenant>| tenant.claims.untimely(now_s).is_none();
-        if is_needed && !may_come && !trust.tenant(system).is_some_and(is_valid) {
-            let why = match self.operators.preload.get(system) {
+        let may_arrive_later = self.operators.resolver.as_ref().is_some_and(Resolver::is_dynamic);
+        let is_valid = |tenant: &Arc<Tenant>| tenant.claims.time_error(now_s).is_none();
+        if is_needed && !may_arrive_later && !trust.tenant(system).is_some_and(is_valid) {
+            let reason = match self.operators.preload.get(system) {
                 Some(_) => "account validation failed",
                 None => "account missing",
             };
-            return fail(format!("error resolving system account: {why}"));
+            return fail(format!("error resolving system account: {reason}"));
         }
-        self.take_on(Arc::new(trust), now_s);
+        self.apply_trust(Arc::new(trust), now_s);
         Ok(())
     }
 
     /// Adds the accounts of `resolver_preload` to `trust`, with remarks on those that are not valid.
-    fn admit_preloaded(&mut self, trust: &mut Trust, now_s: i64) {
+    fn add_preloaded(&mut self, trust: &mut Trust, now_s: i64) {
         for (key, token) in &self.operators.preload {
             let admitted = trust.admit(key, token).and_then(|()| {
                 let claims = trust.tenant(key).map(|tenant| &tenant.claims);
@@ -260,8 +260,8 @@ impl Settings {
                 self.remarks.extend(
                     skipped.map(|error| format!("Error adding subject mapping for account [{key}]: {error}")),
                 );
-                match claims.and_then(|claims| claims.untimely(now_s)) {
-                    Some(why) => Err(vec![why.to_owned()]),
+                match claims.and_then(|claims| claims.time_error(now_s)) {
+                    Some(reason) => Err(vec![reason.to_owned()]),
                     None => Ok(()),
                 }
             });
@@ -275,7 +275,7 @@ impl Settings {
     }
 
     /// Replaces the configured accounts with those of `trust`.
-    pub fn take_on(&mut self, trust: Arc<Trust>, now_s: i64) {
+    pub fn apply_trust(&mut self, trust: Arc<Trust>, now_s: i64) {
         let drafts = trust.drafts(now_s);
         let (links, errors) = Links::gather(&drafts.drafts);
         self.remarks.extend(drafts.refused);
@@ -298,7 +298,7 @@ impl Settings {
 fn account(tenant: &Tenant) -> Account {
     let claims = &tenant.claims.body;
     let limits = &claims.limits;
-    let most = |limit: i64| u64::try_from(limit).ok();
+    let unsigned = |limit: i64| u64::try_from(limit).ok();
     let streams = match limits.tiers.values().find(|tier| tier.is_on()) {
         Some(tier) => Some(jetstream(tier)),
         // Tiers replace the flat limits.
@@ -317,8 +317,8 @@ fn account(tenant: &Tenant) -> Account {
                 .filter(|share| *share > 0)
                 .unwrap_or(100),
         }),
-        max_connections: most(limits.connections),
-        max_subscriptions: most(limits.subscriptions),
+        max_connections: unsigned(limits.connections),
+        max_subscriptions: unsigned(limits.subscriptions),
         max_payload_bytes: usize::try_from(limits.payload).ok(),
     }
 }

@@ -473,13 +473,13 @@ impl Options {
     #[must_use]
     pub fn names_only_the_system_account(&self) -> bool {
         let auth = &self.authorization;
-        let said = auth.is_configured || auth.user.is_some() || auth.token.is_some();
+        let has_auth = auth.is_configured || auth.user.is_some() || auth.token.is_some();
         let system = match self.system_account.as_str() {
             "" => "$SYS",
             name => name,
         };
         let only = self.accounts.len() == 1 && self.accounts[0].name == system;
-        only && !said && self.no_auth_user.is_none() && !self.no_system_account
+        only && !has_auth && self.no_auth_user.is_none() && !self.no_system_account
     }
 
     /// The storage directory: the `store_dir` of the `jetstream` block, or else the top-level one.

@@ -7,7 +7,7 @@ use natterjack_auth::account::Links;
 use natterjack_auth::jwt::Trust;
 use natterjack_conf::Source;
 
-use crate::check::{StartError, address_fault, check_in_mode};
+use crate::check::{StartError, address_error, check_in_mode};
 use crate::cluster::{Cluster, Compression};
 use crate::file;
 use crate::gateways::Gateways;
@@ -21,7 +21,7 @@ use crate::tls::Encryption;
 use crate::websocket::WebSocket;
 
 /// Keys that `Options` alone does not support, but `Settings` does.
-const TAKEN: [&str; 40] = [
+const SUPPORTED_KEYS: [&str; 40] = [
     "authorization.auth_callout",
     "authorization.auth_hook",
     "authorization.proxy_required",
@@ -127,8 +127,8 @@ impl Settings {
     ) -> Result<Vec<String>, Vec<String>> {
         let (loaded, sections) = file::read(text, file, source, std::mem::take(&mut self.options))?;
         self.options = loaded.options;
-        let taken = |key: &str| TAKEN.contains(&key);
-        self.options.unsupported.retain(|known| !taken(&known.key));
+        let is_supported = |key: &str| SUPPORTED_KEYS.contains(&key);
+        self.options.unsupported.retain(|known| !is_supported(&known.key));
         if sections.cluster.is_some() {
             self.cluster = sections.cluster;
         }
@@ -172,7 +172,7 @@ impl Settings {
             websocket.check(&self.options, self.operators.is_on())?;
         }
         let in_cluster = self.cluster.as_ref().is_some_and(|cluster| cluster.port != 0);
-        let is_linked = |leafs: &LeafNodes| leafs.port != 0 || !leafs.remotes.is_empty();
+        let is_linked = |leafnodes: &LeafNodes| leafnodes.port != 0 || !leafnodes.remotes.is_empty();
         let has_leaf_links = self.leafnodes.as_ref().is_some_and(is_linked);
         let has_gateway = self.gateways.as_ref().is_some_and(|gateways| gateways.port != 0);
         self.mqtt
@@ -181,7 +181,10 @@ impl Settings {
             leafnodes.check(&self.options, self.operators.is_on())?;
         }
         if let Some(gateways) = &self.gateways {
-            let has_leafnodes = self.leafnodes.as_ref().is_some_and(|leafs| leafs.port != 0);
+            let has_leafnodes = self
+                .leafnodes
+                .as_ref()
+                .is_some_and(|leafnodes| leafnodes.port != 0);
             gateways.check(&self.options, self.cluster.as_ref(), has_leafnodes)?;
         }
         let Some(cluster) = &self.cluster else {
@@ -238,9 +241,9 @@ impl Settings {
             ),
         ];
         for (name, address) in addresses {
-            if let Some((address, why)) = address.and_then(|text| Some((text, address_fault(text)?))) {
+            if let Some((address, reason)) = address.and_then(|text| Some((text, address_error(text)?))) {
                 return Err(StartError(format!(
-                    "invalid {name} value of {address}, err=address {address}: {why}"
+                    "invalid {name} value of {address}, err=address {address}: {reason}"
                 )));
             }
         }

@@ -11,8 +11,8 @@ pub fn size(bytes: u64) -> String {
     if unit == 0 {
         return format!("{bytes} B");
     }
-    let whole = 1_u128 << (10 * unit);
-    let hundredths = (u128::from(bytes) * 100 + whole / 2) / whole;
+    let unit_bytes = 1_u128 << (10 * unit);
+    let hundredths = (u128::from(bytes) * 100 + unit_bytes / 2) / unit_bytes;
     format!("{}.{:02} {}", hundredths / 100, hundredths % 100, UNITS[unit])
 }
 

@@ -8,9 +8,9 @@ use super::*;
 /// newlines), ` => `, then `ok` or nats-server's lines joined by ` | `. Lines that begin with `~` differ on purpose:
 /// there nats-server prints addresses, panics, or accepts a value that is not a map.
 #[test]
-fn verdicts_are_those_of_nats_server() {
+fn results_match_nats_server() {
     let text = include_str!("../testdata/check.txt");
-    let (mut cases, mut wrong) = (0, Vec::new());
+    let (mut cases, mut mismatches) = (0, Vec::new());
     let sorted = |text: &str| {
         let mut lines: Vec<&str> = text.split(" | ").collect();
         lines.sort_unstable();
@@ -34,15 +34,15 @@ fn verdicts_are_those_of_nats_server() {
         };
         cases += 1;
         if got != sorted(expected) {
-            wrong.push(format!("{config}\n  nats-server: {expected}\n  ours: {got}"));
+            mismatches.push(format!("{config}\n  nats-server: {expected}\n  ours: {got}"));
         }
     }
     assert!(cases > 60, "{cases} cases");
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "{} of {cases} differ:\n{}",
-        wrong.len(),
-        wrong.join("\n")
+        mismatches.len(),
+        mismatches.join("\n")
     );
 }
 
@@ -123,7 +123,7 @@ fn only_the_system_account_leaves_the_server_open() {
 }
 
 #[test]
-fn nothing_is_the_default() {
+fn zero_selects_the_default() {
     let text = "max_payload: 0, max_pending: 0, max_control_line: 0, ping_interval: \"0s\", ping_max: 0
         write_deadline: \"0s\", max_closed_clients: 0";
     let options = load(text, "m.conf", &mut NoSource, Options::default())
@@ -136,7 +136,7 @@ fn nothing_is_the_default() {
 }
 
 #[test]
-fn values_arrive() {
+fn values_are_loaded() {
     let config = "
         port: -1, max_payload: 2MB, write_deadline: \"5s\", ping_interval: \"20s\", server_tags: [a, b]
         authorization { users: [ {user: u, password: p, permissions: {publish: a.>, subscribe: {deny: \"b q\"}, allow_responses: {max: 2, expires: \"1m\"}}} ], timeout: 1.5 }
@@ -215,28 +215,31 @@ fn cluster_sections() {
         refused("cluster { nam: a }"),
         "m.conf:1:10: unknown field \"nam\""
     );
-    let shown = refused("cluster { routes: [ \"nats://u:hidden@h:x\" ] }");
+    let message = refused("cluster { routes: [ \"nats://u:hidden@h:x\" ] }");
     assert!(
-        shown.contains("error parsing route url") && !shown.contains("hidden"),
-        "{shown}"
+        message.contains("error parsing route url") && !message.contains("hidden"),
+        "{message}"
     );
 
-    let stops = |text: &str| read(text).unwrap().0.check().unwrap_err().to_string();
+    let start_error = |text: &str| read(text).unwrap().0.check().unwrap_err().to_string();
     assert!(
-        stops("cluster { name: C, routes: [ \"h:1\" ] }").starts_with("solicited routes require cluster")
+        start_error("cluster { name: C, routes: [ \"h:1\" ] }")
+            .starts_with("solicited routes require cluster")
     );
-    assert!(stops("cluster { port: 6222 }, jetstream: true").contains("`server_name`"));
-    assert!(stops("server_name: n, cluster { port: 6222 }, jetstream: true").contains("`cluster.name`"));
-    assert!(stops("cluster { port: 70000 }").contains("70000"));
+    assert!(start_error("cluster { port: 6222 }, jetstream: true").contains("`server_name`"));
     assert!(
-        stops("cluster { port: 6222, pool_size: -1, accounts: [A] }")
+        start_error("server_name: n, cluster { port: 6222 }, jetstream: true").contains("`cluster.name`")
+    );
+    assert!(start_error("cluster { port: 70000 }").contains("70000"));
+    assert!(
+        start_error("cluster { port: 6222, pool_size: -1, accounts: [A] }")
             .starts_with("pool_size cannot be negative")
     );
-    assert!(stops("cluster { port: 6222, accounts: [A, A] }").contains("duplicate account name \"A\""));
+    assert!(start_error("cluster { port: 6222, accounts: [A, A] }").contains("duplicate account name \"A\""));
 }
 
 #[test]
-fn keys_that_only_take_something_away_give_a_warning() {
+fn safely_ignorable_keys_give_a_warning() {
     let tls = |list: &str| format!("tls {{ cert_file: a, key_file: b, curve_preferences: [{list}] }}");
     for (text, warnings, starts) in [
         ("prof_port: 6060".to_owned(), 1, true),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::ocsp::{Cache, PeerCheck, Stapling};
-use crate::reload::{NotReloadable, same, shown};
+use crate::reload::{NotReloadable, go_duration, require_unchanged};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// How long a handshake may take unless configured otherwise, nanoseconds.
@@ -134,10 +134,10 @@ impl Encryption {
             self.tls.as_ref().unwrap_or(&none),
             new.tls.as_ref().unwrap_or(&none),
         );
-        same("AllowNonTLS", self.allow_non_tls, new.allow_non_tls)?;
-        same("HTTPSPort", self.https_port, new.https_port)?;
-        same("TLSMap", a.map, b.map)?;
-        same("TLSRateLimit", a.rate_limit, b.rate_limit)?;
+        require_unchanged("AllowNonTLS", self.allow_non_tls, new.allow_non_tls)?;
+        require_unchanged("HTTPSPort", self.https_port, new.https_port)?;
+        require_unchanged("TLSMap", a.map, b.map)?;
+        require_unchanged("TLSRateLimit", a.rate_limit, b.rate_limit)?;
         let mut lines = Vec::new();
         // nats-server reloads the files and logs this on every reload.
         if new.tls.is_some() {
@@ -163,7 +163,7 @@ impl Encryption {
             lines.push(format!("Reloaded: Client TLS handshake first: {}", fallback.0));
         }
         if first.1 != fallback.1 {
-            let delay = shown(fallback.1);
+            let delay = go_duration(fallback.1);
             lines.push(format!(
                 "Reloaded: Client TLS handshake first fallback delay: {delay}"
             ));

@@ -9,28 +9,29 @@ use crate::options::Unsupported;
 
 /// Errors, warnings and unsupported keys found so far.
 #[derive(Debug, Default)]
-pub(crate) struct Findings {
+pub(crate) struct Diagnostics {
     pub(crate) errors: Vec<String>,
     pub(crate) warnings: Vec<String>,
     /// Warnings that nats-server does not have. They are logged, but do not fail `-t`.
     pub(crate) remarks: Vec<String>,
     pub(crate) unsupported: Vec<Unsupported>,
     /// Position to report for values of a wrong type, instead of their own.
-    frame: Option<String>,
+    mismatch_position: Option<String>,
 }
 
 /// `file:line:column` of a value.
-pub(crate) fn place(value: &Value) -> String {
+pub(crate) fn position(value: &Value) -> String {
     format!("{}:{}:{}", value.at.file, value.at.line, value.at.column)
 }
 
-impl Findings {
+impl Diagnostics {
     pub(crate) fn error(&mut self, value: &Value, text: impl AsRef<str>) {
-        self.errors.push(format!("{}: {}", place(value), text.as_ref()));
+        self.errors
+            .push(format!("{}: {}", position(value), text.as_ref()));
     }
 
     pub(crate) fn remark(&mut self, value: &Value, text: &str) {
-        self.remarks.push(format!("{}: {text}", place(value)));
+        self.remarks.push(format!("{}: {text}", position(value)));
     }
 
     pub(crate) fn unknown(&mut self, key: &str, value: &Value) {
@@ -39,22 +40,22 @@ impl Findings {
         }
     }
 
-    pub(crate) fn not_yet(&mut self, key: &str, value: &Value) {
+    pub(crate) fn add_unsupported(&mut self, key: &str, value: &Value) {
         self.unsupported.push(Unsupported {
             key: key.to_owned(),
-            place: place(value),
+            place: position(value),
         });
     }
 
     /// Runs `read`, reporting all type mismatches at the position of `value`, as nats-server does for some blocks.
-    pub(crate) fn framed(&mut self, value: &Value, read: impl FnOnce(&mut Self)) {
-        let before = self.frame.replace(place(value));
+    pub(crate) fn with_mismatch_position(&mut self, value: &Value, read: impl FnOnce(&mut Self)) {
+        let before = self.mismatch_position.replace(position(value));
         read(self);
-        self.frame = before;
+        self.mismatch_position = before;
     }
 
     pub(crate) fn mismatch(&mut self, value: &Value, expected: &str) {
-        let at = self.frame.clone().unwrap_or_else(|| place(value));
+        let at = self.mismatch_position.clone().unwrap_or_else(|| position(value));
         let kind = value.go_type();
         self.errors.push(format!(
             "{at}: interface conversion: interface {{}} is {kind}, not {expected}"
@@ -135,7 +136,7 @@ impl Findings {
 
     fn deprecated_duration(&mut self, field: &str, value: &Value) {
         let text = format!("invalid use of field {field:?}: {field} should be converted to a duration");
-        self.warnings.push(format!("{}: {text}", place(value)));
+        self.warnings.push(format!("{}: {text}", position(value)));
     }
 
     /// A duration in Go notation, and nothing else.
@@ -253,7 +254,7 @@ fn storage_size(text: &str) -> Result<i64, String> {
     }
     let end = text.char_indices().next_back().map_or(0, |(at, _)| at);
     let (digits, suffix) = text.split_at(end);
-    let failed = |why: &str| format!("strconv.ParseInt: parsing {digits:?}: {why}");
+    let failed = |reason: &str| format!("strconv.ParseInt: parsing {digits:?}: {reason}");
     let size = digits.parse::<i64>().map_err(|error| match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => failed("value out of range"),
         _ => failed("invalid syntax"),
@@ -269,7 +270,7 @@ fn storage_size(text: &str) -> Result<i64, String> {
         .ok_or_else(|| failed("value out of range"))
 }
 
-impl Findings {
+impl Diagnostics {
     /// Reads a listen address. A bare port leaves `host` unchanged.
     pub(crate) fn address(&mut self, value: &Value, host: &mut String, port: &mut i32) {
         match listen(value) {

@@ -1,6 +1,6 @@
 //! Configuration of the WebSocket listener: its address, allowed origins and logins.
 
-use crate::check::{StartError, no_auth_user};
+use crate::check::{StartError, check_no_auth_user};
 use crate::options::{Options, Secret};
 use crate::tls::Tls;
 
@@ -140,12 +140,12 @@ impl WebSocket {
             check_allowed(text).map_err(StartError)?;
         }
         if let Some(name) = &self.no_auth_user {
-            no_auth_user(options, name)?;
+            check_no_auth_user(options, name)?;
         }
         let mut accounts = options.accounts.iter();
         let has_users = !options.authorization.users.is_empty() || accounts.any(|a| !a.users.is_empty());
         let single = [("username", self.user.is_some()), ("token", self.token.is_some())];
-        if let Some((what, _)) = single.iter().find(|(_, is_there)| has_users && *is_there) {
+        if let Some((what, _)) = single.iter().find(|(_, is_set)| has_users && *is_set) {
             return fail(format!(
                 "websocket authentication {what} not compatible with presence of users/nkeys"
             ));
@@ -163,7 +163,7 @@ impl WebSocket {
             let has_prefix = name
                 .get(..OWN_PREFIX.len())
                 .is_some_and(|start| start.eq_ignore_ascii_case(OWN_PREFIX));
-            let why = if OWN_HEADERS.iter().any(|own| own.eq_ignore_ascii_case(name)) {
+            let reason = if OWN_HEADERS.iter().any(|own| own.eq_ignore_ascii_case(name)) {
                 " not allowed".to_owned()
             } else if has_prefix {
                 format!(", {OWN_PREFIX:?} prefix not allowed")
@@ -173,7 +173,7 @@ impl WebSocket {
             } else {
                 continue;
             };
-            return Err(StartError(format!("websocket: invalid header {name:?}{why}")));
+            return Err(StartError(format!("websocket: invalid header {name:?}{reason}")));
         }
         Ok(())
     }
@@ -190,7 +190,7 @@ struct Origin {
 impl Origin {
     /// Parses the scheme, host and port of a URL. The errors are those of Go's `url.ParseRequestURI`.
     fn parse(text: &str) -> Result<Self, String> {
-        let fail = |why: &str| Err(format!("parse {text:?}: {why}"));
+        let fail = |reason: &str| Err(format!("parse {text:?}: {reason}"));
         if text.is_empty() {
             return fail("empty url");
         }
@@ -205,13 +205,13 @@ impl Origin {
         if address.contains(' ') {
             return fail("invalid character \" \" in host name");
         }
-        let usual = if scheme == "https" { 443 } else { 80 };
+        let default_port = if scheme == "https" { 443 } else { 80 };
         let (host, port) = match address.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => (host, port),
             _ => (address, ""),
         };
         let port = match port.parse() {
-            _ if port.is_empty() => usual,
+            _ if port.is_empty() => default_port,
             Ok(port) => port,
             Err(_) => return fail(&format!("invalid port {:?} after host", format!(":{port}"))),
         };
@@ -225,15 +225,15 @@ impl Origin {
 
 /// Rejects an entry of `allowed_origins` that is not a valid origin.
 fn check_allowed(text: &str) -> Result<(), String> {
-    let origin = Origin::parse(text).map_err(|why| format!("unable to parse allowed origin: {why}"))?;
-    let why = if !matches!(origin.scheme.as_str(), "http" | "https") {
+    let origin = Origin::parse(text).map_err(|reason| format!("unable to parse allowed origin: {reason}"))?;
+    let reason = if !matches!(origin.scheme.as_str(), "http" | "https") {
         "allowed origins must be absolute URLs with http or https scheme"
     } else if origin.host.is_empty() {
         "host is required"
     } else {
         return Ok(());
     };
-    Err(format!("unable to parse allowed origin {text:?}: {why}"))
+    Err(format!("unable to parse allowed origin {text:?}: {reason}"))
 }
 
 #[cfg(test)]
@@ -251,9 +251,9 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_refused_in_nats_servers_words() {
+    fn invalid_blocks_get_nats_server_error_texts() {
         let users = "authorization { users: [ { user: x, password: y } ] }";
-        for (keys, wanted) in [
+        for (keys, expected) in [
             ("", ""),
             ("allowed_origins: [\"http://a.b\", \"https://c:8/x\"]", ""),
             (
@@ -303,7 +303,7 @@ mod tests {
             ),
         ] {
             let text = format!("{users}\nwebsocket {{ port: 8080, no_tls: true, {keys} }}");
-            assert_eq!(checked(&text), wanted, "{keys}");
+            assert_eq!(checked(&text), expected, "{keys}");
             assert_eq!(
                 checked(&format!("ws {{ {keys} }}")),
                 "",
@@ -317,12 +317,12 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_told_apart_by_scheme_host_and_port() {
+    fn origins_are_compared_by_scheme_host_and_port() {
         let mut block = WebSocket {
             same_origin: true,
             ..WebSocket::default()
         };
-        for (origin, host, wanted) in [
+        for (origin, host, expected) in [
             ("", "a", ""),
             ("http://A", "a:80", ""),
             ("HTTP://a/x", "a", ""),
@@ -331,7 +331,7 @@ mod tests {
             ("null", "a", "parse \"null\": invalid URI for request"),
         ] {
             let checked = block.check_origin(origin, host);
-            assert_eq!(checked.err().unwrap_or_default(), wanted, "{origin}");
+            assert_eq!(checked.err().unwrap_or_default(), expected, "{origin}");
         }
         block.same_origin = false;
         block.allowed_origins = vec!["https://b".into()];

@@ -85,7 +85,7 @@ impl Allowances {
     }
 
     /// Other streams under the same limits as `config`.
-    fn beside<'a>(
+    fn others_in_tier<'a>(
         &self,
         config: &StreamConfig,
         streams: &'a dyn Streams,
@@ -105,9 +105,11 @@ impl Allowances {
     /// consumers.
     pub fn check_count(&self, config: &StreamConfig, streams: &dyn Streams) -> Result<(), ApiError> {
         let limits = self.limits(config.num_replicas)?;
-        let most = limits.max_streams;
-        let is_limited = usize::try_from(most).is_ok_and(|most| most > 0);
-        if is_limited && self.beside(config, streams).count() >= usize::try_from(most).unwrap_or(usize::MAX) {
+        let max = limits.max_streams;
+        let is_limited = usize::try_from(max).is_ok_and(|max| max > 0);
+        if is_limited
+            && self.others_in_tier(config, streams).count() >= usize::try_from(max).unwrap_or(usize::MAX)
+        {
             return Err(errors::MAXIMUM_STREAMS_LIMIT);
         }
         check_consumers(config, limits)
@@ -121,23 +123,23 @@ impl Allowances {
     pub fn check_reserved(&self, config: &StreamConfig, streams: &dyn Streams) -> Result<(), ApiError> {
         let limits = self.limits(config.num_replicas)?;
         check_consumers(config, limits)?;
-        let (most, error) = match config.storage {
+        let (max, error) = match config.storage {
             Storage::File => (limits.max_storage, errors::STORAGE_RESOURCES_EXCEEDED),
             Storage::Memory => (limits.max_memory, errors::MEMORY_RESOURCES_EXCEEDED),
         };
-        if most < 0 {
+        if max < 0 {
             return Ok(());
         }
-        let reserved = |of: &StreamConfig, least: i64| {
-            i128::from(of.max_bytes.max(least)) * i128::from(self.copies(of.num_replicas))
+        let reserved = |of: &StreamConfig, min: i64| {
+            i128::from(of.max_bytes.max(min)) * i128::from(self.copies(of.num_replicas))
         };
-        let held = self
-            .beside(config, streams)
+        let reserved_by_others = self
+            .others_in_tier(config, streams)
             .filter(|other| other.storage == config.storage)
             .map(|other| reserved(other, 0))
             .fold(0, i128::saturating_add);
         // A stream without its own limit needs at least one byte.
-        if held.saturating_add(reserved(config, 1)) > most.into() {
+        if reserved_by_others.saturating_add(reserved(config, 1)) > max.into() {
             return Err(error);
         }
         Ok(())
@@ -163,7 +165,7 @@ impl Allowances {
         }
         for used in streams {
             let mut all = Tier::default();
-            count(&mut all, &used);
+            add_usage(&mut all, &used);
             info.memory += all.memory;
             info.storage += all.storage;
             info.reserved_memory += all.reserved_memory;
@@ -172,7 +174,7 @@ impl Allowances {
             info.consumers += all.consumers;
             if self.has_tiers() {
                 let tier = self.tier(used.config.num_replicas);
-                count(info.tiers.entry(tier).or_default(), &used);
+                add_usage(info.tiers.entry(tier).or_default(), &used);
             }
         }
         info
@@ -181,21 +183,21 @@ impl Allowances {
 
 /// A stream may not allow more consumers than its account.
 fn check_consumers(config: &StreamConfig, limits: &Limits) -> Result<(), ApiError> {
-    let (wanted, most) = (config.max_consumers, limits.max_consumers);
-    if wanted > 0 && most > 0 && wanted > most {
+    let (wanted, max) = (config.max_consumers, limits.max_consumers);
+    if wanted > 0 && max > 0 && wanted > max {
         return Err(errors::MAXIMUM_CONSUMERS_LIMIT);
     }
     Ok(())
 }
 
-fn count(tier: &mut Tier, used: &Used<'_>) {
+fn add_usage(tier: &mut Tier, used: &Used<'_>) {
     let reserved = u64::try_from(used.config.max_bytes).unwrap_or(0);
-    let (bytes, promised) = match used.config.storage {
+    let (bytes, reserved_total) = match used.config.storage {
         Storage::File => (&mut tier.storage, &mut tier.reserved_storage),
         Storage::Memory => (&mut tier.memory, &mut tier.reserved_memory),
     };
     *bytes += used.bytes;
-    *promised += reserved;
+    *reserved_total += reserved;
     tier.streams += 1;
     tier.consumers += used.consumers;
 }
@@ -206,9 +208,9 @@ mod tests {
 
     use super::*;
 
-    struct Several(Vec<StreamConfig>);
+    struct StreamList(Vec<StreamConfig>);
 
-    impl Streams for Several {
+    impl Streams for StreamList {
         fn config(&self, name: &str) -> Option<&StreamConfig> {
             self.0.iter().find(|c| c.name == name)
         }
@@ -249,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn a_tier_without_limits_takes_no_stream() {
-        let none = Several(Vec::new());
+    fn a_tier_without_limits_rejects_streams() {
+        let none = StreamList(Vec::new());
         assert_eq!(code(tiered().check_count(&stream("A", 9, -1), &none)), 10120);
         assert_eq!(code(tiered().check_reserved(&stream("A", 2, -1), &none)), 10120);
         assert_eq!(code(tiered().check_count(&stream("A", 0, -1), &none)), 0);
@@ -259,8 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn streams_count_against_their_own_tier_and_only_others() {
-        let held = Several(vec![
+    fn only_other_streams_of_the_same_tier_count() {
+        let held = StreamList(vec![
             stream("A", 1, -1),
             stream("B", 1, 1_500),
             stream("C", 3, 8_000),
@@ -289,7 +291,7 @@ mod tests {
             max_consumers: 3,
             ..Limits::unlimited()
         });
-        let none = Several(Vec::new());
+        let none = StreamList(Vec::new());
         for (wanted, expected) in [(-1, 0), (0, 0), (3, 0), (4, 10026)] {
             let config = StreamConfig {
                 max_consumers: wanted,
@@ -301,13 +303,13 @@ mod tests {
     }
 
     #[test]
-    fn without_tiers_every_copy_counts() {
+    fn without_tiers_every_replica_counts() {
         let limits = Limits {
             max_storage: 10_000,
             ..Limits::unlimited()
         };
         let all = Allowances::of_all(limits);
-        let held = Several(vec![stream("A", 3, 2_000)]);
+        let held = StreamList(vec![stream("A", 3, 2_000)]);
         assert_eq!(code(all.check_reserved(&stream("B", 1, 4_000), &held)), 0);
         assert_eq!(code(all.check_reserved(&stream("B", 1, 4_001), &held)), 10047);
         assert_eq!(code(all.check_reserved(&stream("B", 3, 1_334), &held)), 10047);
@@ -319,7 +321,7 @@ mod tests {
             max_storage: i64::MAX,
             ..Limits::unlimited()
         });
-        let held = Several(vec![stream("A", 1, i64::MAX - 5)]);
+        let held = StreamList(vec![stream("A", 1, i64::MAX - 5)]);
         assert_eq!(code(all.check_reserved(&stream("B", 1, 5), &held)), 0);
         assert_eq!(code(all.check_reserved(&stream("B", 1, 6), &held)), 10047);
         assert_eq!(
@@ -329,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn information_shows_each_tier_as_nats_server_does() {
+    fn account_info_lists_tiers_like_nats_server() {
         let file = stream("B", 1, 1_500);
         let memory = StreamConfig {
             storage: Storage::Memory,
@@ -341,20 +343,20 @@ mod tests {
             consumers,
         };
         let info = tiered().info([used(&file, 1_466, 2), used(&memory, 2_757, 0)]);
-        let shown = String::from_utf8(json::to_vec(&info)).unwrap();
+        let text = String::from_utf8(json::to_vec(&info)).unwrap();
         let sums = r#""memory":2757,"storage":1466,"reserved_memory":0,"reserved_storage":1500,"streams":2,"consumers":2,"#;
         let none = r#""max_memory":0,"max_storage":0,"max_streams":0,"max_consumers":0,"max_ack_pending":0,"memory_max_stream_bytes":0,"storage_max_stream_bytes":0,"max_bytes_required":false"#;
         assert!(
-            shown.starts_with(&format!("{{{sums}\"limits\":{{{none}}}")),
-            "{shown}"
+            text.starts_with(&format!("{{{sums}\"limits\":{{{none}}}")),
+            "{text}"
         );
         assert!(
-            shown.contains(&format!(
+            text.contains(&format!(
                 r#""tiers":{{"R1":{{{sums}"limits":{{"max_memory":-1,"max_storage":2000,"max_streams":3,"#
             )),
-            "{shown}"
+            "{text}"
         );
         let idle = r#""R3":{"memory":0,"storage":0,"reserved_memory":0,"reserved_storage":0,"streams":0,"consumers":0,"limits":{"max_memory":-1,"max_storage":9000,"#;
-        assert!(shown.contains(idle), "{shown}");
+        assert!(text.contains(idle), "{text}");
     }
 }

@@ -78,7 +78,7 @@ impl Default for Packer {
 impl Packer {
     /// Creates a packer whose output continues that of a [paused](Self::pause) one.
     #[must_use]
-    pub fn behind() -> Self {
+    pub fn resume() -> Self {
         Self(Box::new(Writer::new(Vec::new())))
     }
 
@@ -264,8 +264,8 @@ mod tests {
         }
 
         #[test]
-        fn packers_go_on_behind_each_other(first in 0u64..9, second in 0u64..9) {
-            let (mut head, mut rest) = (Packer::default(), Packer::behind());
+        fn a_second_packer_continues_a_paused_archive(first in 0u64..9, second in 0u64..9) {
+            let (mut head, mut rest) = (Packer::default(), Packer::resume());
             for seq in 0..first {
                 head.add(b"a", (0, seq), &[], &[]);
             }
@@ -288,7 +288,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _entries = unpack(&bytes);
         }
     }

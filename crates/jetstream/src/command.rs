@@ -106,23 +106,23 @@ fn take_id(bytes: &mut &[u8]) -> Option<u32> {
 }
 
 /// Opcode of a wrapper that makes the following command conditional on the stream's last sequence.
-const COUNTING: u8 = 11;
+const CONDITIONAL: u8 = 11;
 /// Size of that wrapper, bytes.
-const COUNTING_BYTES: usize = 2 + 8;
+const CONDITION_BYTES: usize = 2 + 8;
 
 impl Command {
     /// Wraps the encoded command `bytes`: it is void unless the stream's last sequence is `last` when it is applied.
     #[must_use]
-    pub(crate) fn counting_on(last: Seq, bytes: &Bytes) -> Bytes {
-        let mut out = vec![VERSION, COUNTING];
+    pub(crate) fn with_expected_last_seq(last: Seq, bytes: &Bytes) -> Bytes {
+        let mut out = vec![VERSION, CONDITIONAL];
         put(&mut out, last.0);
         out.extend_from_slice(bytes);
         Bytes::from(out)
     }
 
     /// Returns the last sequence that an encoded command expects, if it is conditional.
-    pub(crate) fn counted_on(bytes: &[u8]) -> Option<Seq> {
-        let mut rest = bytes.strip_prefix(&[VERSION, COUNTING])?;
+    pub(crate) fn expected_last_seq(bytes: &[u8]) -> Option<Seq> {
+        let mut rest = bytes.strip_prefix(&[VERSION, CONDITIONAL])?;
         take(&mut rest).map(Seq)
     }
 
@@ -194,8 +194,8 @@ impl Command {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         // The caller has already checked the condition.
-        let bytes = match Self::counted_on(bytes) {
-            Some(_) => bytes.get(COUNTING_BYTES..)?,
+        let bytes = match Self::expected_last_seq(bytes) {
+            Some(_) => bytes.get(CONDITION_BYTES..)?,
             None => bytes,
         };
         let (head, mut rest) = bytes.split_first_chunk::<2>()?;
@@ -308,10 +308,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read(op in 0u8..12, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+        fn decoding_arbitrary_bytes_does_not_panic(op in 0u8..12, bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
             let mut text = vec![VERSION, op];
             text.extend(bytes);
-            let _kept = Command::decode(&text);
+            let _decoded = Command::decode(&text);
         }
     }
 }

@@ -64,11 +64,11 @@ pub(crate) fn next(pattern: &str, zone: &str, ts_ns: i64, now_ns: i64) -> Result
         if every < SECOND_NS {
             return Err(BadSchedule::Pattern);
         }
-        let behind = |ts: i64| rounded(ts).saturating_add(every);
-        let at = behind(ts_ns);
-        return plain(if at < now_ns { behind(now_ns) } else { at }, true);
+        let after = |ts: i64| rounded(ts).saturating_add(every);
+        let at = after(ts_ns);
+        return plain(if at < now_ns { after(now_ns) } else { at }, true);
     }
-    let cron = Cron::parse(named(pattern)).ok_or(BadSchedule::Pattern)?;
+    let cron = Cron::parse(expand_alias(pattern)).ok_or(BadSchedule::Pattern)?;
     let zone = zone_of(zone).ok_or(BadSchedule::TimeZone)?;
     let at = cron.next(&zone, ts_ns).ok_or(BadSchedule::Pattern)?;
     let at = if at < now_ns {
@@ -88,11 +88,11 @@ const fn rounded(ns: i64) -> i64 {
 }
 
 /// Formats a time for `Nats-Schedule-Next`.
-pub(crate) fn shown(at_ns: i64) -> String {
+pub(crate) fn format_time(at_ns: i64) -> String {
     GoTime(at_ns.div_euclid(SECOND_NS) * SECOND_NS).to_string()
 }
 
-fn named(pattern: &str) -> &str {
+fn expand_alias(pattern: &str) -> &str {
     match pattern {
         "@yearly" | "@annually" => "0 0 0 1 1 *",
         "@monthly" => "0 0 0 1 * *",
@@ -111,36 +111,36 @@ struct Field {
 }
 
 impl Field {
-    fn parse(text: &str, least: u32, most: u32, names: &[&str]) -> Option<Self> {
+    fn parse(text: &str, min: u32, max: u32, names: &[&str]) -> Option<Self> {
         let mut field = Self { bits: 0, any: false };
         for part in text.split(',') {
-            field.add(part, least, most, names)?;
+            field.add(part, min, max, names)?;
         }
         Some(field)
     }
 
-    fn add(&mut self, part: &str, least: u32, most: u32, names: &[&str]) -> Option<()> {
+    fn add(&mut self, part: &str, min: u32, max: u32, names: &[&str]) -> Option<()> {
         let (range, step) = match part.split_once('/') {
             Some((range, step)) => (range, Some(step.parse::<u32>().ok().filter(|s| *s > 0)?)),
             None => (part, None),
         };
         let value = |text: &str| {
             let lower = text.to_ascii_lowercase();
-            let place = names.iter().position(|name| *name == lower);
-            let number = match place {
-                Some(place) => u32::try_from(place).ok()? + least,
+            let position = names.iter().position(|name| *name == lower);
+            let number = match position {
+                Some(position) => u32::try_from(position).ok()? + min,
                 None => text.parse().ok()?,
             };
-            (least..=most).contains(&number).then_some(number)
+            (min..=max).contains(&number).then_some(number)
         };
         let (first, last) = match range.split_once('-') {
             _ if range == "*" || range == "?" => {
                 self.any |= step.is_none();
-                (least, most)
+                (min, max)
             }
             Some((first, last)) => (value(first)?, value(last)?),
             // A single value with a step runs to the end.
-            None if step.is_some() => (value(range)?, most),
+            None if step.is_some() => (value(range)?, max),
             None => (value(range)?, value(range)?),
         };
         if first > last {
@@ -208,7 +208,7 @@ impl Cron {
         let last = at.year().checked_add(YEARS_MAX)?;
         // A change to or from daylight saving time may move a match before the start; then the next is tried.
         for _ in 0..4 {
-            at = self.fit(at, last)?;
+            at = self.first_match(at, last)?;
             let found = zone.to_timestamp(at).ok()?;
             if found >= start {
                 return i64::try_from(found.as_nanosecond()).ok();
@@ -219,7 +219,7 @@ impl Cron {
     }
 
     /// First matching date and time from `at` on.
-    fn fit(self, mut at: DateTime, last_year: i16) -> Option<DateTime> {
+    fn first_match(self, mut at: DateTime, last_year: i16) -> Option<DateTime> {
         while at.year() <= last_year {
             if !self.month.has(at.month()) {
                 let first = at.date().first_of_month();
@@ -255,7 +255,9 @@ mod tests {
 
     fn due(pattern: &str, zone: &str, from: &str) -> Option<String> {
         let from = ns(from);
-        next(pattern, zone, from, from).ok().map(|due| shown(due.at_ns))
+        next(pattern, zone, from, from)
+            .ok()
+            .map(|due| format_time(due.at_ns))
     }
 
     #[test]
@@ -338,11 +340,11 @@ mod tests {
     fn missed_times_are_skipped() {
         let (then, now) = (ns("2026-01-01T00:00:00Z"), ns("2026-11-20T15:00:10Z"));
         assert_eq!(
-            shown(next("@hourly", "", then, now).unwrap().at_ns),
+            format_time(next("@hourly", "", then, now).unwrap().at_ns),
             "2026-11-20T16:00:00Z"
         );
         assert_eq!(
-            shown(next("@every 1m", "", then, now).unwrap().at_ns),
+            format_time(next("@every 1m", "", then, now).unwrap().at_ns),
             "2026-11-20T15:01:10Z"
         );
         assert_eq!(
@@ -353,7 +355,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read(pattern in "[-*/,?@ a-z0-9]{0,24}", zone in "[A-Za-z/]{0,8}", ts in any::<i64>(), now in any::<i64>()) {
+        fn parsing_arbitrary_text_does_not_panic(pattern in "[-*/,?@ a-z0-9]{0,24}", zone in "[A-Za-z/]{0,8}", ts in any::<i64>(), now in any::<i64>()) {
             let _due = next(&pattern, &zone, ts, now);
         }
     }

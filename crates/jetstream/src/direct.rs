@@ -155,9 +155,9 @@ pub fn answer(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
         store.scan(&filter, from, &mut |passing| {
             let message = passing.message();
             from = message.seq().next();
-            let enough = budget.takes(&message);
+            let is_exhausted = budget.charge(&message);
             messages.push(message);
-            if enough || messages.len() == count {
+            if is_exhausted || messages.len() == count {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
@@ -186,7 +186,7 @@ struct Budget {
 
 impl Budget {
     /// Subtracts a message from the budget; returns whether it was the last that fits.
-    fn takes(&mut self, message: &Message) -> bool {
+    fn charge(&mut self, message: &Message) -> bool {
         let size = (message.subject().len() + message.body().len()) as u64;
         self.requested = self.requested.saturating_sub(size);
         self.allowed = self.allowed.saturating_sub(size + OVERHEAD_BYTES);
@@ -243,9 +243,9 @@ fn multi_last(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
             Err(natterjack_store::LoadError::Lost) => return Err(DAMAGED),
             Err(_) => continue,
         };
-        let enough = budget.takes(&message);
+        let is_exhausted = budget.charge(&message);
         messages.push(message);
-        if enough {
+        if is_exhausted {
             break;
         }
     }

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_account_hash_is_nats_servers() {
+    fn account_hash_matches_nats_server() {
         assert_eq!(Environment::new("$G").account_hash, "szMpdrwD");
     }
 }

@@ -10,6 +10,7 @@ pub mod archive;
 pub mod batching;
 pub mod clock;
 pub mod command;
+mod compat;
 pub mod consumer;
 mod cron;
 pub mod direct;
@@ -29,13 +30,16 @@ pub use allowance::Allowances;
 pub use batching::BatchLimits;
 pub use clock::Now;
 pub use command::Command;
-pub use effect::{Delivery, Effects, Handed, Silent, Stored};
+pub use effect::{Delivery, Effects, SendResult, Silent, Stored};
 pub use environment::Environment;
 pub use group::{
-    Admitted, Form, GroupAct, GroupEvent, GroupKey, GroupServers, Grouped, Outcome, Proposal, SeenConsumer,
-    StreamGroup, Ticket, check_form, pack_messages,
+    Admitted, ConsumerView, Form, GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer, Outcome,
+    Proposal, StreamGroup, Ticket, check_form, pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{GroupAct, Grouped, Handed, SeenConsumer};
 
 /// Former name of [`StreamGroup`].
 #[deprecated(note = "renamed to `StreamGroup`")]

@@ -124,10 +124,10 @@ impl Change {
         let mut out = vec![VERSION];
         match self {
             Self::Create(assignment) => {
-                let made = !assignment.template.is_empty();
-                out.push(if made { 5 } else { 1 });
+                let from_template = !assignment.template.is_empty();
+                out.push(if from_template { 5 } else { 1 });
                 put_assignment(&mut out, assignment);
-                if made {
+                if from_template {
                     put_bytes(&mut out, assignment.template.as_bytes());
                 }
             }
@@ -247,11 +247,11 @@ impl Meta {
 
     /// Names of existing streams that a template created, by time of creation.
     #[must_use]
-    pub fn made_by(&self, account: &str, name: &str) -> Vec<String> {
-        let made = self
+    pub fn streams_of_template(&self, account: &str, name: &str) -> Vec<String> {
+        let from_template = self
             .streams()
             .filter(|a| a.account == account && a.template == name);
-        made.map(|a| a.config.name.clone()).collect()
+        from_template.map(|a| a.config.name.clone()).collect()
     }
 
     /// Replicas on this server: cluster group and local id.
@@ -398,20 +398,20 @@ mod tests {
                 ..Template::default()
             },
         };
-        let made = Assignment {
+        let from_template = Assignment {
             template: "t".into(),
             ..assignment(2)
         };
         let changes = [
             Change::CreateTemplate(Box::new(of)),
-            Change::Create(Box::new(made)),
+            Change::Create(Box::new(from_template)),
             Change::Create(Box::new(assignment(3))),
         ];
         for change in changes {
             assert_eq!(Change::decode(&change.encode()), Some(change.clone()));
             meta.apply(change);
         }
-        assert_eq!(meta.made_by("$G", "t"), ["S2"]);
+        assert_eq!(meta.streams_of_template("$G", "t"), ["S2"]);
         assert_eq!(meta.template("$G", "t").map(|t| t.max_streams), Some(4));
         assert_eq!(Meta::decode(&meta.encode()), Some(meta.clone()));
         let gone = Change::DeleteTemplate("$G".into(), "t".into());
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_have_numbers_of_their_own() {
+    fn replicas_have_local_ids() {
         let mut meta = Meta::default();
         let before = meta.encode();
         let host = LocalEntry::Host(u64::MAX, GroupId(7));
@@ -453,8 +453,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _kept = (LocalEntry::decode(&bytes), Meta::decode(&bytes));
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            let _decoded = (LocalEntry::decode(&bytes), Meta::decode(&bytes));
         }
     }
 }

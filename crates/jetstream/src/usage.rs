@@ -14,7 +14,7 @@ pub struct Usage {
     max: AtomicU64,
     error: ApiError,
     /// Whether the first message over the limit is still accepted.
-    lets_cross: bool,
+    allows_overrun: bool,
 }
 
 impl Usage {
@@ -25,14 +25,14 @@ impl Usage {
             used: AtomicU64::new(0),
             max: AtomicU64::new(bound(max)),
             error,
-            lets_cross: false,
+            allows_overrun: false,
         }
     }
 
     /// Accepts the first message over the limit, as nats-server does for the sum of all accounts.
     #[must_use]
-    pub const fn crossed_once(mut self) -> Self {
-        self.lets_cross = true;
+    pub const fn allow_one_overrun(mut self) -> Self {
+        self.allows_overrun = true;
         self
     }
 
@@ -63,7 +63,7 @@ fn bound(max: Option<u64>) -> u64 {
 pub struct Charge {
     limits: Vec<Arc<Usage>>,
     /// Replicas beyond the first, each of which counts against the last limit too.
-    copies: u64,
+    extra_replicas: u64,
     charged: u64,
 }
 
@@ -73,7 +73,7 @@ impl Charge {
     pub const fn new(limits: Vec<Arc<Usage>>) -> Self {
         Self {
             limits,
-            copies: 0,
+            extra_replicas: 0,
             charged: 0,
         }
     }
@@ -82,15 +82,15 @@ impl Charge {
     #[must_use]
     pub fn replicated(mut self, replicas: u64) -> Self {
         self.set(0);
-        self.copies = replicas.saturating_sub(1);
+        self.extra_replicas = replicas.saturating_sub(1);
         self
     }
 
     /// Iterates over the limits, each with `bytes` scaled by the replicas that count against it.
-    fn weighed(&self, bytes: u64) -> impl Iterator<Item = (&Usage, u64)> {
+    fn weighted(&self, bytes: u64) -> impl Iterator<Item = (&Usage, u64)> {
         let weight = |at: usize| {
             if at + 1 == self.limits.len() {
-                1 + self.copies
+                1 + self.extra_replicas
             } else {
                 1
             }
@@ -104,8 +104,8 @@ impl Charge {
     /// # Errors
     /// The error of the first limit that would be exceeded.
     pub fn check(&self, more: u64) -> Result<(), ApiError> {
-        for (limit, more) in self.weighed(more) {
-            let more = if limit.lets_cross { 0 } else { more };
+        for (limit, more) in self.weighted(more) {
+            let more = if limit.allows_overrun { 0 } else { more };
             if limit.used().saturating_add(more) > limit.max() {
                 return Err(limit.error.clone());
             }
@@ -115,7 +115,7 @@ impl Charge {
 
     /// Adds `more` bytes.
     pub fn add(&mut self, more: u64) {
-        for (limit, more) in self.weighed(more) {
+        for (limit, more) in self.weighted(more) {
             limit.used.fetch_add(more, Ordering::Relaxed);
         }
         self.charged = self.charged.saturating_add(more);
@@ -123,7 +123,7 @@ impl Charge {
 
     /// Sets the usage to `bytes`.
     pub fn set(&mut self, bytes: u64) {
-        for (limit, change) in self.weighed(bytes.abs_diff(self.charged)) {
+        for (limit, change) in self.weighted(bytes.abs_diff(self.charged)) {
             if bytes >= self.charged {
                 limit.used.fetch_add(change, Ordering::Relaxed);
             } else {

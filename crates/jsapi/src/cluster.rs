@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_stands_where_the_cluster_does() {
+    fn the_group_is_encoded_as_the_cluster_field() {
         let info = StreamInfo {
             domain: "hub".into(),
             ..StreamInfo::default()

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::cluster::ClusterInfo;
 use crate::go_time::{GoTime, Nanos};
-use crate::json::parse::cannot;
+use crate::json::parse::cannot_unmarshal;
 use crate::json::{go_enum, go_struct};
 
 go_enum! {
     /// Where a consumer starts.
-    pub enum DeliverPolicy: "server.DeliverPolicy", refuse cannot, {
+    pub enum DeliverPolicy: "server.DeliverPolicy", refuse cannot_unmarshal, {
         /// With the first message.
         All => "all",
         /// With the last message.
@@ -27,7 +27,7 @@ go_enum! {
 
 go_enum! {
     /// How messages are acknowledged.
-    pub enum AckPolicy: "server.AckPolicy", refuse cannot, {
+    pub enum AckPolicy: "server.AckPolicy", refuse cannot_unmarshal, {
         /// No acknowledgements.
         None => "none",
         /// An acknowledgement covers all earlier messages too.
@@ -41,7 +41,7 @@ go_enum! {
 
 go_enum! {
     /// How fast stored messages are replayed.
-    pub enum ReplayPolicy: "server.ReplayPolicy", refuse cannot, {
+    pub enum ReplayPolicy: "server.ReplayPolicy", refuse cannot_unmarshal, {
         /// As fast as possible.
         Instant => "instant",
         /// At the rate at which they were published.

@@ -88,7 +88,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn cannot(&self, what: &str) -> String {
+    fn parse_error(&self, what: &str) -> String {
         let layout = "2006-01-02T15:04:05Z07:00";
         format!(
             "parsing time {} as {layout:?}: cannot parse {} as {what:?}",
@@ -97,7 +97,7 @@ impl Parser<'_> {
         )
     }
 
-    fn range(&self, what: &str) -> String {
+    fn range_error(&self, what: &str) -> String {
         format!("parsing time {}: {what} out of range", quoted_time(self.value))
     }
 
@@ -107,15 +107,15 @@ impl Parser<'_> {
             .get(..digits)
             .filter(|h| h.bytes().all(|b| b.is_ascii_digit()))
         else {
-            return Err(self.cannot(what));
+            return Err(self.parse_error(what));
         };
-        let n = head.parse().map_err(|_| self.cannot(what))?;
+        let n = head.parse().map_err(|_| self.parse_error(what))?;
         self.rest = &self.rest[digits..];
         Ok(n)
     }
 
     fn literal(&mut self, c: &str) -> Result<(), String> {
-        self.rest = self.rest.strip_prefix(c).ok_or_else(|| self.cannot(c))?;
+        self.rest = self.rest.strip_prefix(c).ok_or_else(|| self.parse_error(c))?;
         Ok(())
     }
 
@@ -142,7 +142,7 @@ impl Parser<'_> {
             ));
         }
         if !(1..=12).contains(&month) {
-            return Err(self.range("month"));
+            return Err(self.range_error("month"));
         }
         let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
         let days_in_month = match month {
@@ -151,11 +151,11 @@ impl Parser<'_> {
             _ => 31,
         };
         if day < 1 || day > days_in_month {
-            return Err(self.range("day"));
+            return Err(self.range_error("day"));
         }
         for (value, limit, what) in [(hour, 24, "hour"), (minute, 60, "minute"), (second, 60, "second")] {
             if value >= limit {
-                return Err(self.range(what));
+                return Err(self.range_error(what));
             }
         }
         let days = days_from_civil(year, month, day);
@@ -191,15 +191,15 @@ impl Parser<'_> {
         let sign = match self.rest.bytes().next() {
             Some(b'+') => 1,
             Some(b'-') => -1,
-            _ => return Err(self.cannot("Z07:00")),
+            _ => return Err(self.parse_error("Z07:00")),
         };
         let bytes = self.rest.as_bytes();
         if bytes.len() < 6 || bytes[3] != b':' {
-            return Err(self.cannot("Z07:00"));
+            return Err(self.parse_error("Z07:00"));
         }
         let field = |range: std::ops::Range<usize>| self.rest.get(range).and_then(|t| t.parse::<i64>().ok());
         let (Some(hours), Some(minutes)) = (field(1..3), field(4..6)) else {
-            return Err(self.cannot("Z07:00"));
+            return Err(self.parse_error("Z07:00"));
         };
         self.rest = &self.rest[6..];
         Ok(sign * (hours * 3600 + minutes * 60))
@@ -281,9 +281,9 @@ fn parse_duration(value: &str) -> Result<i64, String> {
     }
     let mut total: i128 = 0;
     while !rest.is_empty() {
-        let (whole, tail) = split_digits(rest);
+        let (integer, tail) = split_digits(rest);
         let (fraction, tail) = tail.strip_prefix('.').map_or(("", tail), split_digits);
-        if whole.is_empty() && fraction.is_empty() {
+        if integer.is_empty() && fraction.is_empty() {
             return Err(invalid());
         }
         let unit_len = tail
@@ -291,7 +291,7 @@ fn parse_duration(value: &str) -> Result<i64, String> {
             .take_while(|b| !b.is_ascii_digit() && *b != b'.')
             .count();
         let (unit, tail) = tail.split_at(unit_len);
-        let shown = quoted_time(value);
+        let quoted = quoted_time(value);
         let scale: i128 = match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
@@ -299,10 +299,10 @@ fn parse_duration(value: &str) -> Result<i64, String> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
-            "" => return Err(format!("time: missing unit in duration {shown}")),
+            "" => return Err(format!("time: missing unit in duration {quoted}")),
             _ => {
                 return Err(format!(
-                    "time: unknown unit {} in duration {shown}",
+                    "time: unknown unit {} in duration {quoted}",
                     quoted_time(unit)
                 ));
             }
@@ -313,8 +313,8 @@ fn parse_duration(value: &str) -> Result<i64, String> {
                 .unwrap_or(0)
         };
         let fraction_scale = 10i128.pow(u32::try_from(fraction.len().min(18)).unwrap_or(0));
-        total += digits(whole) * scale + digits(fraction) * scale / fraction_scale;
-        if whole.len() > 18 || total > i128::from(i64::MAX) {
+        total += digits(integer) * scale + digits(fraction) * scale / fraction_scale;
+        if integer.len() > 18 || total > i128::from(i64::MAX) {
             return Err(invalid());
         }
         rest = tail;
@@ -333,8 +333,8 @@ impl std::fmt::Display for Nanos {
             f.write_str("-")?;
         }
         let ns = self.0.unsigned_abs();
-        let with_fraction = |f: &mut std::fmt::Formatter<'_>, whole: u64, fraction: u64, width: usize| {
-            write!(f, "{whole}")?;
+        let with_fraction = |f: &mut std::fmt::Formatter<'_>, integer: u64, fraction: u64, width: usize| {
+            write!(f, "{integer}")?;
             if fraction > 0 {
                 let digits = format!("{fraction:0width$}");
                 write!(f, ".{}", digits.trim_end_matches('0'))?;
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_times_in_gos_words() {
+    fn invalid_times_get_go_error_texts() {
         assert_eq!(
             GoTime::parse("x").unwrap_err(),
             "parsing time \"x\" as \"2006-01-02T15:04:05Z07:00\": cannot parse \"x\" as \"2006\""

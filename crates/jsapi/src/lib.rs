@@ -18,6 +18,7 @@ pub mod account;
 pub mod ack;
 pub mod advisory;
 pub mod cluster;
+mod compat;
 pub mod consumer;
 pub mod error;
 pub mod errors;

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_nats_servers() {
+    fn encoding_matches_nats_server() {
         let bytes = |ack: &PubAck<'_>| {
             let mut out = Vec::new();
             ack.encode(&mut out);

@@ -41,9 +41,9 @@ pub fn paged_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
 }
 
 /// An error response to CONSUMER.PAUSE.
-pub fn pause_error(out: &mut Vec<u8>, refusal: &ApiError) {
+pub fn pause_error(out: &mut Vec<u8>, error: &ApiError) {
     let mut object = open(out, "consumer_pause_response");
-    put_error(&mut object, refusal);
+    put_error(&mut object, error);
     object.field("paused", &false);
     object.field("pause_until", &GoTime::ZERO);
     object.end();
@@ -100,9 +100,9 @@ pub fn purged(out: &mut Vec<u8>, count: u64) {
 }
 
 /// An error response to STREAM.PURGE.
-pub fn purge_error(out: &mut Vec<u8>, refusal: &ApiError) {
+pub fn purge_error(out: &mut Vec<u8>, error: &ApiError) {
     let mut object = open(out, "stream_purge_response");
-    put_error(&mut object, refusal);
+    put_error(&mut object, error);
     object.field("purged", &0u64);
     object.end();
 }
@@ -244,9 +244,9 @@ pub fn restore(out: &mut Vec<u8>, deliver_subject: &str) {
 }
 
 /// An error response to STREAM.RESTORE.
-pub fn restore_error(out: &mut Vec<u8>, refusal: &ApiError) {
+pub fn restore_error(out: &mut Vec<u8>, error: &ApiError) {
     let mut object = open(out, "stream_restore_response");
-    put_error(&mut object, refusal);
+    put_error(&mut object, error);
     object.text("deliver_subject", "");
     object.end();
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::cluster::ClusterInfo;
 use crate::error::ApiError;
 use crate::go_time::{GoTime, Nanos};
-use crate::json::parse::cannot;
+use crate::json::parse::cannot_unmarshal;
 use crate::json::write::{ObjectWriter, decode_named};
 use crate::json::{self, GoFields, Json, go_enum, go_struct};
 
@@ -21,7 +21,7 @@ fn no_compression(json: &Json<'_>) -> String {
 
 go_enum! {
     /// The retention policy: how long a stream keeps a message.
-    pub enum Retention: "server.RetentionPolicy", refuse cannot, {
+    pub enum Retention: "server.RetentionPolicy", refuse cannot_unmarshal, {
         /// Until the stream's limits evict it.
         Limits => "limits",
         /// Until all interested consumers have acknowledged it.
@@ -33,7 +33,7 @@ go_enum! {
 
 go_enum! {
     /// The discard policy: what happens when a limit is reached.
-    pub enum Discard: "server.DiscardPolicy", refuse cannot, {
+    pub enum Discard: "server.DiscardPolicy", refuse cannot_unmarshal, {
         /// Evict the oldest messages.
         Old => "old",
         /// Reject the new message.
@@ -43,7 +43,7 @@ go_enum! {
 
 go_enum! {
     /// Where messages are kept.
-    pub enum Storage: "server.StorageType", refuse cannot, {
+    pub enum Storage: "server.StorageType", refuse cannot_unmarshal, {
         /// On disk.
         File => "file",
         /// In memory.
@@ -63,7 +63,7 @@ go_enum! {
 
 go_enum! {
     /// When a stored message is persisted to disk.
-    pub enum PersistMode: "server.PersistModeType", refuse cannot, {
+    pub enum PersistMode: "server.PersistModeType", refuse cannot_unmarshal, {
         /// Before it is acknowledged.
         Default => "default" | "",
         /// Asynchronously, after it is acknowledged.

@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn reserved_subjects() {
-        for (subject, wanted) in [
+        for (subject, expected) in [
             ("$JS.API.INFO", (true, true)),
             ("$JS.hub.API.INFO", (true, true)),
             ("$JS.ACK.API.c.1.1.1.0.0", (false, true)),
@@ -323,7 +323,7 @@ mod tests {
             let bytes = subject.as_bytes();
             assert_eq!(
                 (is_api_request(bytes), is_reserved_destination(bytes)),
-                wanted,
+                expected,
                 "{subject}"
             );
         }

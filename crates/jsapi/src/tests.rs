@@ -52,7 +52,7 @@ fn account_infos() {
 }
 
 #[test]
-fn stream_requests_are_refused_in_nats_servers_words() {
+fn invalid_stream_requests_get_nats_server_error_texts() {
     let text = include_str!("../testdata/stream_request_errors.txt");
     let mut cases = 0;
     for (body, expected) in text.lines().filter_map(|l| l.split_once(" => ")) {
@@ -77,17 +77,17 @@ fn names_in_any_case_and_unknown_ones_when_allowed() {
 
 proptest::proptest! {
     #[test]
-    fn any_bytes_are_answered(body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..80)) {
-        let _kept = json::from_request::<StreamRequest>(&body, "StreamConfigRequest", true);
+    fn arbitrary_bytes_do_not_panic(body in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..80)) {
+        let _result = json::from_request::<StreamRequest>(&body, "StreamConfigRequest", true);
     }
 
     #[test]
-    fn near_json_is_answered(body in "[{}\\[\\]\",:a-e0-9.\\\\-]{0,60}") {
-        let _kept = json::from_request::<StreamRequest>(body.as_bytes(), "StreamConfigRequest", true);
+    fn almost_valid_json_does_not_panic(body in "[{}\\[\\]\",:a-e0-9.\\\\-]{0,60}") {
+        let _result = json::from_request::<StreamRequest>(body.as_bytes(), "StreamConfigRequest", true);
     }
 
     #[test]
-    fn texts_survive(text in "\\PC{0,40}") {
+    fn strings_round_trip(text in "\\PC{0,40}") {
         let mut request = StreamRequest::default();
         request.config.name = text;
         let bytes = json::to_vec(&request);
@@ -102,7 +102,7 @@ fn nested(begin: &str, depth: usize, end: &str) -> Result<StreamRequest, String>
 }
 
 #[test]
-fn nesting_has_a_bottom() {
+fn nesting_is_bounded() {
     let over = json::NESTING_MAX + 1;
     for (begin, end, offset) in [("[", "]", 10_001), ("{\"a\":", "}", 50_001), ("[ ", "]", 20_001)] {
         let text = format!("exceeded max depth at offset {offset}");
@@ -129,6 +129,6 @@ fn deeply_nested_unknown_fields_are_skipped() {
     let read =
         |inside: &str| json::from_whole::<StreamRequest>(body(inside).as_bytes(), "StreamConfigRequest");
     assert_eq!(read(r#"{"b":[1,"x",{}],"c":null}"#).unwrap().config.max_msgs, 5);
-    let wrong = read(r#"{"b":[1,]}"#).unwrap_err().to_string();
-    assert_eq!(wrong, "invalid character ']' looking for beginning of value");
+    let error = read(r#"{"b":[1,]}"#).unwrap_err().to_string();
+    assert_eq!(error, "invalid character ']' looking for beginning of value");
 }

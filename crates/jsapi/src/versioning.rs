@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use crate::consumer::{AckPolicy, ConsumerConfig, PriorityPolicy};
 use crate::stream::{PersistMode, StreamConfig};
 
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{clear_shown, set_shown};
+
 /// The level of this implementation.
 pub const API_LEVEL: i64 = 5;
 /// Version of nats-server whose API this is.
@@ -50,18 +53,18 @@ pub fn consumer_level(config: &ConsumerConfig) -> i64 {
 
 /// Prepares metadata for storage: sets the required level and removes the responding server's keys.
 pub fn set_stored(metadata: &mut BTreeMap<String, String>, level: i64) {
-    clear_shown(metadata);
+    remove_server_keys(metadata);
     metadata.insert(REQUIRED_LEVEL_KEY.into(), level.to_string());
 }
 
 /// Adds the responding server's version and level, for responses.
-pub fn set_shown(metadata: &mut BTreeMap<String, String>) {
+pub fn add_server_keys(metadata: &mut BTreeMap<String, String>) {
     metadata.insert(SERVER_VERSION_KEY.into(), NATS_SERVER_VERSION.into());
     metadata.insert(SERVER_LEVEL_KEY.into(), API_LEVEL.to_string());
 }
 
 /// Removes the responding server's version and level. List responses show the stored metadata.
-pub fn clear_shown(metadata: &mut BTreeMap<String, String>) {
+pub fn remove_server_keys(metadata: &mut BTreeMap<String, String>) {
     metadata.remove(SERVER_VERSION_KEY);
     metadata.remove(SERVER_LEVEL_KEY);
 }

@@ -2,6 +2,9 @@
 
 use crate::QoS;
 
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::answer;
+
 /// CONNACK return code: connection accepted.
 pub const ACCEPTED: u8 = 0;
 /// CONNACK return code: unacceptable protocol version.
@@ -41,7 +44,7 @@ pub fn connack(out: &mut Vec<u8>, session_present: bool, code: u8) {
 
 /// Appends an acknowledgement that carries only a packet identifier. `kind` is [`PUBACK`], [`PUBREC`], [`PUBREL`] or
 /// [`PUBCOMP`].
-pub fn answer(out: &mut Vec<u8>, kind: u8, id: u16) {
+pub fn ack(out: &mut Vec<u8>, kind: u8, id: u16) {
     out.extend_from_slice(&[kind, 2]);
     out.extend_from_slice(&id.to_be_bytes());
 }
@@ -49,14 +52,14 @@ pub fn answer(out: &mut Vec<u8>, kind: u8, id: u16) {
 /// Appends a SUBACK with one return code per filter.
 pub fn suback(out: &mut Vec<u8>, id: u16, codes: &[u8]) {
     out.push(SUBACK);
-    length(out, 2 + codes.len());
+    put_length(out, 2 + codes.len());
     out.extend_from_slice(&id.to_be_bytes());
     out.extend_from_slice(codes);
 }
 
 /// Appends an UNSUBACK.
 pub fn unsuback(out: &mut Vec<u8>, id: u16) {
-    answer(out, UNSUBACK, id);
+    ack(out, UNSUBACK, id);
 }
 
 /// Options of an outgoing PUBLISH.
@@ -75,8 +78,8 @@ pub struct Delivery {
 /// Appends the headers of a PUBLISH whose payload has `len` bytes. Returns `false` if the topic or the packet is too
 /// long for MQTT.
 #[must_use]
-pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], how: Delivery, len: usize) -> bool {
-    let with_id = how.qos != QoS::AtMostOnce;
+pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], options: Delivery, len: usize) -> bool {
+    let with_id = options.qos != QoS::AtMostOnce;
     let remaining = 2 + topic.len() + usize::from(with_id) * 2 + len;
     let Ok(topic_len) = u16::try_from(topic.len()) else {
         return false;
@@ -84,18 +87,18 @@ pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], how: Delivery, len: usize) 
     if remaining > REMAINING_MAX {
         return false;
     }
-    out.push(0x30 | u8::from(how.dup) << 3 | how.qos.number() << 1 | u8::from(how.retain));
-    length(out, remaining);
+    out.push(0x30 | u8::from(options.dup) << 3 | options.qos.number() << 1 | u8::from(options.retain));
+    put_length(out, remaining);
     out.extend_from_slice(&topic_len.to_be_bytes());
     out.extend_from_slice(topic);
     if with_id {
-        out.extend_from_slice(&how.id.to_be_bytes());
+        out.extend_from_slice(&options.id.to_be_bytes());
     }
     true
 }
 
 /// Appends `len` as a variable-length integer, seven bits per byte.
-fn length(out: &mut Vec<u8>, mut len: usize) {
+fn put_length(out: &mut Vec<u8>, mut len: usize) {
     loop {
         let low = u8::try_from(len & 0x7f).unwrap_or(0);
         len >>= 7;
@@ -112,46 +115,53 @@ mod tests {
     use crate::{Packet, Parser, Step};
 
     #[test]
-    fn a_message_reads_as_it_was_written() {
+    fn publish_round_trips() {
         for len in [0, 1, 120, 127, 128, 16_383, 16_384, 2_097_152] {
             let mut out = Vec::new();
-            let how = Delivery {
+            let options = Delivery {
                 qos: QoS::AtLeastOnce,
                 retain: true,
                 dup: true,
                 id: 513,
             };
-            assert!(publish_head(&mut out, b"a/b", how, len));
+            assert!(publish_head(&mut out, b"a/b", options, len));
             out.resize(out.len() + len, b'x');
             let parser = Parser {
                 max_payload: usize::MAX,
             };
-            let Ok(Step::Packet { packet, len: whole }) = parser.parse(&out) else {
+            let Ok(Step::Packet {
+                packet,
+                len: consumed,
+            }) = parser.parse(&out)
+            else {
                 panic!("{len} bytes do not parse")
             };
             let Packet::Publish(publish) = packet else {
                 panic!("{packet:?}")
             };
-            assert_eq!((whole, publish.payload.len()), (out.len(), len));
-            assert_eq!((publish.topic, publish.id, publish.qos), ("a/b", 513, how.qos));
+            assert_eq!((consumed, publish.payload.len()), (out.len(), len));
+            assert_eq!(
+                (publish.topic, publish.id, publish.qos),
+                ("a/b", 513, options.qos)
+            );
             assert!(publish.retain && publish.dup);
         }
     }
 
     #[test]
-    fn nothing_longer_than_a_packet_is_written() {
+    fn oversized_publish_is_not_encoded() {
         let mut out = Vec::new();
-        let how = Delivery::default();
-        assert!(!publish_head(&mut out, &[b'a'; 65_536], how, 0));
-        assert!(!publish_head(&mut out, b"a", how, REMAINING_MAX));
+        let options = Delivery::default();
+        assert!(!publish_head(&mut out, &[b'a'; 65_536], options, 0));
+        assert!(!publish_head(&mut out, b"a", options, REMAINING_MAX));
         assert!(out.is_empty());
     }
 
     #[test]
-    fn answers_have_the_bytes_of_the_standard() {
+    fn acks_match_the_specification() {
         let mut out = Vec::new();
         connack(&mut out, true, 0);
-        answer(&mut out, PUBREL, 7);
+        ack(&mut out, PUBREL, 7);
         suback(&mut out, 1, &[0, 0x80]);
         unsuback(&mut out, 2);
         let expected = [

@@ -11,6 +11,9 @@ use std::collections::HashMap;
 
 use crate::QoS;
 
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::Flights;
+
 /// Number of packet identifiers, which limits the messages in flight to one client.
 pub const IDS: u16 = u16::MAX;
 
@@ -40,12 +43,12 @@ enum Stage {
 
 /// The messages in flight to one client, by packet identifier.
 #[derive(Debug, Default)]
-pub struct Flights {
+pub struct InFlight {
     stages: HashMap<u16, Stage>,
     ids: HashMap<Origin, u16>,
 }
 
-impl Flights {
+impl InFlight {
     /// Registers a message that is about to be sent, with its JetStream ack subject `ack`. Returns its packet
     /// identifier, which stays the same on redelivery. Returns `None` if all identifiers are in use; the message is
     /// redelivered later.
@@ -134,11 +137,11 @@ impl Flights {
     pub fn forget(&mut self, consumer: u32) {
         let stages = &mut self.stages;
         self.ids.retain(|origin, id| {
-            let stays = origin.consumer != consumer;
-            if !stays {
+            let keep = origin.consumer != consumer;
+            if !keep {
                 stages.remove(id);
             }
-            stays
+            keep
         });
     }
 
@@ -171,9 +174,9 @@ impl Flights {
         self.stages.is_empty()
     }
 
-    fn take_sent(&mut self, id: u16, with: QoS) -> Option<Box<[u8]>> {
+    fn take_sent(&mut self, id: u16, expected_qos: QoS) -> Option<Box<[u8]>> {
         match self.stages.remove(&id)? {
-            Stage::Sent { origin, qos, ack } if qos == with => {
+            Stage::Sent { origin, qos, ack } if qos == expected_qos => {
                 self.ids.remove(&origin);
                 Some(ack)
             }
@@ -196,76 +199,80 @@ mod tests {
     }
 
     #[test]
-    fn at_least_once_is_done_with_one_answer() {
-        let mut flights = Flights::default();
-        let id = flights.publish(at(0, 1), QoS::AtLeastOnce, b"ack.1").unwrap();
-        assert_eq!(flights.received(id), None, "wrong acknowledgement for this QoS");
-        assert_eq!(flights.acknowledged(id).as_deref(), Some(&b"ack.1"[..]));
-        assert_eq!(flights.acknowledged(id), None);
-        assert!(flights.is_empty());
+    fn qos1_completes_with_puback() {
+        let mut in_flight = InFlight::default();
+        let id = in_flight.publish(at(0, 1), QoS::AtLeastOnce, b"ack.1").unwrap();
+        assert_eq!(in_flight.received(id), None, "wrong acknowledgement for this QoS");
+        assert_eq!(in_flight.acknowledged(id).as_deref(), Some(&b"ack.1"[..]));
+        assert_eq!(in_flight.acknowledged(id), None);
+        assert!(in_flight.is_empty());
     }
 
     #[test]
-    fn exactly_once_is_released_and_completed() {
-        let mut flights = Flights::default();
-        let id = flights.publish(at(0, 9), QoS::ExactlyOnce, b"ack.9").unwrap();
-        assert_eq!(flights.acknowledged(id), None, "wrong acknowledgement for this QoS");
-        assert_eq!(flights.received(id).as_deref(), Some(&b"ack.9"[..]));
-        assert!(flights.received(id).is_none() && flights.is_received(id));
-        flights.released(id, b"release.1");
-        assert_eq!(flights.completed(id).as_deref(), Some(&b"release.1"[..]));
-        assert!(flights.completed(id).is_none() && flights.is_empty());
+    fn qos2_is_released_and_completed() {
+        let mut in_flight = InFlight::default();
+        let id = in_flight.publish(at(0, 9), QoS::ExactlyOnce, b"ack.9").unwrap();
+        assert_eq!(
+            in_flight.acknowledged(id),
+            None,
+            "wrong acknowledgement for this QoS"
+        );
+        assert_eq!(in_flight.received(id).as_deref(), Some(&b"ack.9"[..]));
+        assert!(in_flight.received(id).is_none() && in_flight.is_received(id));
+        in_flight.released(id, b"release.1");
+        assert_eq!(in_flight.completed(id).as_deref(), Some(&b"release.1"[..]));
+        assert!(in_flight.completed(id).is_none() && in_flight.is_empty());
     }
 
     #[test]
     fn a_message_keeps_its_identifier() {
-        let mut flights = Flights::default();
-        let id = flights.publish(at(0, 70_000), QoS::AtLeastOnce, b"a").unwrap();
-        assert_eq!(flights.publish(at(0, 70_000), QoS::AtLeastOnce, b"b"), Some(id));
-        assert_eq!(flights.unanswered(), [b"b"]);
-        let mut after = Flights::default();
+        let mut in_flight = InFlight::default();
+        let id = in_flight.publish(at(0, 70_000), QoS::AtLeastOnce, b"a").unwrap();
+        assert_eq!(in_flight.publish(at(0, 70_000), QoS::AtLeastOnce, b"b"), Some(id));
+        assert_eq!(in_flight.unanswered(), [b"b"]);
+        let mut after = InFlight::default();
         assert_eq!(after.publish(at(3, 70_000), QoS::AtLeastOnce, b"a"), Some(id));
         assert_ne!(after.publish(at(4, 70_000), QoS::AtLeastOnce, b"a"), Some(id));
     }
 
     #[test]
     fn identifiers_run_out_and_are_reused() {
-        let mut flights = Flights::default();
+        let mut in_flight = InFlight::default();
         for sequence in 1..=u64::from(IDS) {
             assert!(
-                flights
+                in_flight
                     .publish(at(0, sequence), QoS::AtLeastOnce, b"a")
                     .is_some_and(|id| id > 0)
             );
         }
-        assert_eq!(flights.publish(at(1, 1), QoS::AtLeastOnce, b"a"), None);
-        assert!(flights.acknowledged(500).is_some());
-        assert_eq!(flights.publish(at(1, 1), QoS::AtLeastOnce, b"a"), Some(500));
-        flights.forget(0);
-        assert_eq!(flights.len(), 1);
+        assert_eq!(in_flight.publish(at(1, 1), QoS::AtLeastOnce, b"a"), None);
+        assert!(in_flight.acknowledged(500).is_some());
+        assert_eq!(in_flight.publish(at(1, 1), QoS::AtLeastOnce, b"a"), Some(500));
+        in_flight.forget(0);
+        assert_eq!(in_flight.len(), 1);
     }
 
     proptest! {
         #[test]
         fn no_identifier_is_used_twice(steps in proptest::collection::vec((0u8..6, 1u16..6, 1u64..200_000), 0..200)) {
-            let mut flights = Flights::default();
+            let mut in_flight = InFlight::default();
             for (step, id, sequence) in steps {
                 match step {
                     0 | 1 => {
                         let qos = if step == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
-                        prop_assert!(flights.publish(at(u32::from(id), sequence), qos, b"a").is_some());
+                        prop_assert!(in_flight.publish(at(u32::from(id), sequence), qos, b"a").is_some());
                     }
-                    2 => drop(flights.acknowledged(id)),
-                    3 => drop(flights.received(id)),
-                    4 => flights.released(id, b"r"),
-                    _ => drop(flights.completed(id)),
+                    2 => drop(in_flight.acknowledged(id)),
+                    3 => drop(in_flight.received(id)),
+                    4 => in_flight.released(id, b"r"),
+                    _ => drop(in_flight.completed(id)),
                 }
                 let is_sent = |stage: &&Stage| matches!(stage, Stage::Sent { .. });
-                let sent = flights.stages.values().filter(is_sent).count();
-                prop_assert_eq!(sent, flights.ids.len(), "each message sent has one identifier");
+                let sent = in_flight.stages.values().filter(is_sent).count();
+                prop_assert_eq!(sent, in_flight.ids.len(), "each message sent has one identifier");
                 let known = |(origin, id): (&Origin, &u16)| matches!(
-                    flights.stages.get(id), Some(Stage::Sent { origin: at, .. }) if at == origin);
-                prop_assert!(flights.ids.iter().all(known));
+                    in_flight.stages.get(id), Some(Stage::Sent { origin: at, .. }) if at == origin);
+                prop_assert!(in_flight.ids.iter().all(known));
             }
         }
     }

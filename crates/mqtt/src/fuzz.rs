@@ -8,14 +8,14 @@ use crate::{Packet, Parser, Step, topic};
 /// If the results differ.
 pub fn fuzz_one(input: &[u8]) {
     let parser = Parser { max_payload: 1 << 20 };
-    let mut whole = Vec::new();
+    let mut at_once = Vec::new();
     let mut rest = input;
-    let ended = loop {
+    let error_at_once = loop {
         match parser.parse(rest) {
             Ok(Step::Packet { packet, len }) => {
                 assert!(len > 1 && len <= rest.len(), "consumed {len} of {}", rest.len());
                 check(&packet);
-                whole.push(format!("{packet:?}"));
+                at_once.push(format!("{packet:?}"));
                 rest = &rest[len..];
             }
             Ok(Step::Incomplete { needed }) => {
@@ -28,9 +28,9 @@ pub fn fuzz_one(input: &[u8]) {
             Err(refused) => break Some(refused.error),
         }
     };
-    let mut growing = Vec::new();
+    let mut bytewise = Vec::new();
     let mut start = 0;
-    let mut failed = None;
+    let mut error_bytewise = None;
     for end in 1..=input.len() {
         while let Some(outcome) = match parser.parse(&input[start..end]) {
             Ok(Step::Incomplete { .. }) => None,
@@ -38,28 +38,36 @@ pub fn fuzz_one(input: &[u8]) {
         } {
             match outcome {
                 Ok(Step::Packet { packet, len }) => {
-                    growing.push(format!("{packet:?}"));
+                    bytewise.push(format!("{packet:?}"));
                     start += len;
                 }
                 Ok(Step::Incomplete { .. }) => {}
                 Err(refused) => {
-                    failed = Some(refused.error);
+                    error_bytewise = Some(refused.error);
                     break;
                 }
             }
         }
-        if failed.is_some() {
+        if error_bytewise.is_some() {
             break;
         }
     }
-    assert_eq!((whole, ended), (growing, failed), "chunking changed the outcome");
+    assert_eq!(
+        (at_once, error_at_once),
+        (bytewise, error_bytewise),
+        "chunking changed the outcome"
+    );
 }
 
 /// Checks that an accepted topic survives the round trip through its subject.
 fn check(packet: &Packet<'_>) {
     if let Packet::Publish(publish) = packet {
-        let mut back = Vec::new();
-        topic::from_subject(&publish.subject, &mut back);
-        assert_eq!(back, publish.topic.as_bytes(), "a topic changed in the round trip");
+        let mut round_trip = Vec::new();
+        topic::from_subject(&publish.subject, &mut round_trip);
+        assert_eq!(
+            round_trip,
+            publish.topic.as_bytes(),
+            "a topic changed in the round trip"
+        );
     }
 }

@@ -9,6 +9,7 @@
 //! [`record`] defines how sessions and their messages are stored.
 #![forbid(unsafe_code)]
 
+mod compat;
 pub mod encode;
 pub mod error;
 pub mod flight;

@@ -128,12 +128,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_reads_as_nats_server_writes_it() {
+    fn a_session_record_of_nats_server_parses() {
         let text = r#"{"origin":"o","id":"cl1","subs":{"foo.\u003e":2},"cons":{"foo fwc":{"ack_wait":3}},"pubrel":{}}"#;
         let session: Session = serde_json::from_str(text).unwrap();
         assert_eq!((session.subs["foo.>"], session.clean), (2, false));
-        let again: Session = serde_json::from_str(&serde_json::to_string(&session).unwrap()).unwrap();
-        assert_eq!(again, session);
+        let round_trip: Session = serde_json::from_str(&serde_json::to_string(&session).unwrap()).unwrap();
+        assert_eq!(round_trip, session);
         let empty = Session {
             id: "a".into(),
             clean: true,

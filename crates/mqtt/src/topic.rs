@@ -116,7 +116,7 @@ mod tests {
         ("a/$b", "a.$b"),
     ];
 
-    fn back(subject: &[u8]) -> Vec<u8> {
+    fn to_topic(subject: &[u8]) -> Vec<u8> {
         let mut topic = Vec::new();
         from_subject(subject, &mut topic);
         topic
@@ -126,7 +126,7 @@ mod tests {
     fn topics_become_subjects_and_topics_again() {
         for (topic, subject) in PAIRS {
             assert_eq!(to_subject(topic).unwrap(), subject.as_bytes(), "{topic}");
-            assert_eq!(back(subject.as_bytes()), topic.as_bytes(), "{subject}");
+            assert_eq!(to_topic(subject.as_bytes()), topic.as_bytes(), "{subject}");
         }
     }
 
@@ -159,10 +159,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_topic_survives_the_way_to_a_subject_and_back(topic in "[a-c./$é]{1,12}") {
+        fn every_topic_round_trips(topic in "[a-c./$é]{1,12}") {
             let subject = to_subject(&topic).unwrap();
             prop_assert!(natterjack_subject::is_valid_literal(&subject));
-            prop_assert_eq!(back(&subject), topic.into_bytes());
+            prop_assert_eq!(to_topic(&subject), topic.into_bytes());
         }
     }
 }

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_nats_servers_texts() {
+    fn errors_match_nats_server() {
         let text = |json: &[u8]| Connect::parse(json).unwrap_err().to_string();
         assert_eq!(text(b""), "unexpected end of JSON input");
         assert_eq!(text(b"{"), "unexpected end of JSON input");

@@ -3,7 +3,7 @@
 use crate::leaf::{LeafConnect, LeafInfo};
 use crate::proxy_protocol::{self, Header};
 use crate::route::{RouteConnect, RouteInfo, RouteParser, Scope};
-use crate::ws::{Decoder, Dial, Event, Inflater, Request, tunnelled};
+use crate::ws::{Decoder, Dial, Event, Inflater, Request, parse_tunnel_response};
 use crate::{ClientParser, Headers, ServerParser, Step};
 
 /// Parses `input` at once and then a byte at a time, and compares the results.
@@ -70,7 +70,10 @@ fn round_trip<T>(json: &[u8], parse: fn(&[u8]) -> serde_json::Result<T>, encode:
     let Ok(value) = parse(json) else { return };
     let (mut line, mut again) = (Vec::new(), Vec::new());
     encode(&value, &mut line);
-    assert!(!line.trim_ascii_end().contains(&b'\n'), "a field contains a line break");
+    assert!(
+        !line.trim_ascii_end().contains(&b'\n'),
+        "a field contains a line break"
+    );
     let after_verb = line.splitn(2, |byte| *byte == b' ').last().unwrap_or_default();
     if let Ok(value) = parse(after_verb) {
         encode(&value, &mut again);
@@ -121,15 +124,16 @@ pub fn fuzz_ws(input: &[u8]) {
         offers_compression: true,
         refuses_masks: true,
     };
-    if let (Ok(Some(opened)), _) | (_, Ok(Some(opened))) =
-        (dial.answered(input).map(|o| o.map(|o| o.len)), tunnelled(input))
-    {
+    if let (Ok(Some(opened)), _) | (_, Ok(Some(opened))) = (
+        dial.parse_response(input).map(|o| o.map(|o| o.len)),
+        parse_tunnel_response(input),
+    ) {
         assert!(opened <= input.len(), "a response longer than the input");
     }
     let (mut inflater, mut at, mut output) = (Inflater::default(), 0, [0; 64]);
-    while let Ok((used, made)) = inflater.unpack(&input[at..], &mut output) {
+    while let Ok((used, produced)) = inflater.unpack(&input[at..], &mut output) {
         at += used;
-        if used + made == 0 {
+        if used + produced == 0 {
             break;
         }
     }

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_for_clients_are_told_apart() {
+    fn client_ports_are_not_mistaken_for_leaf_node_ports() {
         let info = LeafInfo::parse(br#"{"server_id":"NA","client_id":5}"#).unwrap();
         assert!(!info.is_of_leafnode_port());
         let unadvertised = LeafInfo::parse(br#"{"client_id":5,"info_on_connect":true}"#).unwrap();

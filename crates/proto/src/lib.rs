@@ -26,6 +26,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod compat;
 pub mod connect;
 pub mod encode;
 pub mod errors;

@@ -134,18 +134,18 @@ fn v1(bytes: &[u8]) -> Result<Header, ProxyError> {
 }
 
 fn v2(bytes: &[u8]) -> Result<Header, ProxyError> {
-    let Some(&[how, family, high, low]) = bytes.get(V2_START.len()..V2_HEAD_LEN) else {
+    let Some(&[version_command, family, high, low]) = bytes.get(V2_START.len()..V2_HEAD_LEN) else {
         return Ok(Header::Incomplete);
     };
     let body_len = usize::from(u16::from_be_bytes([high, low]));
-    if how >> 4 != 2 {
-        return Err(ProxyError::Version(how >> 4));
+    if version_command >> 4 != 2 {
+        return Err(ProxyError::Version(version_command >> 4));
     }
     let len = V2_HEAD_LEN + body_len;
     let Some(body) = bytes.get(V2_HEAD_LEN..len) else {
         return Ok(Header::Incomplete);
     };
-    match how & 0x0f {
+    match version_command & 0x0f {
         0 => return Ok(Header::Local { len }),
         1 => {}
         other => return Err(ProxyError::Command(other)),
@@ -183,9 +183,9 @@ fn v2(bytes: &[u8]) -> Result<Header, ProxyError> {
 mod tests {
     use super::*;
 
-    fn with_body(how: u8, family: u8, body: &[u8]) -> Vec<u8> {
+    fn with_body(version_command: u8, family: u8, body: &[u8]) -> Vec<u8> {
         let len = u16::try_from(body.len()).unwrap().to_be_bytes();
-        [V2_START, &[how, family], &len, body].concat()
+        [V2_START, &[version_command, family], &len, body].concat()
     }
 
     const FOUR: [u8; 12] = [10, 1, 2, 3, 10, 9, 9, 9, 4, 87, 16, 126];
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_in_nats_servers_words() {
+    fn errors_match_nats_server() {
         for (bytes, text) in [
             (
                 b"PROXY TCP4 10.1.2 10.9.9.9 1111 4222\r\n".to_vec(),

@@ -15,15 +15,15 @@ use natterjack_jetstream::StreamGroup;
 use natterjack_store::{LogId, MemberLog, seeded};
 use openraft::AsyncRuntime;
 
-use crate::member::{Mark, Member};
+use crate::member::{AppliedState, Member};
 
 /// Maximum number of consecutive checkpoints for which an absent member may pin old journal files.
-const KEPT_MAX: u32 = 2;
+const STALLED_CHECKPOINTS_MAX: u32 = 2;
 
 /// Decides how long log entries are retained for absent members.
 #[derive(Debug, Default)]
-struct Kept {
-    times: u32,
+struct LogRetention {
+    stalled_checkpoints: u32,
     /// The last purged entry at the previous checkpoint.
     purged: Option<LogId>,
     is_pinning: bool,
@@ -31,20 +31,25 @@ struct Kept {
     exceeds_stream: bool,
 }
 
-impl Kept {
+impl LogRetention {
     /// Records a checkpoint. It counts as stalled only if nothing was purged since the previous one, because a busy log
     /// may pin the journal with newer entries each time.
-    fn count(&mut self, is_pinning: bool, purged: Option<LogId>) {
-        let is_stuck = is_pinning && purged == self.purged;
-        self.times = if is_stuck { self.times + 1 } else { 0 };
+    fn record_checkpoint(&mut self, is_pinning: bool, purged: Option<LogId>) {
+        let is_stalled = is_pinning && purged == self.purged;
+        self.stalled_checkpoints = if is_stalled {
+            self.stalled_checkpoints + 1
+        } else {
+            0
+        };
         (self.purged, self.is_pinning) = (purged, is_pinning);
     }
 
     /// Whether to purge entries that an absent member still needs.
-    fn is_too_much(&self) -> bool {
-        let is_over =
-            self.times > KEPT_MAX || self.exceeds_stream || (self.is_pinning && self.is_short_of_space);
-        is_over && !seeded::has("absent-awaited")
+    fn should_force_purge(&self) -> bool {
+        let is_exceeded = self.stalled_checkpoints > STALLED_CHECKPOINTS_MAX
+            || self.exceeds_stream
+            || (self.is_pinning && self.is_short_of_space);
+        is_exceeded && !seeded::has("absent-awaited")
     }
 }
 
@@ -52,10 +57,10 @@ impl Kept {
 #[derive(Debug, Default)]
 pub struct Checkpoints {
     /// Log position of the checkpoint being written.
-    saving: Option<Mark>,
+    saving: Option<AppliedState>,
     /// Whether a checkpoint made through this value is known to be durable.
-    is_marked: bool,
-    kept: Kept,
+    has_durable_checkpoint: bool,
+    retention: LogRetention,
 }
 
 impl Checkpoints {
@@ -66,20 +71,20 @@ impl Checkpoints {
         group: &mut StreamGroup,
         member: Option<&Member<Rt>>,
         log: &MemberLog,
-        mark: Mark,
+        applied_state: AppliedState,
     ) {
-        let Some(at) = mark.at else { return };
-        self.kept.count(log.is_pinning(), log.purged());
+        let Some(at) = applied_state.at else { return };
+        self.retention.record_checkpoint(log.is_pinning(), log.purged());
         if at.index > group.store().checkpointed() {
             let mut state = group.checkpoint();
-            mark.encode(&mut state);
+            applied_state.encode(&mut state);
             group.store().checkpoint(at.index, state.into());
-            self.saving = Some(mark).filter(|_| member.is_some());
+            self.saving = Some(applied_state).filter(|_| member.is_some());
             return;
         }
         if let Some(member) = member {
             // Nothing new to save, but lagging members may have caught up since the last purge.
-            self.free(member, mark);
+            self.purge_up_to(member, applied_state);
         }
     }
 
@@ -87,40 +92,41 @@ impl Checkpoints {
     /// absent members.
     #[doc(hidden)]
     pub const fn set_short_of_space(&mut self, is_short: bool) {
-        self.kept.is_short_of_space = is_short;
+        self.retention.is_short_of_space = is_short;
     }
 
     /// Sets whether the log is larger than its stream. If so, it is purged without waiting for absent members, since a
     /// snapshot is the faster way to catch up.
     #[doc(hidden)]
     pub const fn set_exceeds_stream(&mut self, exceeds: bool) {
-        self.kept.exceeds_stream = exceeds;
+        self.retention.exceeds_stream = exceeds;
     }
 
     /// Purges the log up to `applied_state`, which a durable checkpoint covers.
-    fn free<Rt: AsyncRuntime>(&self, member: &Member<Rt>, mark: Mark) {
-        if self.kept.is_too_much() {
+    fn purge_up_to<Rt: AsyncRuntime>(&self, member: &Member<Rt>, applied_state: AppliedState) {
+        if self.retention.should_force_purge() {
             // The absent member installs a snapshot when it returns.
-            member.let_go(mark);
+            member.force_purge(applied_state);
         } else {
-            member.checkpointed(mark);
+            member.checkpointed(applied_state);
         }
     }
 
     /// Purges the entries that the last checkpoint covers, once that checkpoint is durable.
     pub fn purge<Rt: AsyncRuntime>(&mut self, group: &mut StreamGroup, member: &Member<Rt>) {
         let saved = group.store().checkpointed();
-        let is_there = |mark: &mut Mark| mark.at.is_some_and(|at| at.index <= saved);
-        if let Some(mark) = self.saving.take_if(is_there) {
-            self.is_marked = true;
-            self.free(member, mark);
+        let is_durable =
+            |applied_state: &mut AppliedState| applied_state.at.is_some_and(|at| at.index <= saved);
+        if let Some(applied_state) = self.saving.take_if(is_durable) {
+            self.has_durable_checkpoint = true;
+            self.purge_up_to(member, applied_state);
         }
     }
 
     /// Whether a checkpoint started by [`Self::begin`] is known to be durable.
     #[must_use]
-    pub const fn is_marked(&self) -> bool {
-        self.is_marked
+    pub const fn has_durable_checkpoint(&self) -> bool {
+        self.has_durable_checkpoint
     }
 }
 
@@ -138,41 +144,41 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_stop_when_they_free_nothing() {
-        let mut kept = Kept::default();
-        kept.count(true, purged(7));
-        for _ in 0..KEPT_MAX {
-            kept.count(true, purged(7));
-            assert!(!kept.is_too_much());
+    fn stalled_checkpoints_force_a_purge() {
+        let mut retention = LogRetention::default();
+        retention.record_checkpoint(true, purged(7));
+        for _ in 0..STALLED_CHECKPOINTS_MAX {
+            retention.record_checkpoint(true, purged(7));
+            assert!(!retention.should_force_purge());
         }
-        kept.count(true, purged(7));
-        assert!(kept.is_too_much());
-        kept.count(true, purged(90));
-        assert!(!kept.is_too_much());
+        retention.record_checkpoint(true, purged(7));
+        assert!(retention.should_force_purge());
+        retention.record_checkpoint(true, purged(90));
+        assert!(!retention.should_force_purge());
     }
 
     #[test]
-    fn a_full_journal_on_a_small_disk_waits_for_nobody() {
-        let mut kept = Kept {
+    fn a_pinned_journal_on_a_full_disk_forces_a_purge() {
+        let mut retention = LogRetention {
             is_short_of_space: true,
-            ..Kept::default()
+            ..LogRetention::default()
         };
-        kept.count(false, purged(7));
-        assert!(!kept.is_too_much());
-        kept.count(true, purged(8));
-        assert!(kept.is_too_much());
+        retention.record_checkpoint(false, purged(7));
+        assert!(!retention.should_force_purge());
+        retention.record_checkpoint(true, purged(8));
+        assert!(retention.should_force_purge());
     }
 
     #[test]
-    fn a_log_that_fills_the_journal_again_and_again_is_kept() {
-        let mut kept = Kept::default();
+    fn a_busy_log_that_keeps_being_purged_is_retained() {
+        let mut retention = LogRetention::default();
         for n in 0..10 {
-            kept.count(true, purged(n));
-            assert!(!kept.is_too_much());
+            retention.record_checkpoint(true, purged(n));
+            assert!(!retention.should_force_purge());
         }
         for _ in 0..10 {
-            kept.count(false, purged(10));
-            assert!(!kept.is_too_much());
+            retention.record_checkpoint(false, purged(10));
+            assert!(!retention.should_force_purge());
         }
     }
 }

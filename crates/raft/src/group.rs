@@ -12,15 +12,15 @@ use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 
 use crate::log_store::LogStore;
-use crate::machine::{Driven, Machine};
-use crate::network::Alone;
+use crate::machine::{Machine, MachineAdapter};
+use crate::network::NoNetwork;
 use crate::saved::Saved;
 use crate::types::{Command, NodeId, Types};
 
 /// Number of entries after which a snapshot is made and the log purged.
 const SNAPSHOT_ENTRIES: u64 = 1_000;
 /// Longest wait for a leader.
-const LEADER_WAIT: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a group failed to start.
 #[derive(Debug, thiserror::Error)]
@@ -40,8 +40,8 @@ pub struct WriteError(String);
 
 /// One member of a raft group.
 pub struct RaftGroup<M: Machine> {
-    raft: Raft<Types, Driven<M>>,
-    machine: Driven<M>,
+    raft: Raft<Types, MachineAdapter<M>>,
+    machine: MachineAdapter<M>,
 }
 
 impl<M: Machine> Debug for RaftGroup<M> {
@@ -60,7 +60,7 @@ impl<M: Machine> RaftGroup<M> {
         let saved = Saved::open(log)?;
         let fresh = saved.vote.is_none() && saved.last().is_none();
         let log = LogStore(Arc::new(Mutex::new(saved)));
-        let machine = Driven::new(machine, log.clone());
+        let machine = MachineAdapter::new(machine, log.clone());
         let config = Config {
             cluster_name: "natterjack".into(),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
@@ -68,7 +68,7 @@ impl<M: Machine> RaftGroup<M> {
             ..Config::default()
         };
         let config = config.validate().map_err(|e| StartError::Raft(e.to_string()))?;
-        let raft = Raft::new(id, Arc::new(config), Alone, log, machine.clone())
+        let raft = Raft::new(id, Arc::new(config), NoNetwork, log, machine.clone())
             .await
             .map_err(|e| StartError::Raft(e.to_string()))?;
         if fresh {
@@ -77,7 +77,7 @@ impl<M: Machine> RaftGroup<M> {
                 .await
                 .map_err(|e| StartError::Raft(e.to_string()))?;
         }
-        raft.wait(Some(LEADER_WAIT))
+        raft.wait(Some(LEADER_TIMEOUT))
             .current_leader(id, "the only member leads")
             .await
             .map_err(|e| StartError::Raft(e.to_string()))?;
@@ -110,8 +110,8 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     /// Calls `read` with the state machine.
-    pub fn with<T>(&self, look: impl FnOnce(&M) -> T) -> T {
-        self.machine.with(look)
+    pub fn with<T>(&self, read: impl FnOnce(&M) -> T) -> T {
+        self.machine.with(read)
     }
 
     /// Makes a snapshot now and waits for it.
@@ -126,7 +126,7 @@ impl<M: Machine> RaftGroup<M> {
             .await
             .map_err(|e| fail(e.to_string()))?;
         self.raft
-            .wait(Some(LEADER_WAIT))
+            .wait(Some(LEADER_TIMEOUT))
             .metrics(|m| m.snapshot.is_some(), "a snapshot exists")
             .await
             .map(|_| ())

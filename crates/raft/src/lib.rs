@@ -6,7 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod checkpoints;
-pub mod copy;
+mod compat;
 mod group;
 mod log_store;
 mod machine;
@@ -14,6 +14,7 @@ pub mod member;
 mod network;
 mod replica;
 mod saved;
+pub mod snapshot;
 mod solo;
 mod types;
 
@@ -24,3 +25,6 @@ pub use member::Member;
 pub use replica::Replica;
 pub use solo::{ProposeError, Solo};
 pub use types::{Command, NodeId, Types};
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::copy;

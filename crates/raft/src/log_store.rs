@@ -25,7 +25,7 @@ impl LogStore {
     ) -> Result<(), io::Error> {
         let (sender, receiver) = oneshot::channel();
         let done: Done = Box::new(move |result| {
-            let _gone = sender.send(result);
+            let _receiver_dropped = sender.send(result);
         });
         write(&mut self.0.lock(), done)?;
         receiver.await.map_err(io::Error::other)?

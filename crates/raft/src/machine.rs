@@ -41,12 +41,12 @@ impl<M: Machine> Inner<M> {
 
 /// Adapter of a machine for openraft.
 #[derive(Debug)]
-pub(crate) struct Driven<M> {
+pub(crate) struct MachineAdapter<M> {
     inner: Arc<Mutex<Inner<M>>>,
     log: LogStore,
 }
 
-impl<M> Clone for Driven<M> {
+impl<M> Clone for MachineAdapter<M> {
     fn clone(&self) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
@@ -55,7 +55,7 @@ impl<M> Clone for Driven<M> {
     }
 }
 
-impl<M: Machine> Driven<M> {
+impl<M: Machine> MachineAdapter<M> {
     /// Restores `machine` from the last snapshot; openraft applies later entries again.
     pub(crate) fn new(machine: M, log: LogStore) -> Self {
         let mut inner = Inner {
@@ -73,8 +73,8 @@ impl<M: Machine> Driven<M> {
     }
 
     /// Calls `read` with the state machine.
-    pub(crate) fn with<T>(&self, look: impl FnOnce(&M) -> T) -> T {
-        look(&self.inner.lock().machine)
+    pub(crate) fn with<T>(&self, read: impl FnOnce(&M) -> T) -> T {
+        read(&self.inner.lock().machine)
     }
 
     fn apply_one(&self, (entry, responder): EntryResponder<Types>) {
@@ -96,7 +96,7 @@ impl<M: Machine> Driven<M> {
     }
 }
 
-impl<M: Machine> RaftSnapshotBuilder<Types> for Driven<M> {
+impl<M: Machine> RaftSnapshotBuilder<Types> for MachineAdapter<M> {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
@@ -108,15 +108,15 @@ impl<M: Machine> RaftSnapshotBuilder<Types> for Driven<M> {
             };
             (meta, inner.machine.snapshot())
         };
-        let (kept, data) = (meta.clone(), snapshot.clone());
+        let (stored_meta, data) = (meta.clone(), snapshot.clone());
         self.log
-            .durably(move |saved, done| saved.put_snapshot(kept, data, done))
+            .durably(move |saved, done| saved.put_snapshot(stored_meta, data, done))
             .await?;
         Ok(Snapshot { meta, snapshot })
     }
 }
 
-impl<M: Machine> RaftStateMachine<Types> for Driven<M> {
+impl<M: Machine> RaftStateMachine<Types> for MachineAdapter<M> {
     type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Self;
 
@@ -140,16 +140,16 @@ impl<M: Machine> RaftStateMachine<Types> for Driven<M> {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> Result<(), io::Error> {
-        let (kept, data) = (meta.clone(), snapshot.clone());
+        let (stored_meta, data) = (meta.clone(), snapshot.clone());
         self.log
-            .durably(move |saved, done| saved.put_snapshot(kept, data, done))
+            .durably(move |saved, done| saved.put_snapshot(stored_meta, data, done))
             .await?;
         self.inner.lock().install(meta, &snapshot);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let kept = self.log.0.lock().snapshot.clone();
-        Ok(kept.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+        let stored = self.log.0.lock().snapshot.clone();
+        Ok(stored.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }

@@ -13,13 +13,13 @@ use openraft::raft::{
 use crate::types::{NodeId, Snapshot, Types, Vote};
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Alone;
+pub(crate) struct NoNetwork;
 
-fn nobody() -> Unreachable<Types> {
+fn no_peers() -> Unreachable<Types> {
     Unreachable::from_string("this group has one member")
 }
 
-impl RaftNetworkFactory<Types> for Alone {
+impl RaftNetworkFactory<Types> for NoNetwork {
     type Network = Self;
 
     async fn new_client(&mut self, _target: NodeId, _node: &BasicNode) -> Self {
@@ -27,7 +27,7 @@ impl RaftNetworkFactory<Types> for Alone {
     }
 }
 
-impl RaftNetworkV2<Types> for Alone {
+impl RaftNetworkV2<Types> for NoNetwork {
     type SnapshotData = Vec<u8>;
 
     async fn append_entries(
@@ -35,7 +35,7 @@ impl RaftNetworkV2<Types> for Alone {
         _rpc: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(nobody()))
+        Err(RPCError::Unreachable(no_peers()))
     }
 
     async fn vote(
@@ -43,7 +43,7 @@ impl RaftNetworkV2<Types> for Alone {
         _rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(nobody()))
+        Err(RPCError::Unreachable(no_peers()))
     }
 
     async fn full_snapshot(
@@ -53,6 +53,6 @@ impl RaftNetworkV2<Types> for Alone {
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        Err(StreamingError::Unreachable(nobody()))
+        Err(StreamingError::Unreachable(no_peers()))
     }
 }

@@ -5,13 +5,13 @@ use natterjack_jetstream::{Effects, Now, Outcome, Proposal, StreamGroup, Ticket}
 use natterjack_store::{Committed, LogIndex, seeded};
 use openraft::AsyncRuntime;
 
-use crate::member::{Event, Flight, Member, Refusal, What};
+use crate::member::{Event, Member, Payload, ProposalId, Refusal};
 
 /// The role of a stream in its raft group. The caller owns the stream and the member.
 #[derive(Debug)]
 pub struct Replica {
     /// The term in which this replica is the leader.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// Number of proposals so far, in all terms.
     proposals: u64,
 }
@@ -22,7 +22,7 @@ impl Replica {
     pub fn new(group: &mut StreamGroup) -> Self {
         group.replicate();
         Self {
-            leads: None,
+            leader_term: None,
             proposals: 0,
         }
     }
@@ -30,7 +30,7 @@ impl Replica {
     /// The term in which this replica is the leader. Only a leader may accept writes.
     #[must_use]
     pub const fn leads(&self) -> Option<u64> {
-        self.leads
+        self.leader_term
     }
 
     /// Handles an event of `member`. Returns the requests that it completes.
@@ -43,13 +43,16 @@ impl Replica {
         fx: &mut dyn Effects,
     ) -> Vec<(Ticket, Outcome)> {
         match event {
-            Event::Committed { at, what } => {
-                let told = self.apply(group, at, what, now, fx);
+            Event::Committed { at, what: payload } => {
+                let outcomes = self.apply(group, at, payload, now, fx);
                 member.applied(at);
-                told
+                outcomes
             }
-            Event::Refused { flight, why } => self.refused(group, flight, why, fx),
-            Event::Deposed { term } if self.leads == Some(term) => self.step_down(group, fx),
+            Event::Refused {
+                flight: proposal_id,
+                why,
+            } => self.on_refused(group, proposal_id, why, fx),
+            Event::Deposed { term } if self.leader_term == Some(term) => self.step_down(group, fx),
             Event::Deposed { .. } => Vec::new(),
         }
     }
@@ -58,51 +61,51 @@ impl Replica {
         &mut self,
         group: &mut StreamGroup,
         at: LogIndex,
-        what: What,
+        payload: Payload,
         now: Now,
         fx: &mut dyn Effects,
     ) -> Vec<(Ticket, Outcome)> {
-        match what {
-            What::Own(flight, _) if group.awaits(LogIndex(flight.0)) => {
-                let told = group.committed_as(LogIndex(flight.0), at, now, fx);
+        match payload {
+            Payload::Own(proposal_id, _) if group.awaits(LogIndex(proposal_id.0)) => {
+                let outcomes = group.committed_as(LogIndex(proposal_id.0), at, now, fx);
                 let mut all = group.take_completed();
-                all.extend(told);
+                all.extend(outcomes);
                 return all;
             }
             // A proposal from an earlier leadership is applied like any entry.
-            What::Own(..) if seeded::has("own-dropped") => {}
-            What::Own(_, body) | What::Body(body) => {
+            Payload::Own(..) if seeded::has("own-dropped") => {}
+            Payload::Own(_, body) | Payload::Body(body) => {
                 group.replay(&Committed { index: at, body }, now, fx);
             }
-            What::Blank { term, mine } => {
+            Payload::Blank { term, mine } => {
                 group.apply_empty(at);
-                let told = self.step_down(group, fx);
+                let outcomes = self.step_down(group, fx);
                 if mine {
-                    group.forsake(fx);
+                    group.stop_serving(fx);
                     group.lead(now);
-                    self.leads = Some(term);
+                    self.leader_term = Some(term);
                 }
-                return told;
+                return outcomes;
             }
-            What::Members(_) => group.apply_empty(at),
+            Payload::Members(_) => group.apply_empty(at),
         }
         Vec::new()
     }
 
-    fn refused(
+    fn on_refused(
         &mut self,
         group: &mut StreamGroup,
-        flight: Flight,
+        proposal_id: ProposalId,
         why: Refusal,
         fx: &mut dyn Effects,
     ) -> Vec<(Ticket, Outcome)> {
         match why {
-            _ if self.leads.is_none() => Vec::new(),
+            _ if self.leader_term.is_none() => Vec::new(),
             Refusal::NoQuorum => {
                 let why = "no quorum of the stream's servers answers";
-                let told = group.failed(LogIndex(flight.0), why, fx);
+                let outcomes = group.failed(LogIndex(proposal_id.0), why, fx);
                 let mut all = group.take_completed();
-                all.extend(told);
+                all.extend(outcomes);
                 all
             }
             Refusal::NotLeading | Refusal::Unknown => self.step_down(group, fx),
@@ -111,7 +114,7 @@ impl Replica {
 
     /// Makes `group` a follower if it is the leader. Returns the requests that fail because of that.
     pub fn step_down(&mut self, group: &mut StreamGroup, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {
-        match self.leads.take() {
+        match self.leader_term.take() {
             Some(_) => group.step_down(fx),
             None => Vec::new(),
         }
@@ -119,7 +122,7 @@ impl Replica {
 
     /// Submits all pending proposals of `group`, if it is the leader.
     pub fn propose<Rt: AsyncRuntime>(&mut self, group: &mut StreamGroup, member: &Member<Rt>, now: Now) {
-        while self.leads.is_some()
+        while self.leader_term.is_some()
             && let Some(proposal) = group.take_proposal(now)
         {
             self.send(group, member, proposal);
@@ -133,11 +136,11 @@ impl Replica {
         member: &Member<Rt>,
         proposal: Proposal,
     ) {
-        let Some(term) = self.leads else { return };
+        let Some(term) = self.leader_term else { return };
         self.proposals += 1;
-        let (flight, body) = (Flight(self.proposals), proposal.body.clone());
-        group.proposed(LogIndex(flight.0), proposal);
-        member.propose(term, body, flight);
+        let (proposal_id, body) = (ProposalId(self.proposals), proposal.body.clone());
+        group.proposed(LogIndex(proposal_id.0), proposal);
+        member.propose(term, body, proposal_id);
     }
 }
 
@@ -166,20 +169,20 @@ mod tests {
         (Replica::new(&mut group), group)
     }
 
-    fn members() -> What {
-        What::Members(Members::voting([1, 2, 3]))
+    fn members() -> Payload {
+        Payload::Members(Members::voting([1, 2, 3]))
     }
 
     #[test]
-    fn a_copy_at_an_entry_without_a_body_agrees_with_its_source() {
+    fn a_snapshot_at_an_entry_without_a_body_matches_its_source() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
         let (mut replica, mut source) = follower(&store, GroupId(1));
         let (_, mut copy) = follower(&store, GroupId(2));
-        let blank = What::Blank { term: 1, mine: false };
-        for (at, what) in [(LogIndex(1), blank), (LogIndex(2), members())] {
-            replica.apply(&mut source, at, what, NOW, &mut Silent);
-            assert!(copy.take_over(at, &source.checkpoint(), NOW));
+        let blank = Payload::Blank { term: 1, mine: false };
+        for (at, payload) in [(LogIndex(1), blank), (LogIndex(2), members())] {
+            replica.apply(&mut source, at, payload, NOW, &mut Silent);
+            assert!(copy.install_snapshot(at, &source.checkpoint(), NOW));
             assert_eq!(source.applied(), copy.applied());
             assert_eq!(source.digest(), copy.digest());
         }
@@ -191,11 +194,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
         let (mut replica, mut group) = follower(&store, GroupId(1));
-        let elected = |term| What::Blank { term, mine: true };
+        let elected = |term| Payload::Blank { term, mine: true };
         replica.apply(&mut group, LogIndex(1), members(), NOW, &mut Silent);
         replica.apply(&mut group, LogIndex(2), elected(1), NOW, &mut Silent);
         group.propose_first_config();
-        let config = What::Body(group.take_proposal(NOW).unwrap().body);
+        let config = Payload::Body(group.take_proposal(NOW).unwrap().body);
         replica.step_down(&mut group, &mut Silent);
         replica.apply(&mut group, LogIndex(3), config, NOW, &mut Silent);
         replica.apply(&mut group, LogIndex(4), elected(2), NOW, &mut Silent);

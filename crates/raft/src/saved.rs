@@ -27,7 +27,7 @@ enum Change {
 
 /// Content of a checkpoint.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Whole {
+struct Checkpoint {
     vote: Option<Vote>,
     purged: Option<LogId>,
     committed: Option<LogId>,
@@ -57,18 +57,18 @@ fn invalid(error: serde_json::Error) -> io::Error {
 impl Saved {
     /// Loads the checkpoint and replays the changes after it.
     pub(crate) fn open(mut log: Log) -> io::Result<Self> {
-        let whole: Whole = match log.checkpoint() {
+        let checkpoint: Checkpoint = match log.checkpoint() {
             Some((_, bytes)) => serde_json::from_slice(bytes).map_err(invalid)?,
-            None => Whole::default(),
+            None => Checkpoint::default(),
         };
         let changes: Vec<_> = log.replay().collect();
         let mut saved = Self {
             log,
-            vote: whole.vote,
-            purged: whole.purged,
-            committed: whole.committed,
-            entries: whole.entries.into_iter().map(|e| (e.index(), e)).collect(),
-            snapshot: whole.snapshot.map(|(meta, data)| (meta, data.0)),
+            vote: checkpoint.vote,
+            purged: checkpoint.purged,
+            committed: checkpoint.committed,
+            entries: checkpoint.entries.into_iter().map(|e| (e.index(), e)).collect(),
+            snapshot: checkpoint.snapshot.map(|(meta, data)| (meta, data.0)),
             changes: 0,
         };
         for change in changes {
@@ -99,10 +99,11 @@ impl Saved {
     fn write(&mut self, change: Change, relaxed: bool, done: Done) -> io::Result<()> {
         let bytes = Bytes::from(serde_json::to_vec(&change).map_err(invalid)?);
         self.apply(change);
-        let told = Box::new(move |result: Result<(), AppendError>| done(result.map_err(io::Error::other)));
+        let completion =
+            Box::new(move |result: Result<(), AppendError>| done(result.map_err(io::Error::other)));
         let index = self
             .log
-            .append(EntryBody::Command(bytes), relaxed, told)
+            .append(EntryBody::Command(bytes), relaxed, completion)
             .map_err(io::Error::other)?;
         self.changes += 1;
         if self.changes >= CHANGES_MAX {
@@ -113,7 +114,7 @@ impl Saved {
     }
 
     fn checkpoint(&self, index: LogIndex) -> io::Result<()> {
-        let whole = Whole {
+        let checkpoint = Checkpoint {
             vote: self.vote,
             purged: self.purged,
             committed: self.committed,
@@ -124,7 +125,7 @@ impl Saved {
                 .map(|(meta, data)| (meta.clone(), Command(data.clone()))),
         };
         self.log
-            .save(index, &serde_json::to_vec(&whole).map_err(invalid)?);
+            .save(index, &serde_json::to_vec(&checkpoint).map_err(invalid)?);
         Ok(())
     }
 

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn committed_entries_are_there_after_a_restart() {
+    fn committed_entries_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
         let store = open();

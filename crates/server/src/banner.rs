@@ -12,13 +12,13 @@ use natterjack_jsapi::versioning::{API_LEVEL, NATS_SERVER_VERSION};
 use natterjack_subject::names::name_hash;
 
 use crate::jetstream::JetStream;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// A `max_payload` above this causes a warning.
-const PAYLOAD_BYTES_WISE: usize = 8 * 1024 * 1024;
+const PAYLOAD_WARNING_BYTES: usize = 8 * 1024 * 1024;
 
 /// Logs the server's version, identity and configuration warnings.
-pub(crate) fn server(server: &Server) {
+pub(crate) fn log_server(server: &Broker) {
     tracing::info!("Starting nats-server");
     tracing::info!("  Version:  {NATS_SERVER_VERSION}");
     tracing::info!("  Natterjack: {}", env!("CARGO_PKG_VERSION"));
@@ -41,11 +41,11 @@ pub(crate) fn server(server: &Server) {
             server.options.config_digest
         );
     }
-    operators(server);
-    if server.options.limits.max_payload_bytes > PAYLOAD_BYTES_WISE {
-        let wise = size(PAYLOAD_BYTES_WISE as u64);
+    log_operators(server);
+    if server.options.limits.max_payload_bytes > PAYLOAD_WARNING_BYTES {
+        let limit = size(PAYLOAD_WARNING_BYTES as u64);
         tracing::warn!(
-            "Maximum payloads over {wise} are generally discouraged and could lead to poor performance"
+            "Maximum payloads over {limit} are generally discouraged and could lead to poor performance"
         );
     }
     if !server.options.default_domains.is_empty() {
@@ -56,13 +56,13 @@ pub(crate) fn server(server: &Server) {
 }
 
 /// Logs the operators that the server trusts.
-fn operators(server: &Server) {
-    let live = server.live.load();
-    let operators = live.trust.as_deref().map_or(&[][..], Trust::operators);
+fn log_operators(server: &Broker) {
+    let config = server.config.load();
+    let operators = config.trust.as_deref().map_or(&[][..], Trust::operators);
     if operators.is_empty() {
         return;
     }
-    let shown = |second| {
+    let format_time = |second| {
         Timestamp::from_second(second).map_or_else(
             |_| String::new(),
             |time| time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC").to_string(),
@@ -72,10 +72,10 @@ fn operators(server: &Server) {
     for operator in operators {
         tracing::info!("  System  : \"\"");
         tracing::info!("  Operator: {:?}", operator.name);
-        tracing::info!("  Issued  : {}", shown(operator.issued_s));
+        tracing::info!("  Issued  : {}", format_time(operator.issued_s));
         let expires = match operator.expires_s {
             0 => "Never".to_owned(),
-            second => shown(second),
+            second => format_time(second),
         };
         tracing::info!("  Expires : {expires}");
     }
@@ -85,14 +85,14 @@ fn operators(server: &Server) {
 }
 
 /// Logs whether TLS is required or available for clients.
-pub(crate) fn encryption(server: &Server) {
-    let live = server.live.load();
-    let Some(endpoint) = live.endpoint() else {
+pub(crate) fn log_tls(server: &Broker) {
+    let config = server.config.load();
+    let Some(endpoint) = config.client_tls() else {
         return;
     };
     // Clients have no choice when the handshake comes before INFO.
     let is_always_first = endpoint.options.handshake == Handshake::First;
-    if live.tls.encryption.is_available() && !is_always_first {
+    if config.tls.encryption.is_available() && !is_always_first {
         tracing::info!("TLS available for client connections");
     } else {
         tracing::info!("TLS required for client connections");
@@ -112,7 +112,7 @@ fn has_plaintext_password(options: &Options) -> bool {
 }
 
 /// Formats a number with thousands separators.
-pub(crate) fn count(n: u64) -> String {
+pub(crate) fn format_count(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.chars().enumerate() {
@@ -125,7 +125,7 @@ pub(crate) fn count(n: u64) -> String {
 }
 
 /// Logs JetStream's limits and store directory.
-pub(crate) fn jetstream(jetstream: &JetStream) {
+pub(crate) fn log_jetstream(jetstream: &JetStream) {
     let options = &jetstream.host.options().jetstream;
     tracing::info!("---------------- JETSTREAM ----------------");
     if options.strict {
@@ -146,12 +146,12 @@ pub(crate) fn jetstream(jetstream: &JetStream) {
     }
     tracing::info!("  API Level:       {API_LEVEL}");
     tracing::info!("-------------------------------------------");
-    warn_of_foreign_data(&jetstream.folder);
+    warn_about_nats_server_data(&jetstream.folder);
 }
 
 /// Warns if the store directory holds nats-server data. That data is ignored, which would otherwise look like data
 /// loss.
-fn warn_of_foreign_data(folder: &Path) {
+fn warn_about_nats_server_data(folder: &Path) {
     let Ok(entries) = std::fs::read_dir(folder) else {
         return;
     };
@@ -167,10 +167,13 @@ fn warn_of_foreign_data(folder: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::count;
+    use super::format_count;
 
     #[test]
-    fn thousands_are_apart() {
-        assert_eq!((count(7).as_str(), count(1_234_567).as_str()), ("7", "1,234,567"));
+    fn counts_have_thousands_separators() {
+        assert_eq!(
+            (format_count(7).as_str(), format_count(1_234_567).as_str()),
+            ("7", "1,234,567")
+        );
     }
 }

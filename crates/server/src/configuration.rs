@@ -7,12 +7,12 @@ use natterjack_conf::{Source, decode, include_path};
 use natterjack_config::{Flags, Options, Settings};
 
 use crate::operator;
-use crate::run::err;
+use crate::run::print_stderr;
 
 /// Resolves includes and variables from the local file system and environment.
-struct Machine;
+struct LocalSource;
 
-impl Source for Machine {
+impl Source for LocalSource {
     fn include(&mut self, from: &str, path: &str) -> Result<(String, String), String> {
         let path = include_path(from, path);
         let text = read(&path)?;
@@ -57,14 +57,14 @@ fn read(path: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// The file cannot be read.
-pub(crate) fn explained(flags: &Flags) -> Result<String, String> {
+pub(crate) fn explain(flags: &Flags) -> Result<String, String> {
     let file = flags.config.as_deref().unwrap_or_default();
     let text = if file.is_empty() {
         String::new()
     } else {
         read(file)?
     };
-    natterjack_config::explain(&text, file, &mut Machine, flags)
+    natterjack_config::explain(&text, file, &mut LocalSource, flags)
 }
 
 /// Returns only the options of [`settings`].
@@ -85,17 +85,17 @@ pub(crate) fn settings(flags: &Flags, strict: bool) -> Result<Settings, String> 
     if let Some(file) = &flags.config {
         let text = read(file)?;
         let warnings = settings
-            .load(&text, file, &mut Machine)
+            .load(&text, file, &mut LocalSource)
             .map_err(|lines| lines.join("\n"))?;
         if strict && !warnings.is_empty() {
             return Err(warnings.join("\n"));
         }
         for warning in &warnings {
-            err(warning);
+            print_stderr(warning);
         }
     }
     flags.apply_to(&mut settings)?;
-    operator::trust(&mut settings)?;
+    operator::load_accounts(&mut settings)?;
     settings.check().map_err(|e| e.to_string())?;
     Ok(settings)
 }

@@ -6,7 +6,7 @@ use std::os::fd::RawFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// One in this many descriptors is reserved.
-const RESERVED_PART: u64 = 8;
+const RESERVED_DIVISOR: u64 = 8;
 /// Minimum and maximum number of reserved descriptors.
 const RESERVED: std::ops::RangeInclusive<u64> = 16..=1024;
 
@@ -18,7 +18,7 @@ pub(crate) fn raise_limit() {
         maximum: limit.maximum,
     };
     if limit.current != limit.maximum {
-        let _as_before = setrlimit(Resource::Nofile, raised);
+        let _ignored = setrlimit(Resource::Nofile, raised);
     }
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn first_reserved() -> RawFd {
 }
 
 fn reserved_from(limit: u64) -> RawFd {
-    let reserved = (limit / RESERVED_PART).clamp(*RESERVED.start(), *RESERVED.end());
+    let reserved = (limit / RESERVED_DIVISOR).clamp(*RESERVED.start(), *RESERVED.end());
     RawFd::try_from(limit.saturating_sub(reserved)).unwrap_or(RawFd::MAX)
 }
 
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_kept_back() {
+    fn a_fraction_of_descriptors_is_reserved() {
         assert_eq!(reserved_from(64), 48);
         assert_eq!(reserved_from(1024), 896);
         assert_eq!(reserved_from(1 << 20), (1 << 20) - 1024);

@@ -71,7 +71,7 @@ fn is_local(address: SocketAddr) -> bool {
 }
 
 /// Whether `host` is a DNS name, not an IP address.
-pub(crate) fn is_name(host: &str) -> bool {
+pub(crate) fn is_host_name(host: &str) -> bool {
     host.parse::<IpAddr>().is_err()
 }
 
@@ -86,11 +86,11 @@ pub(crate) struct TlsNames {
 impl TlsNames {
     /// Returns the name for the next handshake with `host` and `port`.
     pub(crate) fn choose(&self, host: &str, port: u16, configured: &[RouteUrl]) -> String {
-        if is_name(host) {
+        if is_host_name(host) {
             return host.to_owned();
         }
         let hosts = configured.iter().map(|url| url.host.as_str());
-        let mut names: Vec<&str> = hosts.filter(|host| is_name(host)).collect();
+        let mut names: Vec<&str> = hosts.filter(|host| is_host_name(host)).collect();
         names.dedup();
         let is_configured = configured.iter().any(|url| url.host == host && url.port == port);
         names.insert(usize::from(!is_configured).min(names.len()), host);
@@ -115,14 +115,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_own_listener_is_left_out() {
+    fn only_the_local_listener_is_own() {
         let own = |address: &str, listener: &str| is_own(address.parse().unwrap(), listener.parse().unwrap());
         assert!(own("127.0.0.2:6222", "127.0.0.2:6222") && own("127.0.0.2:6222", "0.0.0.0:6222"));
         assert!(!own("127.0.0.3:6222", "127.0.0.2:6222") && !own("127.0.0.2:6223", "0.0.0.0:6222"));
     }
 
     #[tokio::test]
-    async fn a_refusing_address_is_passed_over() {
+    async fn a_refused_address_is_skipped() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let unused = tokio::net::TcpSocket::new_v4().unwrap();
         unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();

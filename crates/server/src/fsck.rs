@@ -25,13 +25,13 @@ const DAMAGED: u8 = 1;
 const FAILED: u8 = 2;
 
 /// Returns the store's root: `dir` itself, or its `jetstream` subdirectory.
-fn store_in(dir: &str) -> PathBuf {
+fn store_root(dir: &str) -> PathBuf {
     let dir = Path::new(dir);
-    let below = dir.join("jetstream");
-    if dir.join("journal").is_dir() || !below.is_dir() {
+    let nested = dir.join("jetstream");
+    if dir.join("journal").is_dir() || !nested.is_dir() {
         dir.to_owned()
     } else {
-        below
+        nested
     }
 }
 
@@ -44,14 +44,14 @@ pub(crate) fn run(
     json: bool,
     encryption: Option<&Encryption>,
 ) -> (String, ExitCode) {
-    let root = store_in(dir);
+    let root = store_root(dir);
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-    let locked = File::open(root.join("LOCK")).ok();
-    if locked.as_ref().is_some_and(|file| file.try_lock().is_err()) {
+    let lock_file = File::open(root.join("LOCK")).ok();
+    if lock_file.as_ref().is_some_and(|file| file.try_lock().is_err()) {
         let text = format!("fsck: {} is in use by a server", root.display());
         return (text, ExitCode::from(FAILED));
     }
-    let exported = export.map(|path| write_down(&disk, &root, encryption, Path::new(path)));
+    let exported = export.map(|path| export_messages(&disk, &root, encryption, Path::new(path)));
     let exported = match exported.transpose() {
         Ok(exported) => exported,
         Err(error) => {
@@ -65,19 +65,19 @@ pub(crate) fn run(
         fsck::check(&disk, &root, encryption)
     };
     let outcome = outcome.and_then(|mut report| {
-        let listing = Listing::read(&disk, &root, encryption)?;
+        let scan = CatalogScan::read(&disk, &root, encryption)?;
         report
             .damage
-            .extend(unnamed(&disk, &root, encryption, &listing.meta)?);
-        report.damage.extend(listing.check_folders(&root));
+            .extend(describe_strays(&disk, &root, encryption, &scan.catalog)?);
+        report.damage.extend(scan.check_folders(&root));
         Ok(report)
     });
     match outcome {
         Ok(report) => {
             let text = if json {
-                as_json(&report, exported)
+                format_json(&report, exported)
             } else {
-                as_text(&report, exported)
+                format_text(&report, exported)
             };
             let status = if report.is_clean() { CLEAN } else { DAMAGED };
             (text, ExitCode::from(status))
@@ -93,60 +93,60 @@ pub(crate) fn is_in_use(root: &Path) -> bool {
 }
 
 /// Returns the catalog, and a description of each stream folder that the catalog does not list.
-pub(crate) fn list(
+pub(crate) fn read_catalog(
     disk: &Arc<dyn Disk>,
     root: &Path,
     encryption: Option<&Encryption>,
 ) -> io::Result<(Meta, Vec<String>)> {
-    let meta = Listing::read(disk, root, encryption)?.meta;
-    let unnamed = unnamed(disk, root, encryption, &meta)?;
-    Ok((meta, unnamed))
+    let catalog = CatalogScan::read(disk, root, encryption)?.catalog;
+    let strays = describe_strays(disk, root, encryption, &catalog)?;
+    Ok((catalog, strays))
 }
 
 /// Sequence range and number of one stream's messages in the journal.
-struct Journaled {
+struct JournaledRange {
     first: u64,
     last: u64,
     count: u64,
 }
 
-impl Journaled {
+impl JournaledRange {
     /// Whether the messages start at the stream's first sequence and have no gap.
-    fn is_whole(&self, stream: &Assignment) -> bool {
+    fn is_complete(&self, stream: &Assignment) -> bool {
         self.first == stream.config.first_seq.max(1) && self.last - self.first == self.count - 1
     }
 }
 
 /// The catalog, and the journaled messages of streams without a folder.
 #[derive(Default)]
-struct Listing {
-    meta: Meta,
-    journaled: BTreeMap<GroupId, Journaled>,
+struct CatalogScan {
+    catalog: Meta,
+    journaled: BTreeMap<GroupId, JournaledRange>,
 }
 
-impl Listing {
+impl CatalogScan {
     fn read(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>) -> io::Result<Self> {
-        let mut listing = Self::default();
-        fsck::export_groups(disk, root, encryption, &mut |piece| {
-            listing.add(piece);
+        let mut scan = Self::default();
+        fsck::export_groups(disk, root, encryption, &mut |item| {
+            scan.add(item);
             Ok(())
         })?;
-        Ok(listing)
+        Ok(scan)
     }
 
-    fn add(&mut self, piece: &Exported<'_>) {
-        match piece.content {
-            Content::State(state) if piece.group == META_GROUP => {
-                self.meta = Meta::decode(state).unwrap_or_default();
+    fn add(&mut self, item: &Exported<'_>) {
+        match item.content {
+            Content::State(state) if item.group == META_GROUP => {
+                self.catalog = Meta::decode(state).unwrap_or_default();
             }
-            Content::Command(bytes) if piece.group == META_GROUP => {
+            Content::Command(bytes) if item.group == META_GROUP => {
                 if let Some(entry) = LocalEntry::decode(bytes) {
-                    self.meta.apply_entry(entry);
+                    self.catalog.apply_entry(entry);
                 }
             }
             Content::Message(record) => {
                 let seq = record.seq().0;
-                let journaled = self.journaled.entry(piece.group).or_insert(Journaled {
+                let journaled = self.journaled.entry(item.group).or_insert(JournaledRange {
                     first: seq,
                     last: seq,
                     count: 0,
@@ -161,11 +161,11 @@ impl Listing {
     /// Describes the cataloged streams whose folder is missing or belongs to another stream.
     fn check_folders(&self, root: &Path) -> Vec<String> {
         let mut damage = Vec::new();
-        for stream in misplaced::file_streams(&self.meta) {
+        for stream in misplaced::file_streams(&self.catalog) {
             let folder = stream_folder(root, stream.group);
             let journaled = self.journaled.get(&stream.group);
             // A power failure can lose the folder of a new stream, but then the journal still has every message.
-            if folder.is_dir() || journaled.is_some_and(|journaled| journaled.is_whole(stream)) {
+            if folder.is_dir() || journaled.is_some_and(|journaled| journaled.is_complete(stream)) {
                 continue;
             }
             damage.push(format!(
@@ -176,7 +176,7 @@ impl Listing {
                 journaled.map_or(0, |journaled| journaled.count)
             ));
         }
-        for found in misplaced::find(root, &self.meta) {
+        for found in misplaced::find(root, &self.catalog) {
             damage.push(format!(
                 "{found}; the server refuses to start, and logs what to do"
             ));
@@ -186,32 +186,31 @@ impl Listing {
 }
 
 /// Describes the streams that have a folder but are not in `catalog`.
-fn unnamed(
+fn describe_strays(
     disk: &Arc<dyn Disk>,
     root: &Path,
     encryption: Option<&Encryption>,
-    meta: &Meta,
+    catalog: &Meta,
 ) -> io::Result<Vec<String>> {
     let strays = fsck::unnamed(disk, root, encryption, &mut |id| {
-        meta.streams().any(|a| a.group == id) || meta.replicas().any(|(_, local)| local == id)
+        catalog.streams().any(|a| a.group == id) || catalog.replicas().any(|(_, local)| local == id)
     })?;
-    let text =
-        "is not in the catalog; the next start adopts it if it can, and quarantines it otherwise";
-    let of = |(path, messages): (PathBuf, u64)| {
+    let text = "is not in the catalog; the next start adopts it if it can, and quarantines it otherwise";
+    let describe = |(path, messages): (PathBuf, u64)| {
         format!("{}: a stream of {messages} messages {text}", path.display())
     };
-    Ok(strays.into_iter().map(of).collect())
+    Ok(strays.into_iter().map(describe).collect())
 }
 
-fn as_text(report: &Report, exported: Option<u64>) -> String {
+fn format_text(report: &Report, exported: Option<u64>) -> String {
     let mut out = String::new();
     for line in report.damage.iter().chain(&report.repaired).chain(&report.aside) {
-        let _written = writeln!(out, "{line}");
+        let _infallible = writeln!(out, "{line}");
     }
     if let Some(count) = exported {
-        let _written = writeln!(out, "{count} messages were exported");
+        let _infallible = writeln!(out, "{count} messages were exported");
     }
-    let _written = write!(
+    let _infallible = write!(
         out,
         "{} entries in the journal, {} streams, {} messages in segments, {} lost: {}",
         report.entries,
@@ -223,7 +222,7 @@ fn as_text(report: &Report, exported: Option<u64>) -> String {
     out
 }
 
-fn as_json(report: &Report, exported: Option<u64>) -> String {
+fn format_json(report: &Report, exported: Option<u64>) -> String {
     serde_json::json!({
         "clean": report.is_clean(),
         "entries": report.entries,
@@ -239,32 +238,32 @@ fn as_json(report: &Report, exported: Option<u64>) -> String {
 }
 
 /// Writes every readable message to a new file as JSON lines. Returns the number of messages.
-fn write_down(
+fn export_messages(
     disk: &Arc<dyn Disk>,
     root: &Path,
     encryption: Option<&Encryption>,
     path: &Path,
 ) -> io::Result<u64> {
     let mut out = BufWriter::new(File::create_new(path)?);
-    let (mut meta, mut count) = (Meta::default(), 0);
-    let mut names: BTreeMap<GroupId, Assignment> = BTreeMap::new();
-    fsck::export(disk, root, encryption, &mut |piece: &Exported<'_>| {
-        let is_meta = piece.group == META_GROUP;
-        match piece.content {
-            Content::State(state) if is_meta => meta = Meta::decode(state).unwrap_or_default(),
+    let (mut catalog, mut count) = (Meta::default(), 0);
+    let mut assignments: BTreeMap<GroupId, Assignment> = BTreeMap::new();
+    fsck::export(disk, root, encryption, &mut |item: &Exported<'_>| {
+        let is_meta = item.group == META_GROUP;
+        match item.content {
+            Content::State(state) if is_meta => catalog = Meta::decode(state).unwrap_or_default(),
             Content::Command(bytes) if is_meta => {
                 if let Some(entry) = LocalEntry::decode(bytes) {
-                    meta.apply_entry(entry);
+                    catalog.apply_entry(entry);
                 }
             }
             Content::State(_) | Content::Command(_) => {}
             Content::Message(record) => {
                 // The export visits the catalog before any stream, so the catalog is complete by now.
-                if names.is_empty() {
-                    names = meta.streams().map(|a| (a.group, a.clone())).collect();
+                if assignments.is_empty() {
+                    assignments = catalog.streams().map(|a| (a.group, a.clone())).collect();
                 }
                 count += 1;
-                line(&mut out, piece.group, names.get(&piece.group), record)?;
+                write_json_line(&mut out, item.group, assignments.get(&item.group), record)?;
             }
         }
         Ok(())
@@ -274,7 +273,7 @@ fn write_down(
 }
 
 /// Writes one message as a line of JSON. The fields are described in the store's `FORMAT.md`.
-fn line(
+fn write_json_line(
     out: &mut dyn io::Write,
     group: GroupId,
     assignment: Option<&Assignment>,

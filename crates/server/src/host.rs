@@ -10,16 +10,16 @@ use natterjack_config::Options;
 use tokio::task::spawn_blocking;
 
 use crate::account::{Account, Accounts};
+use crate::active_config::ActiveConfig;
 use crate::jetstream::timings::Timings;
 use crate::jetstream::{Host, JetStream};
-use crate::live::Live;
 use crate::peers::Peers;
 use crate::route::Cluster;
-use crate::router::lane::Lane;
-use crate::server::Server;
+use crate::router::dispatcher::Dispatcher;
+use crate::server::Broker;
 use crate::{banner, operator, system};
 
-impl Host for Server {
+impl Host for Broker {
     fn name(&self) -> &str {
         &self.name
     }
@@ -32,8 +32,8 @@ impl Host for Server {
         &self.options
     }
 
-    fn live(&self) -> Arc<Live> {
-        self.live.load_full()
+    fn active_config(&self) -> Arc<ActiveConfig> {
+        self.config.load_full()
     }
 
     fn accounts(&self) -> &Accounts {
@@ -41,7 +41,7 @@ impl Host for Server {
     }
 
     fn fetch_account(self: Arc<Self>, name: String) -> BoxFuture<'static, ()> {
-        Box::pin(async move { operator::ensure(&self, &name).await })
+        Box::pin(async move { operator::ensure_account(&self, &name).await })
     }
 
     fn system_account(&self) -> &str {
@@ -59,21 +59,23 @@ impl Host for Server {
 
     fn clusters(&self) -> BTreeSet<String> {
         let gateways = self.gateways.get();
-        gateways.map(|gateways| gateways.clusters()).unwrap_or_default()
+        gateways
+            .map(|gateways| gateways.meta_clusters())
+            .unwrap_or_default()
     }
 
-    fn has_other_lists(&self) -> bool {
+    fn has_foreign_clusters(&self) -> bool {
         self.gateways
             .get()
-            .is_some_and(|gateways| gateways.leads_to_other_lists())
+            .is_some_and(|gateways| gateways.has_separate_jetstream())
     }
 
     fn peers(&self) -> Option<&Arc<Peers>> {
         self.peers.get()
     }
 
-    fn lane(self: Arc<Self>, account: &Arc<Account>) -> Lane {
-        Lane::new(&self, account)
+    fn dispatcher(self: Arc<Self>, account: &Arc<Account>) -> Dispatcher {
+        Dispatcher::new(&self, account)
     }
 
     fn disable_jetstream(self: Arc<Self>) {
@@ -84,11 +86,11 @@ impl Host for Server {
         &self.timings
     }
 
-    fn is_heard(&self, subject: &[u8]) -> bool {
-        system::is_heard(self, subject)
+    fn has_system_interest(&self, subject: &[u8]) -> bool {
+        system::has_interest(self, subject)
     }
 
-    fn publish(self: Arc<Self>, subject: &[u8], json: &[u8]) {
+    fn publish_system(self: Arc<Self>, subject: &[u8], json: &[u8]) {
         system::publish(&self, subject, json);
     }
 }
@@ -97,46 +99,46 @@ impl Host for Server {
 ///
 /// # Errors
 /// A message for the log. JetStream does not serve in that case.
-pub(crate) fn start_jetstream(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) fn start_jetstream(server: &Arc<Broker>) -> Result<(), String> {
     tracing::info!("Starting JetStream");
-    let since = Instant::now();
-    if server.live.load().options.storage().is_none() {
+    let started_at = Instant::now();
+    if server.config.load().options.storage().is_none() {
         tracing::warn!("Temporary storage directory used, data could be lost on system reboot");
     }
     let host = Arc::clone(server);
     let jetstream = JetStream::open(host)?;
-    banner::jetstream(&jetstream);
+    banner::log_jetstream(&jetstream);
     // Registered before it starts, so that a shutdown also finds a partly started instance.
     server.set_jetstream(Some(Arc::clone(&jetstream)));
     jetstream.start()?;
-    tracing::info!("Took {:?} to start JetStream", since.elapsed());
+    tracing::info!("Took {:?} to start JetStream", started_at.elapsed());
     Ok(())
 }
 
 /// Starts or stops JetStream to match the current configuration. A failed start leaves it disabled, as in nats-server.
-pub(crate) async fn restart_jetstream(server: &Arc<Server>) {
-    if server.live.load().options.jetstream.enabled {
+pub(crate) async fn restart_jetstream(server: &Arc<Broker>) {
+    if server.config.load().options.jetstream.enabled {
         tracing::info!("Restarting JetStream");
-        let started = Arc::clone(server);
+        let starting = Arc::clone(server);
         // Recovering the streams from disk blocks for a while.
-        let done = spawn_blocking(move || start_jetstream(&started)).await;
-        let Err(why) = done.unwrap_or_else(|e| Err(e.to_string())) else {
+        let result = spawn_blocking(move || start_jetstream(&starting)).await;
+        let Err(why) = result.unwrap_or_else(|e| Err(e.to_string())) else {
             return;
         };
         tracing::warn!("Can't start JetStream: {why}");
         // Record JetStream as disabled, so that the next reload tries again.
-        let before = server.live.load_full();
-        let mut options = before.options.clone();
+        let previous = server.config.load_full();
+        let mut options = previous.options.clone();
         options.jetstream.enabled = false;
-        server.live.store(Arc::new(before.with_options(options)));
+        server.config.store(Arc::new(previous.with_options(options)));
     }
     stop_jetstream(server).await;
 }
 
-async fn stop_jetstream(server: &Server) {
+async fn stop_jetstream(server: &Broker) {
     if let Some(jetstream) = server.set_jetstream(None) {
         tracing::info!("Initiating JetStream Shutdown...");
-        jetstream.retire().await;
+        jetstream.shut_down().await;
         tracing::info!("JetStream Shutdown");
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::conn::{CloseReason, Conn};
-use crate::server::Server;
+use crate::server::Broker;
 use crate::shutdown::stop_jetstream;
 use crate::system;
 
@@ -28,67 +28,67 @@ fn pace(count: usize, span: Duration) -> (usize, Duration) {
 }
 
 /// Notifies clients, and returns once all have left or were closed. The caller must have stopped accepting new ones.
-pub(crate) async fn send_away(server: &Arc<Server>) {
+pub(crate) async fn run(server: &Arc<Broker>) {
     tracing::info!("Entering lame duck mode, stop accepting new clients");
     server.lame_duck.store(true, Ordering::Release);
     server.ready.store(false, Ordering::Release);
     stop_jetstream(server).await;
     if let Some(peers) = server.peers.get() {
-        peers.say_farewell();
+        peers.announce_leaving();
     }
     system::on_lame_duck(server);
     if let Some(cluster) = server.cluster.get() {
-        cluster.say_farewell(server);
+        cluster.announce_lame_duck(server);
     }
-    tell(server);
+    notify_clients(server);
     let limits = &server.options.limits;
     let grace = Duration::from_nanos(limits.lame_duck_grace_ns);
-    if is_empty_by(server, Instant::now() + grace).await {
+    if wait_until_empty(server, Instant::now() + grace).await {
         return;
     }
     tracing::info!("Closing existing clients");
     let span = Duration::from_nanos(limits.lame_duck_duration_ns).saturating_sub(grace);
     let conns = server.connections();
     let (batch, pause) = pace(conns.len(), span);
-    for some in conns.chunks(batch) {
-        for conn in some {
+    for chunk in conns.chunks(batch) {
+        for conn in chunk {
             conn.close(CloseReason::ServerShutdown);
         }
         // Jitter prevents servers that entered lame duck mode together from closing connections in lockstep.
-        let waited = pause.mul_f64(f64::midpoint(1.0, rand::random::<f64>()));
-        if is_empty_by(server, Instant::now() + waited).await {
+        let delay = pause.mul_f64(f64::midpoint(1.0, rand::random::<f64>()));
+        if wait_until_empty(server, Instant::now() + delay).await {
             return;
         }
     }
 }
 
 /// Waits until no connection is left. Returns `false` if `deadline` passes first.
-async fn is_empty_by(server: &Server, until: Instant) -> bool {
+async fn wait_until_empty(server: &Broker, deadline: Instant) -> bool {
     loop {
-        let emptied = server.emptied.notified();
+        let emptied = server.last_conn_closed.notified();
         if server.connection_count() == 0 {
             return true;
         }
-        if timeout_at(until, emptied).await.is_err() {
+        if timeout_at(deadline, emptied).await.is_err() {
             return server.connection_count() == 0;
         }
     }
 }
 
 /// Sends the lame duck INFO to every client that accepts asynchronous INFO.
-fn tell(server: &Server) {
+fn notify_clients(server: &Broker) {
     for conn in server.connections() {
-        if conn.informed.load(Ordering::Relaxed) {
-            tell_one(server, &conn);
+        if conn.accepts_async_info.load(Ordering::Relaxed) {
+            notify_client(server, &conn);
         }
     }
 }
 
 /// Sends one client an INFO with `ldm` set, which asks it to reconnect to another server.
-pub(crate) fn tell_one(server: &Server, conn: &Conn) {
+pub(crate) fn notify_client(server: &Broker, conn: &Conn) {
     let mut info = server.info_for(conn, false);
     info.ldm = true;
-    conn.inform(&info);
+    conn.send_async_info(&info);
 }
 
 #[cfg(test)]
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_clients_go_quickly_and_many_in_batches() {
+    fn many_clients_are_closed_in_batches() {
         assert_eq!(pace(0, Duration::from_secs(30)), (1, PAUSE_MAX));
         assert_eq!(pace(10, Duration::from_secs(110)), (1, PAUSE_MAX));
         assert_eq!(

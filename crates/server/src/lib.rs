@@ -12,14 +12,15 @@
 #![recursion_limit = "256"]
 
 mod account;
+mod active_config;
 mod banner;
 mod callout;
 mod clock;
+mod closed_conns;
 mod configuration;
 mod conn;
 mod descriptors;
 mod dial;
-mod ended;
 mod fsck;
 mod gateway;
 mod host;
@@ -28,12 +29,11 @@ mod jetstream;
 mod lame_duck;
 mod leaf;
 mod listen;
-mod live;
 mod log;
 mod login;
 mod mailbox;
+mod migrate;
 mod monitor;
-mod moving;
 mod mqtt;
 mod ocsp;
 mod operator;

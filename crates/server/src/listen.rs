@@ -14,16 +14,16 @@ use crate::clock;
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, serve};
 use crate::descriptors::first_reserved;
-use crate::server::Server;
-use crate::spawn::contained;
+use crate::server::Broker;
+use crate::spawn::spawn_isolated;
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 4096;
 /// Connections accepted before the task yields, so that a burst of new connections does not delay existing clients.
-const STREAK_MAX: u32 = 8;
+const ACCEPT_BATCH_MAX: u32 = 8;
 /// Initial backoff after a failed accept; it doubles up to `BACKOFF_MAX`.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// A bound TCP listener.
 #[derive(Debug)]
@@ -33,11 +33,11 @@ pub(crate) struct Listener {
     kind: &'static str,
     /// The local address. An unspecified address is kept as configured, and covers both IPv4 and IPv6.
     pub(crate) address: SocketAddr,
-    pause: Duration,
+    backoff: Duration,
     /// Connections accepted since the task last yielded.
-    streak: u32,
+    accepted_in_batch: u32,
     /// The lowest reserved descriptor; refreshed whenever an accepted socket reaches it.
-    reserved: RawFd,
+    first_reserved_fd: RawFd,
 }
 
 /// An accepted connection.
@@ -47,11 +47,11 @@ pub(crate) struct Incoming {
     /// The remote address, with IPv4-mapped addresses converted to IPv4.
     pub(crate) address: SocketAddr,
     /// Whether the socket uses a descriptor that is reserved for the store.
-    pub(crate) is_surplus: bool,
+    pub(crate) uses_reserved_fd: bool,
 }
 
 /// Formats host and port like Go's `JoinHostPort`.
-pub(crate) fn join(host: &str, port: u16) -> String {
+pub(crate) fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
@@ -77,37 +77,37 @@ pub(crate) fn bind(kind: &'static str, host: &str, port: i32) -> Result<Listener
                 socket,
                 kind,
                 address,
-                pause: PAUSE_MIN,
-                streak: 0,
-                reserved: first_reserved(),
+                backoff: BACKOFF_MIN,
+                accepted_in_batch: 0,
+                first_reserved_fd: first_reserved(),
             })
         })
         .map_err(|error| {
-            let why = match error.kind() {
+            let reason = match error.kind() {
                 ErrorKind::AddrInUse => "bind: address already in use".to_owned(),
                 ErrorKind::AddrNotAvailable => "bind: cannot assign requested address".to_owned(),
                 ErrorKind::PermissionDenied => "bind: permission denied".to_owned(),
                 _ => error.to_string(),
             };
-            format!("listen tcp {host}:{port}: {why}")
+            format!("listen tcp {host}:{port}: {reason}")
         })
 }
 
 /// Listens on the first address of `host` that this machine has.
 fn open(host: &str, port: i32) -> IoResult<TcpListener> {
     let port = u16::try_from(port).unwrap_or(0);
-    let mut missing = Error::other(format!("lookup {host}: no such host"));
+    let mut last_error = Error::other(format!("lookup {host}: no such host"));
     for address in addresses(host, port)? {
         match open_one(address) {
-            Err(error) if is_missing(&error) => missing = error,
+            Err(error) if is_address_unavailable(&error) => last_error = error,
             opened => return opened,
         }
     }
-    Err(missing)
+    Err(last_error)
 }
 
 /// Whether the error means that the address, or its whole address family, is not available on this machine.
-fn is_missing(error: &Error) -> bool {
+fn is_address_unavailable(error: &Error) -> bool {
     error.kind() == ErrorKind::AddrNotAvailable
         || error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
@@ -146,82 +146,82 @@ impl Listener {
     /// Waits for the next connection. After an error such as descriptor exhaustion, logs it and backs off instead of
     /// spinning.
     pub(crate) async fn next(&mut self) -> Incoming {
-        self.streak = (self.streak + 1) % STREAK_MAX;
-        if self.streak == 0 {
+        self.accepted_in_batch = (self.accepted_in_batch + 1) % ACCEPT_BATCH_MAX;
+        if self.accepted_in_batch == 0 {
             tokio::task::yield_now().await;
         }
         loop {
             match self.socket.accept().await {
                 Ok((stream, mut address)) => {
                     address.set_ip(address.ip().to_canonical());
-                    if stream.as_raw_fd() >= self.reserved {
-                        self.reserved = first_reserved();
+                    if stream.as_raw_fd() >= self.first_reserved_fd {
+                        self.first_reserved_fd = first_reserved();
                     }
-                    let is_surplus = stream.as_raw_fd() >= self.reserved;
-                    if !is_surplus {
-                        self.pause = PAUSE_MIN;
+                    let uses_reserved_fd = stream.as_raw_fd() >= self.first_reserved_fd;
+                    if !uses_reserved_fd {
+                        self.backoff = BACKOFF_MIN;
                     }
                     return Incoming {
                         stream,
                         address,
-                        is_surplus,
+                        uses_reserved_fd,
                     };
                 }
                 // The client disconnected before the accept.
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
-                Err(error) => self.pause(&error.to_string()).await,
+                Err(error) => self.back_off(&error.to_string()).await,
             }
         }
     }
 
     /// Backs off after a connection has used a reserved descriptor.
-    pub(crate) async fn pause_for_store(&mut self) {
-        self.pause("too many open files: the remaining descriptors are reserved for the store")
+    pub(crate) async fn back_off_for_reserved_fd(&mut self) {
+        self.back_off("too many open files: the remaining descriptors are reserved for the store")
             .await;
     }
 
     /// Logs the accept error and waits, with exponential backoff.
-    async fn pause(&mut self, why: &str) {
-        let (kind, ms) = (self.kind, self.pause.as_millis());
-        tracing::error!("Temporary {kind} Accept Error({why}), sleeping {ms}ms");
-        clock::pause(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+    async fn back_off(&mut self, reason: &str) {
+        let (kind, ms) = (self.kind, self.backoff.as_millis());
+        tracing::error!("Temporary {kind} Accept Error({reason}), sleeping {ms}ms");
+        clock::pause(self.backoff).await;
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }
 
 /// Accepts clients until the task is aborted.
-pub(crate) async fn accept(server: Arc<Server>, mut listener: Listener) {
+pub(crate) async fn accept(server: Arc<Broker>, mut listener: Listener) {
     loop {
         let incoming = listener.next().await;
         let io = Io::tcp(incoming.stream);
-        admit(&server, io, incoming.address, incoming.is_surplus);
-        if incoming.is_surplus {
-            listener.pause_for_store().await;
+        admit(&server, io, incoming.address, incoming.uses_reserved_fd);
+        if incoming.uses_reserved_fd {
+            listener.back_off_for_reserved_fd().await;
         }
     }
 }
 
 /// Serves a client at `address`, unless a connection limit is reached.
-pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplus: bool) {
+pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr, uses_reserved_fd: bool) {
     let limits = &server.options.limits;
     let conn = Conn::new(
         server.next_conn_id(),
         io,
         address,
-        server.first_account(),
+        server.global_account(),
         limits.max_pending_bytes,
         limits.write_retry,
     );
-    serve_or_refuse(server, Arc::new(conn), is_surplus);
+    serve_or_refuse(server, Arc::new(conn), uses_reserved_fd);
 }
 
 /// Serves `conn`, or rejects it if a connection limit is reached.
-pub(crate) fn serve_or_refuse(server: &Arc<Server>, conn: Arc<Conn>, is_surplus: bool) {
-    if server.on_opened(&conn) && !is_surplus {
-        let (owner, gone) = (Arc::clone(server), Arc::clone(&conn));
-        contained(serve(Arc::clone(server), conn), move || {
-            gone.abandon();
-            owner.on_closed(&gone, CloseReason::ProtocolViolation, Vec::new());
+pub(crate) fn serve_or_refuse(server: &Arc<Broker>, conn: Arc<Conn>, uses_reserved_fd: bool) {
+    if server.on_opened(&conn) && !uses_reserved_fd {
+        let (owner, failed) = (Arc::clone(server), Arc::clone(&conn));
+        spawn_isolated(serve(Arc::clone(server), conn), move || {
+            failed.clean_up_after_panic();
+            owner.on_closed(&failed, CloseReason::ProtocolViolation, Vec::new());
         });
         return;
     }
@@ -233,9 +233,9 @@ pub(crate) fn serve_or_refuse(server: &Arc<Server>, conn: Arc<Conn>, is_surplus:
     let mut out = Vec::new();
     server.info_for(&conn, false).encode(&mut out);
     encode::err(&mut out, &ServerError::MaximumConnections);
-    let _gone = conn.io.try_write(&out);
+    let _ignored = conn.io.try_write(&out);
     conn.close(CloseReason::MaxConnectionsExceeded);
-    conn.say_goodbye(CloseReason::MaxConnectionsExceeded);
+    conn.send_close_frame(CloseReason::MaxConnectionsExceeded);
     conn.io.shutdown();
     server.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
 }
@@ -257,6 +257,9 @@ mod tests {
 
     #[test]
     fn hosts_with_colons_are_bracketed() {
-        assert_eq!((join("::", 1), join("a.b", 2)), ("[::]:1".into(), "a.b:2".into()));
+        assert_eq!(
+            (join_host_port("::", 1), join_host_port("a.b", 2)),
+            ("[::]:1".into(), "a.b:2".into())
+        );
     }
 }

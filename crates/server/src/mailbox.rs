@@ -12,88 +12,88 @@ use tokio::sync::Notify;
 use crate::clock;
 
 /// A waiting producer checks again after this long, in case it missed a notification.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time without progress after which a full queue counts as stalled, nanoseconds.
 const STALL_NS: u64 = 1_000_000_000;
 
 /// Counts queued bytes, and makes producers wait above a limit.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct Backpressure {
     bytes: AtomicUsize,
     limit: usize,
-    opened: Notify,
+    has_capacity: Notify,
     closed: AtomicBool,
     /// When a producer first found the queue full since its last progress, nanoseconds; 0 if none has.
     full_since: AtomicU64,
     /// The byte count at that time. Only a lower count is progress, since messages that bypass the limit raise and
     /// lower the count too.
-    full_at: AtomicUsize,
+    bytes_when_full: AtomicUsize,
     /// Whether the consumer rejects input above a second limit, so that producers may bypass this one.
-    sheds: bool,
+    sheds_load: bool,
 }
 
 /// Bytes that count against a [`Backpressure`] limit until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Claim {
-    gate: Arc<Gate>,
+pub(crate) struct ByteReservation {
+    backpressure: Arc<Backpressure>,
     bytes: usize,
 }
 
-impl Drop for Claim {
+impl Drop for ByteReservation {
     fn drop(&mut self) {
-        self.gate.free(self.bytes);
+        self.backpressure.free(self.bytes);
     }
 }
 
-impl Gate {
+impl Backpressure {
     /// Creates a counter whose producers wait above `limit` bytes.
     pub(crate) fn new(limit: usize) -> Arc<Self> {
-        Self::with(limit, false)
+        Self::with_options(limit, false)
     }
 
     /// Like [`Self::new`], for a consumer that sheds load above a second limit.
     pub(crate) fn shedding(limit: usize) -> Arc<Self> {
-        Self::with(limit, true)
+        Self::with_options(limit, true)
     }
 
-    fn with(limit: usize, sheds: bool) -> Arc<Self> {
+    fn with_options(limit: usize, sheds_load: bool) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicUsize::new(0),
             limit,
-            opened: Notify::new(),
+            has_capacity: Notify::new(),
             closed: AtomicBool::new(false),
             full_since: AtomicU64::new(0),
-            full_at: AtomicUsize::new(0),
-            sheds,
+            bytes_when_full: AtomicUsize::new(0),
+            sheds_load,
         })
     }
 
     /// Sets the byte count directly, for use without a mailbox.
     pub(crate) fn set(&self, bytes: usize) {
-        self.changed(self.bytes.swap(bytes, Ordering::Relaxed), bytes);
+        self.on_change(self.bytes.swap(bytes, Ordering::Relaxed), bytes);
     }
 
     /// Counts `bytes` that are queued outside a mailbox.
-    pub(crate) fn claim(self: &Arc<Self>, bytes: usize) -> Claim {
+    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> ByteReservation {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Claim {
-            gate: Arc::clone(self),
+        ByteReservation {
+            backpressure: Arc::clone(self),
             bytes,
         }
     }
 
     fn free(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.changed(before, before - bytes);
+        self.on_change(before, before - bytes);
     }
 
-    fn changed(&self, before: usize, after: usize) {
+    fn on_change(&self, before: usize, after: usize) {
         if before > self.limit && after < before {
-            if after <= self.limit || after < self.full_at.load(Ordering::Relaxed) {
+            if after <= self.limit || after < self.bytes_when_full.load(Ordering::Relaxed) {
                 self.full_since.store(0, Ordering::Relaxed);
             }
             if after <= self.limit {
-                self.opened.notify_waiters();
+                self.has_capacity.notify_waiters();
             }
         }
     }
@@ -113,15 +113,15 @@ impl Gate {
             .full_since
             .compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
         if first.is_ok() {
-            self.full_at.store(self.bytes(), Ordering::Relaxed);
+            self.bytes_when_full.store(self.bytes(), Ordering::Relaxed);
         }
         first.is_err_and(|since| now.saturating_sub(since) > STALL_NS)
     }
 
     /// Whether a producer that carries the messages of many clients should stop waiting, and let the consumer shed
     /// load.
-    pub(crate) fn may_be_passed(&self) -> bool {
-        self.sheds && self.is_stalled()
+    pub(crate) fn can_bypass(&self) -> bool {
+        self.sheds_load && self.is_stalled()
     }
 
     /// Whether producers should wait.
@@ -132,91 +132,91 @@ impl Gate {
     /// Waits until the byte count is within the limit, or the mailbox is closed.
     pub(crate) async fn wait(&self) {
         while self.is_full() {
-            let _either = tokio::time::timeout(LOOK_AGAIN, self.opened.notified()).await;
+            let _timed_out = tokio::time::timeout(POLL_INTERVAL, self.has_capacity.notified()).await;
         }
     }
 }
 
 /// The container that holds a mailbox's items.
-pub(crate) trait Pile: Default {
+pub(crate) trait MailboxQueue: Default {
     fn is_empty(&self) -> bool;
 }
 
 /// A queue with many producers and one consumer.
 #[derive(Debug)]
 pub(crate) struct Mailbox<P> {
-    pile: Mutex<P>,
-    arrived: Notify,
-    pub(crate) gate: Arc<Gate>,
+    queue: Mutex<P>,
+    not_empty: Notify,
+    pub(crate) backpressure: Arc<Backpressure>,
 }
 
-impl<P: Pile> Mailbox<P> {
+impl<P: MailboxQueue> Mailbox<P> {
     /// An empty mailbox whose producers wait beyond `limit` bytes.
     pub(crate) fn new(limit: usize) -> Self {
-        Self::behind(Gate::new(limit))
+        Self::with_backpressure(Backpressure::new(limit))
     }
 
     /// An empty mailbox that counts its bytes in `backpressure`.
-    pub(crate) fn behind(gate: Arc<Gate>) -> Self {
+    pub(crate) fn with_backpressure(backpressure: Arc<Backpressure>) -> Self {
         Self {
-            pile: Mutex::new(P::default()),
-            arrived: Notify::new(),
-            gate,
+            queue: Mutex::new(P::default()),
+            not_empty: Notify::new(),
+            backpressure,
         }
     }
 
     /// Calls `add` to queue an item of `bytes`. Returns whether the producer should wait before its next push.
     pub(crate) fn push(&self, bytes: usize, add: impl FnOnce(&mut P)) -> bool {
-        let (first, held) = {
-            let mut pile = self.pile.lock();
-            if self.gate.closed.load(Ordering::Relaxed) {
-                drop(pile);
+        let (was_empty, total) = {
+            let mut queue = self.queue.lock();
+            if self.backpressure.closed.load(Ordering::Relaxed) {
+                drop(queue);
                 // Add the item to a dummy queue and drop it, so that tasks that wait for its result are released.
                 add(&mut P::default());
                 return false;
             }
-            let first = pile.is_empty();
-            add(&mut pile);
+            let was_empty = queue.is_empty();
+            add(&mut queue);
             // Counted under the lock, before the consumer can take the item, so that the count never underflows.
-            let before = self.gate.bytes.fetch_add(bytes, Ordering::Relaxed);
-            (first, before.saturating_add(bytes))
+            let before = self.backpressure.bytes.fetch_add(bytes, Ordering::Relaxed);
+            (was_empty, before.saturating_add(bytes))
         };
-        if first {
-            self.arrived.notify_one();
+        if was_empty {
+            self.not_empty.notify_one();
         }
-        held > self.gate.limit
+        total > self.backpressure.limit
     }
 
     /// Calls `visit` with the queued items.
-    pub(crate) fn look<T>(&self, look: impl FnOnce(&P) -> T) -> T {
-        look(&self.pile.lock())
+    pub(crate) fn peek<T>(&self, visit: impl FnOnce(&P) -> T) -> T {
+        visit(&self.queue.lock())
     }
 
     /// Takes all items by swapping the queue with `empty`.
     pub(crate) fn take(&self, empty: &mut P) {
-        std::mem::swap(&mut *self.pile.lock(), empty);
+        std::mem::swap(&mut *self.queue.lock(), empty);
     }
 
     /// Releases the `bytes` of taken items once they are processed.
-    pub(crate) fn settle(&self, bytes: usize) {
-        self.gate.free(bytes);
+    pub(crate) fn release(&self, bytes: usize) {
+        self.backpressure.free(bytes);
     }
 
     /// Closes the mailbox: drops queued and later items, and releases waiting producers.
     pub(crate) fn close(&self) {
-        let left = {
-            let mut pile = self.pile.lock();
-            self.gate.closed.store(true, Ordering::Relaxed);
-            std::mem::take(&mut *pile)
+        let remaining = {
+            let mut queue = self.queue.lock();
+            self.backpressure.closed.store(true, Ordering::Relaxed);
+            std::mem::take(&mut *queue)
         };
-        drop(left);
-        self.gate.opened.notify_waiters();
+        drop(remaining);
+        self.backpressure.has_capacity.notify_waiters();
     }
 
     /// Waits until the mailbox is not empty.
-    pub(crate) async fn arrived(&self) {
-        while self.pile.lock().is_empty() {
-            self.arrived.notified().await;
+    pub(crate) async fn wait_for_items(&self) {
+        while self.queue.lock().is_empty() {
+            self.not_empty.notified().await;
         }
     }
 }
@@ -228,7 +228,7 @@ mod tests {
     #[derive(Debug, Default)]
     struct Weights(Vec<usize>);
 
-    impl Pile for Weights {
+    impl MailboxQueue for Weights {
         fn is_empty(&self) -> bool {
             self.0.is_empty()
         }
@@ -237,7 +237,7 @@ mod tests {
     #[derive(Debug, Default)]
     struct Senders(Vec<std::sync::mpsc::Sender<()>>);
 
-    impl Pile for Senders {
+    impl MailboxQueue for Senders {
         fn is_empty(&self) -> bool {
             self.0.is_empty()
         }
@@ -252,33 +252,33 @@ mod tests {
         };
         let (waits, before) = put();
         mailbox.close();
-        let (waits_still, after) = put();
-        assert!(waits && !waits_still && !mailbox.gate.is_full());
+        let (still_waits, after) = put();
+        assert!(waits && !still_waits && !mailbox.backpressure.is_full());
         assert!(before.recv().is_err() && after.recv().is_err());
     }
 
     #[test]
-    fn a_claim_counts_until_it_is_dropped() {
-        let gate = Gate::new(10);
-        let (first, _second) = (gate.claim(6), gate.claim(6));
-        assert!(gate.is_full());
+    fn a_reservation_counts_until_it_is_dropped() {
+        let backpressure = Backpressure::new(10);
+        let (first, _second) = (backpressure.reserve(6), backpressure.reserve(6));
+        assert!(backpressure.is_full());
         drop(first);
-        assert_eq!((gate.is_full(), gate.bytes()), (false, 6));
+        assert_eq!((backpressure.is_full(), backpressure.bytes()), (false, 6));
     }
 
     #[test]
-    fn only_progress_restarts_the_time_of_a_stall() {
-        let gate = Gate::shedding(10);
-        let since = || gate.full_since.load(Ordering::Relaxed);
-        gate.set(20);
-        assert!(!gate.is_stalled());
-        gate.full_since.store(1, Ordering::Relaxed);
-        gate.set(30);
-        gate.set(29);
+    fn only_progress_resets_the_stall_timer() {
+        let backpressure = Backpressure::shedding(10);
+        let since = || backpressure.full_since.load(Ordering::Relaxed);
+        backpressure.set(20);
+        assert!(!backpressure.is_stalled());
+        backpressure.full_since.store(1, Ordering::Relaxed);
+        backpressure.set(30);
+        backpressure.set(29);
         assert_eq!(since(), 1);
-        gate.set(19);
+        backpressure.set(19);
         assert_eq!(since(), 0);
-        assert!(!gate.may_be_passed());
+        assert!(!backpressure.can_bypass());
     }
 
     #[test]
@@ -296,19 +296,22 @@ mod tests {
             })
             .collect();
         let mut taken = 0;
-        let mut pile = Weights::default();
+        let mut queue = Weights::default();
         while taken < 2 * EACH
-            && !(producers.iter().all(|p| p.is_finished()) && mailbox.pile.lock().is_empty())
+            && !(producers.iter().all(|p| p.is_finished()) && mailbox.queue.lock().is_empty())
         {
-            mailbox.take(&mut pile);
-            taken += pile.0.len();
-            let bytes = pile.0.drain(..).sum();
-            mailbox.settle(bytes);
+            mailbox.take(&mut queue);
+            taken += queue.0.len();
+            let bytes = queue.0.drain(..).sum();
+            mailbox.release(bytes);
         }
         assert!(
             producers.into_iter().all(|p| p.join().is_ok()),
             "no producer may fail"
         );
-        assert_eq!((taken, mailbox.gate.bytes.load(Ordering::Relaxed)), (2 * EACH, 0));
+        assert_eq!(
+            (taken, mailbox.backpressure.bytes.load(Ordering::Relaxed)),
+            (2 * EACH, 0)
+        );
     }
 }

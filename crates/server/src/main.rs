@@ -16,14 +16,14 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
 #[cfg(feature = "mimalloc")]
 #[expect(unsafe_code, reason = "the allocator takes options by a C function only")]
-fn keep_free_memory() {
+fn set_purge_delay() {
     // SAFETY: the call stores a number under a valid option index, and no other thread exists yet.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
 }
 
 fn main() -> ExitCode {
     #[cfg(feature = "mimalloc")]
-    keep_free_memory();
+    set_purge_delay();
     let args: Vec<String> = std::env::args().collect();
     natterjack_server::main(&args)
 }

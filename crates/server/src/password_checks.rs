@@ -15,32 +15,32 @@ const SWEEP_MIN: usize = 64;
 #[derive(Debug)]
 struct Job {
     check: PasswordCheck,
-    answer: Sender<Option<Identity>>,
+    result: Sender<Option<Identity>>,
 }
 
 /// Checks that wait for a thread. Bounded by the number of connections: each has one at most, and those of closed
 /// connections are swept out.
 #[derive(Debug, Default)]
 struct Queue {
-    waiting: Vec<Job>,
+    jobs: Vec<Job>,
     sweep_at: usize,
     threads: usize,
 }
 
 impl Queue {
     fn push(&mut self, job: Job) {
-        if self.waiting.len() >= self.sweep_at.max(SWEEP_MIN) {
-            self.waiting.retain(|job| !job.answer.is_closed());
-            self.sweep_at = self.waiting.len() * 2;
+        if self.jobs.len() >= self.sweep_at.max(SWEEP_MIN) {
+            self.jobs.retain(|job| !job.result.is_closed());
+            self.sweep_at = self.jobs.len() * 2;
         }
-        self.waiting.push(job);
+        self.jobs.push(job);
     }
 
     /// Returns the newest check whose client still waits. Under overload the oldest clients are about to time out, so
     /// serving them first would waste the work.
     fn pop(&mut self) -> Option<Job> {
-        while let Some(job) = self.waiting.pop() {
-            if !job.answer.is_closed() {
+        while let Some(job) = self.jobs.pop() {
+            if !job.result.is_closed() {
                 return Some(job);
             }
         }
@@ -68,9 +68,9 @@ impl PasswordChecks {
     /// Queues `check`. Dropping the receiver cancels it, unless it has already started. The receiver fails if no thread
     /// can be spawned.
     pub(crate) fn submit(&self, check: PasswordCheck) -> Receiver<Option<Identity>> {
-        let (answer, receiver) = oneshot::channel();
+        let (result, receiver) = oneshot::channel();
         let mut queue = self.queue.lock();
-        queue.push(Job { check, answer });
+        queue.push(Job { check, result });
         if queue.threads == self.threads_max {
             return receiver;
         }
@@ -83,7 +83,7 @@ impl PasswordChecks {
             let mut queue = self.queue.lock();
             queue.threads -= 1;
             if queue.threads == 0 {
-                queue.waiting.clear();
+                queue.jobs.clear();
             }
         }
         receiver
@@ -92,7 +92,7 @@ impl PasswordChecks {
 
 fn work(queue: &Mutex<Queue>) {
     while let Some(job) = next(queue) {
-        let _gone = job.answer.send(job.check.run());
+        let _ignored = job.result.send(job.check.run());
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     #[tokio::test]
     async fn every_check_is_answered_and_threads_end() {
         let checks = PasswordChecks::default();
-        let answers: Vec<_> = (0..50)
+        let results: Vec<_> = (0..50)
             .map(|n| {
                 (
                     n,
@@ -147,8 +147,8 @@ mod tests {
                 )
             })
             .collect();
-        for (n, answer) in answers {
-            assert_eq!(answer.await.unwrap().is_some(), n % 2 == 0, "{n}");
+        for (n, result) in results {
+            assert_eq!(result.await.unwrap().is_some(), n % 2 == 0, "{n}");
         }
         while checks.queue.lock().threads > 0 {
             tokio::task::yield_now().await;
@@ -160,24 +160,20 @@ mod tests {
     }
 
     #[test]
-    fn checks_of_clients_that_left_are_not_done_and_not_kept() {
+    fn cancelled_checks_are_skipped_and_swept() {
         let mut queue = Queue::default();
         let mut kept = Vec::new();
         for n in 0..SWEEP_MIN * 10 {
-            let (answer, receiver) = oneshot::channel();
+            let (result, receiver) = oneshot::channel();
             queue.push(Job {
                 check: check("s3cret"),
-                answer,
+                result,
             });
             if n % 100 == 0 {
                 kept.push(receiver);
             }
         }
-        assert!(
-            queue.waiting.len() <= SWEEP_MIN + kept.len(),
-            "{}",
-            queue.waiting.len()
-        );
+        assert!(queue.jobs.len() <= SWEEP_MIN + kept.len(), "{}", queue.jobs.len());
         for _ in &kept {
             assert!(queue.pop().is_some());
         }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::configuration::file_error;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Writes the process id, without a newline, since some readers do not trim it.
 ///
@@ -25,25 +25,25 @@ fn path(folder: &str) -> PathBuf {
 
 /// Removes the file that [`write_ports`] wrote.
 pub(crate) fn remove_ports(folder: &str) {
-    let _gone_already = std::fs::remove_file(path(folder));
+    let _ignored = std::fs::remove_file(path(folder));
 }
 
 /// Writes the listener URLs to `<folder>/<program>_<pid>.ports`.
 ///
 /// # Errors
 /// The I/O error, formatted as Go does.
-pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
+pub(crate) fn write_ports(server: &Broker, folder: &str) -> Result<(), String> {
     let path = path(folder);
     let mut ports = serde_json::Map::new();
     if let Some(address) = server.listening.get() {
-        let scheme = match server.live.load().tls.encryption.is_required() {
+        let scheme = match server.config.load().tls.encryption.is_required() {
             true => "tls",
             false => "nats",
         };
         ports.insert("nats".into(), vec![format!("{scheme}://{address}")].into());
     }
     if let Some(address) = server.monitoring.get() {
-        let scheme = match server.live.load().tls.encryption.https_port {
+        let scheme = match server.config.load().tls.encryption.https_port {
             0 => "http",
             _ => "https",
         };
@@ -59,8 +59,8 @@ pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
         };
         ports.insert("cluster".into(), vec![format!("{scheme}://{address}")].into());
     }
-    let live = server.live.load();
-    if let (Some(port), Some(address)) = (&live.tls.websocket, server.websockets.get()) {
+    let config = server.config.load();
+    if let (Some(port), Some(address)) = (&config.tls.websocket, server.websockets.get()) {
         let scheme = if port.endpoint().is_some() { "wss" } else { "ws" };
         ports.insert("websocket".into(), vec![format!("{scheme}://{address}")].into());
     }
@@ -75,11 +75,11 @@ pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
         ports.insert("leafnodes".into(), vec![format!("{scheme}://{address}")].into());
     }
     // Written atomically, so that programs that wait for the file never see partial content.
-    let half = path.with_extension("ports.new");
-    std::fs::write(&half, serde_json::Value::Object(ports).to_string())
-        .and_then(|()| std::fs::rename(&half, &path))
+    let temp_path = path.with_extension("ports.new");
+    std::fs::write(&temp_path, serde_json::Value::Object(ports).to_string())
+        .and_then(|()| std::fs::rename(&temp_path, &path))
         .map_err(|error| {
-            let (path, why) = (path.display(), file_error(&error));
-            format!("Error writing ports file ({path}): open {path}: {why}")
+            let (path, reason) = (path.display(), file_error(&error));
+            format!("Error writing ports file ({path}): open {path}: {reason}")
         })
 }

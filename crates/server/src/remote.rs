@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_config::Tls;
-use natterjack_config::link::Writes;
+use natterjack_config::link::WritePolicy;
 use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 
@@ -14,10 +14,10 @@ use crate::account::Account;
 use crate::conn::io::Io;
 use crate::conn::keepalive::Keepalive;
 use crate::conn::{Conn, Kind};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::Sub;
 use crate::router::trace::announces_tracing;
-use crate::server::Server;
+use crate::server::Broker;
 use crate::server_link::ServerLink;
 use crate::{clock, reload};
 
@@ -25,40 +25,40 @@ use crate::{clock, reload};
 const ACCOUNTS_MAX: usize = 100_000;
 
 /// A remote subscription and its account.
-type Held = (Arc<Account>, Arc<Sub>);
+type AccountSub = (Arc<Account>, Arc<Sub>);
 
 /// The subscriptions of a remote server, by interest key.
 #[derive(Debug, Default)]
-pub(crate) struct RemoteSubs(HashMap<Box<[u8]>, Held>);
+pub(crate) struct RemoteSubs(HashMap<Box<[u8]>, AccountSub>);
 
 impl RemoteSubs {
-    pub(crate) fn get(&self, line: &[u8]) -> Option<&Arc<Sub>> {
-        self.0.get(line).map(|(_, sub)| sub)
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<Sub>> {
+        self.0.get(key).map(|(_, sub)| sub)
     }
 
     /// Subscribes in `account`. Returns `false` if the subject is invalid.
-    pub(crate) fn add(&mut self, line: Box<[u8]>, account: Arc<Account>, sub: Arc<Sub>) -> bool {
+    pub(crate) fn add(&mut self, key: Box<[u8]>, account: Arc<Account>, sub: Arc<Sub>) -> bool {
         let is_valid = account.subscribe(&sub);
         if is_valid {
-            self.0.insert(line, (account, sub));
+            self.0.insert(key, (account, sub));
         }
         is_valid
     }
 
     /// Removes the subscription for `key`. Returns whether there was one.
-    pub(crate) fn end(&mut self, line: &[u8]) -> bool {
-        let ended = self.0.remove(line);
-        if let Some((account, sub)) = &ended {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+        let removed = self.0.remove(key);
+        if let Some((account, sub)) = &removed {
             account.unsubscribe(sub);
         }
-        ended.is_some()
+        removed.is_some()
     }
 
     /// Removes all subscriptions, in one batch per account.
-    pub(crate) fn end_all(&mut self) {
-        let mut gone: Vec<_> = std::mem::take(&mut self.0).into_values().collect();
-        gone.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
-        for of_account in gone.chunk_by(|(a, _), (b, _)| Arc::ptr_eq(a, b)) {
+    pub(crate) fn remove_all(&mut self) {
+        let mut removed: Vec<_> = std::mem::take(&mut self.0).into_values().collect();
+        removed.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        for of_account in removed.chunk_by(|(a, _), (b, _)| Arc::ptr_eq(a, b)) {
             let subs: Vec<_> = of_account.iter().map(|(_, sub)| Arc::clone(sub)).collect();
             if let [(account, _), ..] = of_account {
                 account.unsubscribe_all(&subs);
@@ -69,47 +69,52 @@ impl RemoteSubs {
 
 /// The link's dispatchers, one for each account that has received messages over it.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes(foldhash::HashMap<Box<[u8]>, Lane>);
+pub(crate) struct Dispatchers(foldhash::HashMap<Box<[u8]>, Dispatcher>);
 
-impl Lanes {
+impl Dispatchers {
     /// Returns the dispatcher for the account that the remote server calls `name`. `find` looks the account up on first
     /// use.
-    pub(crate) fn of(
+    pub(crate) fn get_or_create(
         &mut self,
-        server: &Arc<Server>,
+        server: &Arc<Broker>,
         name: &[u8],
         find: impl FnOnce() -> Option<Arc<Account>>,
-    ) -> Option<&mut Lane> {
+    ) -> Option<&mut Dispatcher> {
         if !self.0.contains_key(name) {
             let account = find()?;
-            self.0.insert(name.into(), Lane::new(server, &account));
+            self.0.insert(name.into(), Dispatcher::new(server, &account));
         }
         self.0.get_mut(name)
     }
 
-    pub(crate) fn all(&mut self) -> impl Iterator<Item = &mut Lane> + Send {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send {
         self.0.values_mut()
     }
 }
 
 /// The account of a remote subscription. An unknown account gets a placeholder: the remote server announces its
 /// interest only once, and a reload or a resolver may add the account later.
-pub(crate) fn account_of_interest(
-    server: &Server,
+pub(crate) fn account_or_placeholder(
+    server: &Broker,
     conn: &Conn,
     name: &[u8],
     subject: &[u8],
 ) -> Option<Arc<Account>> {
     match std::str::from_utf8(name) {
         Ok(name) if !name.is_empty() && server.accounts.count() < ACCOUNTS_MAX => {
-            Some(reload::introduce(server, name))
+            Some(reload::ensure_account(server, name))
         }
-        _ => account(server, conn, name, subject),
+        _ => lookup_account(server, conn, name, subject),
     }
 }
 
 /// Looks up the account that a remote server calls `name`, and logs an unknown one.
-pub(crate) fn account(server: &Server, conn: &Conn, name: &[u8], subject: &[u8]) -> Option<Arc<Account>> {
+pub(crate) fn lookup_account(
+    server: &Broker,
+    conn: &Conn,
+    name: &[u8],
+    subject: &[u8],
+) -> Option<Arc<Account>> {
     let text = std::str::from_utf8(name).ok();
     let account = text.and_then(|name| server.accounts.get(name));
     if account.is_none() {
@@ -132,7 +137,7 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
 }
 
 /// Records on `conn`, a route or gateway, the features that the remote server announces in `info`.
-pub(crate) fn note_features(server: &Server, conn: &Conn, info: &RouteInfo) {
+pub(crate) fn record_features(server: &Broker, conn: &Conn, info: &RouteInfo) {
     conn.set_supports_tracing(announces_tracing(info));
     // Natterjack servers need headers for their own requests, whatever their clients may use.
     conn.set_headers(info.nj_trace || (info.headers && !server.options.no_header_support));
@@ -144,24 +149,24 @@ pub(crate) struct Timers {
     pub(crate) ping_interval_ns: u64,
     pub(crate) ping_max: u32,
     pub(crate) handshake_ns: u64,
-    pub(crate) writes: Writes,
+    pub(crate) writes: WritePolicy,
 }
 
 /// Creates the link for a new TCP connection to another server.
-pub(crate) fn opened(
-    server: &Arc<Server>,
+pub(crate) fn open_tcp_link(
+    server: &Arc<Broker>,
     stream: TcpStream,
     address: std::net::SocketAddr,
     kind: Kind,
     timers: Timers,
 ) -> ServerLink {
     let _unsupported = stream.set_nodelay(true);
-    connected(server, Io::tcp(stream), address, kind, timers)
+    open_link(server, Io::tcp(stream), address, kind, timers)
 }
 
 /// Like [`open_tcp_link`], for an `Io` that may already be encrypted.
-pub(crate) fn connected(
-    server: &Arc<Server>,
+pub(crate) fn open_link(
+    server: &Arc<Broker>,
     io: Io,
     address: std::net::SocketAddr,
     kind: Kind,
@@ -172,18 +177,18 @@ pub(crate) fn connected(
         server.next_conn_id(),
         io,
         address,
-        server.first_account(),
+        server.global_account(),
         server.options.limits.max_pending_bytes,
         writes.retry.unwrap_or(true),
     );
     let now = clock::mono();
     let keepalive = Keepalive::new(now, timers.ping_interval_ns, timers.ping_max, rand::random());
-    let conn = Arc::new(conn.of_server(kind));
+    let conn = Arc::new(conn.into_server_link(kind));
     let mut link = ServerLink::new(conn, keepalive, now.saturating_add(timers.handshake_ns));
     // Closing a link loses its backlog, so it has a write deadline only if its config block asks for one.
     let inherited = writes
         .retry
-        .map(|_| server.live.load().options.limits.write_deadline_ns);
+        .map(|_| server.config.load().options.limits.write_deadline_ns);
     link.write_deadline = writes.deadline_ns.or(inherited).map(Duration::from_nanos);
     link
 }

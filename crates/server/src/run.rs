@@ -11,79 +11,79 @@ use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinHandle;
 
-use crate::account::elsewhere;
-use crate::configuration::{explained, options, settings};
+use crate::account::remote_connections;
+use crate::active_config::{self, ActiveConfig};
+use crate::configuration::{explain, options, settings};
 use crate::descriptors;
 use crate::host::start_jetstream;
 use crate::jetstream::storage;
 use crate::listen::Listener;
-use crate::live::{self, Live};
-use crate::log::{FATAL, Lines};
-use crate::ocsp::staple::Watch;
-use crate::server::Server;
-use crate::signal::{Asked, Signals};
+use crate::log::{FATAL, Logger};
+use crate::ocsp::staple::Stapler;
+use crate::server::Broker;
+use crate::signal::{SignalAction, Signals};
 use crate::{
-    banner, fsck, gateway, lame_duck, leaf, listen, log, monitor, moving, mqtt, ocsp, operator, peers, ports,
-    reload, route, service_manager, shutdown, signal, system, tls, websocket,
+    banner, fsck, gateway, lame_duck, leaf, listen, log, migrate, monitor, mqtt, ocsp, operator, peers,
+    ports, reload, route, service_manager, shutdown, signal, system, tls, websocket,
 };
 
 /// How the server stopped.
-enum Ending {
+enum Exit {
     /// The shutdown completed.
-    Orderly(shutdown::Deadline),
+    Graceful(shutdown::Deadline),
     /// Start-up was interrupted, and may still be running on its thread.
     DuringStart,
 }
 
-pub(crate) fn out(text: &str) {
-    let _nobody_reads = writeln!(std::io::stdout().lock(), "{text}");
+pub(crate) fn print_stdout(text: &str) {
+    let _ignored = writeln!(std::io::stdout().lock(), "{text}");
 }
 
-pub(crate) fn err(text: &str) {
-    let _nobody_reads = writeln!(std::io::stderr().lock(), "{text}");
+pub(crate) fn print_stderr(text: &str) {
+    let _ignored = writeln!(std::io::stderr().lock(), "{text}");
 }
 
 /// Runs the server. The first element of `args` is the program name.
 #[must_use]
 pub fn main(args: &[String]) -> ExitCode {
-    if let Some(status) = moving::command(args.get(1..).unwrap_or_default()) {
+    if let Some(status) = migrate::command(args.get(1..).unwrap_or_default()) {
         return status;
     }
     match flags::parse(args.get(1..).unwrap_or_default()) {
-        Command::Run(flags) => match with_files(&flags, false) {
+        Command::Run(flags) => match load_settings(&flags, false) {
             Ok((settings, tls)) => {
                 let status = run(settings, tls, &flags);
                 log::flush();
                 status
             }
             Err(text) => {
-                err(&format!("nats-server: {text}"));
+                print_stderr(&format!("nats-server: {text}"));
                 ExitCode::FAILURE
             }
         },
-        Command::Check(flags) if flags.explains() => match explained(&flags) {
+        Command::Check(flags) if flags.explains() => match explain(&flags) {
             Ok(text) => {
-                out(&text);
+                print_stdout(&text);
                 ExitCode::SUCCESS
             }
             Err(text) => {
-                err(&format!("nats-server: {text}"));
+                print_stderr(&format!("nats-server: {text}"));
                 ExitCode::FAILURE
             }
         },
         Command::Check(flags) => check_file(&flags),
         Command::Version => {
-            out(&format!("nats-server: v{NATS_SERVER_VERSION}"));
+            print_stdout(&format!("nats-server: v{NATS_SERVER_VERSION}"));
             ExitCode::SUCCESS
         }
         Command::Help => {
-            out(USAGE);
+            print_stdout(USAGE);
             ExitCode::SUCCESS
         }
         Command::Signal { signal, target } => match signal::send(&signal, &target) {
             Ok(()) => ExitCode::SUCCESS,
             Err(text) => {
-                err(&format!("nats-server: {text}"));
+                print_stderr(&format!("nats-server: {text}"));
                 ExitCode::FAILURE
             }
         },
@@ -102,13 +102,13 @@ pub fn main(args: &[String]) -> ExitCode {
                 }
                 Err(text) => (text, ExitCode::FAILURE),
             };
-            out(&text);
+            print_stdout(&text);
             status
         }
         Command::Refused { text, usage, status } => {
-            err(&text);
+            print_stderr(&text);
             if usage {
-                out(USAGE);
+                print_stdout(USAGE);
             }
             ExitCode::from(status)
         }
@@ -116,50 +116,50 @@ pub fn main(args: &[String]) -> ExitCode {
 }
 
 /// Loads the settings and the certificates that they name.
-fn with_files(flags: &Flags, strict: bool) -> Result<(Settings, tls::Loaded), String> {
+fn load_settings(flags: &Flags, strict: bool) -> Result<(Settings, tls::LoadedTls), String> {
     let settings = settings(flags, strict)?;
-    let tls = tls::Loaded::new(&settings)?;
+    let tls = tls::LoadedTls::new(&settings)?;
     Ok((settings, tls))
 }
 
 fn check_file(flags: &Flags) -> ExitCode {
     let file = flags.config.clone().unwrap_or_default();
-    match with_files(flags, true) {
+    match load_settings(flags, true) {
         Ok((settings, _)) => {
-            err(&format!(
+            print_stderr(&format!(
                 "nats-server: configuration file {file} is valid ({})",
                 settings.options.config_digest
             ));
             ExitCode::SUCCESS
         }
         Err(text) => {
-            err(&format!("nats-server: {text}"));
+            print_stderr(&format!("nats-server: {text}"));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Keeps keys and passwords out of core dumps. Only the soft limit is lowered, so `prlimit` can allow them again.
-fn forbid_core_dumps() {
+fn disable_core_dumps() {
     let none = Rlimit {
         current: Some(0),
         ..getrlimit(Resource::Core)
     };
-    let _as_before = setrlimit(Resource::Core, none);
+    let _ignored = setrlimit(Resource::Core, none);
 }
 
-fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
+fn run(settings: Settings, tls: tls::LoadedTls, flags: &Flags) -> ExitCode {
     descriptors::raise_limit();
-    forbid_core_dumps();
-    match Lines::new(&settings.options.logging, &settings.presentation) {
-        Ok(lines) => lines.install(),
+    disable_core_dumps();
+    match Logger::new(&settings.options.logging, &settings.presentation) {
+        Ok(logger) => logger.install(),
         Err(text) => {
-            err(&format!("nats-server: {text}"));
+            print_stderr(&format!("nats-server: {text}"));
             return ExitCode::FAILURE;
         }
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.on_thread_unpark(crate::jetstream::rounds::note_pause);
+    builder.on_thread_unpark(crate::jetstream::inline_commit::mark_worker_idle);
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -167,20 +167,20 @@ fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let watches = match runtime.block_on(ocsp::staple::enable(&settings.options, &tls)) {
-        Ok(watches) => watches,
+    let staplers = match runtime.block_on(ocsp::staple::enable(&settings.options, &tls)) {
+        Ok(staplers) => staplers,
         Err(text) => {
-            err(&format!("nats-server: {text}"));
+            print_stderr(&format!("nats-server: {text}"));
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(serve(settings, tls, watches, flags)) {
-        Ok(Ending::Orderly(_deadline)) => {
+    match runtime.block_on(serve(settings, tls, staplers, flags)) {
+        Ok(Exit::Graceful(_deadline)) => {
             // This waits for blocking tasks.
             drop(runtime);
             ExitCode::SUCCESS
         }
-        Ok(Ending::DuringStart) => {
+        Ok(Exit::DuringStart) => {
             runtime.shutdown_background();
             ExitCode::SUCCESS
         }
@@ -194,81 +194,81 @@ fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
 /// Runs the server from start-up to shutdown. Signals are handled throughout.
 async fn serve(
     settings: Settings,
-    tls: tls::Loaded,
-    watches: Vec<Watch>,
+    tls: tls::LoadedTls,
+    staplers: Vec<Stapler>,
     flags: &Flags,
-) -> Result<Ending, String> {
+) -> Result<Exit, String> {
     let mut signals = Signals::new().map_err(|e| e.to_string())?;
-    let server = Server::new(settings.options)?;
+    let server = Broker::new(settings.options)?;
     reload::prepare_tls(&server, &tls);
-    let live = Live::new(server.options.clone())
+    let config = ActiveConfig::new(server.options.clone())
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(settings.logins))
         .with_presentation(settings.presentation)
         .with_trust(settings.trust)
         .with_mqtt(settings.mqtt)
         .with_leafnodes(Arc::new(settings.leafnodes.clone().unwrap_or_default()));
-    live.check_logins();
-    live::limit_leaf_nodes(&server.accounts, &live);
-    server.live.store(Arc::new(live));
+    config.log_login_warnings();
+    active_config::set_leaf_node_limits(&server.accounts, &config);
+    server.config.store(Arc::new(config));
     if let Some(cluster) = settings.cluster {
-        route::join(&server, cluster, tls.routes);
+        route::init(&server, cluster, tls.routes);
     }
     if let Some(gateways) = settings.gateways {
-        gateway::join(&server, gateways, tls.gateways);
+        gateway::init(&server, gateways, tls.gateways);
     }
-    leaf::prepare(&server, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
-    server.accounts.link(&settings.links);
+    leaf::init(&server, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
+    server.accounts.apply_imports(&settings.links);
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
     prepare_operators(&server, settings.operators.resolver)?;
-    let _first = server.flags.set(flags.clone());
+    let _already_set = server.flags.set(flags.clone());
     let starting = Arc::clone(&server);
     // On a blocking thread, since recovering large streams takes a while.
     let mut starting = tokio::task::spawn_blocking(move || start(&starting));
-    let mut reload_wanted = false;
+    let mut reload_requested = false;
     let started = loop {
-        let asked = tokio::select! {
+        let action = tokio::select! {
             started = &mut starting => break started,
-            asked = signals.next() => asked,
+            action = signals.next() => action,
         };
-        match asked {
-            Asked::Reopen => log::reopen(),
-            Asked::Reload => reload_wanted = true,
+        match action {
+            SignalAction::Reopen => log::reopen(),
+            SignalAction::Reload => reload_requested = true,
             // No clients are connected yet, and the store tolerates an exit at any point.
-            Asked::Stop | Asked::Terminate | Asked::LameDuck => {
+            SignalAction::Stop | SignalAction::Terminate | SignalAction::LameDuck => {
                 tracing::info!("Initiating Shutdown...");
                 tracing::info!("Server Exiting..");
-                return Ok(Ending::DuringStart);
+                return Ok(Exit::DuringStart);
             }
         }
     };
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
-    ocsp::staple::watch(&server, watches);
+    ocsp::staple::spawn_refresh_tasks(&server, staplers);
     tls::renewal::start(&server);
     start_links(&server)?;
-    operator::fetch_system(&server);
+    operator::fetch_system_account(&server);
     let clients = listen::accept(Arc::clone(&server), listener);
     let websockets = websocket::accept(Arc::clone(&server), websockets);
     let accepting = tokio::spawn(async {
         tokio::join!(clients, websockets);
     });
     write_ports(&server);
-    service_manager::tell(service_manager::READY);
-    if reload_wanted {
-        reload_aside(&server);
+    service_manager::notify(service_manager::READY);
+    if reload_requested {
+        spawn_reload(&server);
     }
-    obey(&server, &mut signals, accepting).await;
+    handle_signals(&server, &mut signals, accepting).await;
     let deadline = shutdown::set_deadline();
-    service_manager::tell(service_manager::STOPPING);
+    service_manager::notify(service_manager::STOPPING);
     tokio::select! {
         () = shutdown::stop(&server) => {}
-        () = obey_while_stopping(&mut signals) => {}
+        () = handle_signals_during_shutdown(&mut signals) => {}
     }
-    Ok(Ending::Orderly(deadline))
+    Ok(Exit::Graceful(deadline))
 }
 
 /// Starts leaf nodes, gateways and routes, and reports the server ready.
-fn start_links(server: &Arc<Server>) -> Result<(), String> {
+fn start_links(server: &Arc<Broker>) -> Result<(), String> {
     // Routes announce the ports for leaf nodes and gateways, so those are bound first.
     leaf::start(server)?;
     gateway::start(server)?;
@@ -278,7 +278,7 @@ fn start_links(server: &Arc<Server>) -> Result<(), String> {
 }
 
 /// Writes the ports file, if configured.
-fn write_ports(server: &Server) {
+fn write_ports(server: &Broker) {
     if let Some(folder) = &server.options.ports_file_dir
         && let Err(error) = ports::write_ports(server, folder)
     {
@@ -287,37 +287,37 @@ fn write_ports(server: &Server) {
 }
 
 /// In operator mode, starts the account resolver and the expiry of imports.
-fn prepare_operators(server: &Arc<Server>, resolver: Option<Resolver>) -> Result<(), String> {
-    let live = server.live.load();
-    let Some(trust) = &live.trust else {
+fn prepare_operators(server: &Arc<Broker>, resolver: Option<Resolver>) -> Result<(), String> {
+    let config = server.config.load();
+    let Some(trust) = &config.trust else {
         return Ok(());
     };
-    server.accounts.name_by(trust);
+    server.accounts.set_tags_from_jwts(trust);
     if let Some(resolver) = resolver {
-        operator::keep(trust, &resolver)?;
+        operator::store_preloaded(trust, &resolver)?;
         if let Resolver::Cache(folder) = &resolver {
             tracing::info!("Managing some jwt in exclusive directory {}", folder.dir);
         }
         if let Resolver::Full(folder) = &resolver {
             tracing::info!("Managing all jwt in exclusive directory {}", folder.dir);
-            tokio::spawn(operator::catch_up(Arc::clone(server), folder.clone()));
+            tokio::spawn(operator::sync_periodically(Arc::clone(server), folder.clone()));
         }
-        let _first = server.resolver.set(resolver);
+        let _already_set = server.resolver.set(resolver);
     }
-    tokio::spawn(operator::end_imports(Arc::clone(server)));
+    tokio::spawn(operator::expire_imports(Arc::clone(server)));
     Ok(())
 }
 
 /// Starts all configured subsystems. Returns the listeners for clients and for WebSocket clients.
-fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
-    banner::server(server);
+fn start(server: &Arc<Broker>) -> Result<(Listener, Option<Listener>), String> {
+    banner::log_server(server);
     if let Some(path) = &server.options.pid_file {
-        ports::write_pid(path).map_err(|why| format!("Could not write pidfile: {why}"))?;
+        ports::write_pid(path).map_err(|reason| format!("Could not write pidfile: {reason}"))?;
     }
     for account in server.accounts.all() {
-        system::serve(server, &account);
+        system::subscribe(server, &account);
     }
-    elsewhere::follow(server);
+    remote_connections::subscribe_to_reports(server);
     system::start(server);
     monitor::start(server)?;
     if server.options.jetstream.enabled {
@@ -326,25 +326,25 @@ fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
             return Err("Not allowed to enable JetStream on the system account".into());
         }
         peers::start(server)?;
-        start_jetstream(server).map_err(|why| format!("Can't start JetStream: {why}"))?;
+        start_jetstream(server).map_err(|reason| format!("Can't start JetStream: {reason}"))?;
     }
     mqtt::start(server)?;
     let websockets = websocket::listen(server)?;
     let (host, port) = (&server.options.host, server.options.port);
     let listener = listen::bind("Client", host, port)
         .map_err(|e| format!("Error listening on port: {host}:{port}, {e:?}"))?;
-    let _first = server.listening.set(listener.address);
-    let address = listen::join(host, listener.address.port());
+    let _already_set = server.listening.set(listener.address);
+    let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for client connections on {address}");
     if server.options.proxy_protocol {
         tracing::info!("PROXY protocol enabled for client connections");
     }
-    banner::encryption(server);
+    banner::log_tls(server);
     Ok((listener, websockets))
 }
 
 /// Reloads the configuration in a separate task, so that a stop signal need not wait for it.
-fn reload_aside(server: &Arc<Server>) {
+fn spawn_reload(server: &Arc<Broker>) {
     let server = Arc::clone(server);
     tokio::spawn(async move {
         let _logged = reload::reload(&server).await;
@@ -352,40 +352,40 @@ fn reload_aside(server: &Arc<Server>) {
 }
 
 /// Handles signals until one stops the server, or lame duck mode has finished.
-async fn obey(server: &Arc<Server>, signals: &mut Signals, accepting: JoinHandle<()>) {
-    let mut leaving = std::pin::pin!(None);
+async fn handle_signals(server: &Arc<Broker>, signals: &mut Signals, accepting: JoinHandle<()>) {
+    let mut lame_duck_task = std::pin::pin!(None);
     loop {
-        let asked = match leaving.as_mut().as_pin_mut() {
+        let action = match lame_duck_task.as_mut().as_pin_mut() {
             None => signals.next().await,
-            Some(left) => tokio::select! {
-                () = left => return,
-                asked = signals.next() => asked,
+            Some(task) => tokio::select! {
+                () = task => return,
+                action = signals.next() => action,
             },
         };
-        match asked {
-            Asked::Terminate | Asked::LameDuck if leaving.is_some() => {}
-            Asked::Stop | Asked::Terminate => {
+        match action {
+            SignalAction::Terminate | SignalAction::LameDuck if lame_duck_task.is_some() => {}
+            SignalAction::Stop | SignalAction::Terminate => {
                 accepting.abort();
                 return;
             }
             // A reload could turn JetStream on again.
-            Asked::Reload if leaving.is_some() => {
+            SignalAction::Reload if lame_duck_task.is_some() => {
                 tracing::warn!("Server configuration is not reloaded in lame duck mode");
             }
-            Asked::Reload => reload_aside(server),
-            Asked::Reopen => log::reopen(),
-            Asked::LameDuck => {
+            SignalAction::Reload => spawn_reload(server),
+            SignalAction::Reopen => log::reopen(),
+            SignalAction::LameDuck => {
                 accepting.abort();
-                leaving.set(Some(lame_duck::send_away(server)));
+                lame_duck_task.set(Some(lame_duck::run(server)));
             }
         }
     }
 }
 
 /// During shutdown, only reopening the log file is still handled.
-async fn obey_while_stopping(signals: &mut Signals) {
+async fn handle_signals_during_shutdown(signals: &mut Signals) {
     loop {
-        if signals.next().await == Asked::Reopen {
+        if signals.next().await == SignalAction::Reopen {
             log::reopen();
         }
     }

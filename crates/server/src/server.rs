@@ -17,18 +17,18 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::account::{Account, Accounts, SYSTEM_ACCOUNT, Traffic};
+use crate::active_config::{self, ActiveConfig};
 use crate::clock;
+use crate::closed_conns::{ClosedConn, ClosedConns};
 use crate::conn::{CloseReason, Conn};
-use crate::ended::{Ended, EndedConns};
 use crate::gateway::Gateways;
 use crate::jetstream::JetStream;
 use crate::jetstream::timings::Timings;
 use crate::leaf::LeafNodes;
-use crate::live::{self, Live};
 use crate::monitor::cpu::Cpu;
 use crate::monitor::link_counters::LinkCounters;
 use crate::mqtt::Mqtt;
-use crate::ocsp::peer::Answers;
+use crate::ocsp::peer::OcspState;
 use crate::operator::Fetches;
 use crate::password_checks::PasswordChecks;
 use crate::peers::Peers;
@@ -53,25 +53,25 @@ pub(crate) struct Counters {
     /// Connections since the start.
     pub(crate) connections: AtomicU64,
     /// Clients closed as slow consumers.
-    pub(crate) slow: AtomicU64,
+    pub(crate) slow_consumers: AtomicU64,
     /// Clients closed for unanswered pings.
-    pub(crate) stale: AtomicU64,
+    pub(crate) stale_connections: AtomicU64,
     /// Routes, gateways and leaf nodes closed as slow or stale.
     pub(crate) links: LinkCounters,
     /// Number of times that a producer was stalled for a slow consumer.
-    pub(crate) stalled: AtomicU64,
+    pub(crate) stalled_clients: AtomicU64,
     /// Logins refused because their account is not pinned.
-    pub(crate) unpinned: AtomicU64,
+    pub(crate) pinned_account_failures: AtomicU64,
 }
 
 #[derive(Debug)]
-pub(crate) struct Server {
+pub(crate) struct Broker {
     /// Options at start; read them only for settings that a reload cannot change.
     pub(crate) options: Options,
     /// The command line flags, kept for reloads.
     pub(crate) flags: OnceLock<Flags>,
     /// The active configuration.
-    pub(crate) live: ArcSwap<Live>,
+    pub(crate) config: ArcSwap<ActiveConfig>,
     /// Public key, new at each start.
     pub(crate) id: String,
     pub(crate) name: String,
@@ -81,10 +81,10 @@ pub(crate) struct Server {
     pub(crate) accounts: Accounts,
     global: Arc<Account>,
     conns: Mutex<HashMap<u64, Arc<Conn>>>,
-    ended: Mutex<EndedConns>,
+    closed: Mutex<ClosedConns>,
     next_conn: AtomicU64,
     /// Rate limit for TLS handshakes of clients.
-    pub(crate) handshakes: Throttle,
+    pub(crate) tls_throttle: Throttle,
     /// Counts of connections that still have to log in.
     pub(crate) unauthenticated: Unauthenticated,
     pub(crate) password_checks: PasswordChecks,
@@ -94,7 +94,7 @@ pub(crate) struct Server {
     /// Start time.
     pub(crate) started: GoTime,
     /// When the configuration was last loaded.
-    pub(crate) configured: ArcSwap<GoTime>,
+    pub(crate) config_time: ArcSwap<GoTime>,
     /// Request counts by monitoring path.
     pub(crate) http_requests: Mutex<std::collections::BTreeMap<String, u64>>,
     /// Address of the client listener.
@@ -126,7 +126,7 @@ pub(crate) struct Server {
     /// TLS of leaf node remotes.
     pub(crate) remote_tls: crate::tls::renewal::Remotes,
     /// OCSP response cache and stapling tasks.
-    pub(crate) ocsp: Answers,
+    pub(crate) ocsp: OcspState,
     /// Account JWT fetches in progress.
     pub(crate) fetches: Fetches,
     /// Notified when the accounts have changed.
@@ -134,18 +134,18 @@ pub(crate) struct Server {
     /// Changes whenever connections to other servers must be revalidated.
     pub(crate) revalidations: watch::Sender<()>,
     /// Serializes reloads and account updates.
-    pub(crate) reloading: tokio::sync::Mutex<()>,
+    pub(crate) reload_lock: tokio::sync::Mutex<()>,
     /// Whether JetStream has been shut down permanently; locked during that shutdown.
     pub(crate) jetstream_stopped: tokio::sync::Mutex<bool>,
     /// Notified when the last connection closes.
-    pub(crate) emptied: Notify,
+    pub(crate) last_conn_closed: Notify,
     /// Other servers that share the system account.
     pub(crate) active_servers: system::ActiveServers,
     /// CPU usage.
     pub(crate) cpu: Cpu,
 }
 
-impl Server {
+impl Broker {
     /// Creates the server's state, without starting any task.
     pub(crate) fn new(options: Options) -> Result<Arc<Self>, String> {
         let keys = ServerKeys::new(rand::random(), rand::random()).map_err(|e| e.to_string())?;
@@ -155,9 +155,9 @@ impl Server {
         } else {
             options.server_name.clone()
         };
-        let (accounts, global) = live::accounts(&options);
+        let (accounts, global) = active_config::create_accounts(&options);
         Ok(Arc::new(Self {
-            live: ArcSwap::from_pointee(Live::new(options.clone())),
+            config: ArcSwap::from_pointee(ActiveConfig::new(options.clone())),
             accounts,
             global,
             id,
@@ -165,15 +165,15 @@ impl Server {
             xkey: keys.xkey(),
             keys,
             conns: Mutex::default(),
-            ended: Mutex::default(),
+            closed: Mutex::default(),
             next_conn: AtomicU64::new(1),
-            handshakes: Throttle::default(),
+            tls_throttle: Throttle::default(),
             unauthenticated: Unauthenticated::default(),
             password_checks: PasswordChecks::default(),
             counters: Counters::default(),
             timings: Timings::default(),
             started: clock::wall(),
-            configured: ArcSwap::from_pointee(clock::wall()),
+            config_time: ArcSwap::from_pointee(clock::wall()),
             http_requests: Mutex::default(),
             listening: OnceLock::new(),
             websockets: OnceLock::new(),
@@ -189,13 +189,13 @@ impl Server {
             resolver: OnceLock::new(),
             resolver_tls: ArcSwapOption::empty(),
             remote_tls: crate::tls::renewal::Remotes::default(),
-            ocsp: Answers::default(),
+            ocsp: OcspState::default(),
             fetches: Fetches::default(),
             accounts_changed: Notify::new(),
             revalidations: watch::Sender::new(()),
-            reloading: tokio::sync::Mutex::default(),
+            reload_lock: tokio::sync::Mutex::default(),
             jetstream_stopped: tokio::sync::Mutex::default(),
-            emptied: Notify::new(),
+            last_conn_closed: Notify::new(),
             cpu: Cpu::default(),
             active_servers: system::ActiveServers::default(),
             flags: OnceLock::new(),
@@ -204,17 +204,19 @@ impl Server {
     }
 
     /// The active configuration for `conn`, which depends on its listener.
-    pub(crate) fn live_for(&self, conn: &Conn) -> Arc<Live> {
-        let live = self.live.load_full();
-        let of_port = conn.is_nats_by_websocket().then(|| live.of_websockets().cloned());
-        of_port.flatten().unwrap_or(live)
+    pub(crate) fn config_for(&self, conn: &Conn) -> Arc<ActiveConfig> {
+        let config = self.config.load_full();
+        let websocket_config = conn
+            .is_websocket_client()
+            .then(|| config.for_websockets().cloned());
+        websocket_config.flatten().unwrap_or(config)
     }
 
     /// Whether `config` is still the active configuration for `conn`.
-    pub(crate) fn is_live_for(&self, conn: &Conn, live: &Arc<Live>) -> bool {
-        let now = self.live.load();
-        let of_port = conn.is_nats_by_websocket().then(|| now.of_websockets());
-        Arc::ptr_eq(of_port.flatten().unwrap_or(&now), live)
+    pub(crate) fn is_current_config(&self, conn: &Conn, config: &Arc<ActiveConfig>) -> bool {
+        let current = self.config.load();
+        let websocket_config = conn.is_websocket_client().then(|| current.for_websockets());
+        Arc::ptr_eq(websocket_config.flatten().unwrap_or(&current), config)
     }
 
     /// JetStream, if it is on.
@@ -228,7 +230,7 @@ impl Server {
     }
 
     /// The global account, which connections belong to before their login.
-    pub(crate) fn first_account(&self) -> Arc<Account> {
+    pub(crate) fn global_account(&self) -> Arc<Account> {
         Arc::clone(&self.global)
     }
 
@@ -241,10 +243,10 @@ impl Server {
     pub(crate) fn on_opened(&self, conn: &Arc<Conn>) -> bool {
         self.counters.connections.fetch_add(1, Ordering::Relaxed);
         let mut conns = self.conns.lock();
-        let live = self.live.load();
-        let limits = &live.options.limits;
-        let fits = live.max_connections().is_none_or(|most| conns.len() < most)
-            && self.unauthenticated.fits(conn.address.ip(), limits);
+        let config = self.config.load();
+        let limits = &config.options.limits;
+        let fits = config.max_connections().is_none_or(|max| conns.len() < max)
+            && self.unauthenticated.has_capacity(conn.address.ip(), limits);
         if fits {
             conns.insert(conn.id, Arc::clone(conn));
         }
@@ -255,36 +257,36 @@ impl Server {
     pub(crate) fn on_closed(self: &Arc<Self>, conn: &Arc<Conn>, reason: CloseReason, subs: Vec<Arc<Sub>>) {
         let label = conn.label();
         if reason.is_slow() {
-            self.counters.slow.fetch_add(1, Ordering::Relaxed);
-            let account = Arc::clone(&conn.facts.lock().account);
+            self.counters.slow_consumers.fetch_add(1, Ordering::Relaxed);
+            let account = Arc::clone(&conn.state.lock().account);
             account.slow_consumers.fetch_add(1, Ordering::Relaxed);
-            let limits = &self.live.load().options.limits;
+            let limits = &self.config.load().options.limits;
             conn.log_if_slow(
                 limits.max_pending_bytes,
                 Duration::from_nanos(limits.write_deadline_ns),
             );
         }
         if reason == CloseReason::StaleConnection {
-            self.counters.stale.fetch_add(1, Ordering::Relaxed);
+            self.counters.stale_connections.fetch_add(1, Ordering::Relaxed);
         }
         tracing::debug!("{label} - Client connection closed: {}", reason.text());
-        if conn.joined.load(Ordering::Relaxed) {
+        if conn.is_logged_in.load(Ordering::Relaxed) {
             system::on_closed(self, conn, reason);
         } else {
-            system::on_stranger_gone(self, conn, reason);
+            system::on_closed_without_account(self, conn, reason);
         }
-        self.remember_closed(conn, subs);
+        self.record_closed(conn, subs);
         let mut conns = self.conns.lock();
         conns.remove(&conn.id);
         if conns.is_empty() {
-            self.emptied.notify_waiters();
+            self.last_conn_closed.notify_waiters();
         }
     }
 
     /// Keeps a closed connection and its subscriptions for `/connz`.
-    pub(crate) fn remember_closed(&self, conn: &Arc<Conn>, subs: Vec<Arc<Sub>>) {
-        let most = self.options.limits.max_closed_clients;
-        self.ended.lock().push(Arc::clone(conn), subs, most);
+    pub(crate) fn record_closed(&self, conn: &Arc<Conn>, subs: Vec<Arc<Sub>>) {
+        let max = self.options.limits.max_closed_clients;
+        self.closed.lock().push(Arc::clone(conn), subs, max);
     }
 
     /// The open connection `id`.
@@ -305,15 +307,15 @@ impl Server {
     }
 
     /// Calls `visit` for each recently closed connection, oldest first.
-    pub(crate) fn each_ended(&self, mut visit: impl FnMut(&Ended)) {
-        self.ended.lock().iter().for_each(&mut visit);
+    pub(crate) fn for_each_closed(&self, mut visit: impl FnMut(&ClosedConn)) {
+        self.closed.lock().iter().for_each(&mut visit);
     }
 
     /// The host and port advertised to clients.
     pub(crate) fn advertised(&self) -> (String, u16) {
         let port = self.listening.get().map_or(0, SocketAddr::port);
         advertised(
-            &self.live.load().options.client_advertise,
+            &self.config.load().options.client_advertise,
             &self.options.host,
             port,
         )
@@ -323,23 +325,23 @@ impl Server {
     /// reach it: `local`, and the local addresses of all routes.
     pub(crate) fn own_connect_urls(&self, local: Option<SocketAddr>) -> Vec<String> {
         let (host, port) = self.advertised();
-        self.reached_at(host, port, local)
+        self.connect_urls_for(host, port, local)
     }
 
     /// Like [`Self::own_connect_urls`], for WebSocket clients. Empty without a WebSocket listener.
     pub(crate) fn own_websocket_urls(&self, local: Option<SocketAddr>) -> Vec<String> {
-        let live = self.live.load();
-        let (Some(port), Some(address)) = (&live.tls.websocket, self.websockets.get()) else {
+        let config = self.config.load();
+        let (Some(port), Some(address)) = (&config.tls.websocket, self.websockets.get()) else {
             return Vec::new();
         };
         let (host, port) = advertised(&port.options.advertise, &port.options.host, address.port());
-        self.reached_at(host, port, local)
+        self.connect_urls_for(host, port, local)
     }
 
     /// The `host:port` URLs under which clients reach a listener.
-    fn reached_at(&self, host: String, port: u16, local: Option<SocketAddr>) -> Vec<String> {
-        let is_anywhere = host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-        if !is_anywhere {
+    fn connect_urls_for(&self, host: String, port: u16, local: Option<SocketAddr>) -> Vec<String> {
+        let is_unspecified = host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+        if !is_unspecified {
             let host = if host.contains(':') {
                 format!("[{host}]")
             } else {
@@ -351,10 +353,10 @@ impl Server {
             .cluster
             .get()
             .map_or_else(Vec::new, |cluster| cluster.routes());
-        let reached = routes.iter().filter_map(|route| route.conn.io.local_address());
+        let route_addresses = routes.iter().filter_map(|route| route.conn.io.local_address());
         let mut urls: Vec<_> = local
             .into_iter()
-            .chain(reached)
+            .chain(route_addresses)
             .map(|address| SocketAddr::new(address.ip(), port).to_string())
             .collect();
         urls.sort_unstable();
@@ -363,9 +365,9 @@ impl Server {
     }
 
     /// Sends the changed cluster addresses to clients and leaf nodes.
-    pub(crate) fn tell_clients(&self) {
+    pub(crate) fn notify_cluster_change(&self) {
         if let Some(leafs) = self.leafnodes.get() {
-            leafs.tell_addresses(self);
+            leafs.send_addresses(self);
         }
         if self
             .cluster
@@ -375,26 +377,26 @@ impl Server {
             return;
         }
         for conn in self.connections() {
-            if conn.informed.load(Ordering::Relaxed) {
+            if conn.accepts_async_info.load(Ordering::Relaxed) {
                 let mut info = self.info_for(&conn, true);
                 // These belong only in the INFO that follows CONNECT.
                 (info.connect_info, info.acc_is_sys) = (false, false);
                 info.remote_account.clear();
-                conn.inform(&info);
+                conn.send_async_info(&info);
             }
         }
     }
 
     /// The INFO fields that are the same for all clients.
     pub(crate) fn info(&self) -> Info {
-        let live = self.live.load();
-        let options = &live.options;
+        let config = self.config.load();
+        let options = &config.options;
         let (host, port) = self.advertised();
         let jetstream = self.jetstream().is_some();
         let cluster = self.cluster.get();
         let mut connect_urls = cluster.map_or_else(Vec::new, |cluster| cluster.connect_urls());
-        let names_itself = cluster.is_some_and(|cluster| cluster.names_itself(&connect_urls));
-        if names_itself && !self.lame_duck.load(Ordering::Relaxed) {
+        let includes_self = cluster.is_some_and(|cluster| cluster.advertises_self(&connect_urls));
+        if includes_self && !self.lame_duck.load(Ordering::Relaxed) {
             connect_urls.extend(self.own_connect_urls(None));
             connect_urls.sort_unstable();
             connect_urls.dedup();
@@ -409,10 +411,10 @@ impl Server {
             host,
             port,
             headers: !options.no_header_support,
-            auth_required: live.asks_who(),
-            tls_required: live.tls.encryption.is_required(),
-            tls_verify: live.endpoint().is_some_and(|tls| tls.options.verify),
-            tls_available: live.tls.encryption.is_available(),
+            auth_required: config.advertises_auth_required(),
+            tls_required: config.tls.encryption.is_required(),
+            tls_verify: config.client_tls().is_some_and(|tls| tls.options.verify),
+            tls_available: config.tls.encryption.is_available(),
             ldm: self.lame_duck.load(Ordering::Relaxed),
             max_payload: i64::try_from(options.limits.max_payload_bytes).unwrap_or(i64::MAX),
             jetstream,
@@ -430,43 +432,43 @@ impl Server {
     pub(crate) fn info_for(&self, conn: &Conn, connected: bool) -> Info {
         let mut info = self.info();
         info.client_id = conn.id;
-        let live = self.live_for(conn);
+        let config = self.config_for(conn);
         if conn.io.websocket().is_some() {
-            self.tell_of_websockets(&live, &mut info);
+            self.apply_websocket_info(&config, &mut info);
         }
         // Behind a proxy the first INFO goes out before the proxy has sent the client's address.
         if connected || !self.options.proxy_protocol {
-            info.client_ip = conn.client().ip().to_string();
+            info.client_ip = conn.client_address().ip().to_string();
         }
-        if connected || conn.joined.load(Ordering::Relaxed) {
+        if connected || conn.is_logged_in.load(Ordering::Relaxed) {
             // Only before the login does `auth_required` depend on whether anonymous logins are allowed.
-            info.auth_required = live.requires_auth();
+            info.auth_required = config.requires_auth();
         }
         if connected {
-            let account = Arc::clone(&conn.facts.lock().account);
+            let account = Arc::clone(&conn.state.lock().account);
             info.connect_info = true;
             info.remote_account = account.name.to_string();
             info.acc_is_sys = *account.name == *self.system_account();
-            if let Some(most) = account.limits.lock().max_payload {
-                info.max_payload = i64::try_from(most).unwrap_or(i64::MAX);
+            if let Some(max) = account.limits.lock().max_payload {
+                info.max_payload = i64::try_from(max).unwrap_or(i64::MAX);
             }
-            let admission = conn.facts.lock().admission.clone();
-            if let Some(most) = admission.and_then(|admission| admission.max_payload) {
-                info.max_payload = info.max_payload.min(i64::try_from(most).unwrap_or(i64::MAX));
+            let admission = conn.state.lock().admission.clone();
+            if let Some(max) = admission.and_then(|admission| admission.max_payload) {
+                info.max_payload = info.max_payload.min(i64::try_from(max).unwrap_or(i64::MAX));
             }
         }
         info
     }
 
     /// Replaces the client listener's fields in `info` with those of the WebSocket listener.
-    fn tell_of_websockets(&self, live: &Live, info: &mut Info) {
-        let now = self.live.load();
-        let (Some(port), Some(address)) = (&now.tls.websocket, self.websockets.get()) else {
+    fn apply_websocket_info(&self, config: &ActiveConfig, info: &mut Info) {
+        let current = self.config.load();
+        let (Some(port), Some(address)) = (&current.tls.websocket, self.websockets.get()) else {
             return;
         };
         (info.host, info.port) = (port.options.host.clone(), address.port());
         info.auth_required |= port.options.has_own_logins();
-        info.tls_required = live.endpoint().is_some();
+        info.tls_required = config.client_tls().is_some();
         info.tls_available = info.tls_required;
         info.connect_urls = self.websocket_connect_urls();
     }
@@ -477,7 +479,7 @@ impl Server {
             return Vec::new();
         };
         let mut urls = cluster.websocket_urls();
-        if cluster.names_itself(&urls) && !self.lame_duck.load(Ordering::Relaxed) {
+        if cluster.advertises_self(&urls) && !self.lame_duck.load(Ordering::Relaxed) {
             urls.extend(self.own_websocket_urls(None));
             urls.sort_unstable();
             urls.dedup();
@@ -511,10 +513,10 @@ fn advertised(advertise: &str, host: &str, port: u16) -> (String, u16) {
     }
     let bare = |host: &str| host.trim().trim_matches(['[', ']']).to_owned();
     match advertise.rsplit_once(':') {
-        Some((host, told)) if !told.ends_with(']') => {
+        Some((host, advertised_port)) if !advertised_port.ends_with(']') => {
             // If the advertised port is missing, 0 or -1, use the listener's port.
-            let told = told.trim().parse().ok().filter(|n| *n != 0);
-            (bare(host), told.unwrap_or(port))
+            let advertised_port = advertised_port.trim().parse().ok().filter(|n| *n != 0);
+            (bare(host), advertised_port.unwrap_or(port))
         }
         _ => (bare(advertise), port),
     }

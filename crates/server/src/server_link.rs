@@ -22,22 +22,22 @@ use crate::conn::io::s2::Level;
 use crate::conn::keepalive::{Due, Keepalive};
 use crate::conn::write::{Flushed, Queued};
 use crate::conn::{CloseReason, Conn};
-use crate::login::revalidate::Watch;
-use crate::router::lane::Count;
-use crate::server::Server;
+use crate::login::revalidate::RevalidationTask;
+use crate::router::dispatcher::Count;
+use crate::server::Broker;
 
-pub(crate) use messages::{announced, line_of, pass_on, routed};
-pub(crate) use read_loop::{Speaker, converse};
+pub(crate) use messages::{encode_permissions, forward, interest_key, to_routed};
+pub(crate) use read_loop::{LinkHandler, read_loop};
 
 /// Buffer space reserved for a read during the handshake, in bytes.
 const HANDSHAKE_READ_BYTES: usize = 256;
 /// Default limit of a line during the handshake, in bytes.
-const EARLY_BYTES_MAX: usize = 1024 * 1024;
+const HANDSHAKE_BYTES_MAX: usize = 1024 * 1024;
 /// How long a closing connection may take to flush its queued bytes.
-const LINGER: Duration = Duration::from_millis(200);
+const LINGER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The initial compression level in `mode`; `None` if the connection is not compressed.
-pub(crate) fn level(mode: Compression) -> Option<Level> {
+pub(crate) fn initial_level(mode: Compression) -> Option<Level> {
     Some(match mode {
         Compression::Off | Compression::Accept => return None,
         // `s2_auto` waits for the first round-trip time.
@@ -52,9 +52,9 @@ pub(crate) fn level(mode: Compression) -> Option<Level> {
 pub(crate) fn current_level(conn: &Conn, mode: Compression, thresholds: &RttThresholds) -> Option<Level> {
     match mode {
         Compression::Auto => {
-            level(thresholds.mode(conn.round_trip_ns.load(Ordering::Relaxed).unsigned_abs()))
+            initial_level(thresholds.mode(conn.round_trip_ns.load(Ordering::Relaxed).unsigned_abs()))
         }
-        fixed => level(fixed),
+        fixed => initial_level(fixed),
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Refused {
 
 impl Refused {
     /// Closes the connection after an `-ERR` with `text`.
-    pub(crate) fn saying(text: impl Into<String>, reason: CloseReason) -> Self {
+    pub(crate) fn with_error(text: impl Into<String>, reason: CloseReason) -> Self {
         Self {
             text: Some(text.into()),
             reason,
@@ -76,12 +76,12 @@ impl Refused {
     }
 
     /// Rejects an operation that came before authentication.
-    pub(crate) fn not_logged_in() -> Self {
-        Self::saying("Authorization Violation", CloseReason::AuthenticationFailure)
+    pub(crate) fn unauthenticated() -> Self {
+        Self::with_error("Authorization Violation", CloseReason::AuthenticationFailure)
     }
 
     /// Closes the connection without an `-ERR`.
-    pub(crate) const fn silently(reason: CloseReason) -> Self {
+    pub(crate) const fn silent(reason: CloseReason) -> Self {
         Self { text: None, reason }
     }
 }
@@ -94,7 +94,7 @@ impl From<Refused> for io::Error {
 
 /// An operation received during a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum HandshakeOp {
     /// The JSON of an `INFO`.
     Info(Vec<u8>),
     /// The JSON of a `CONNECT`.
@@ -120,17 +120,17 @@ pub(crate) struct ServerLink {
     /// How long a write may block.
     pub(crate) write_deadline: Option<Duration>,
     /// Compression level to switch to from the next byte on.
-    pub(crate) compresses: Option<Level>,
+    pub(crate) pending_compression: Option<Level>,
     /// Most bytes buffered for an incomplete line during the handshake.
-    pub(crate) early_max: usize,
+    pub(crate) handshake_bytes_max: usize,
     /// The line to send as soon as compression starts.
-    pub(crate) greeting: Vec<u8>,
+    pub(crate) first_compressed_line: Vec<u8>,
     /// Revalidates the connection after its login.
-    pub(crate) watch: Option<Watch>,
+    pub(crate) watch: Option<RevalidationTask>,
     /// When [`Self::send_first_ping`] sent its PING, until the PONG arrives.
-    probed_at: Option<u64>,
+    first_ping_at: Option<u64>,
     buffer: BytesMut,
-    missing: usize,
+    bytes_needed: usize,
 }
 
 impl ServerLink {
@@ -144,18 +144,18 @@ impl ServerLink {
             compression: None,
             rtt_thresholds: RttThresholds::default(),
             write_deadline: None,
-            compresses: None,
-            greeting: Vec::new(),
-            early_max: EARLY_BYTES_MAX,
+            pending_compression: None,
+            first_compressed_line: Vec::new(),
+            handshake_bytes_max: HANDSHAKE_BYTES_MAX,
             watch: None,
-            probed_at: None,
+            first_ping_at: None,
             buffer: BytesMut::new(),
-            missing: 0,
+            bytes_needed: 0,
         }
     }
 
-    pub(crate) fn say(&self, line: &[u8]) {
-        say(&self.conn, line);
+    pub(crate) fn send(&self, line: &[u8]) {
+        send_protocol(&self.conn, line);
     }
 
     pub(crate) fn flush(&self) {
@@ -167,24 +167,24 @@ impl ServerLink {
     pub(crate) fn refuse(&self, refused: Refused) {
         if let Some(text) = refused.text {
             tracing::error!("{} - {text}", self.conn.label());
-            self.say(format!("-ERR '{text}'\r\n").as_bytes());
+            self.send(format!("-ERR '{text}'\r\n").as_bytes());
         }
         self.conn.close(refused.reason);
     }
 
     /// Sends the first PING. The PONG confirms that the remote server has accepted this one, and measures the
     /// round-trip time.
-    pub(crate) fn probe(&mut self) {
-        self.probed_at = Some(clock::mono());
-        self.say(encode::PING);
+    pub(crate) fn send_first_ping(&mut self) {
+        self.first_ping_at = Some(clock::mono());
+        self.send(encode::PING);
     }
 
     /// Handles a PONG: updates the keepalive, the round-trip time, and the compression level that depends on it.
     pub(crate) fn on_pong(&mut self) {
         let now = clock::mono();
-        let probed = self.probed_at.take().map(|at| now.saturating_sub(at));
-        let pinged = self.keepalive.on_pong(now);
-        if let Some(ns) = probed.or(pinged) {
+        let first_rtt = self.first_ping_at.take().map(|at| now.saturating_sub(at));
+        let keepalive_rtt = self.keepalive.on_pong(now);
+        if let Some(ns) = first_rtt.or(keepalive_rtt) {
             let ns = i64::try_from(ns.max(1)).unwrap_or(i64::MAX);
             self.conn.round_trip_ns.store(ns, Ordering::Relaxed);
             let level = self
@@ -198,12 +198,12 @@ impl ServerLink {
 
     /// Compresses the connection in `mode` from now on, starting with `first_line`. Returns whether `mode` compresses
     /// at all.
-    pub(crate) fn compress(&mut self, mode: Compression, greeting: Vec<u8>) -> bool {
+    pub(crate) fn compress(&mut self, mode: Compression, first_line: Vec<u8>) -> bool {
         self.compression = Some(mode);
-        self.compresses = level(mode);
-        let is_compressed = self.compresses.is_some();
+        self.pending_compression = initial_level(mode);
+        let is_compressed = self.pending_compression.is_some();
         if is_compressed {
-            self.greeting = greeting;
+            self.first_compressed_line = first_line;
             let mut buffer = std::mem::take(&mut self.buffer);
             self.begin_compression(&mut buffer);
         }
@@ -212,13 +212,13 @@ impl ServerLink {
 
     /// Starts compression if the line just read negotiated it. The rest of `buffer` is already compressed input.
     fn begin_compression(&mut self, buffer: &mut BytesMut) {
-        let Some(level) = self.compresses.take() else {
+        let Some(level) = self.pending_compression.take() else {
             return;
         };
-        self.conn.io.compress(level, &buffer.split());
-        let greeting = std::mem::take(&mut self.greeting);
-        if !greeting.is_empty() {
-            self.say(&greeting);
+        self.conn.io.enable_compression(level, &buffer.split());
+        let first_line = std::mem::take(&mut self.first_compressed_line);
+        if !first_line.is_empty() {
+            self.send(&first_line);
             self.flush();
         }
     }
@@ -236,24 +236,27 @@ impl ServerLink {
         left.min(self.write_time_left().unwrap_or(Duration::MAX))
     }
 
-    fn on_time(&mut self) {
+    fn check_timers(&mut self) {
         if self.write_time_left() == Some(Duration::ZERO) {
             self.conn.close(CloseReason::SlowConsumerWriteDeadline);
         }
         let now = clock::mono();
         if self.deadline.is_some_and(|at| at <= now) {
-            self.refuse(Refused::saying(
+            self.refuse(Refused::with_error(
                 "Authentication Timeout",
                 CloseReason::AuthenticationTimeout,
             ));
         }
-        match self.keepalive.on_time(now) {
+        match self.keepalive.on_timer(now) {
             Due::Nothing => {}
             Due::Ping => {
-                self.say(encode::PING);
+                self.send(encode::PING);
                 self.flush();
             }
-            Due::Stale => self.refuse(Refused::saying("Stale Connection", CloseReason::StaleConnection)),
+            Due::Stale => self.refuse(Refused::with_error(
+                "Stale Connection",
+                CloseReason::StaleConnection,
+            )),
         }
     }
 
@@ -267,14 +270,14 @@ impl ServerLink {
     }
 
     /// Reads from the socket once. Returns whether more may be available.
-    fn read(&mut self, room: usize) -> io::Result<bool> {
-        self.buffer.reserve(self.missing.max(room));
-        let room = self.buffer.capacity() - self.buffer.len();
+    fn read(&mut self, space: usize) -> io::Result<bool> {
+        self.buffer.reserve(self.bytes_needed.max(space));
+        let space = self.buffer.capacity() - self.buffer.len();
         match self.conn.io.try_read_buf(&mut self.buffer)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             n => {
                 self.keepalive.on_bytes(clock::mono());
-                Ok(n == room)
+                Ok(n == space)
             }
         }
     }
@@ -299,77 +302,81 @@ impl ServerLink {
     ///
     /// # Errors
     /// The connection closed or violated the protocol, or `on_timeout` if the deadline passed.
-    pub(crate) async fn hear(&mut self, deadline: u64, late: &Refused) -> Result<Heard, Refused> {
+    pub(crate) async fn read_handshake_op(
+        &mut self,
+        deadline: u64,
+        on_timeout: &Refused,
+    ) -> Result<HandshakeOp, Refused> {
         let conn = Arc::clone(&self.conn);
         loop {
-            while let Some(heard) = self.take_line()? {
-                if let Some(heard) = heard {
-                    return Ok(heard);
+            while let Some(handshake_op) = self.parse_handshake_op()? {
+                if let Some(handshake_op) = handshake_op {
+                    return Ok(handshake_op);
                 }
             }
             self.flush();
             if conn.is_closed() {
-                return Err(Refused::silently(CloseReason::ClientClosed));
+                return Err(Refused::silent(CloseReason::ClientClosed));
             }
-            if self.buffer.len() > self.early_max {
-                return Err(Refused::saying(
+            if self.buffer.len() > self.handshake_bytes_max {
+                return Err(Refused::with_error(
                     "maximum control line exceeded",
                     CloseReason::MaxControlLineExceeded,
                 ));
             }
             let wait = Duration::from_nanos(deadline.saturating_sub(clock::mono()));
-            let Ok(ready) = timeout(wait, ready(&conn)).await else {
-                return Err(late.clone());
+            let Ok(ready) = timeout(wait, wait_ready(&conn)).await else {
+                return Err(on_timeout.clone());
             };
             match ready {
                 Some(Ok(ready)) => self.resume_writing(ready),
-                Some(Err(_)) => return Err(Refused::silently(CloseReason::ReadError)),
+                Some(Err(_)) => return Err(Refused::silent(CloseReason::ReadError)),
                 None => continue,
             }
             match self.read(HANDSHAKE_READ_BYTES) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    return Err(Refused::silently(CloseReason::ClientClosed));
+                    return Err(Refused::silent(CloseReason::ClientClosed));
                 }
-                Err(_) => return Err(Refused::silently(CloseReason::ReadError)),
+                Err(_) => return Err(Refused::silent(CloseReason::ReadError)),
             }
         }
     }
 
     /// Parses one operation from the buffer. Returns `None` if it is incomplete, and `Some(None)` for PING, PONG and
     /// `+OK`.
-    fn take_line(&mut self) -> Result<Option<Option<Heard>>, Refused> {
+    fn parse_handshake_op(&mut self) -> Result<Option<Option<HandshakeOp>>, Refused> {
         if self.buffer.is_empty() {
             return Ok(None);
         }
-        let (heard, len) = match self.parser.parse(&self.buffer) {
+        let (handshake_op, len) = match self.parser.parse(&self.buffer) {
             Step::Incomplete { .. } => return Ok(None),
             Step::Fail(error) => {
                 tracing::error!("{} - {error}", self.conn.label());
-                return Err(Refused::silently(CloseReason::ProtocolViolation));
+                return Err(Refused::silent(CloseReason::ProtocolViolation));
             }
             Step::Op { op, len } => {
-                let heard = match op {
-                    RouteOp::Info { json } => Some(Heard::Info(json.to_vec())),
-                    RouteOp::Connect { json } => Some(Heard::Connect(json.to_vec())),
-                    RouteOp::Err { text } => Some(Heard::Error(unquoted(text))),
+                let handshake_op = match op {
+                    RouteOp::Info { json } => Some(HandshakeOp::Info(json.to_vec())),
+                    RouteOp::Connect { json } => Some(HandshakeOp::Connect(json.to_vec())),
+                    RouteOp::Err { text } => Some(HandshakeOp::Error(unquoted(text))),
                     RouteOp::Ping => {
-                        say(&self.conn, encode::PONG);
+                        send_protocol(&self.conn, encode::PONG);
                         None
                     }
                     RouteOp::Pong | RouteOp::Ok => None,
-                    _ => Some(Heard::Other),
+                    _ => Some(HandshakeOp::Other),
                 };
-                (heard, len)
+                (handshake_op, len)
             }
         };
         self.buffer.advance(len);
-        Ok(Some(heard))
+        Ok(Some(handshake_op))
     }
 
     /// Adds newly received bytes and messages to the counters of the connection.
-    fn count(&mut self) {
+    fn update_counters(&mut self) {
         let count = std::mem::take(&mut self.received);
         if count.messages > 0 {
             self.conn
@@ -383,7 +390,7 @@ impl ServerLink {
     }
 
     /// Counts a slow or stale connection, flushes queued bytes, and shuts the socket down.
-    pub(crate) async fn finish(&self, server: &Server) {
+    pub(crate) async fn finish(&self, server: &Broker) {
         server.counters.links.on_closed(&self.conn);
         self.conn.log_if_slow(
             server.options.limits.max_pending_bytes,
@@ -397,9 +404,10 @@ impl ServerLink {
                 self.conn.outbound.resume(&self.conn.io);
             }
         };
-        let _late = timeout(LINGER, written).await;
-        let reason = self.conn.facts.lock().reason;
-        self.conn.say_goodbye(reason.unwrap_or(CloseReason::ClientClosed));
+        let _timed_out = timeout(LINGER_TIMEOUT, written).await;
+        let reason = self.conn.state.lock().reason;
+        self.conn
+            .send_close_frame(reason.unwrap_or(CloseReason::ClientClosed));
         self.conn.io.shutdown();
         self.conn.outbound.discard();
     }
@@ -407,7 +415,7 @@ impl ServerLink {
 
 /// Waits until the socket is readable, or writable if a write is blocked. Returns `None` when another task has queued
 /// output.
-async fn ready(conn: &Conn) -> Option<io::Result<Ready>> {
+async fn wait_ready(conn: &Conn) -> Option<io::Result<Ready>> {
     let interest = if conn.outbound.blocked_since().is_some() {
         Readiness::READABLE | Readiness::WRITABLE
     } else {
@@ -420,7 +428,7 @@ async fn ready(conn: &Conn) -> Option<io::Result<Ready>> {
 }
 
 /// Words a connect error as nats-server does, since that is what operators search logs for.
-pub(crate) fn worded(error: &io::Error) -> String {
+pub(crate) fn dial_error_text(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
         io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
@@ -434,8 +442,8 @@ pub(crate) fn unquoted(text: &[u8]) -> String {
 }
 
 /// Queues protocol bytes; the connection's own task writes them.
-pub(crate) fn say(conn: &Conn, bytes: &[u8]) {
-    if crate::log::traces() {
+pub(crate) fn send_protocol(conn: &Conn, bytes: &[u8]) {
+    if crate::log::is_trace_enabled() {
         let text = crate::log::client::redacted(&String::from_utf8_lossy(bytes.trim_ascii_end()));
         tracing::trace!("{} - ->> [{text}]", conn.label());
     }

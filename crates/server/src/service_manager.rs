@@ -9,7 +9,7 @@ pub(crate) const READY: &str = "READY=1";
 pub(crate) const STOPPING: &str = "STOPPING=1";
 
 /// Sends `state` to the socket that `NOTIFY_SOCKET` names. A failure is only logged as a warning.
-pub(crate) fn tell(state: &str) {
+pub(crate) fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
         return;
     };
@@ -42,9 +42,9 @@ mod tests {
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
         send(path.to_str().unwrap(), READY).unwrap();
-        let mut heard = [0; 32];
-        let length = manager.recv(&mut heard).unwrap();
-        assert_eq!(&heard[..length], READY.as_bytes());
+        let mut received = [0; 32];
+        let length = manager.recv(&mut received).unwrap();
+        assert_eq!(&received[..length], READY.as_bytes());
         send("/nowhere/at/all", READY).unwrap_err();
     }
 }

@@ -9,18 +9,18 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::conn::CloseReason;
-use crate::server::Server;
+use crate::server::Broker;
 use crate::{ports, system};
 
 /// How long to wait for connections to close.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a running reload.
-const RELOAD_MAX: Duration = Duration::from_secs(10);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Deadline for the whole shutdown. Kubernetes kills a pod after 30 s by default.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The part of that deadline that is reserved for the final log line.
-const LOG_MAX: Duration = Duration::from_secs(1);
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Cancels the deadline when it is dropped.
 pub(crate) type Deadline = [SyncSender<()>; 2];
@@ -31,48 +31,48 @@ pub(crate) type Deadline = [SyncSender<()>; 2];
 pub(crate) fn set_deadline() -> Deadline {
     let after = |delay: Duration, action: fn()| {
         let (sender, cancelled) = sync_channel(0);
-        let _no_deadline = std::thread::Builder::new().spawn(move || {
+        let _ignored = std::thread::Builder::new().spawn(move || {
             if cancelled.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
                 action();
             }
         });
         sender
     };
-    let log = after(SHUTDOWN_MAX.saturating_sub(LOG_MAX), || {
+    let log = after(SHUTDOWN_TIMEOUT.saturating_sub(LOG_TIMEOUT), || {
         tracing::error!(
-            "Shutdown did not finish within {SHUTDOWN_MAX:?}, probably because the disk hangs: exiting"
+            "Shutdown did not finish within {SHUTDOWN_TIMEOUT:?}, probably because the disk hangs: exiting"
         );
     });
-    [log, after(SHUTDOWN_MAX, || std::process::exit(1))]
+    [log, after(SHUTDOWN_TIMEOUT, || std::process::exit(1))]
 }
 
 /// Shuts the server down gracefully.
-pub(crate) async fn stop(server: &Arc<Server>) {
+pub(crate) async fn stop(server: &Arc<Broker>) {
     tracing::info!("Initiating Shutdown...");
     server.ready.store(false, Ordering::Release);
     // A running reload may be turning JetStream on or off. Holding the lock also prevents further reloads.
-    let _none_from_here_on = timeout(RELOAD_MAX, server.reloading.lock()).await;
+    let _reload_guard = timeout(RELOAD_TIMEOUT, server.reload_lock.lock()).await;
     stop_jetstream(server).await;
     system::on_shutdown(server);
     for conn in server.connections() {
         conn.close(CloseReason::ServerShutdown);
     }
     if let Some(cluster) = server.cluster.get() {
-        cluster.leave();
+        cluster.close_all();
     }
     if let Some(gateways) = server.gateways.get() {
-        gateways.leave();
+        gateways.close_all();
     }
     if let Some(leafs) = server.leafnodes.get() {
-        leafs.leave();
+        leafs.close_all();
     }
-    let gone = async {
+    let all_closed = async {
         while server.connection_count() > 0 {
-            let _either = timeout(Duration::from_millis(20), server.emptied.notified()).await;
+            let _timed_out = timeout(Duration::from_millis(20), server.last_conn_closed.notified()).await;
         }
     };
-    let _late = timeout(GOODBYE, gone).await;
-    if let Some(folder) = &server.live.load().options.ports_file_dir {
+    let _timed_out = timeout(CLOSE_TIMEOUT, all_closed).await;
+    if let Some(folder) = &server.config.load().options.ports_file_dir {
         ports::remove_ports(folder);
     }
     server.ocsp.save();
@@ -80,13 +80,13 @@ pub(crate) async fn stop(server: &Arc<Server>) {
 }
 
 /// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
-pub(crate) async fn stop_jetstream(server: &Server) {
+pub(crate) async fn stop_jetstream(server: &Broker) {
     let mut stopped = server.jetstream_stopped.lock().await;
     let Some(jetstream) = server.jetstream().filter(|_| !*stopped) else {
         return;
     };
     tracing::info!("Initiating JetStream Shutdown...");
-    if let Some(group) = jetstream.group() {
+    if let Some(group) = jetstream.meta_group() {
         group.prepare_shutdown().await;
     }
     jetstream.stop().await;

@@ -7,11 +7,11 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
 /// Requests a shutdown from within the process.
-static END: Notify = Notify::const_new();
+static SHUTDOWN: Notify = Notify::const_new();
 
 /// The action that a signal requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum SignalAction {
     /// Shut down (SIGINT).
     Stop,
     /// Shut down, unless lame duck mode is in progress (SIGTERM).
@@ -24,7 +24,7 @@ pub(crate) enum Asked {
     LameDuck,
 }
 
-impl Asked {
+impl SignalAction {
     /// The signal's name in Go.
     const fn name(self) -> &'static str {
         match self {
@@ -43,8 +43,8 @@ pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
-    first: Signal,
-    second: Signal,
+    usr1: Signal,
+    usr2: Signal,
 }
 
 impl Signals {
@@ -57,29 +57,29 @@ impl Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
-            first: signal(SignalKind::user_defined1())?,
-            second: signal(SignalKind::user_defined2())?,
+            usr1: signal(SignalKind::user_defined1())?,
+            usr2: signal(SignalKind::user_defined2())?,
         })
     }
 
     /// Waits for the next signal and logs it.
-    pub(crate) async fn next(&mut self) -> Asked {
-        let asked = tokio::select! {
-            _ = self.interrupt.recv() => Asked::Stop,
-            _ = self.terminate.recv() => Asked::Terminate,
-            _ = self.hangup.recv() => Asked::Reload,
-            _ = self.first.recv() => Asked::Reopen,
-            _ = self.second.recv() => Asked::LameDuck,
-            () = END.notified() => return Asked::Stop,
+    pub(crate) async fn next(&mut self) -> SignalAction {
+        let action = tokio::select! {
+            _ = self.interrupt.recv() => SignalAction::Stop,
+            _ = self.terminate.recv() => SignalAction::Terminate,
+            _ = self.hangup.recv() => SignalAction::Reload,
+            _ = self.usr1.recv() => SignalAction::Reopen,
+            _ = self.usr2.recv() => SignalAction::LameDuck,
+            () = SHUTDOWN.notified() => return SignalAction::Stop,
         };
-        tracing::info!("Trapped \"{}\" signal", asked.name());
-        asked
+        tracing::info!("Trapped \"{}\" signal", action.name());
+        action
     }
 }
 
 /// Shuts this server down, like SIGINT.
-pub(crate) fn end() {
-    END.notify_one();
+pub(crate) fn request_shutdown() {
+    SHUTDOWN.notify_one();
 }
 
 /// Sends the signal `name` to `target`, a process id or a PID file. An empty target means the only other process with
@@ -116,7 +116,8 @@ fn resolve(target: &str) -> Result<Vec<i32>, String> {
         let pid = text.trim().parse();
         return Ok(vec![pid.map_err(|_| format!("invalid pid: {}", text.trim()))?]);
     }
-    let (name, mut pids) = namesakes().map_err(|_| "unable to resolve pid, try providing one")?;
+    let (name, mut pids) =
+        processes_with_same_name().map_err(|_| "unable to resolve pid, try providing one")?;
     pids.retain(|pid| pid.to_string().starts_with(prefix.unwrap_or_default()));
     match pids.len() {
         0 => Err(format!("no {name} processes running")),
@@ -132,13 +133,13 @@ fn resolve(target: &str) -> Result<Vec<i32>, String> {
 }
 
 /// The name of this process, and the other processes with that name.
-fn namesakes() -> io::Result<(String, Vec<i32>)> {
+fn processes_with_same_name() -> io::Result<(String, Vec<i32>)> {
     let name = std::fs::read_to_string("/proc/self/comm")?;
-    let is_namesake = |pid: &i32| {
+    let has_same_name = |pid: &i32| {
         pid.cast_unsigned() != std::process::id()
             && std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|other| other == name)
     };
     let pids = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let pids = pids.filter(is_namesake).collect();
+    let pids = pids.filter(has_same_name).collect();
     Ok((name.trim_end().to_owned(), pids))
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use natterjack_config::options::Limits;
 use parking_lot::Mutex;
 
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Listeners that share one count. Routes and gateways are counted separately, so that a flood of clients cannot
 /// partition a cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Ports {
+pub(crate) enum ListenerGroup {
     /// Clients, WebSocket, MQTT and leaf nodes.
     Clients,
     Routes,
@@ -35,61 +35,61 @@ struct Counts {
 
 impl Unauthenticated {
     /// Whether one more client from `address` is within `limits`.
-    pub(crate) fn fits(&self, address: IpAddr, limits: &Limits) -> bool {
-        self.clients.lock().fits(address, limits)
+    pub(crate) fn has_capacity(&self, address: IpAddr, limits: &Limits) -> bool {
+        self.clients.lock().has_capacity(address, limits)
     }
 
-    const fn of(&self, ports: Ports) -> &Mutex<Counts> {
-        match ports {
-            Ports::Clients => &self.clients,
-            Ports::Routes => &self.routes,
-            Ports::Gateways => &self.gateways,
+    const fn counts(&self, group: ListenerGroup) -> &Mutex<Counts> {
+        match group {
+            ListenerGroup::Clients => &self.clients,
+            ListenerGroup::Routes => &self.routes,
+            ListenerGroup::Gateways => &self.gateways,
         }
     }
 }
 
 impl Counts {
-    fn fits(&self, address: IpAddr, limits: &Limits) -> bool {
-        let below = |held: u64, most: u64| most == 0 || held < most;
-        let held = self.by_address.get(&address).copied().unwrap_or(0);
+    fn has_capacity(&self, address: IpAddr, limits: &Limits) -> bool {
+        let below = |count: u64, max: u64| max == 0 || count < max;
+        let count = self.by_address.get(&address).copied().unwrap_or(0);
         below(self.all, limits.pre_auth_connections_max)
-            && below(held, limits.pre_auth_connections_per_address_max)
+            && below(count, limits.pre_auth_connections_per_address_max)
     }
 }
 
 /// Counts one unauthenticated connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    server: Arc<Server>,
-    ports: Ports,
+    server: Arc<Broker>,
+    group: ListenerGroup,
     address: IpAddr,
 }
 
 impl Slot {
     /// Counts a client from `address`.
-    pub(crate) fn take(server: &Arc<Server>, address: IpAddr) -> Self {
-        Self::count(server, Ports::Clients, address)
+    pub(crate) fn take(server: &Arc<Broker>, address: IpAddr) -> Self {
+        Self::count(server, ListenerGroup::Clients, address)
     }
 
     /// Counts a connection from `address` in `group`, if it is within the limits.
-    pub(crate) fn try_take(server: &Arc<Server>, ports: Ports, address: IpAddr) -> Option<Self> {
-        let live = server.live.load();
-        let fits = server
+    pub(crate) fn try_take(server: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Option<Self> {
+        let config = server.config.load();
+        let has_capacity = server
             .unauthenticated
-            .of(ports)
+            .counts(group)
             .lock()
-            .fits(address, &live.options.limits);
-        fits.then(|| Self::count(server, ports, address))
+            .has_capacity(address, &config.options.limits);
+        has_capacity.then(|| Self::count(server, group, address))
     }
 
-    fn count(server: &Arc<Server>, ports: Ports, address: IpAddr) -> Self {
-        let mut counts = server.unauthenticated.of(ports).lock();
+    fn count(server: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Self {
+        let mut counts = server.unauthenticated.counts(group).lock();
         counts.all += 1;
         *counts.by_address.entry(address).or_default() += 1;
         drop(counts);
         Self {
             server: Arc::clone(server),
-            ports,
+            group,
             address,
         }
     }
@@ -97,11 +97,11 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.server.unauthenticated.of(self.ports).lock();
+        let mut counts = self.server.unauthenticated.counts(self.group).lock();
         counts.all -= 1;
-        if let Some(held) = counts.by_address.get_mut(&self.address) {
-            *held -= 1;
-            if *held == 0 {
+        if let Some(count) = counts.by_address.get_mut(&self.address) {
+            *count -= 1;
+            if *count == 0 {
                 counts.by_address.remove(&self.address);
             }
         }

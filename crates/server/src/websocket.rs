@@ -17,18 +17,18 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::conn::io::Io;
-use crate::conn::io::websocket::{Cookies, Opening};
+use crate::conn::io::websocket::{Cookies, UpgradeParams};
 use crate::listen::{self, Incoming, Listener};
-use crate::server::Server;
+use crate::server::Broker;
 use crate::tls::{Endpoint, Failure};
 use crate::unauthenticated::Slot;
 use crate::{clock, leaf, mqtt};
-use head::Head;
+use head::RequestBuffer;
 
 /// Maximum number of concurrent handshakes. Above it, the oldest is aborted.
-const OPENING_MAX: usize = 4096;
+const HANDSHAKES_MAX: usize = 4096;
 /// List length at which finished handshakes are first swept.
-const OPENING_MIN: usize = 64;
+const SWEEP_MIN: usize = 64;
 /// The header in which a proxy reports the client's address.
 const FORWARDED: &str = "X-Forwarded-For";
 /// The response to plain HTTP on a TLS listener, as Go's HTTP server sends it.
@@ -44,7 +44,7 @@ enum Service {
 
 impl Service {
     /// A proxy may put anything before the path.
-    fn at(path: &str) -> Self {
+    fn from_path(path: &str) -> Self {
         if path.ends_with("/leafnode") {
             Self::LeafNodes
         } else if path.ends_with("/mqtt") {
@@ -59,16 +59,16 @@ impl Service {
 ///
 /// # Errors
 /// A log message.
-pub(crate) fn listen(server: &Server) -> Result<Option<Listener>, String> {
-    let live = server.live.load();
-    let Some(port) = &live.tls.websocket else {
+pub(crate) fn listen(server: &Broker) -> Result<Option<Listener>, String> {
+    let config = server.config.load();
+    let Some(port) = &config.tls.websocket else {
         return Ok(None);
     };
     let host = &port.options.host;
     let listener = listen::bind("Websocket", host, port.options.port)
-        .map_err(|why| format!("Unable to listen for websocket connections: {why}"))?;
-    let _first = server.websockets.set(listener.address);
-    let address = listen::join(host, listener.address.port());
+        .map_err(|reason| format!("Unable to listen for websocket connections: {reason}"))?;
+    let _already_set = server.websockets.set(listener.address);
+    let address = listen::join_host_port(host, listener.address.port());
     let scheme = if port.endpoint().is_some() { "wss" } else { "ws" };
     tracing::info!("Listening for websocket clients on {scheme}://{address}");
     if port.endpoint().is_none() {
@@ -78,91 +78,95 @@ pub(crate) fn listen(server: &Server) -> Result<Option<Listener>, String> {
 }
 
 /// Accepts WebSocket clients until the task is aborted.
-pub(crate) async fn accept(server: Arc<Server>, listener: Option<Listener>) {
+pub(crate) async fn accept(server: Arc<Broker>, listener: Option<Listener>) {
     let Some(mut listener) = listener else {
         return pending().await;
     };
-    let mut openings = Openings::default();
+    let mut handshakes = PendingHandshakes::default();
     let budget = Arc::new(Semaphore::new(head::SHARED_BYTES));
     loop {
         let incoming = listener.next().await;
-        let is_surplus = incoming.is_surplus;
+        let uses_reserved_fd = incoming.uses_reserved_fd;
         let address = incoming.address.ip();
-        let fits = {
-            let live = server.live.load();
-            server.unauthenticated.fits(address, &live.options.limits)
+        let has_capacity = {
+            let config = server.config.load();
+            server
+                .unauthenticated
+                .has_capacity(address, &config.options.limits)
         };
-        if fits {
+        if has_capacity {
             let task = tokio::spawn(open(Arc::clone(&server), incoming, Arc::clone(&budget)));
-            openings.push(task.abort_handle());
+            handshakes.push(task.abort_handle());
         }
-        if is_surplus {
-            listener.pause_for_store().await;
+        if uses_reserved_fd {
+            listener.back_off_for_reserved_fd().await;
         }
     }
 }
 
 /// Handshake tasks, oldest first. May include finished ones until the next sweep.
 #[derive(Debug, Default)]
-struct Openings {
+struct PendingHandshakes {
     tasks: VecDeque<AbortHandle>,
     /// Length that triggers the next sweep.
-    full: usize,
+    sweep_at: usize,
 }
 
-impl Openings {
+impl PendingHandshakes {
     fn push(&mut self, task: AbortHandle) {
-        if self.tasks.len() >= self.full {
+        if self.tasks.len() >= self.sweep_at {
             self.tasks.retain(|task| !task.is_finished());
-            while self.tasks.len() >= OPENING_MAX
+            while self.tasks.len() >= HANDSHAKES_MAX
                 && let Some(oldest) = self.tasks.pop_front()
             {
                 oldest.abort();
             }
-            self.full = (2 * self.tasks.len()).clamp(OPENING_MIN, OPENING_MAX);
+            self.sweep_at = (2 * self.tasks.len()).clamp(SWEEP_MIN, HANDSHAKES_MAX);
         }
         self.tasks.push_back(task);
     }
 }
 
 /// Runs the TLS handshake and the HTTP upgrade within the handshake timeout.
-async fn open(server: Arc<Server>, incoming: Incoming, budget: Arc<Semaphore>) {
-    let live = server.live.load_full();
-    let Some(port) = &live.tls.websocket else { return };
+async fn open(server: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
+    let config = server.config.load_full();
+    let Some(port) = &config.tls.websocket else { return };
     let _unsupported = incoming.stream.set_nodelay(true);
-    let counted = Slot::take(&server, incoming.address.ip());
-    let (address, is_surplus) = (incoming.address, incoming.is_surplus);
-    let visit = Visit {
+    let slot = Slot::take(&server, incoming.address.ip());
+    let (address, uses_reserved_fd) = (incoming.address, incoming.uses_reserved_fd);
+    let handshake = Handshake {
         io: Io::tcp(incoming.stream),
         address,
-        has_mqtt: live.mqtt.port != 0,
-        pre_auth_bytes_max: live.options.limits.pre_auth_bytes_max,
+        has_mqtt: config.mqtt.port != 0,
+        pre_auth_bytes_max: config.options.limits.pre_auth_bytes_max,
     };
     let deadline = Instant::now() + Duration::from_nanos(port.options.handshake_timeout_ns());
     if let Some(endpoint) = port.endpoint()
-        && Box::pin(visit.encrypt(endpoint, deadline)).await.is_err()
+        && Box::pin(handshake.upgrade_to_tls(endpoint, deadline))
+            .await
+            .is_err()
     {
         return;
     }
-    let head = Head::new(visit.pre_auth_bytes_max, budget);
-    let service = match timeout_at(deadline, visit.welcome(&port.options, head)).await {
+    let head = RequestBuffer::new(handshake.pre_auth_bytes_max, budget);
+    let service = match timeout_at(deadline, handshake.upgrade(&port.options, head)).await {
         Ok(Ok(service)) => service,
         // The cause was logged, unless the client just disconnected.
         Ok(Err(_)) => return,
         Err(_) => return tracing::debug!("{address} - websocket handshake timeout"),
     };
     // A client is counted by its session from here on.
-    drop(counted);
+    drop(slot);
     match service {
-        Service::Clients => listen::admit(&server, visit.io, address, is_surplus),
-        Service::LeafNodes => leaf::admit(&server, visit.io, address),
-        Service::Mqtt => mqtt::admit(&server, visit.io, address, is_surplus),
+        Service::Clients => listen::admit(&server, handshake.io, address, uses_reserved_fd),
+        Service::LeafNodes => leaf::admit(&server, handshake.io, address),
+        Service::Mqtt => mqtt::admit(&server, handshake.io, address, uses_reserved_fd),
     }
 }
 
 /// A connection before its WebSocket upgrade.
 #[derive(Debug)]
-struct Visit {
+struct Handshake {
     io: Io,
     address: SocketAddr,
     /// Whether MQTT is enabled.
@@ -170,27 +174,27 @@ struct Visit {
     pre_auth_bytes_max: usize,
 }
 
-impl Visit {
+impl Handshake {
     /// Responds to HTTP requests until one upgrades the connection.
-    async fn welcome(&self, options: &WebSocket, mut head: Head) -> io::Result<Service> {
+    async fn upgrade(&self, options: &WebSocket, mut head: RequestBuffer) -> io::Result<Service> {
         loop {
-            match self.look(&head, options) {
+            match self.handle_request(&head, options) {
                 Verdict::Incomplete => {
                     let mut chunk = Vec::new();
-                    self.io.read_onto(&mut chunk).await?;
+                    self.io.read_append(&mut chunk).await?;
                     head.push(&chunk);
                 }
-                Verdict::Opened(answer) => {
-                    self.io.write_whole(&answer.head).await?;
-                    self.io.frame(answer.opening);
-                    return Ok(answer.service);
+                Verdict::Upgraded(response) => {
+                    self.io.write_all(&response.head).await?;
+                    self.io.enable_websocket(response.params);
+                    return Ok(response.service);
                 }
-                Verdict::Refused { answer, used } => {
-                    self.io.write_whole(&answer).await?;
+                Verdict::Rejected { response, used } => {
+                    self.io.write_all(&response).await?;
                     head.consume(used);
                 }
-                Verdict::Ended { answer } => {
-                    self.io.write_whole(&answer).await?;
+                Verdict::Close { response } => {
+                    self.io.write_all(&response).await?;
                     self.io.shutdown();
                     return Err(ErrorKind::ConnectionAborted.into());
                 }
@@ -198,18 +202,18 @@ impl Visit {
         }
     }
 
-    async fn encrypt(&self, endpoint: &Endpoint, deadline: Instant) -> io::Result<()> {
+    async fn upgrade_to_tls(&self, endpoint: &Endpoint, deadline: Instant) -> io::Result<()> {
         let stream = self.io.socket().ok_or(ErrorKind::NotConnected)?;
         let accepted = timeout_at(deadline, endpoint.accept(&stream, &[])).await;
-        let failure = match accepted.unwrap_or(Err(Failure::Late)) {
+        let failure = match accepted.unwrap_or(Err(Failure::Timeout)) {
             Ok(session) => {
-                self.io.encrypt(session, false);
+                self.io.enable_tls(session, false);
                 return Ok(());
             }
             Err(failure) => failure,
         };
         if matches!(failure, Failure::NotTls) {
-            let _gone = self.io.try_write(NOT_TLS);
+            let _ignored = self.io.try_write(NOT_TLS);
         }
         let address = self.address;
         let text = failure.text(stream.local_addr().ok(), address);
@@ -218,31 +222,31 @@ impl Visit {
     }
 
     /// Handles the first request in `head`.
-    fn look(&self, head: &Head, options: &WebSocket) -> Verdict {
-        let mut answer = Vec::new();
+    fn handle_request(&self, head: &RequestBuffer, options: &WebSocket) -> Verdict {
+        let mut response = Vec::new();
         let request = match head.request() {
             Ok(Some(request)) => request,
             Ok(None) => return Verdict::Incomplete,
             Err(refusal) => {
-                refusal.encode(None, "", &mut answer);
-                return Verdict::Ended { answer };
+                refusal.encode(None, "", &mut response);
+                return Verdict::Close { response };
             }
         };
-        let why = match judge(&request, options, self) {
-            Ok(opened) if request.len == head.len() => return Verdict::Opened(opened),
+        let reason = match validate_upgrade(&request, options, self) {
+            Ok(upgraded) if request.len == head.len() => return Verdict::Upgraded(upgraded),
             // The extra data would have to be read as frames, before the upgrade was confirmed.
             Ok(_) => "client sent data before handshake is complete".into(),
             Err(refusal) => {
-                refusal.encode(Some(&request), &clock::http_date(), &mut answer);
+                refusal.encode(Some(&request), &clock::http_date(), &mut response);
                 refusal.why
             }
         };
-        tracing::error!("{} - websocket handshake error: {why}", self.address);
-        if answer.is_empty() || request.is_last() {
-            return Verdict::Ended { answer };
+        tracing::error!("{} - websocket handshake error: {reason}", self.address);
+        if response.is_empty() || request.is_last() {
+            return Verdict::Close { response };
         }
         let used = request.len;
-        Verdict::Refused { answer, used }
+        Verdict::Rejected { response, used }
     }
 }
 
@@ -252,27 +256,31 @@ enum Verdict {
     /// The request is incomplete.
     Incomplete,
     /// The upgrade is accepted.
-    Opened(Answer),
+    Upgraded(Upgrade),
     /// The request of `used` bytes is rejected; the client may send another.
-    Refused { answer: Vec<u8>, used: usize },
+    Rejected { response: Vec<u8>, used: usize },
     /// The request is rejected, and the connection must be closed.
-    Ended { answer: Vec<u8> },
+    Close { response: Vec<u8> },
 }
 
 /// An accepted upgrade: the HTTP response, the negotiated parameters and the selected service.
 #[derive(Debug)]
-struct Answer {
+struct Upgrade {
     head: Vec<u8>,
-    opening: Opening,
+    params: UpgradeParams,
     service: Service,
 }
 
 /// Validates `request` as a WebSocket upgrade.
-fn judge(request: &Request<'_>, options: &WebSocket, visit: &Visit) -> Result<Answer, Refusal> {
-    let service = Service::at(request.path());
-    if service == Service::Mqtt && !visit.has_mqtt {
-        let why = "mqtt websocket endpoint not enabled";
-        return Err(Refusal::new(Status::NotFound, why));
+fn validate_upgrade(
+    request: &Request<'_>,
+    options: &WebSocket,
+    handshake: &Handshake,
+) -> Result<Upgrade, Refusal> {
+    let service = Service::from_path(request.path());
+    if service == Service::Mqtt && !handshake.has_mqtt {
+        let reason = "mqtt websocket endpoint not enabled";
+        return Err(Refusal::new(Status::NotFound, reason));
     }
     let key = request.check()?;
     let origin = request.header("Origin").filter(|origin| !origin.is_empty());
@@ -282,16 +290,16 @@ fn judge(request: &Request<'_>, options: &WebSocket, visit: &Visit) -> Result<An
             origin.unwrap_or_default(),
             request.header("Host").unwrap_or_default(),
         )
-        .map_err(|why| Refusal::new(Status::Forbidden, format!("origin not allowed: {why}")))?;
+        .map_err(|reason| Refusal::new(Status::Forbidden, format!("origin not allowed: {reason}")))?;
     let cookie = |name: &Option<String>| {
         let name = name.as_ref().filter(|_| service != Service::LeafNodes)?;
         // These stay in memory until the login.
         request
             .cookie(name)
-            .filter(|value| value.len() <= visit.pre_auth_bytes_max)
+            .filter(|value| value.len() <= handshake.pre_auth_bytes_max)
             .map(str::to_owned)
     };
-    let opening = Opening {
+    let params = UpgradeParams {
         is_compressed: options.compression && request.offers_compression(),
         is_unmasked: request.refuses_masks(),
         forwarded: request.header(FORWARDED).and_then(|ip| ip.parse().ok()),
@@ -301,18 +309,18 @@ fn judge(request: &Request<'_>, options: &WebSocket, visit: &Visit) -> Result<An
             password: cookie(&options.password_cookie),
             token: cookie(&options.token_cookie),
         },
-        ..Opening::default()
+        ..UpgradeParams::default()
     };
     let terms = Terms {
-        is_compressed: opening.is_compressed,
-        is_unmasked: opening.is_unmasked,
+        is_compressed: params.is_compressed,
+        is_unmasked: params.is_unmasked,
         protocol: (service == Service::Mqtt).then_some("mqtt"),
     };
     let mut head = Vec::new();
     accepted(key, &terms, &options.headers, &mut head);
-    Ok(Answer {
+    Ok(Upgrade {
         head,
-        opening,
+        params,
         service,
     })
 }
@@ -329,23 +337,23 @@ mod tests {
             ("/mqtt", Service::Mqtt),
             ("/mqtt/", Service::Clients),
         ] {
-            assert_eq!(Service::at(path), wanted, "{path}");
+            assert_eq!(Service::from_path(path), wanted, "{path}");
         }
     }
 
     #[tokio::test]
-    async fn the_oldest_gives_way() {
-        let mut openings = Openings::default();
-        let tasks: Vec<_> = (0..=OPENING_MAX)
+    async fn the_oldest_handshake_is_aborted() {
+        let mut handshakes = PendingHandshakes::default();
+        let tasks: Vec<_> = (0..=HANDSHAKES_MAX)
             .map(|_| {
                 let task = tokio::spawn(pending::<()>());
-                openings.push(task.abort_handle());
+                handshakes.push(task.abort_handle());
                 task
             })
             .collect();
         let mut tasks = tasks.into_iter();
         assert!(tasks.next().unwrap().await.unwrap_err().is_cancelled());
         assert!(tasks.all(|task| !task.is_finished()));
-        assert_eq!(openings.tasks.len(), OPENING_MAX);
+        assert_eq!(handshakes.tasks.len(), HANDSHAKES_MAX);
     }
 }

@@ -6,13 +6,13 @@ use natterjack_jsapi::ack::AckSubject;
 use natterjack_raft::member::ServerId;
 
 use crate::pace;
-use crate::server::Letter;
+use crate::server::ClientMessage;
 use crate::streams::{Kind, Spec, consumer};
-use crate::time::{chance, ms, now, pass, random, us, within};
+use crate::time::{chance, ms, now, random, sleep, timeout, us};
 use crate::world::World;
 
 /// Parses the sequence of a successful PubAck.
-fn told_seq(answer: &str) -> Option<u64> {
+fn pub_ack_seq(answer: &str) -> Option<u64> {
     let (_, rest) = answer.split_once(r#""seq":"#)?;
     let seq = rest.split([',', '}']).next()?.parse().ok()?;
     (seq > 0 && !answer.contains(r#""error""#)).then_some(seq)
@@ -20,8 +20,8 @@ fn told_seq(answer: &str) -> Option<u64> {
 
 /// Publishes through server `home`, and returns the sequence if the PubAck arrives in time.
 async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option<u64> {
-    let mut letters = world.client(format!("pub.{}.{id}", spec.id), home);
-    pass(us(50 + random(300))).await;
+    let mut inbox_rx = world.client(format!("pub.{}.{id}", spec.id), home);
+    sleep(us(50 + random(300))).await;
     let (subject, reply) = (
         format!("s{}.{}", spec.id, random(8)),
         format!("pub.{}.{id}", spec.id),
@@ -33,12 +33,13 @@ async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option
         headers: headers.as_bytes(),
         payload: id.as_bytes(),
     };
-    world.tell(home, spec.id, |site, now| {
-        site.term()
-            .map(|_| site.group.publish(now, &message, &mut site.out))
+    world.send_to_stream(home, spec.id, |replica, now| {
+        replica
+            .term()
+            .map(|_| replica.group.publish(now, &message, &mut replica.outbox))
     });
-    let answer: Letter = within(ms(300 + random(700)), letters.recv()).await??;
-    told_seq(&answer.payload)
+    let answer: ClientMessage = timeout(ms(300 + random(700)), inbox_rx.recv()).await??;
+    pub_ack_seq(&answer.payload)
 }
 
 /// Publishes messages one after another until `is_over`.
@@ -52,31 +53,31 @@ pub(crate) async fn publisher(
         let id = format!("{number}.{n}");
         let mut home = world.any_server();
         let seq = loop {
-            if is_over() || world.checks().is_broken() {
+            if is_over() || world.checks().has_violation() {
                 return;
             }
             if let Some(seq) = publish(&world, &spec, home, &id).await {
                 break seq;
             }
             home = world.any_server();
-            pass(ms(random(50))).await;
+            sleep(ms(random(50))).await;
         };
-        let told = world.checks().messages.lock().acknowledged(spec.id, seq, &id);
-        world.checks().hold_for(spec.id, told);
+        let result = world.checks().messages.lock().acknowledged(spec.id, seq, &id);
+        world.checks().record_for_stream(spec.id, result);
         let pause = pace::pause(&world.lull().lock());
-        pass(pause).await;
+        sleep(pause).await;
     }
 }
 
 /// Creates the consumer at the stream's leader. Returns whether it exists already.
 pub(crate) fn create(world: &World, spec: &Spec, name: &str) -> bool {
-    let exists = world.lead(spec.id, |site, now| {
-        let exists = site.group.consumers().lookup(name).is_some();
+    let exists = world.with_leader(spec.id, |replica, now| {
+        let exists = replica.group.consumers().lookup(name).is_some();
         // The server's API also creates one consumer at a time.
-        if !exists && site.group.is_settled() {
-            let command = site.group.prepare_consumer(name.into(), consumer(name), now);
-            site.group.propose(command, None);
-            site.round(now);
+        if !exists && replica.group.is_settled() {
+            let command = replica.group.prepare_consumer(name.into(), consumer(name), now);
+            replica.group.propose(command, None);
+            replica.round(now);
         }
         exists
     });
@@ -91,26 +92,27 @@ pub(crate) async fn subscriber(world: World, spec: Spec, name: String, number: u
             create(&world, &spec, &name);
         }
         let home = world.any_server();
-        let mut letters = world.client(inbox.clone(), home);
+        let mut inbox_rx = world.client(inbox.clone(), home);
         let batch = 1 + random(20);
         let request = format!(r#"{{"batch":{batch},"expires":300000000}}"#);
-        world.tell(home, spec.id, |site, now| {
-            let id = site.served(&name)?;
-            site.group
-                .on_pull(id, now, inbox.as_bytes(), request.as_bytes(), &mut site.out);
+        world.send_to_stream(home, spec.id, |replica, now| {
+            let id = replica.served(&name)?;
+            replica
+                .group
+                .on_pull(id, now, inbox.as_bytes(), request.as_bytes(), &mut replica.outbox);
             Some(())
         });
         let end = now() + ms(350);
         let mut left = batch;
         while left > 0
-            && let Some(Some(letter)) = within(end.saturating_sub(now()), letters.recv()).await
-            && let Some(reply) = letter.reply
+            && let Some(Some(delivery)) = timeout(end.saturating_sub(now()), inbox_rx.recv()).await
+            && let Some(reply) = delivery.reply
         {
             left -= 1;
-            pass(us(random(500))).await;
+            sleep(us(random(500))).await;
             acknowledge(&world, &spec, home, &name, &reply);
         }
-        pass(us(100 + random(5_000))).await;
+        sleep(us(100 + random(5_000))).await;
     }
 }
 
@@ -133,28 +135,30 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
         }
     };
     let confirm = confirm.as_ref().map(|confirm| confirm.as_bytes());
-    world.tell(home, spec.id, |site, now| {
-        let id = site.served(name)?;
-        site.group.on_ack(id, now, &ack, (body, confirm), &mut site.out);
+    world.send_to_stream(home, spec.id, |replica, now| {
+        let id = replica.served(name)?;
+        replica
+            .group
+            .on_ack(id, now, &ack, (body, confirm), &mut replica.outbox);
         Some(())
     });
 }
 
 /// Occasionally purges or deletes messages until `is_over`.
 pub(crate) async fn cleaner(world: World, spec: Spec, is_over: impl Fn() -> bool + Send + 'static) {
-    while !is_over() && !world.checks().is_broken() {
-        pass(ms(300 + random(1500))).await;
-        let Some(seq) = world.checks().messages.lock().any(spec.id, random(u64::MAX)) else {
+    while !is_over() && !world.checks().has_violation() {
+        sleep(ms(300 + random(1500))).await;
+        let Some(seq) = world.checks().messages.lock().pick(spec.id, random(u64::MAX)) else {
             continue;
         };
         let command = if chance(60) || spec.kind != Kind::Limited {
-            world.checks().messages.lock().deletes(spec.id, seq);
+            world.checks().messages.lock().record_delete(spec.id, seq);
             Command::Delete {
                 seq,
                 erase: chance(30),
             }
         } else {
-            world.checks().messages.lock().purges(spec.id, seq);
+            world.checks().messages.lock().record_purge(spec.id, seq);
             Command::Purge {
                 filter: String::new(),
                 up_to: seq,
@@ -163,10 +167,10 @@ pub(crate) async fn cleaner(world: World, spec: Spec, is_over: impl Fn() -> bool
         };
         world
             .checks()
-            .note(format_args!("a client asks stream {} for {command:?}", spec.id));
-        world.lead(spec.id, |site, now| {
-            site.group.propose(command, None);
-            site.round(now);
+            .trace(format_args!("a client asks stream {} for {command:?}", spec.id));
+        world.with_leader(spec.id, |replica, now| {
+            replica.group.propose(command, None);
+            replica.round(now);
         });
     }
 }

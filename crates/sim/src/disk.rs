@@ -20,7 +20,7 @@ use self::catalog::Catalog;
 pub(crate) use self::catalog::stream_options;
 pub(crate) use self::log::Identity;
 use crate::checks::Checks;
-use crate::time::{pass, random, spawn, us};
+use crate::time::{random, sleep, spawn, us};
 
 const ROOT: &str = "/store";
 
@@ -39,14 +39,14 @@ struct State {
     /// `None` while the power is off.
     store: Option<Store>,
     /// Incremented by each power cut or kill. Completions from an earlier generation are dropped.
-    life: u64,
+    generation: u64,
     /// Duration of a write, or `None` for a random one.
-    takes: Option<Duration>,
+    latency: Option<Duration>,
     /// Whether writes are waiting for the next step of the store.
-    waits: bool,
+    has_pending_writes: bool,
     is_writing: bool,
     /// Whether a disk fault was injected. After power cuts alone no store may report damage.
-    is_harmed: bool,
+    is_faulty: bool,
     /// Votes by group for the mutant `vote-apart`, in which they overtake appends: the bug that the single write queue
     /// prevents.
     votes: BTreeMap<u64, Vote>,
@@ -78,11 +78,11 @@ impl ServerDisk {
         let state = State {
             disk: SimDisk::default(),
             store: None,
-            life: 0,
-            takes: None,
-            waits: false,
+            generation: 0,
+            latency: None,
+            has_pending_writes: false,
             is_writing: false,
-            is_harmed: false,
+            is_faulty: false,
             votes: BTreeMap::new(),
             catalog: Catalog::default(),
         };
@@ -114,16 +114,17 @@ impl ServerDisk {
         let state = self.state.lock();
         if let Some(Health::Damaged(reports)) = state.store.as_ref().map(Store::health) {
             let found = format!("{} finds {reports:?}", self.me);
-            if state.is_harmed {
-                self.checks.note(format_args!("{found}"));
+            if state.is_faulty {
+                self.checks.trace(format_args!("{found}"));
             } else {
-                self.checks.hold(Err(format!("{found} on a disk without damage")));
+                self.checks
+                    .record(Err(format!("{found} on a disk without damage")));
             }
         }
     }
 
-    pub(crate) fn is_harmed(&self) -> bool {
-        self.state.lock().is_harmed
+    pub(crate) fn is_faulty(&self) -> bool {
+        self.state.lock().is_faulty
     }
 
     pub(crate) fn journal_files(&self) -> usize {
@@ -139,7 +140,7 @@ impl ServerDisk {
         let (store, disk) = {
             let mut state = self.state.lock();
             let Some(store) = state.store.take() else { return };
-            state.life += 1;
+            state.generation += 1;
             state.is_writing = false;
             (store, state.disk.clone())
         };
@@ -156,7 +157,7 @@ impl ServerDisk {
         let store = {
             let mut state = self.state.lock();
             let Some(store) = state.store.take() else { return };
-            state.life += 1;
+            state.generation += 1;
             state.is_writing = false;
             let disk = &state.disk;
             state.disk = disk.crash(disk.operations(), Crash::Keep);
@@ -168,20 +169,20 @@ impl ServerDisk {
     }
 
     /// Makes each write take `latency` from now on.
-    pub(crate) fn stall(&self, takes: Duration) {
-        self.state.lock().takes = Some(takes);
+    pub(crate) fn stall(&self, latency: Duration) {
+        self.state.lock().latency = Some(latency);
     }
 
     /// Ends all faults of the disk.
     pub(crate) fn repair(&self) {
         let mut state = self.state.lock();
-        state.takes = None;
+        state.latency = None;
         state.disk.set_faults(Faults::default());
     }
 
     /// Makes the next sync fail. Whether its data is durable stays undefined.
     pub(crate) fn fail_sync(&self) {
-        self.state.lock().is_harmed = true;
+        self.state.lock().is_faulty = true;
         self.state.lock().disk.set_faults(Faults {
             fail_sync_from: Some(0),
             ..Faults::default()
@@ -190,7 +191,7 @@ impl ServerDisk {
 
     /// Makes one of the next reads return stale content.
     pub(crate) fn read_stale(&self) {
-        self.state.lock().is_harmed = true;
+        self.state.lock().is_faulty = true;
         let stale = Stale {
             read: usize::try_from(1 + random(30)).unwrap_or(1),
             block: usize::try_from(random(4)).unwrap_or(0),
@@ -228,7 +229,7 @@ impl ServerDisk {
 
     /// Damages one file while the power is off, by flipping a bit or removing the file. Returns a description.
     pub(crate) fn damage(&self) -> String {
-        self.state.lock().is_harmed = true;
+        self.state.lock().is_faulty = true;
         let disk = self.state.lock().disk.clone();
         let files: Vec<(PathBuf, usize)> = disk.files().into_iter().filter(|(_, len)| *len > 0).collect();
         if files.is_empty() {
@@ -236,9 +237,9 @@ impl ServerDisk {
         }
         let (path, len) = &files[usize::try_from(random(files.len() as u64)).unwrap_or(0)];
         if random(3) == 0 {
-            let gone = disk.remove(path);
-            let forced = path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
-            return format!("{} removed {:?}", path.display(), gone.and(forced).is_ok());
+            let removed = disk.remove(path);
+            let synced = path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent));
+            return format!("{} removed {:?}", path.display(), removed.and(synced).is_ok());
         }
         let byte = usize::try_from(random(*len as u64)).unwrap_or(0);
         disk.flip(path, byte, 3);
@@ -246,41 +247,41 @@ impl ServerDisk {
     }
 
     /// Schedules the pending writes to complete after the disk's latency.
-    pub(crate) fn write(&self) {
+    pub(crate) fn schedule_write(&self) {
         let mut state = self.state.lock();
-        state.waits = true;
+        state.has_pending_writes = true;
         if state.store.is_some() && !std::mem::replace(&mut state.is_writing, true) {
-            spawn(self.clone().run(state.life));
+            spawn(self.clone().run(state.generation));
         }
     }
 
-    async fn run(self, life: u64) {
+    async fn run(self, generation: u64) {
         loop {
-            let takes = self.state.lock().takes;
-            pass(takes.unwrap_or_else(|| us(200 + random(1800)))).await;
+            let latency = self.state.lock().latency;
+            sleep(latency.unwrap_or_else(|| us(200 + random(1800)))).await;
             let store = {
                 let mut state = self.state.lock();
-                if state.life != life {
+                if state.generation != generation {
                     return;
                 }
-                state.waits = false;
+                state.has_pending_writes = false;
                 state.store.clone()
             };
             let Some(store) = store else { return };
             store.step();
             let mut state = self.state.lock();
-            if state.life != life || !state.waits {
-                state.is_writing &= state.life != life;
+            if state.generation != generation || !state.has_pending_writes {
+                state.is_writing &= state.generation != generation;
                 return;
             }
         }
     }
 
     /// Wraps `done` so that it is dropped if the server stops first.
-    fn heard(&self, done: Done) -> Done {
-        let (disk, life) = (self.clone(), self.state.lock().life);
+    fn guard_completion(&self, done: Done) -> Done {
+        let (disk, generation) = (self.clone(), self.state.lock().generation);
         Box::new(move |outcome| {
-            let is_alive = disk.state.lock().life == life;
+            let is_alive = disk.state.lock().generation == generation;
             if is_alive {
                 done(outcome);
             }

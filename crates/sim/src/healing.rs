@@ -9,7 +9,7 @@ use std::time::Duration;
 use natterjack_cluster::{LocalReplica as _, Node as _};
 use natterjack_raft::member::ServerId;
 
-use crate::checks::Held;
+use crate::checks::CheckResult;
 use crate::streams::{Kind, Spec};
 use crate::time::{ms, now};
 use crate::world::World;
@@ -19,55 +19,55 @@ const TIMEOUT: Duration = ms(60_000);
 /// Number of messages that each stream must accept after the faults.
 const PUBLISHED_MIN: usize = 20;
 
-fn require(holds: bool, otherwise: &str) -> Held {
+fn require(holds: bool, otherwise: &str) -> CheckResult {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 
 /// Waits until `check` holds, and fails the run if it does not in time.
-pub(crate) async fn demand(world: &World, mut check: impl FnMut() -> Held) -> Option<()> {
+pub(crate) async fn await_check(world: &World, mut check: impl FnMut() -> CheckResult) -> Option<()> {
     if !world.until(TIMEOUT, || check().is_ok()).await {
-        world.checks().hold(
+        world.checks().record(
             check().map_err(|why| format!("{why} after {TIMEOUT:?} without faults{}", describe(world))),
         );
     }
-    (!world.checks().is_broken()).then_some(())
+    (!world.checks().has_violation()).then_some(())
 }
 
 pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()> {
     let begin = now();
-    demand(world, || is_settled(world)).await?;
+    await_check(world, || is_settled(world)).await?;
     *world.lull().lock() = std::ops::Range::default();
-    let acknowledged = |spec: &Spec| world.checks().messages.lock().answers(spec.id);
+    let acknowledged = |spec: &Spec| world.checks().messages.lock().pub_acks(spec.id);
     let before: Vec<usize> = world.streams().iter().map(acknowledged).collect();
-    let go_on = || {
+    let makes_progress = || {
         world
             .streams()
             .iter()
             .zip(&before)
             .all(|(spec, before)| acknowledged(spec) >= before + PUBLISHED_MIN)
     };
-    demand(world, || require(go_on(), "publishers make no progress")).await?;
+    await_check(world, || require(makes_progress(), "publishers make no progress")).await?;
     is_published.store(true, Ordering::Relaxed);
     let is_done = || {
         is_drained(world)
             .and_then(|()| is_settled(world))
             .and_then(|()| agree(world))
     };
-    demand(world, is_done).await?;
+    await_check(world, is_done).await?;
     scrub(world);
-    demand(world, is_done).await?;
+    await_check(world, is_done).await?;
     world
         .checks()
-        .note(format_args!("healed after {:?}", now() - begin));
+        .trace(format_args!("healed after {:?}", now() - begin));
     compare(world);
     Some(())
 }
 
 /// Reads all messages on faulty disks, like the store's daily scrub: corruption is detected and repaired only once it is read.
 fn scrub(world: &World) {
-    for (id, site) in world.streams().iter().flat_map(|spec| world.sites(spec.id)) {
-        if world.disk(id).is_harmed() {
-            site.with(|site, _| drop(site.content()));
+    for (id, replica) in world.streams().iter().flat_map(|spec| world.replicas(spec.id)) {
+        if world.disk(id).is_faulty() {
+            replica.with(|replica, _| drop(replica.content()));
         }
     }
 }
@@ -76,7 +76,7 @@ fn describe(world: &World) -> String {
     let mut text = String::new();
     for server in world.servers() {
         let (id, status) = (server.me(), server.meta.status());
-        let _fits = write!(
+        let _infallible = write!(
             text,
             "\n  {id}: {:?}, stores {:?}, {status:?}",
             world.machine(id),
@@ -87,13 +87,13 @@ fn describe(world: &World) -> String {
         let assigned = world
             .assigned(spec)
             .map(|a| (a.group, a.config.num_replicas, a.members.clone()));
-        let _fits = write!(text, "\n  {}: {assigned:?}", spec.name());
-        for (id, site) in world.sites(spec.id) {
-            let _fits = site.with(|site, _| {
+        let _infallible = write!(text, "\n  {}: {assigned:?}", spec.name());
+        for (id, replica) in world.replicas(spec.id) {
+            let _infallible = replica.with(|replica, _| {
                 let (state, status, is_suspended) = (
-                    site.group.store().state(),
-                    site.driver.member().status(),
-                    site.driver.is_suspended(),
+                    replica.group.store().state(),
+                    replica.driver.member().status(),
+                    replica.driver.is_suspended(),
                 );
                 write!(
                     text,
@@ -112,26 +112,27 @@ pub(crate) fn is_intact(world: &World, id: ServerId) -> bool {
         return false;
     };
     let is_intact = |group| {
-        server.replica(group).is_some_and(|site| {
-            site.member()
-                .is_some_and(|member| !member.doubts() && member.lacks().is_none())
-                && site.with(|site, _| site.group.store().state().lost_msgs == 0)
+        server.replica(group).is_some_and(|replica| {
+            replica
+                .member()
+                .is_some_and(|member| !member.is_recovering() && member.needs_snapshot().is_none())
+                && replica.with(|replica, _| replica.group.store().state().lost_msgs == 0)
         })
     };
-    (world.machine(id).was_removed || !server.meta.member().doubts())
+    (world.machine(id).was_removed || !server.meta.member().is_recovering())
         && server.stored().into_iter().all(is_intact)
 }
 
 /// Whether a stream has a leader, and its assigned servers as voters.
 pub(crate) fn is_placed(world: &World, spec: &Spec) -> bool {
-    let members = world.lead(spec.id, |site, _| site.driver.member().status().members);
+    let members = world.with_leader(spec.id, |replica, _| replica.driver.member().status().members);
     members
         .zip(world.assigned(spec))
         .is_some_and(|(members, assigned)| members.are_voting(&assigned.members))
 }
 
 /// Whether every server votes in the meta group, and every stream has its configured replicas as far as there are servers.
-pub(crate) fn is_settled(world: &World) -> Held {
+pub(crate) fn is_settled(world: &World) -> CheckResult {
     let leader = world.meta_leader().ok_or("there is no meta leader")?;
     let (members, registry) = (leader.meta.status().members, leader.meta.read(Clone::clone));
     for id in world.all_ids() {
@@ -154,7 +155,7 @@ pub(crate) fn is_settled(world: &World) -> Held {
         let Some(assigned) = world.assigned(spec) else {
             continue;
         };
-        let holders: BTreeSet<ServerId> = world.sites(spec.id).into_iter().map(|(id, _)| id).collect();
+        let holders: BTreeSet<ServerId> = world.replicas(spec.id).into_iter().map(|(id, _)| id).collect();
         require(
             holders == assigned.members && holders.is_subset(&members.all()) && is_placed(world, spec),
             "a stream is not on its servers",
@@ -173,26 +174,27 @@ pub(crate) fn is_settled(world: &World) -> Held {
     Ok(())
 }
 
-fn agree(world: &World) -> Held {
+fn agree(world: &World) -> CheckResult {
     let is_same = |spec: &Spec| {
         let states = world
-            .sites(spec.id)
+            .replicas(spec.id)
             .into_iter()
-            .map(|(_, site)| site.with(|site, _| (site.group.applied(), site.group.digest())));
-        let is_idle = world.lead(spec.id, |site, _| site.group.is_settled()) == Some(true);
+            .map(|(_, replica)| replica.with(|replica, _| (replica.group.applied(), replica.group.digest())));
+        let is_idle = world.with_leader(spec.id, |replica, _| replica.group.is_settled()) == Some(true);
         is_idle && states.collect::<BTreeSet<_>>().len() == 1
     };
     require(world.streams().iter().all(is_same), "replicas do not agree")
 }
 
 /// Checks that no consumer has pending or unacknowledged messages.
-fn is_drained(world: &World) -> Held {
+fn is_drained(world: &World) -> CheckResult {
     for spec in world.streams() {
         for name in spec.consumers() {
-            let info = world.sites(spec.id).into_iter().find_map(|(_, site)| {
-                site.with(|site, now| {
-                    site.served(&name)
-                        .and_then(|id| site.group.consumer_info(id, now))
+            let info = world.replicas(spec.id).into_iter().find_map(|(_, replica)| {
+                replica.with(|replica, now| {
+                    replica
+                        .served(&name)
+                        .and_then(|id| replica.group.consumer_info(id, now))
                 })
             });
             let left = info.map(|info| (info.num_pending, info.num_ack_pending));
@@ -209,15 +211,15 @@ fn compare(world: &World) {
     let checks = world.checks();
     for spec in world.streams() {
         let consumers = spec.consumers();
-        let takes = matches!(spec.kind, Kind::WorkQueue | Kind::Interest);
+        let removes_acked = matches!(spec.kind, Kind::WorkQueue | Kind::Interest);
         let mut last_seq = 0;
-        for (_, site) in world.sites(spec.id) {
-            let content = site.with(|site, _| site.content());
+        for (_, replica) in world.replicas(spec.id) {
+            let content = replica.with(|replica, _| replica.content());
             last_seq = content.last_seq;
             let deliveries = checks.deliveries.lock();
-            let is_used = |seq| takes && deliveries.is_used(spec.id, &consumers, seq);
-            let held = checks.messages.lock().compare(spec.id, &content, is_used);
-            checks.hold_for(spec.id, held);
+            let is_consumed = |seq| removes_acked && deliveries.is_consumed(spec.id, &consumers, seq);
+            let result = checks.messages.lock().compare(spec.id, &content, is_consumed);
+            checks.record_for_stream(spec.id, result);
         }
         let messages = checks.messages.lock();
         let all = messages.all(spec.id);
@@ -226,11 +228,11 @@ fn compare(world: &World) {
             .collect();
         drop(messages);
         for name in consumers {
-            let held = checks
+            let result = checks
                 .deliveries
                 .lock()
-                .is_drained(spec.id, &name, due.iter().copied());
-            checks.hold_for(spec.id, held);
+                .check_drained(spec.id, &name, due.iter().copied());
+            checks.record_for_stream(spec.id, result);
         }
     }
 }

@@ -18,7 +18,7 @@ impl<S: Subscriber> Layer<S> for ToTrace {
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        event.record(&mut |_: &Field, text: &dyn fmt::Debug| self.0.note(format_args!("log: {text:?}")));
+        event.record(&mut |_: &Field, text: &dyn fmt::Debug| self.0.trace(format_args!("log: {text:?}")));
     }
 }
 

@@ -64,8 +64,8 @@ const SEEDS: u64 = 200;
 /// Number of seeds in which a stream was forfeited.
 static FORFEITED: AtomicU64 = AtomicU64::new(0);
 
-fn say(text: std::fmt::Arguments<'_>) {
-    let _nobody_reads = writeln!(io::stdout().lock(), "{text}");
+fn print_line(text: std::fmt::Arguments<'_>) {
+    let _closed_stdout = writeln!(io::stdout().lock(), "{text}");
 }
 
 /// Runs seeds until one fails. Returns the number of runs, and the reports of the failed ones.
@@ -78,7 +78,7 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
     let seeds = arguments.seeds.or_else(|| mutant?.seeds).unwrap_or(SEEDS);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let work = || {
-        mutants::make(mutant);
+        mutants::enable(mutant);
         while !stop.load(Ordering::Relaxed) && end.is_none_or(|end| Instant::now() < end) {
             let n = next.fetch_add(1, Ordering::Relaxed);
             if n >= seeds {
@@ -87,9 +87,9 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
             let report = arguments.run(arguments.from + n, false);
             FORFEITED.fetch_add(u64::from(report.forfeited > 0), Ordering::Relaxed);
             done.fetch_add(1, Ordering::Relaxed);
-            if let Some(broken) = &report.broken {
+            if let Some(violation) = &report.violation {
                 if !is_quiet {
-                    say(format_args!("seed {}: {broken}", report.seed));
+                    print_line(format_args!("seed {}: {violation}", report.seed));
                 }
                 stop.fetch_or(!arguments.keep_going, Ordering::Relaxed);
                 failed.lock().push(report);
@@ -106,13 +106,13 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
     (done.into_inner(), failed)
 }
 
-fn one(arguments: &Arguments, seed: u64) -> bool {
+fn run_one(arguments: &Arguments, seed: u64) -> bool {
     let report = arguments.run(seed, arguments.trace);
     for line in &report.trace {
-        say(format_args!("{line}"));
+        print_line(format_args!("{line}"));
     }
     let Report {
-        broken,
+        violation,
         fingerprint,
         published,
         acknowledged,
@@ -120,45 +120,45 @@ fn one(arguments: &Arguments, seed: u64) -> bool {
         leaders,
         ..
     } = report;
-    say(format_args!(
+    print_line(format_args!(
         "seed {seed}: {published} messages stored, {acknowledged} acknowledged, {committed} entries, {leaders} leaders, trace {fingerprint:016x}"
     ));
-    if let Some(broken) = &broken {
-        say(format_args!("seed {seed}: {broken}"));
+    if let Some(violation) = &violation {
+        print_line(format_args!("seed {seed}: {violation}"));
     }
-    broken.is_none()
+    violation.is_none()
 }
 
 /// Runs each selected mutant, and reports which seed detected it.
-fn make_mistakes(arguments: &Arguments) -> bool {
-    let (mut are_noticed, mut count) = (true, 0);
+fn run_mutants(arguments: &Arguments) -> bool {
+    let (mut all_detected, mut count) = (true, 0);
     let is_all = arguments.mutant.iter().any(|name| name == "all");
-    let is_asked = |mutant: &&Mutant| {
+    let is_selected = |mutant: &&Mutant| {
         is_all && mutant.seeds.is_some() || arguments.mutant.iter().any(|name| name == mutant.name)
     };
-    for mutant in MUTANTS.iter().filter(is_asked) {
+    for mutant in MUTANTS.iter().filter(is_selected) {
         count += 1;
         let begin = Instant::now();
         let (ran, failed) = run_all(arguments, Some(mutant), true);
         let verdict = match failed.first() {
             Some(report) => {
-                let broken = report.broken.as_deref().unwrap_or_default();
-                let first = broken.lines().next().unwrap_or_default();
+                let violation = report.violation.as_deref().unwrap_or_default();
+                let first = violation.lines().next().unwrap_or_default();
                 format!("detected by seed {}: {first}", report.seed)
             }
             None => {
-                are_noticed = false;
+                all_detected = false;
                 format!("NOT DETECTED in {ran} seeds")
             }
         };
-        say(format_args!(
+        print_line(format_args!(
             "{}: {}\n    {verdict} ({:.0} s)",
             mutant.name,
-            mutant.what,
+            mutant.description,
             begin.elapsed().as_secs_f64()
         ));
     }
-    are_noticed && count > 0
+    all_detected && count > 0
 }
 
 fn main() -> ExitCode {
@@ -169,16 +169,16 @@ fn main() -> ExitCode {
     }
     let begin = Instant::now();
     let is_good = if !arguments.mutant.is_empty() {
-        make_mistakes(&arguments)
+        run_mutants(&arguments)
     } else if let Some(seed) = arguments.seed {
-        one(&arguments, seed)
+        run_one(&arguments, seed)
     } else {
         let (ran, failed) = run_all(&arguments, None, false);
-        say(format_args!(
+        print_line(format_args!(
             "seeds with a forfeited stream: {}",
             FORFEITED.load(Ordering::Relaxed)
         ));
-        say(format_args!(
+        print_line(format_args!(
             "seeds from {}: {} passed, {} failed in {:.1} s",
             arguments.from,
             ran - failed.len() as u64,
@@ -186,7 +186,7 @@ fn main() -> ExitCode {
             begin.elapsed().as_secs_f64(),
         ));
         if let Some(report) = failed.first() {
-            say(format_args!(
+            print_line(format_args!(
                 "see `cargo xtask sim --seed {} --trace`",
                 report.seed
             ));

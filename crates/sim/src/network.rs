@@ -7,19 +7,19 @@ use std::time::Duration;
 use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 
-use crate::time::{chance, ms, pass, random, us};
+use crate::time::{chance, ms, random, sleep, us};
 
 /// Time after which a call whose message was lost fails.
-const LOST: Duration = ms(300);
+const LOSS_TIMEOUT: Duration = ms(300);
 
 #[derive(Debug, Default)]
 struct Links {
     /// Cut links, as pairs of sender and receiver.
     cut: BTreeSet<(ServerId, ServerId)>,
     /// Percentage of messages that are lost.
-    loss: u64,
+    loss_percent: u64,
     /// Maximum additional delay of a message, in milliseconds.
-    slow: u64,
+    max_delay_ms: u64,
 }
 
 /// All links.
@@ -39,9 +39,9 @@ impl Network {
         }
     }
 
-    pub(crate) fn disturb(&self, loss: u64, slow: u64) {
+    pub(crate) fn degrade(&self, loss_percent: u64, max_delay_ms: u64) {
         let mut links = self.0.lock();
-        (links.loss, links.slow) = (loss, slow);
+        (links.loss_percent, links.max_delay_ms) = (loss_percent, max_delay_ms);
     }
 
     pub(crate) fn heal(&self) {
@@ -61,19 +61,19 @@ impl Network {
     ///
     /// # Errors
     /// After a timeout, if the message is lost.
-    pub(crate) async fn cross(&self, from: ServerId, to: ServerId) -> io::Result<()> {
-        let (loss, slow) = {
+    pub(crate) async fn transmit(&self, from: ServerId, to: ServerId) -> io::Result<()> {
+        let (loss_percent, max_delay_ms) = {
             let links = self.0.lock();
-            (links.loss, links.slow)
+            (links.loss_percent, links.max_delay_ms)
         };
-        let more = if slow > 0 && chance(20) {
-            ms(random(slow))
+        let more = if max_delay_ms > 0 && chance(20) {
+            ms(random(max_delay_ms))
         } else {
             us(0)
         };
-        pass(us(100 + random(900)) + more).await;
-        if !self.passes(from, to) || loss > 0 && chance(loss) {
-            pass(LOST).await;
+        sleep(us(100 + random(900)) + more).await;
+        if !self.passes(from, to) || loss_percent > 0 && chance(loss_percent) {
+            sleep(LOSS_TIMEOUT).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
         Ok(())

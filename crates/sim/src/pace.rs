@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::time::{ms, now, random, us};
 
 /// Maximum pause of a publisher during a burst, in microseconds.
-const HURRIED_US: u64 = 20_000;
+const BURST_PAUSE_US: u64 = 20_000;
 /// How long a burst lasts before and after a fault or repair.
-const AROUND: Duration = ms(25);
+const BURST_MARGIN: Duration = ms(25);
 /// Maximum pause of a publisher between bursts, in milliseconds.
 const LULL_MS: u64 = 1_000;
 /// One in this many seeds uses [`Pace::Steady`].
@@ -39,17 +39,17 @@ impl Pace {
     pub(crate) fn lull(self, wait: Duration) -> Range<Duration> {
         match self {
             Self::Steady => Range::default(),
-            Self::Bursts => now() + AROUND..(now() + wait).saturating_sub(AROUND),
+            Self::Bursts => now() + BURST_MARGIN..(now() + wait).saturating_sub(BURST_MARGIN),
         }
     }
 }
 
 /// Pause of a publisher before its next message.
 pub(crate) fn pause(lull: &Range<Duration>) -> Duration {
-    let hurried = us(random(HURRIED_US));
+    let burst_pause = us(random(BURST_PAUSE_US));
     if lull.contains(&now()) {
-        hurried + ms(random(LULL_MS)).min(lull.end - now())
+        burst_pause + ms(random(LULL_MS)).min(lull.end - now())
     } else {
-        hurried
+        burst_pause
     }
 }

@@ -12,17 +12,17 @@ use parking_lot::Mutex;
 
 use crate::checks::Checks;
 use crate::clients::{cleaner, create, publisher, subscriber};
-use crate::faults::{fail, interrupt_elections, long_absence, move_consumer};
-use crate::healing::{demand, heal, is_settled};
+use crate::faults::{inject_faults, interrupt_elections, long_absence, move_consumer};
+use crate::healing::{await_check, heal, is_settled};
 use crate::logs;
 use crate::operator::{Operator, clean_up, create_stream, rebuild_clusters};
 use crate::pace::Pace;
 use crate::streams::{Kind, Spec};
-use crate::time::{any, chance, ms, spawn};
+use crate::time::{chance, ms, pick, spawn};
 use crate::world::World;
 
 /// Duration of the fault phase.
-const FAULTS: Duration = ms(9_000);
+const FAULT_DURATION: Duration = ms(9_000);
 /// One in this many seeds begins with a long outage of one server.
 const LONG_ABSENCE_EVERY: u64 = 128;
 /// One in this many seeds begins with power cuts during elections.
@@ -36,7 +36,7 @@ pub struct Report {
     /// The seed.
     pub seed: u64,
     /// The violated invariant, if any.
-    pub broken: Option<String>,
+    pub violation: Option<String>,
     /// A hash of the trace, which is the same for identical runs.
     pub fingerprint: u64,
     /// Messages acknowledged to publishers.
@@ -83,18 +83,18 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     let _logs = keeps_trace.then(|| logs::capture(&checks));
     let _earlier = take_panic();
     let mut runtime = SimRuntime::with_seed(seed);
-    let run = panic::AssertUnwindSafe(|| runtime.block_on(everything(Arc::clone(&checks), pace, seed)));
+    let run = panic::AssertUnwindSafe(|| runtime.block_on(simulate(Arc::clone(&checks), pace, seed)));
     let ended = panic::catch_unwind(run);
     let panicked = take_panic();
     drop(runtime);
     let _while_ending = take_panic();
-    let broken = panicked
+    let violation = panicked
         .map(|text| format!("panicked: {text}"))
-        .or_else(|| checks.broken());
-    let broken = broken.or_else(|| ended.is_err().then(|| "the run ended early".to_owned()));
+        .or_else(|| checks.violation());
+    let violation = violation.or_else(|| ended.is_err().then(|| "the run ended early".to_owned()));
     Report {
         seed,
-        broken,
+        violation,
         fingerprint: checks.fingerprint(),
         published: checks.messages.lock().count(),
         acknowledged: checks.deliveries.lock().count(),
@@ -109,18 +109,18 @@ fn choose_streams(is_operated: bool) -> Vec<Spec> {
     let kinds = [Kind::Plain, Kind::Limited, Kind::WorkQueue, Kind::Interest];
     let mut chosen: Vec<Kind> = kinds.into_iter().filter(|_| chance(35)).collect();
     if chosen.is_empty() {
-        chosen.extend(any(kinds));
+        chosen.extend(pick(kinds));
     }
     let spec = |(id, kind)| Spec {
         id,
         kind,
-        replicas: any([1, 1, 2, 3, 3, 3, 5]).filter(|_| is_operated).unwrap_or(3),
+        replicas: pick([1, 1, 2, 3, 3, 3, 5]).filter(|_| is_operated).unwrap_or(3),
         is_imported: is_operated && kind == Kind::Plain && chance(40),
     };
     (1..).zip(chosen).map(spec).collect()
 }
 
-async fn everything(checks: Arc<Checks>, pace: Pace, seed: u64) {
+async fn simulate(checks: Arc<Checks>, pace: Pace, seed: u64) {
     let is_operated = !seed.is_multiple_of(4);
     let world = World::new(choose_streams(is_operated), &checks);
     let operator = if is_operated {
@@ -128,7 +128,7 @@ async fn everything(checks: Arc<Checks>, pace: Pace, seed: u64) {
     } else {
         Operator::calm(&world)
     };
-    live(
+    run_scenario(
         &world,
         operator,
         if is_operated { 1 } else { PUBLISHERS },
@@ -139,13 +139,19 @@ async fn everything(checks: Arc<Checks>, pace: Pace, seed: u64) {
     world.end();
 }
 
-async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace, seed: u64) -> Option<()> {
+async fn run_scenario(
+    world: &World,
+    mut operator: Operator,
+    publishers: u64,
+    pace: Pace,
+    seed: u64,
+) -> Option<()> {
     operator.start(world).await;
-    demand(world, || is_settled(world)).await?;
+    await_check(world, || is_settled(world)).await?;
     for spec in world.streams().iter().filter(|spec| !spec.is_imported) {
         create_stream(world, spec).await;
         let are_created = || spec.consumers().iter().all(|name| create(world, spec, name));
-        demand(world, || {
+        await_check(world, || {
             are_created()
                 .then_some(())
                 .ok_or_else(|| "a new stream does not serve".into())
@@ -158,7 +164,7 @@ async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace
         move || flag.load(Ordering::Relaxed)
     };
     for spec in world.streams() {
-        world.checks().note(format_args!("{spec:?}"));
+        world.checks().trace(format_args!("{spec:?}"));
         let limit = (spec.kind == Kind::Limited).then_some(crate::streams::LIMIT);
         world.checks().messages.lock().limit(spec.id, limit);
         for (number, name) in (0..).zip(spec.consumers()) {
@@ -180,7 +186,7 @@ async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace
     if seed % INTERRUPTED_ELECTIONS_EVERY == 4 {
         interrupt_elections(world).await;
     }
-    fail(world, &mut operator, FAULTS, pace).await;
+    inject_faults(world, &mut operator, FAULT_DURATION, pace).await;
     clean_up(world).await;
     operator.import(world).await;
     spawn(rebuild_clusters(world.clone()));

@@ -2,7 +2,7 @@
 
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::consumer::Names;
-use natterjack_jetstream::stream::{Alone, Context, Create, check_create};
+use natterjack_jetstream::stream::{Context, Create, NoStreams, check_create};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamRequest};
@@ -48,7 +48,7 @@ impl Spec {
         let environment = Environment::new(ACCOUNT);
         let context = Context {
             environment: &environment,
-            streams: &Alone,
+            streams: &NoStreams,
             pedantic: false,
         };
         let mut config = StreamConfig {

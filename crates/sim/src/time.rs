@@ -15,7 +15,7 @@ pub(crate) const fn us(n: u64) -> Duration {
 }
 
 /// Sleeps in virtual time.
-pub(crate) async fn pass(time: Duration) {
+pub(crate) async fn sleep(time: Duration) {
     let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
 }
 
@@ -40,12 +40,12 @@ pub(crate) fn spawn<T: Future<Output = ()> + Send + 'static>(task: T) {
 }
 
 /// Returns the output of `task`, or `None` if it takes longer than `time`.
-pub(crate) async fn within<T: Send>(time: Duration, task: impl Future<Output = T> + Send) -> Option<T> {
+pub(crate) async fn timeout<T: Send>(time: Duration, task: impl Future<Output = T> + Send) -> Option<T> {
     SimRuntime::timeout(time, task).await.ok()
 }
 
 /// Picks a random element of `items`.
-pub(crate) fn any<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
+pub(crate) fn pick<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
     let items = Vec::from_iter(items);
     let at = usize::try_from(random(items.len().max(1) as u64)).ok()?;
     items.into_iter().nth(at)

@@ -16,9 +16,9 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use crate::checks::Checks;
 use crate::disk::ServerDisk;
 use crate::network::Network;
-use crate::server::{Handle, Letter, Server, Site};
+use crate::server::{ClientMessage, ReplicaHandle, Server, SimReplica};
 use crate::streams::{ACCOUNT, Spec};
-use crate::time::{any, ms, now, pass, random, spawn};
+use crate::time::{ms, now, pick, random, sleep, spawn};
 
 /// Wall clock of a server.
 #[derive(Debug, Clone, Copy, Default)]
@@ -42,7 +42,7 @@ pub(crate) struct Machine {
 
 struct Client {
     home: ServerId,
-    inbox: UnboundedSender<Letter>,
+    inbox: UnboundedSender<ClientMessage>,
 }
 
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl World {
         };
         machines.insert(id, (machine, ServerDisk::new(id, self.checks())));
         self.checks()
-            .note(format_args!("{id} is added to cluster {cluster}"));
+            .trace(format_args!("{id} is added to cluster {cluster}"));
         id
     }
 
@@ -118,12 +118,12 @@ impl World {
         self.0.machines.lock()[&id].0
     }
 
-    pub(crate) fn mark(&self, id: ServerId, mark: impl FnOnce(&mut Machine)) {
+    pub(crate) fn update_machine(&self, id: ServerId, update: impl FnOnce(&mut Machine)) {
         self.0
             .machines
             .lock()
             .entry(id)
-            .and_modify(|(machine, _)| mark(machine));
+            .and_modify(|(machine, _)| update(machine));
     }
 
     pub(crate) fn disk(&self, id: ServerId) -> ServerDisk {
@@ -145,7 +145,7 @@ impl World {
     }
 
     pub(crate) fn any_server(&self) -> ServerId {
-        any(self.ids()).unwrap_or_default()
+        pick(self.ids()).unwrap_or_default()
     }
 
     pub(crate) fn clusters(&self) -> BTreeSet<String> {
@@ -188,7 +188,7 @@ impl World {
 
     /// A server that believes that it is the meta leader.
     pub(crate) fn meta_leader(&self) -> Option<Arc<Server>> {
-        self.servers().into_iter().find(|server| server.meta.leads())
+        self.servers().into_iter().find(|server| server.meta.is_leader())
     }
 
     /// The assignment of a stream at the meta leader.
@@ -198,7 +198,7 @@ impl World {
             .read(|registry| registry.stream(ACCOUNT, &spec.name()).cloned())
     }
 
-    pub(crate) fn note_assignment(&self, assigned: &Assigned) {
+    pub(crate) fn trace_assignment(&self, assigned: &Assigned) {
         let Assigned {
             group,
             placed,
@@ -209,7 +209,7 @@ impl World {
         let mut traced = self.0.traced.lock();
         if *placed > *traced {
             *traced = *placed;
-            self.checks().note(format_args!(
+            self.checks().trace(format_args!(
                 "entry {placed} assigns {} as group {group} to {members:?}",
                 config.name
             ));
@@ -217,34 +217,42 @@ impl World {
     }
 
     /// The open replicas of a stream.
-    pub(crate) fn sites(&self, stream: u64) -> Vec<(ServerId, Handle)> {
+    pub(crate) fn replicas(&self, stream: u64) -> Vec<(ServerId, ReplicaHandle)> {
         let servers = self.0.servers.lock();
         servers
             .iter()
-            .filter_map(|(id, server)| Some((*id, server.site(stream)?)))
+            .filter_map(|(id, server)| Some((*id, server.replica_of_stream(stream)?)))
             .collect()
     }
 
     /// Runs `work` on the replica that leads a stream, if there is one.
-    pub(crate) fn lead<T>(&self, stream: u64, work: impl FnOnce(&mut Site, Now) -> T) -> Option<T> {
+    pub(crate) fn with_leader<T>(
+        &self,
+        stream: u64,
+        work: impl FnOnce(&mut SimReplica, Now) -> T,
+    ) -> Option<T> {
         let leaders = self
-            .sites(stream)
+            .replicas(stream)
             .into_iter()
-            .filter_map(|(_, site)| Some((site.with(|site, _| site.term())?, site)));
+            .filter_map(|(_, replica)| Some((replica.with(|replica, _| replica.term())?, replica)));
         Some(leaders.max_by_key(|(term, _)| *term)?.1.with(work))
     }
 
     /// Offers a client's message to every replica that its server `home` can reach. `handle` returns `None` on a
     /// replica that does not subscribe to it.
-    pub(crate) fn tell<T>(
+    pub(crate) fn send_to_stream<T>(
         &self,
         home: ServerId,
         stream: u64,
-        mut take: impl FnMut(&mut Site, Now) -> Option<T>,
+        mut handle: impl FnMut(&mut SimReplica, Now) -> Option<T>,
     ) {
-        for (id, site) in self.server(home).map(|_| self.sites(stream)).unwrap_or_default() {
+        for (id, replica) in self
+            .server(home)
+            .map(|_| self.replicas(stream))
+            .unwrap_or_default()
+        {
             if self.network().passes(home, id) {
-                site.with(|site, now| take(site, now).map(|_| site.round(now)));
+                replica.with(|replica, now| handle(replica, now).map(|_| replica.round(now)));
             }
         }
     }
@@ -253,11 +261,11 @@ impl World {
         if self.server(id).is_some() {
             return;
         }
-        self.checks().note(format_args!("{id} starts"));
+        self.checks().trace(format_args!("{id} starts"));
         match Server::start(id, self).await {
             Ok(server) => drop(self.0.servers.lock().insert(id, server)),
             Err(error) => {
-                self.checks().note(format_args!("{id} cannot start: {error}"));
+                self.checks().trace(format_args!("{id} cannot start: {error}"));
                 self.disk(id).kill();
             }
         }
@@ -268,7 +276,7 @@ impl World {
         let Some(server) = self.0.servers.lock().remove(&id) else {
             return;
         };
-        self.checks().note(format_args!(
+        self.checks().trace(format_args!(
             "{id} {}",
             if is_killed { "is killed" } else { "loses power" }
         ));
@@ -279,7 +287,7 @@ impl World {
                 server
                     .replicas()
                     .iter()
-                    .for_each(|(_, site)| site.with(Site::write_last))
+                    .for_each(|(_, replica)| replica.with(SimReplica::write_last))
             });
         }
         for member in server.end() {
@@ -317,20 +325,20 @@ impl World {
         &self,
         name: String,
         home: ServerId,
-    ) -> tokio::sync::mpsc::UnboundedReceiver<Letter> {
+    ) -> tokio::sync::mpsc::UnboundedReceiver<ClientMessage> {
         // unbounded: a client that does not read requests nothing more.
-        let (inbox, letters) = unbounded_channel();
+        let (inbox, messages) = unbounded_channel();
         self.0.clients.lock().insert(name, Client { home, inbox });
-        letters
+        messages
     }
 
-    pub(crate) fn post(&self, from: ServerId, letters: Vec<Letter>) {
+    pub(crate) fn deliver(&self, from: ServerId, messages: Vec<ClientMessage>) {
         let clients = self.0.clients.lock();
-        for letter in letters {
-            if let Some(client) = clients.get(&letter.to)
+        for message in messages {
+            if let Some(client) = clients.get(&message.to)
                 && self.network().passes(from, client.home)
             {
-                let _gone = client.inbox.send(letter);
+                let _receiver_dropped = client.inbox.send(message);
             }
         }
     }
@@ -339,10 +347,10 @@ impl World {
     pub(crate) async fn until(&self, time: Duration, mut holds: impl FnMut() -> bool) -> bool {
         let end = now() + time;
         while !holds() {
-            if now() >= end || self.checks().is_broken() {
+            if now() >= end || self.checks().has_violation() {
                 return false;
             }
-            pass(ms(25)).await;
+            sleep(ms(25)).await;
         }
         true
     }

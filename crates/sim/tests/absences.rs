@@ -5,5 +5,5 @@ use natterjack_sim::{Pace, allow_absences, run_at};
 #[test]
 fn frequent_snapshots_lose_nothing() {
     allow_absences();
-    assert_eq!(run_at(16, Pace::Steady, false).broken, None);
+    assert_eq!(run_at(16, Pace::Steady, false).violation, None);
 }

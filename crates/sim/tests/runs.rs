@@ -6,7 +6,7 @@ use natterjack_sim::{Pace, run, run_at};
 fn the_same_seed_gives_the_same_trace() {
     let (one, again, other) = (run(7, true), run(7, true), run(8, true));
     assert_eq!(one, again);
-    assert_eq!((&one.broken, &other.broken), (&None, &None));
+    assert_eq!((&one.violation, &other.violation), (&None, &None));
     assert!(other.published > 100, "{} messages", other.published);
     assert_ne!(one.fingerprint, other.fingerprint);
 }
@@ -14,21 +14,21 @@ fn the_same_seed_gives_the_same_trace() {
 /// A message is erased while a snapshot with it is being sent.
 #[test]
 fn an_erase_during_a_snapshot_leaves_equal_replicas() {
-    assert_eq!(run(785, false).broken, None);
+    assert_eq!(run(785, false).violation, None);
 }
 
 /// A disk is restored from a backup of the time when it had the only voter of a stream that was then scaled up.
 #[test]
 fn a_restored_sole_voter_does_not_lead() {
     for seed in [1069, 1787] {
-        assert_eq!(run(seed, false).broken, None, "seed {seed}");
+        assert_eq!(run(seed, false).violation, None, "seed {seed}");
     }
 }
 
 #[test]
 fn operator_actions_under_steady_load_lose_nothing() {
     for seed in [41, 62] {
-        assert_eq!(run_at(seed, Pace::Steady, false).broken, None, "seed {seed}");
+        assert_eq!(run_at(seed, Pace::Steady, false).violation, None, "seed {seed}");
     }
 }
 
@@ -36,11 +36,11 @@ fn operator_actions_under_steady_load_lose_nothing() {
 #[test]
 fn a_destroyed_blank_entry_loses_no_message() {
     let report = run(3672, false);
-    assert_eq!((report.broken, report.forfeited), (None, 0));
+    assert_eq!((report.violation, report.forfeited), (None, 0));
 }
 
 /// One replica reads a stale block, and no client reads those messages again.
 #[test]
 fn damage_that_only_the_daily_check_finds_is_repaired() {
-    assert_eq!(run(4548, false).broken, None);
+    assert_eq!(run(4548, false).violation, None);
 }

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use natterjack_store::{
     BatchBuilder, Committed, Disk, DiskFile, EntryBody, GroupId, Log, MsgStore, NewRecord, OsDisk, Seq,
-    Store, StoreOptions, StreamOptions, Unheard,
+    Store, StoreOptions, StreamOptions, IgnoreRemoved,
 };
 use natterjack_subject::FilterSet;
 
@@ -93,7 +93,7 @@ impl Appended {
                 let (entry, receiver) = flying.pop_front().unwrap();
                 receiver.recv().unwrap().unwrap();
                 if self.apply {
-                    self.log.append(&entry, &mut Unheard);
+                    self.log.append(&entry, &mut IgnoreRemoved);
                 }
             }
             if self.apply && self.log.upkeep(1).wants_checkpoint && flying.is_empty() {
@@ -169,7 +169,7 @@ fn scans() -> (f64, [Vec<f64>; 2]) {
     for n in 0..SCAN_BATCHES {
         let body = batch(n * BATCH + 1);
         let index = group.append(body.clone(), true, Box::new(drop)).unwrap();
-        log.append(&Committed { index, body }, &mut Unheard);
+        log.append(&Committed { index, body }, &mut IgnoreRemoved);
         log.upkeep(1);
     }
     log.checkpoint(group.last_index(), Vec::new().into());

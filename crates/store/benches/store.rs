@@ -14,7 +14,7 @@ use std::time::Duration;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use natterjack_store::{
     BatchBuilder, Committed, EntryBody, GroupId, Log, MsgStore, NewRecord, OsDisk, Seq, Store, StoreOptions,
-    StreamOptions, SyncMode, Unheard,
+    StreamOptions, SyncMode, IgnoreRemoved,
 };
 use natterjack_subject::{Filter, FilterSet};
 
@@ -71,7 +71,7 @@ impl World {
         let done = Box::new(move |outcome| drop(sender.send(outcome)));
         let index = self.group.append(body.clone(), false, done).unwrap();
         receiver.recv().unwrap().unwrap();
-        self.log.append(&Committed { index, body }, &mut Unheard);
+        self.log.append(&Committed { index, body }, &mut IgnoreRemoved);
         self.log.upkeep(1);
     }
 
@@ -160,7 +160,7 @@ fn recovery(c: &mut Criterion) {
                 let store = Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
                 let (mut group, mut log) = store.open_stream(STREAM, &StreamOptions::default()).unwrap();
                 for entry in group.replay() {
-                    log.append(&entry, &mut Unheard);
+                    log.append(&entry, &mut IgnoreRemoved);
                 }
                 assert_eq!(log.state().msgs, MESSAGES);
                 store.shutdown();

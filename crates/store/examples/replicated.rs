@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 
 use natterjack_store::{
     BatchBuilder, Committed, EntryBody, GroupId, NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions,
-    Unheard,
+    IgnoreRemoved,
 };
 
 /// A batch as a leader has sequenced it.
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     for entry in waiting {
         durable.recv()??;
-        stream.append(&entry, &mut Unheard);
+        stream.append(&entry, &mut IgnoreRemoved);
     }
     writeln!(out, "applied up to sequence {}", stream.state().last_seq)?;
 
@@ -65,7 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         Box::new(move |outcome| drop(sender.send(outcome))),
     )?;
     durable.recv()??;
-    stream.append(&Committed { index, body }, &mut Unheard);
+    stream.append(&Committed { index, body }, &mut IgnoreRemoved);
     writeln!(
         out,
         "read before: {:?}, now: {:?}",

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::disk::{DIRECT_BYTES, LENT_BYTES_MIN, direct_start};
+use crate::buffer_pool::{BUFFER_BYTES, Buffer};
+use crate::disk::{DIRECT_BYTES, ZERO_COPY_BYTES_MIN, aligned_start};
 use crate::ids::{LogIndex, Seq};
 use crate::journal::BODY_AT;
 use crate::record::{self, NewRecord, RecordView};
-use crate::spare::{BUFFER_BYTES, Buffer};
 
 /// Records with consecutive sequences, ready for the journal.
 #[derive(Debug, Clone)]
@@ -19,7 +19,7 @@ pub struct Batch {
     pub count: u32,
     /// Whether the records were built by a [`BatchBuilder`] or verified on arrival, so that reads can skip their
     /// checksums.
-    is_intact: bool,
+    is_verified: bool,
 }
 
 impl PartialEq for Batch {
@@ -32,12 +32,12 @@ impl Eq for Batch {}
 
 impl Batch {
     /// Wraps unverified records that were read from disk.
-    pub(crate) const fn read(body: Bytes, base_seq: Seq, count: u32) -> Self {
+    pub(crate) const fn from_disk(body: Bytes, base_seq: Seq, count: u32) -> Self {
         Self {
             body,
             base_seq,
             count,
-            is_intact: false,
+            is_verified: false,
         }
     }
 
@@ -45,7 +45,7 @@ impl Batch {
     /// consecutive sequences from `base_seq`.
     #[must_use]
     pub fn received(body: Bytes, base_seq: Seq, count: u32) -> Option<Self> {
-        let batch = Self::read(body, base_seq, count);
+        let batch = Self::from_disk(body, base_seq, count);
         let (mut records, mut end) = (0u32, 0);
         for (offset, record) in batch.records() {
             if offset != end || record.seq().0 != base_seq.0.checked_add(u64::from(records))? {
@@ -54,14 +54,14 @@ impl Batch {
             (records, end) = (records + 1, offset + record.stride());
         }
         (records == count && end == batch.body.len()).then_some(Self {
-            is_intact: true,
+            is_verified: true,
             ..batch
         })
     }
 
     /// Iterates over the records and their offsets. For a batch read from disk, stops at the first damaged record.
     pub fn records(&self) -> impl Iterator<Item = (usize, RecordView<'_>)> {
-        let view = if self.is_intact {
+        let view = if self.is_verified {
             RecordView::frame
         } else {
             RecordView::check
@@ -71,23 +71,23 @@ impl Batch {
 }
 
 /// Whether `body` is aligned as [`BatchBuilder`] aligns large batches, so that it can be written without a copy.
-pub(crate) fn is_lent(body: &[u8]) -> bool {
-    body.len() >= LENT_BYTES_MIN + DIRECT_BYTES && direct_start(body) == DIRECT_BYTES - BODY_AT
+pub(crate) fn is_zero_copy(body: &[u8]) -> bool {
+    body.len() >= ZERO_COPY_BYTES_MIN + DIRECT_BYTES && aligned_start(body) == DIRECT_BYTES - BODY_AT
 }
 
 /// The size hint shrinks by one part in this many with every smaller batch.
-const EXPECTED_SHARE: usize = 8;
+const SIZE_HINT_DECAY_DIVISOR: usize = 8;
 
 /// Collects records into a [`Batch`].
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
     body: Buffer,
     /// Unused bytes before the first record, for alignment.
-    lead: usize,
+    padding: usize,
     base_seq: Seq,
     count: u32,
     /// Size of recent large batches. Reserved up front, since growing the buffer would copy the batch repeatedly.
-    expected: usize,
+    size_hint: usize,
 }
 
 impl BatchBuilder {
@@ -101,7 +101,7 @@ impl BatchBuilder {
             self.count
         );
         if self.body.bytes.capacity() == 0 {
-            self.begin();
+            self.allocate();
         }
         if record::encode(record, &mut self.body.bytes).is_none() {
             return false;
@@ -115,17 +115,17 @@ impl BatchBuilder {
 
     /// Allocates the buffer. For a large batch, the records start where the body of a page-aligned journal frame would,
     /// so that the journal can write them without a copy.
-    fn begin(&mut self) {
-        if self.expected < LENT_BYTES_MIN {
-            self.body.bytes.reserve(self.expected);
+    fn allocate(&mut self) {
+        if self.size_hint < ZERO_COPY_BYTES_MIN {
+            self.body.bytes.reserve(self.size_hint);
             return;
         }
-        if self.expected + DIRECT_BYTES <= BUFFER_BYTES {
+        if self.size_hint + DIRECT_BYTES <= BUFFER_BYTES {
             self.body = Buffer::reused();
         }
-        self.body.bytes.reserve(self.expected + DIRECT_BYTES);
-        self.lead = (direct_start(&self.body.bytes) + BODY_AT) % DIRECT_BYTES;
-        self.body.bytes.resize(self.lead, 0);
+        self.body.bytes.reserve(self.size_hint + DIRECT_BYTES);
+        self.padding = (aligned_start(&self.body.bytes) + BODY_AT) % DIRECT_BYTES;
+        self.body.bytes.resize(self.padding, 0);
     }
 
     /// Moves all records out of `other`, whose sequences must continue this builder's.
@@ -144,11 +144,13 @@ impl BatchBuilder {
             self.base_seq = other.base_seq;
         }
         if self.body.bytes.capacity() == 0 {
-            self.begin();
+            self.allocate();
         }
-        self.body.bytes.extend_from_slice(&other.body.bytes[other.lead..]);
+        self.body
+            .bytes
+            .extend_from_slice(&other.body.bytes[other.padding..]);
         self.count += std::mem::take(&mut other.count);
-        other.body.bytes.truncate(other.lead);
+        other.body.bytes.truncate(other.padding);
     }
 
     /// Number of records so far.
@@ -166,29 +168,29 @@ impl BatchBuilder {
     /// Bytes so far.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.body.bytes.len() - self.lead
+        self.body.bytes.len() - self.padding
     }
 
     /// Returns the batch and leaves the builder empty.
     pub fn finish(&mut self) -> Batch {
         let mut buffer = std::mem::take(&mut self.body);
-        let lead = std::mem::take(&mut self.lead);
-        let before = self.expected - self.expected / EXPECTED_SHARE;
-        let len = buffer.bytes.len() - lead;
-        self.expected = len.max(before);
+        let padding = std::mem::take(&mut self.padding);
+        let decayed = self.size_hint - self.size_hint / SIZE_HINT_DECAY_DIVISOR;
+        let len = buffer.bytes.len() - padding;
+        self.size_hint = len.max(decayed);
         // The batch stays in memory for a while, so a small one is copied out instead of pinning a large buffer.
-        let body = if buffer.is_reused() && len >= LENT_BYTES_MIN {
-            Bytes::from_owner(buffer).slice(lead..)
+        let body = if buffer.is_reused() && len >= ZERO_COPY_BYTES_MIN {
+            Bytes::from_owner(buffer).slice(padding..)
         } else if buffer.is_reused() || buffer.bytes.capacity() / 2 > len {
-            Bytes::copy_from_slice(&buffer.bytes[lead..])
+            Bytes::copy_from_slice(&buffer.bytes[padding..])
         } else {
-            Bytes::from(std::mem::take(&mut buffer.bytes)).slice(lead..)
+            Bytes::from(std::mem::take(&mut buffer.bytes)).slice(padding..)
         };
         let batch = Batch {
             body,
             base_seq: self.base_seq,
             count: self.count,
-            is_intact: true,
+            is_verified: true,
         };
         self.count = 0;
         batch
@@ -228,8 +230,8 @@ mod tests {
     }
 
     #[test]
-    fn a_long_batch_begins_where_the_journal_can_write_it_from() {
-        let payload = vec![7; LENT_BYTES_MIN];
+    fn large_batch_is_aligned_for_zero_copy_writes() {
+        let payload = vec![7; ZERO_COPY_BYTES_MIN];
         let (mut builder, mut other) = (BatchBuilder::default(), BatchBuilder::default());
         for n in 1..4 {
             push(&mut builder, n, &payload);
@@ -240,7 +242,7 @@ mod tests {
             let batch = builder.finish();
             assert_eq!(batch.body.len(), bytes);
             assert_eq!(
-                direct_start(&batch.body) == DIRECT_BYTES - BODY_AT,
+                aligned_start(&batch.body) == DIRECT_BYTES - BODY_AT,
                 n > 1,
                 "the first is unexpected"
             );

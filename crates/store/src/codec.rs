@@ -6,9 +6,9 @@ use std::path::Path;
 
 /// Writes fields.
 #[derive(Debug, Default)]
-pub(crate) struct Out(pub(crate) Vec<u8>);
+pub(crate) struct Encoder(pub(crate) Vec<u8>);
 
-impl Out {
+impl Encoder {
     pub(crate) fn u8(&mut self, n: u8) {
         self.0.push(n);
     }
@@ -37,9 +37,9 @@ impl Out {
 
 /// Reads fields. Every method returns `None` if the input is too short.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct In<'a>(pub(crate) &'a [u8]);
+pub(crate) struct Decoder<'a>(pub(crate) &'a [u8]);
 
-impl<'a> In<'a> {
+impl<'a> Decoder<'a> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (head, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -78,44 +78,44 @@ impl<'a> In<'a> {
 }
 
 /// Size of the envelope before a small file's content: magic, length and checksum.
-pub(crate) const SEAL_BYTES: usize = 24;
+pub(crate) const ENVELOPE_BYTES: usize = 24;
 
 /// Prepends magic, length and checksum to the content of a small file.
-pub(crate) fn seal(magic: [u8; 8], content: &[u8]) -> Vec<u8> {
-    let mut out = to_be_sealed(content.len());
+pub(crate) fn wrap_envelope(magic: [u8; 8], content: &[u8]) -> Vec<u8> {
+    let mut out = begin_envelope(content.len());
     out.0.extend_from_slice(content);
-    seal_in_place(magic, out)
+    finish_envelope(magic, out)
 }
 
 /// Allocates a file with space for the envelope and `len` bytes of content, so that large content is not copied again.
-pub(crate) fn to_be_sealed(len: usize) -> Out {
-    let mut out = Vec::with_capacity(SEAL_BYTES + len);
-    out.resize(SEAL_BYTES, 0);
-    Out(out)
+pub(crate) fn begin_envelope(len: usize) -> Encoder {
+    let mut out = Vec::with_capacity(ENVELOPE_BYTES + len);
+    out.resize(ENVELOPE_BYTES, 0);
+    Encoder(out)
 }
 
 /// Fills in the envelope of a file started with [`begin_envelope`].
-pub(crate) fn seal_in_place(magic: [u8; 8], out: Out) -> Vec<u8> {
-    let Out(mut file) = out;
-    let len = (file.len() - SEAL_BYTES) as u64;
+pub(crate) fn finish_envelope(magic: [u8; 8], out: Encoder) -> Vec<u8> {
+    let Encoder(mut file) = out;
+    let len = (file.len() - ENVELOPE_BYTES) as u64;
     file[0..8].copy_from_slice(&magic);
     file[8..16].copy_from_slice(&len.to_le_bytes());
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&file[0..16]);
-    hasher.update(&file[SEAL_BYTES..]);
+    hasher.update(&file[ENVELOPE_BYTES..]);
     let crc = u64::from(hasher.finalize());
     file[16..24].copy_from_slice(&crc.to_le_bytes());
     file
 }
 
 /// Returns the content of `file` if it has this `magic` and is complete and intact.
-pub(crate) fn unseal(magic: [u8; 8], file: &[u8]) -> Option<&[u8]> {
+pub(crate) fn open_envelope(magic: [u8; 8], file: &[u8]) -> Option<&[u8]> {
     // Check the magic first, to avoid checksumming files of another kind.
-    file.starts_with(&magic).then(|| open(file)).flatten()
+    file.starts_with(&magic).then(|| verify_envelope(file)).flatten()
 }
 
-fn open(file: &[u8]) -> Option<&[u8]> {
-    let mut fields = In(file.get(8..)?);
+fn verify_envelope(file: &[u8]) -> Option<&[u8]> {
+    let mut fields = Decoder(file.get(8..)?);
     let (len, crc) = (fields.u64()?, fields.u64()?);
     let content = fields.0.get(..usize::try_from(len).ok()?)?;
     let mut hasher = crc32fast::Hasher::new();
@@ -128,7 +128,7 @@ fn open(file: &[u8]) -> Option<&[u8]> {
 /// cannot be damage, since the checksum covers the magic.
 pub(crate) fn unknown_magic(known: &[[u8; 8]], file: &[u8]) -> Option<[u8; 8]> {
     let magic = *file.first_chunk::<8>()?;
-    (!known.contains(&magic) && open(file).is_some()).then_some(magic)
+    (!known.contains(&magic) && verify_envelope(file).is_some()).then_some(magic)
 }
 
 /// Error for a file in a format that this version does not know.

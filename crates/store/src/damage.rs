@@ -14,17 +14,17 @@ use crate::ids::{GroupId, Seq};
 const REPORTS_MAX: usize = 1000;
 
 /// Suffix of quarantined files.
-pub(crate) const ASIDE: &str = ".damaged";
+pub(crate) const QUARANTINE_SUFFIX: &str = ".damaged";
 
 /// Returns the name that `path` has in quarantine.
-pub(crate) fn aside(path: &Path) -> PathBuf {
+pub(crate) fn quarantine_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(ASIDE);
+    name.push(QUARANTINE_SUFFIX);
     path.with_file_name(name)
 }
 
 /// Appends `text` unless the list is full.
-fn keep(list: &Mutex<Vec<String>>, text: String) {
+fn push_bounded(list: &Mutex<Vec<String>>, text: String) {
     let mut list = list.lock();
     if list.len() < REPORTS_MAX {
         list.push(text);
@@ -36,66 +36,66 @@ fn keep(list: &Mutex<Vec<String>>, text: String) {
 pub(crate) struct Damage {
     reports: Mutex<Vec<String>>,
     /// Number of leading reports whose damage has been repaired.
-    healed: AtomicUsize,
-    troubles: Mutex<Vec<String>>,
-    remarks: Mutex<Vec<String>>,
+    repaired: AtomicUsize,
+    warnings: Mutex<Vec<String>>,
+    notices: Mutex<Vec<String>>,
     lost: Mutex<BTreeSet<(GroupId, Seq)>>,
 }
 
 impl Damage {
     /// Reports damage on disk.
-    pub(crate) fn note(&self, text: String) {
+    pub(crate) fn report(&self, text: String) {
         let mut reports = self.reports.lock();
-        if reports.len() < REPORTS_MAX + self.healed.load(Ordering::Relaxed) {
+        if reports.len() < REPORTS_MAX + self.repaired.load(Ordering::Relaxed) {
             reports.push(text);
         }
     }
 
     /// Marks the first `count` reports as repaired. New damage in the same place is reported again.
-    pub(crate) fn heal(&self, count: usize) {
-        self.healed.fetch_max(count, Ordering::Relaxed);
+    pub(crate) fn mark_repaired(&self, count: usize) {
+        self.repaired.fetch_max(count, Ordering::Relaxed);
         self.lost.lock().clear();
     }
 
     /// Reports damage unless the same text was reported before.
-    pub(crate) fn note_once(&self, text: String) {
+    pub(crate) fn report_once(&self, text: String) {
         if !self.reports.lock().contains(&text) {
-            self.note(text);
+            self.report(text);
         }
     }
 
     /// Reports a failed operation that will be retried.
-    pub(crate) fn trouble(&self, text: String) {
-        keep(&self.troubles, text);
+    pub(crate) fn warn(&self, text: String) {
+        push_bounded(&self.warnings, text);
     }
 
     /// Reports a harmless event.
-    pub(crate) fn remark(&self, text: String) {
-        keep(&self.remarks, text);
+    pub(crate) fn notice(&self, text: String) {
+        push_bounded(&self.notices, text);
     }
 
     /// Takes the notices since the last call.
-    pub(crate) fn take_remarks(&self) -> Vec<String> {
-        std::mem::take(&mut self.remarks.lock())
+    pub(crate) fn take_notices(&self) -> Vec<String> {
+        std::mem::take(&mut self.notices.lock())
     }
 
     /// Reports an unreadable message.
-    pub(crate) fn lost(&self, group: GroupId, seq: Seq) {
+    pub(crate) fn report_lost(&self, group: GroupId, seq: Seq) {
         if self.lost.lock().insert((group, seq)) {
-            self.note(format!("group {group}: message {seq} is damaged"));
+            self.report(format!("group {group}: message {seq} is damaged"));
         }
     }
 
     /// Renames a damaged file so that it is kept and no longer read.
     pub(crate) fn quarantine(&self, disk: &dyn Disk, path: &Path) {
-        let aside = aside(path);
-        match disk.rename(path, &aside) {
-            Ok(()) => self.note(format!(
+        let target = quarantine_path(path);
+        match disk.rename(path, &target) {
+            Ok(()) => self.report(format!(
                 "{}: is corrupt or no longer referenced; quarantined as {}",
                 path.display(),
-                aside.display()
+                target.display()
             )),
-            Err(error) => self.note(format!(
+            Err(error) => self.report(format!(
                 "{}: is corrupt and cannot be renamed: {error}",
                 path.display()
             )),
@@ -104,7 +104,7 @@ impl Damage {
 
     /// Returns the reports of unrepaired damage.
     pub(crate) fn reports(&self) -> Vec<String> {
-        self.reports_from(self.healed.load(Ordering::Relaxed))
+        self.reports_from(self.repaired.load(Ordering::Relaxed))
     }
 
     /// Returns the reports from index `from` on.
@@ -113,7 +113,7 @@ impl Damage {
     }
 
     /// Takes the warnings since the last call.
-    pub(crate) fn take_troubles(&self) -> Vec<String> {
-        std::mem::take(&mut self.troubles.lock())
+    pub(crate) fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.warnings.lock())
     }
 }

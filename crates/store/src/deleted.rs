@@ -44,9 +44,9 @@ impl SlotSet {
     pub(crate) fn count(&self, from: usize, end: usize) -> usize {
         let mut count = 0;
         for n in from / 64..end.div_ceil(64).min(self.words.len()) {
-            let behind = u64::MAX << from.saturating_sub(n * 64).min(63);
-            let before = u64::MAX >> (64 - (end - n * 64).min(64));
-            count += (self.words[n] & behind & before).count_ones() as usize;
+            let from_mask = u64::MAX << from.saturating_sub(n * 64).min(63);
+            let end_mask = u64::MAX >> (64 - (end - n * 64).min(64));
+            count += (self.words[n] & from_mask & end_mask).count_ones() as usize;
         }
         count
     }

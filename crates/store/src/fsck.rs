@@ -2,8 +2,8 @@
 //! recoverable. Only [`repair`] changes files.
 
 mod export;
-mod mend;
 mod quarantined;
+mod repair_files;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,27 +12,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::batch::EntryBody;
+use crate::crypto::{Encryption, open_vault_read_only};
 use crate::damage;
 use crate::disk::{Disk, read_file};
-use crate::group::read_group;
+use crate::group::read_group_checkpoint;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::recover;
-use crate::journal::waiting::{Waiting, gaps};
+use crate::journal::replay::{RecoveredEntry, gaps};
 use crate::label::Label;
 use crate::log::{Checkpoint, Copies, SegmentEntry};
-use crate::memory::Memory;
-use crate::seal::{Encryption, look_at_vault};
+use crate::memory::MemoryBudget;
 use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
 use crate::segment::index::{self, SegmentIndex};
-use crate::segment::pool::Pool;
+use crate::segment::pool::SegmentContext;
 use crate::segment::{RECORDS_AT, Segment, SegmentId, index_name, parse_name, write};
 use crate::store::{Store, StoreOptions};
 use crate::strays::describe;
 use crate::subjects::RunFolder;
 
 pub use export::{Content, Exported, export, export_groups};
-use mend::{set_aside, take_back};
+use repair_files::{quarantine, restore_segments};
 
 /// Result of a check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -89,10 +89,10 @@ pub fn check(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>)
             report.lost += lost.count() as u64;
         }
     }
-    for name in list_numbers(disk.as_ref(), &root.join("groups"))? {
+    for name in list_group_dirs(disk.as_ref(), &root.join("groups"))? {
         check_group(disk.as_ref(), &pool, &root.join("groups").join(name), &mut report)?;
     }
-    for name in list_numbers(disk.as_ref(), &root.join("streams"))? {
+    for name in list_group_dirs(disk.as_ref(), &root.join("streams"))? {
         report.streams += 1;
         let id = u32::from_str_radix(&name, 16).map_or(GroupId(0), GroupId);
         let entries = journal.entries.get(&id).map(Vec::as_slice).unwrap_or_default();
@@ -104,7 +104,7 @@ pub fn check(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>)
             &mut report,
         )?;
     }
-    quarantined::look(disk.as_ref(), &pool, root, &mut report)?;
+    quarantined::report_all(disk.as_ref(), &pool, root, &mut report)?;
     report.damage.extend(pool.reports());
     Ok(report)
 }
@@ -121,7 +121,7 @@ pub fn unnamed(
 ) -> io::Result<Vec<(PathBuf, u64)>> {
     let pool = pool(disk, root, encryption)?;
     let mut found = Vec::new();
-    for name in list_numbers(disk.as_ref(), &root.join("streams"))? {
+    for name in list_group_dirs(disk.as_ref(), &root.join("streams"))? {
         let id = u32::from_str_radix(&name, 16).map_or(GroupId(0), GroupId);
         let dir = root.join("streams").join(name);
         let label = Label::read(disk.as_ref(), pool.vault.as_deref(), &dir);
@@ -133,9 +133,13 @@ pub fn unnamed(
     Ok(found)
 }
 
-fn pool(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>) -> io::Result<Arc<Pool>> {
-    let vault = look_at_vault(disk.as_ref(), root, encryption)?;
-    Ok(Arc::new(Pool::new(vault.map(Arc::new), Arc::default())))
+fn pool(
+    disk: &Arc<dyn Disk>,
+    root: &Path,
+    encryption: Option<&Encryption>,
+) -> io::Result<Arc<SegmentContext>> {
+    let vault = open_vault_read_only(disk.as_ref(), root, encryption)?;
+    Ok(Arc::new(SegmentContext::new(vault.map(Arc::new), Arc::default())))
 }
 
 /// Checks the store in `root` and repairs what it can: rebuilds checkpoint copies and indexes, discards torn writes,
@@ -151,36 +155,37 @@ pub fn repair(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>
     }
     let pool = pool(disk, root, encryption)?;
     let vault = pool.vault.as_deref();
-    for name in list_numbers(disk.as_ref(), &root.join("streams"))? {
+    for name in list_group_dirs(disk.as_ref(), &root.join("streams"))? {
         let dir = root.join("streams").join(name);
         let Copies { newest, damaged, .. } = Checkpoint::read(disk.as_ref(), vault, &dir)?;
         let Some(mut checkpoint) = newest else { continue };
-        if take_back(disk, &pool, &dir, &mut checkpoint, &mut report)? {
+        if restore_segments(disk, &pool, &dir, &mut checkpoint, &mut report)? {
             checkpoint.write(disk.as_ref(), vault, &dir)?;
         }
         let runs = damaged_runs(disk, &pool, &dir, &checkpoint);
         if !runs.is_empty() {
             for path in runs {
-                set_aside(disk.as_ref(), &path, &mut report)?;
+                quarantine(disk.as_ref(), &path, &mut report)?;
             }
             // The next start rebuilds the indexes from the records.
-            checkpoint.learnt = None;
+            checkpoint.indexes = None;
             checkpoint.write(disk.as_ref(), vault, &dir)?;
         }
         if !damaged.is_empty() {
             for path in damaged {
-                set_aside(disk.as_ref(), &path, &mut report)?;
+                quarantine(disk.as_ref(), &path, &mut report)?;
             }
             checkpoint.write(disk.as_ref(), vault, &dir)?;
-            report
-                .repaired
-                .push(format!("{}: both checkpoint copies were rewritten", dir.display()));
+            report.repaired.push(format!(
+                "{}: both checkpoint copies were rewritten",
+                dir.display()
+            ));
         }
         for entry in &checkpoint.segments {
             let path = dir.join(index_name(entry.id()));
             if is_index_damaged(disk.as_ref(), &pool, &path, entry.base) {
                 // Without the index, the records are scanned.
-                set_aside(disk.as_ref(), &path, &mut report)?;
+                quarantine(disk.as_ref(), &path, &mut report)?;
             }
         }
     }
@@ -196,25 +201,25 @@ pub fn repair(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>
 }
 
 /// Lists the folders in `dir` whose name is a group id.
-fn list_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
+fn list_group_dirs(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     let mut names = disk.list(dir)?;
     names.retain(|n| u32::from_str_radix(n, 16).is_ok());
     names.sort_unstable();
     Ok(names)
 }
 
-fn check_group(disk: &dyn Disk, pool: &Pool, dir: &Path, report: &mut Report) -> io::Result<()> {
+fn check_group(disk: &dyn Disk, pool: &SegmentContext, dir: &Path, report: &mut Report) -> io::Result<()> {
     let mut damaged = Vec::new();
-    let (newest, _) = read_group(disk, pool.vault.as_deref(), dir, &mut |path| {
+    let (newest, _) = read_group_checkpoint(disk, pool.vault.as_deref(), dir, &mut |path| {
         damaged.push(path.to_owned());
     })?;
-    let instead = if newest.is_some() {
+    let fallback = if newest.is_some() {
         "the other copy is used"
     } else {
         "the group's remaining journal entries are used"
     };
     for path in damaged {
-        let text = format!("{}: is corrupt; {instead}", path.display());
+        let text = format!("{}: is corrupt; {fallback}", path.display());
         report.damage.push(text);
     }
     Ok(())
@@ -222,13 +227,13 @@ fn check_group(disk: &dyn Disk, pool: &Pool, dir: &Path, report: &mut Report) ->
 
 fn check_stream(
     disk: &Arc<dyn Disk>,
-    pool: &Arc<Pool>,
+    pool: &Arc<SegmentContext>,
     dir: &Path,
-    entries: &[Waiting],
+    entries: &[RecoveredEntry],
     report: &mut Report,
 ) -> io::Result<()> {
     let vault = pool.vault.as_deref();
-    let runs_on = disk;
+    let shared_disk = disk;
     let disk = disk.as_ref();
     let copies = Checkpoint::read(disk, vault, dir)?;
     for path in &copies.damaged {
@@ -242,15 +247,18 @@ fn check_stream(
             .push(format!("{}: is corrupt; {other}", path.display()));
     }
     let Some(checkpoint) = copies.newest else {
-        let is_young = !entries.is_empty() && gaps(entries, LogIndex(0), Seq(1), false).is_empty();
-        return check_loose(disk, pool, dir, is_young, report);
+        let is_in_journal = !entries.is_empty() && gaps(entries, LogIndex(0), Seq(1), false).is_empty();
+        return check_without_checkpoint(disk, pool, dir, is_in_journal, report);
     };
-    for path in damaged_runs(runs_on, pool, dir, &checkpoint) {
-        let text = format!("{}: is corrupt; it will be rebuilt from the records", path.display());
+    for path in damaged_runs(shared_disk, pool, dir, &checkpoint) {
+        let text = format!(
+            "{}: is corrupt; it will be rebuilt from the records",
+            path.display()
+        );
         report.damage.push(text);
     }
     for entry in &checkpoint.segments {
-        let mut segment = laid_out(entry);
+        let mut segment = segment_from_entry(entry);
         if segment.live() == 0 {
             continue;
         }
@@ -258,12 +266,12 @@ fn check_stream(
         let Ok(data) = read_file(disk, &path) else {
             let live = segment.live() as u64;
             report.lost += live;
-            let aside = damage::aside(&path);
-            let good = quarantined::count(disk, pool, &aside, &path).unwrap_or(0);
+            let quarantined_path = damage::quarantine_path(&path);
+            let good = quarantined::count_intact(disk, pool, &quarantined_path, &path).unwrap_or(0);
             let what = if good > 0 {
                 format!(
                     "{good} of them are in {}, and a repair restores them",
-                    aside.display()
+                    quarantined_path.display()
                 )
             } else {
                 "none of them is in a quarantined file".to_owned()
@@ -290,14 +298,19 @@ fn check_stream(
 }
 
 /// Returns the damaged subject runs that `checkpoint` refers to.
-fn damaged_runs(disk: &Arc<dyn Disk>, pool: &Pool, dir: &Path, checkpoint: &Checkpoint) -> Vec<PathBuf> {
-    let folder = RunFolder::new(disk, dir, Memory::new(0), pool.vault.clone());
-    let learnt = checkpoint.learnt.as_ref();
-    learnt.map_or_else(Vec::new, |learnt| learnt.subjects.check(&folder))
+fn damaged_runs(
+    disk: &Arc<dyn Disk>,
+    pool: &SegmentContext,
+    dir: &Path,
+    checkpoint: &Checkpoint,
+) -> Vec<PathBuf> {
+    let folder = RunFolder::new(disk, dir, MemoryBudget::new(0), pool.vault.clone());
+    let indexes = checkpoint.indexes.as_ref();
+    indexes.map_or_else(Vec::new, |indexes| indexes.subjects.check(&folder))
 }
 
 /// Builds a segment from its checkpoint entry, without its data.
-fn laid_out(entry: &SegmentEntry) -> Segment {
+fn segment_from_entry(entry: &SegmentEntry) -> Segment {
     let mut segment = Segment::new(entry.id());
     segment.slots = usize::try_from(entry.slots).unwrap_or(0);
     segment.len = entry.len;
@@ -317,7 +330,7 @@ fn find_records(segment: &mut Segment) {
 }
 
 /// Whether the index at `path` is damaged. An index of an earlier version is not; the next start rebuilds it.
-fn is_index_damaged(disk: &dyn Disk, pool: &Arc<Pool>, path: &Path, base: Seq) -> bool {
+fn is_index_damaged(disk: &dyn Disk, pool: &Arc<SegmentContext>, path: &Path, base: Seq) -> bool {
     let Ok(file) = read_file(disk, path).map(Bytes::from) else {
         return false;
     };
@@ -337,7 +350,7 @@ fn check_header(data: &[u8], id: SegmentId, path: &Path, report: &mut Report) {
 
 fn check_records(segment: &mut Segment, path: &Path, report: &mut Report) {
     find_records(segment);
-    let mut cursor = Cursor::whole(segment);
+    let mut cursor = Cursor::all(segment);
     while let Some((slot, found)) = cursor.step() {
         if found.is_some() {
             report.messages += 1;
@@ -353,11 +366,11 @@ fn check_records(segment: &mut Segment, path: &Path, report: &mut Report) {
 
 /// Checks a stream that has no checkpoint. That is harmless if the journal still has all its entries; otherwise only
 /// its segments are left.
-fn check_loose(
+fn check_without_checkpoint(
     disk: &dyn Disk,
-    pool: &Arc<Pool>,
+    pool: &Arc<SegmentContext>,
     dir: &Path,
-    is_young: bool,
+    is_in_journal: bool,
     report: &mut Report,
 ) -> io::Result<()> {
     let before = report.messages;
@@ -370,11 +383,11 @@ fn check_loose(
         check_header(&content, id, &path, report);
         let data = Data::open(pool, &path, id, content.into())?;
         let offsets = write::scan(&data, id.base, data.end());
-        let there = offsets.iter().filter(|o| **o != crate::segment::HOLE).count();
-        report.messages += there as u64;
+        let intact = offsets.iter().filter(|o| **o != crate::segment::HOLE).count();
+        report.messages += intact as u64;
     }
     let found = report.messages - before;
-    if found > 0 && !is_young {
+    if found > 0 && !is_in_journal {
         report.damage.push(format!(
             "{}: no checkpoint found; {found} messages can be recovered from segments",
             dir.display()

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use crate::batch::{Committed, EntryBody};
-use crate::codec::{In, Out};
+use crate::codec::{Decoder, Encoder};
+use crate::crypto;
 use crate::disk::{Disk, read_file, replace_file};
 use crate::ids::{GroupId, LogIndex};
-use crate::journal::waiting::Waiting;
+use crate::journal::replay::RecoveredEntry;
 use crate::journal::{AppendError, Completion, Pending};
-use crate::seal;
 use crate::store::Context;
 
 const GROUP_MAGIC: [u8; 8] = *b"NJGRUP01";
@@ -25,9 +25,9 @@ const GROUP_NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 ///
 /// # Errors
 /// When a copy has a format that this build does not know.
-pub(crate) fn read_group(
+pub(crate) fn read_group_checkpoint(
     disk: &dyn Disk,
-    vault: Option<&seal::Vault>,
+    vault: Option<&crypto::Vault>,
     dir: &Path,
     damaged: &mut dyn FnMut(&Path),
 ) -> io::Result<(Option<(LogIndex, Bytes)>, bool)> {
@@ -38,16 +38,16 @@ pub(crate) fn read_group(
             continue;
         };
         let file = Bytes::from(file);
-        plain |= !seal::is_sealed(&file);
-        let decoded = seal::unseal_file(vault, GROUP_MAGIC, &path, &file).and_then(|content| {
-            let mut fields = In(&content);
+        plain |= !crypto::is_encrypted(&file);
+        let decoded = crypto::decode_file(vault, GROUP_MAGIC, &path, &file).and_then(|content| {
+            let mut fields = Decoder(&content);
             Some((LogIndex(fields.u64()?), Bytes::copy_from_slice(fields.bytes()?)))
         });
         match decoded {
             Some(found) if newest.as_ref().is_none_or(|n| n.0 < found.0) => newest = Some(found),
             Some(_) => {}
             None => {
-                seal::refuse_unknown(GROUP_MAGIC, &path, &file)?;
+                crypto::reject_unknown_format(GROUP_MAGIC, &path, &file)?;
                 damaged(&path);
             }
         }
@@ -56,12 +56,17 @@ pub(crate) fn read_group(
 }
 
 /// Writes both copies of a group's checkpoint.
-pub(crate) fn write_group(context: &Context, dir: &Path, applied: LogIndex, state: &[u8]) -> io::Result<()> {
-    let mut out = Out::default();
+pub(crate) fn write_group_checkpoint(
+    context: &Context,
+    dir: &Path,
+    applied: LogIndex,
+    state: &[u8],
+) -> io::Result<()> {
+    let mut out = Encoder::default();
     out.u64(applied.0);
     out.bytes(state);
     let vault = context.pool.vault.as_deref();
-    let file = seal::seal_file(vault, GROUP_MAGIC, &dir.join(GROUP_NAMES[0]), &out.0)?;
+    let file = crypto::encode_file(vault, GROUP_MAGIC, &dir.join(GROUP_NAMES[0]), &out.0)?;
     let disk = context.disk.as_ref();
     GROUP_NAMES
         .iter()
@@ -75,10 +80,10 @@ pub struct Log {
     context: Arc<Context>,
     dir: PathBuf,
     checkpoint: Option<(LogIndex, Bytes)>,
-    entries: Vec<Waiting>,
+    entries: Vec<RecoveredEntry>,
     /// Number of entries after the checkpoint that are still to be replayed.
-    left: Arc<AtomicUsize>,
-    next: AtomicU64,
+    unreplayed: Arc<AtomicUsize>,
+    next_index: AtomicU64,
     refused: Arc<AtomicBool>,
 }
 
@@ -89,7 +94,7 @@ impl Log {
         id: GroupId,
         dir: PathBuf,
         checkpoint: Option<(LogIndex, Bytes)>,
-        mut entries: Vec<Waiting>,
+        mut entries: Vec<RecoveredEntry>,
     ) -> Self {
         let applied = checkpoint.as_ref().map_or(LogIndex(0), |c| c.0);
         entries.retain(|e| e.index > applied);
@@ -102,9 +107,9 @@ impl Log {
             context: Arc::clone(context),
             dir,
             checkpoint,
-            left: Arc::new(AtomicUsize::new(entries.len())),
+            unreplayed: Arc::new(AtomicUsize::new(entries.len())),
             entries,
-            next: AtomicU64::new(last.0 + 1),
+            next_index: AtomicU64::new(last.0 + 1),
             refused: Arc::default(),
         }
     }
@@ -127,7 +132,7 @@ impl Log {
     pub fn replay(&mut self) -> impl Iterator<Item = Committed> {
         self.checkpoint = None;
         let (context, id) = (Arc::clone(&self.context), self.id);
-        let (left, entries) = (Arc::clone(&self.left), std::mem::take(&mut self.entries));
+        let (left, entries) = (Arc::clone(&self.unreplayed), std::mem::take(&mut self.entries));
         entries.into_iter().map_while(move |entry| {
             left.fetch_sub(1, Ordering::Relaxed);
             let index = entry.index;
@@ -151,7 +156,7 @@ impl Log {
     /// [`AppendError`] when the journal is closed or poisoned, or when [`Log::replay`] has entries left: a new entry
     /// would be mistaken for one of them, and lost. `done` is not called then.
     pub fn append(&self, body: EntryBody, relaxed: bool, done: Completion) -> Result<LogIndex, AppendError> {
-        let left = self.left.load(Ordering::Relaxed);
+        let left = self.unreplayed.load(Ordering::Relaxed);
         if left > 0 {
             let text = format!(
                 "{left} entries of group {} must be applied first: see Log::replay",
@@ -159,14 +164,14 @@ impl Log {
             );
             return Err(AppendError::Io(text));
         }
-        let index = LogIndex(self.next.fetch_add(1, Ordering::Relaxed));
+        let index = LogIndex(self.next_index.fetch_add(1, Ordering::Relaxed));
         self.context.journal.append(Pending {
             group: self.id,
             index,
             body,
             refused: Arc::clone(&self.refused),
             relaxed,
-            part: None,
+            replica: None,
             done,
         })?;
         Ok(index)
@@ -181,7 +186,7 @@ impl Log {
     /// Index of the last entry appended.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
-        LogIndex(self.next.load(Ordering::Relaxed) - 1)
+        LogIndex(self.next_index.load(Ordering::Relaxed) - 1)
     }
 
     /// Whether the journal's queue is full.
@@ -200,15 +205,14 @@ impl Log {
     pub fn save(&self, applied: LogIndex, state: &[u8]) {
         let (context, dir, id) = (Arc::clone(&self.context), self.dir.clone(), self.id);
         let state = state.to_vec();
-        let _outcome =
-            self.context
-                .worker
-                .submit(move || match write_group(&context, &dir, applied, &state) {
-                    Ok(()) => context.journal.release(id, Some(applied)),
-                    Err(error) => context
-                        .damage
-                        .trouble(format!("group {id}: a checkpoint failed: {error}")),
-                });
+        let _outcome = self.context.worker.submit(move || {
+            match write_group_checkpoint(&context, &dir, applied, &state) {
+                Ok(()) => context.journal.release(id, Some(applied)),
+                Err(error) => context
+                    .damage
+                    .warn(format!("group {id}: a checkpoint failed: {error}")),
+            }
+        });
     }
 
     /// Releases all journal entries of the group after it was deleted.

@@ -75,8 +75,8 @@ impl GroupSet {
             Some((first, last)) if last + 1 == number => first,
             _ => number,
         };
-        let behind = number.checked_add(1).and_then(|next| self.runs.remove(&next));
-        self.runs.insert(first, behind.unwrap_or(number));
+        let after = number.checked_add(1).and_then(|next| self.runs.remove(&next));
+        self.runs.insert(first, after.unwrap_or(number));
         true
     }
 
@@ -106,7 +106,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_of_groups_is_one(numbers in proptest::collection::vec(prop_oneof![0u32..40, u32::MAX - 9..=u32::MAX], 0..60)) {
+        fn group_set_agrees_with_a_btree_set(numbers in proptest::collection::vec(prop_oneof![0u32..40, u32::MAX - 9..=u32::MAX], 0..60)) {
             let (mut set, mut model) = (GroupSet::default(), BTreeSet::new());
             for number in numbers {
                 prop_assert_eq!(set.insert(GroupId(number)), model.insert(number));

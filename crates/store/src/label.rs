@@ -7,9 +7,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use crate::codec::{In, Out};
+use crate::codec::{Decoder, Encoder};
+use crate::crypto::{Vault, decode_file, encode_file, is_encrypted};
 use crate::disk::{Disk, read_file, replace_file};
-use crate::seal::{Vault, is_sealed, seal_file, unseal_file};
 
 const MAGIC: [u8; 8] = *b"NJLABL01";
 /// File name in the stream's folder.
@@ -35,8 +35,8 @@ impl Label {
     pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> Option<Self> {
         let path = dir.join(NAME);
         let file = Bytes::from(read_file(disk, &path).ok()?);
-        let content = unseal_file(vault, MAGIC, &path, &file)?;
-        let mut fields = In(&content);
+        let content = decode_file(vault, MAGIC, &path, &file)?;
+        let mut fields = Decoder(&content);
         Some(Self {
             is_disowned: fields.u8()? != 0,
             text: Bytes::copy_from_slice(fields.bytes()?),
@@ -45,7 +45,7 @@ impl Label {
 
     /// Whether the label in `dir` is unencrypted.
     pub(crate) fn is_plain(disk: &dyn Disk, dir: &Path) -> bool {
-        read_file(disk, &dir.join(NAME)).is_ok_and(|file| !is_sealed(&file))
+        read_file(disk, &dir.join(NAME)).is_ok_and(|file| !is_encrypted(&file))
     }
 
     /// Writes the label; with `durable`, atomically and with a sync.
@@ -54,14 +54,14 @@ impl Label {
         disk: &dyn Disk,
         vault: Option<&Vault>,
         dir: &Path,
-        to_last: bool,
+        durable: bool,
     ) -> io::Result<()> {
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         out.u8(u8::from(self.is_disowned));
         out.bytes(&self.text);
         let path = dir.join(NAME);
-        let file = seal_file(vault, MAGIC, &path, &out.0)?;
-        if to_last {
+        let file = encode_file(vault, MAGIC, &path, &out.0)?;
+        if durable {
             return replace_file(disk, &path, &file);
         }
         // A partial file is invalid and counts as missing.

@@ -30,28 +30,29 @@
 //! changes, and a checkpoint with the owner's state: see `examples/replicated.rs`.
 
 mod batch;
+mod buffer_pool;
 mod codec;
+mod compat;
+mod crypto;
 mod damage;
 mod deleted;
 pub mod disk;
-mod figures;
 pub mod fsck;
 mod group;
 mod ids;
 mod journal;
 mod label;
-mod leap;
 mod log;
 mod member;
 mod memory;
 mod order;
 pub mod record;
 mod replicas;
-mod seal;
 #[doc(hidden)]
 pub mod seeded;
 mod segment;
-mod spare;
+mod skip_scan;
+mod stats;
 mod store;
 mod strays;
 mod subjects;
@@ -59,26 +60,29 @@ mod traits;
 mod worker;
 
 pub use batch::{Batch, BatchBuilder, Committed, EntryBody};
+pub use buffer_pool::Buffer;
+pub use crypto::{Cipher, Encryption, Key};
 pub use disk::{Disk, DiskFile, OsDisk};
-pub use figures::StoreStats;
 pub use group::Log;
 pub use ids::{GroupId, LogIndex, Seq};
-pub use journal::{AppendError, Borrower, Completion, JournalStats, Rounds, SyncMode};
+pub use journal::{AppendError, Completion, InlineCommitter, InlineWriter, JournalStats, SyncMode};
 pub use label::read_plain_label;
 pub use log::{Snapshot, Storage, StreamOptions, accounted};
 pub use member::{LogBody, LogId, LogRecord, MemberLog};
 pub use memory::MemoryUse;
 pub use record::{Message, NewRecord, RecordView, TTL_NEVER, flags};
-pub use seal::{Cipher, Encryption, Key};
-pub use segment::cursor::Passing;
-pub use spare::Buffer;
-pub use store::{Calls, Health, Store, StoreOptions, stream_folder};
+pub use segment::cursor::MessageRef;
+pub use stats::StoreStats;
+pub use store::{Health, Store, StoreOptions, UpkeepRequest, stream_folder};
 pub use strays::Stray;
 pub use subjects::SubjectState;
 pub use traits::{
-    Due, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Unheard, Upkeep,
+    Due, IgnoreRemoved, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep,
 };
 pub use worker::Wake;
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{Borrower, Calls, Passing, Rounds, Unheard};
 
 /// Former name of [`Log`].
 #[deprecated(note = "renamed to `Log`")]

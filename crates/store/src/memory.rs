@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::subjects::BlockCache;
 
 /// A stream's subject table may use at most the budget divided by this.
-const STREAM_SHARE: usize = 8;
+const STREAM_DIVISOR: usize = 8;
 /// Absolute limit of a stream's subject table, bytes. More would not make it faster.
 pub(crate) const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Size below which a subject table stays in memory while few streams share the budget, bytes.
@@ -15,11 +15,11 @@ const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// Size below which a subject table stays in memory however many streams there are, bytes.
 const SMALL_BYTES_MIN: usize = 4 * 1024;
 /// All small tables together may use the budget divided by this.
-const SMALL_SHARE: usize = 4;
+const SMALL_DIVISOR: usize = 4;
 /// Histories of existing messages are built at once if they need at most the budget divided by this.
-const HISTORIES_SHARE: usize = 2;
+const HISTORIES_DIVISOR: usize = 2;
 /// The cache of index blocks gets the budget divided by this.
-const CACHE_SHARE: usize = 8;
+const CACHE_DIVISOR: usize = 8;
 /// Maximum size of the block cache, bytes. The page cache holds the files as well.
 const CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -45,7 +45,7 @@ impl MemoryUse {
 
 /// Budget of all streams together, and its use.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct MemoryBudget {
     bytes_max: usize,
     used: AtomicUsize,
     streams: AtomicUsize,
@@ -53,9 +53,9 @@ pub(crate) struct Memory {
     pub(crate) cache: Arc<BlockCache>,
 }
 
-impl Memory {
+impl MemoryBudget {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
-        let cache = (bytes_max / CACHE_SHARE).min(CACHE_BYTES_MAX);
+        let cache = (bytes_max / CACHE_DIVISOR).min(CACHE_BYTES_MAX);
         Arc::new(Self {
             bytes_max: bytes_max - cache,
             used: AtomicUsize::new(0),
@@ -77,10 +77,10 @@ impl Memory {
     }
 
     /// Counts temporary memory, for example of a copy, until the returned guard is dropped.
-    pub(crate) fn take(self: &Arc<Self>, bytes: usize) -> Taken {
+    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
         self.used.fetch_add(bytes, Ordering::Relaxed);
-        Taken {
-            of: Arc::clone(self),
+        Reservation {
+            budget: Arc::clone(self),
             bytes,
         }
     }
@@ -93,34 +93,34 @@ impl Memory {
     /// Size below which tables stay in memory, bytes: the more streams, the smaller.
     fn small_bytes(&self) -> usize {
         let streams = self.streams.load(Ordering::Relaxed).max(1);
-        (self.bytes_max / SMALL_SHARE / streams).clamp(SMALL_BYTES_MIN, SMALL_BYTES_MAX)
+        (self.bytes_max / SMALL_DIVISOR / streams).clamp(SMALL_BYTES_MIN, SMALL_BYTES_MAX)
     }
 }
 
 /// Guard of temporary memory.
 #[derive(Debug)]
-pub(crate) struct Taken {
-    of: Arc<Memory>,
+pub(crate) struct Reservation {
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
-impl Drop for Taken {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.of.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 /// One stream's share of the budget.
 #[derive(Debug)]
 pub(crate) struct Share {
-    of: Arc<Memory>,
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
 impl Share {
-    pub(crate) fn new(of: Arc<Memory>) -> Self {
-        of.streams.fetch_add(1, Ordering::Relaxed);
-        Self { of, bytes: 0 }
+    pub(crate) fn new(budget: Arc<MemoryBudget>) -> Self {
+        budget.streams.fetch_add(1, Ordering::Relaxed);
+        Self { budget, bytes: 0 }
     }
 
     /// Sets the stream's memory use: its subject `table`, which can spill to disk, and everything else. Returns whether
@@ -130,18 +130,18 @@ impl Share {
         let before = std::mem::replace(&mut self.bytes, bytes);
         // Wraps around, so that adding it can also reduce the sum.
         let change = bytes.wrapping_sub(before);
-        self.of.used.fetch_add(change, Ordering::Relaxed);
-        table > (self.of.bytes_max / STREAM_SHARE).min(STREAM_BYTES_MAX) || self.is_too_much(table)
+        self.budget.used.fetch_add(change, Ordering::Relaxed);
+        table > (self.budget.bytes_max / STREAM_DIVISOR).min(STREAM_BYTES_MAX) || self.should_spill(table)
     }
 
     /// Whether the streams together exceed the budget.
     pub(crate) fn is_over(&self) -> bool {
-        self.of.is_over()
+        self.budget.is_over()
     }
 
     /// Whether to spill a table of this size to disk because the budget is exceeded.
-    pub(crate) fn is_too_much(&self, bytes: usize) -> bool {
-        self.is_over() && bytes >= self.of.small_bytes()
+    pub(crate) fn should_spill(&self, bytes: usize) -> bool {
+        self.is_over() && bytes >= self.budget.small_bytes()
     }
 
     /// Memory limit for building the histories of all subjects at once, bytes.
@@ -149,7 +149,7 @@ impl Share {
         if self.is_over() {
             0
         } else {
-            self.of.bytes_max / HISTORIES_SHARE
+            self.budget.bytes_max / HISTORIES_DIVISOR
         }
     }
 }
@@ -157,7 +157,7 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.set(0, 0);
-        self.of.streams.fetch_sub(1, Ordering::Relaxed);
+        self.budget.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn many_streams_share() {
-        let memory = Memory::new(8 * 1024 * 1024);
+        let memory = MemoryBudget::new(8 * 1024 * 1024);
         let mut shares: Vec<Share> = (0..20).map(|_| Share::new(Arc::clone(&memory))).collect();
         assert!(!shares[0].set(512 * 1024, 0));
         assert!(shares[0].set(2 * 1024 * 1024, 0), "more than its part");
@@ -183,16 +183,16 @@ mod tests {
 
     #[test]
     fn temporary_memory_is_returned() {
-        let memory = Memory::new(1024 * 1024);
-        let taken = memory.take(5000);
+        let memory = MemoryBudget::new(1024 * 1024);
+        let reservation = memory.reserve(5000);
         assert_eq!(memory.in_use().bytes, 5000);
-        drop(taken);
+        drop(reservation);
         assert_eq!(memory.in_use().bytes, 0);
     }
 
     #[test]
     fn more_streams_leave_less_memory_for_each() {
-        let memory = Memory::new(1024 * 1024);
+        let memory = MemoryBudget::new(1024 * 1024);
         assert_eq!(memory.small_bytes(), SMALL_BYTES_MAX);
         let shares: Vec<Share> = (0..1000).map(|_| Share::new(Arc::clone(&memory))).collect();
         assert_eq!(memory.small_bytes(), SMALL_BYTES_MIN);

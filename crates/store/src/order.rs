@@ -9,7 +9,7 @@ const KEY_BYTES: usize = 8;
 pub(crate) const ITEM_BYTES: usize = size_of::<(u64, u32)>() + size_of::<u32>();
 
 /// Returns the length of the common prefix of `a` and `b`, bytes.
-pub(crate) fn shared(a: &[u8], b: &[u8]) -> usize {
+pub(crate) fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
@@ -28,10 +28,10 @@ pub(crate) fn sort_by_text<'a>(numbers: &mut [u32], text: impl Fn(u32) -> &'a [u
     let Some(first) = numbers.first().map(|n| text(*n)) else {
         return;
     };
-    let alike = numbers
-        .iter()
-        .fold(first.len(), |alike, n| shared(&first[..alike], text(*n)));
-    let mut keyed: Vec<(u64, u32)> = numbers.iter().map(|n| (key(text(*n), alike), *n)).collect();
+    let common = numbers.iter().fold(first.len(), |common, n| {
+        common_prefix_len(&first[..common], text(*n))
+    });
+    let mut keyed: Vec<(u64, u32)> = numbers.iter().map(|n| (key(text(*n), common), *n)).collect();
     keyed.sort_unstable_by(|a, b| match a.0.cmp(&b.0) {
         Ordering::Equal => text(a.1).cmp(text(b.1)),
         other => other,

@@ -374,7 +374,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_answered(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             if let Some(view) = RecordView::check(&bytes) {
                 prop_assert!(view.subject().len() + view.headers().len() + view.payload().len() <= bytes.len());
             }

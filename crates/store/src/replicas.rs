@@ -7,28 +7,31 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::ids::{GroupId, LogIndex, Seq};
-use crate::journal::part::ReplicaHead;
-use crate::journal::waiting::Waiting;
+use crate::journal::replay::RecoveredEntry;
+use crate::journal::replica::HardState;
 use crate::log::{MemberReplay, Replay, Storage, StreamOptions};
-use crate::member::{Found, Log, MemberLog};
+use crate::member::{Log, MemberLog, RecoveredLog};
 use crate::store::Store;
 use crate::traits::MsgStore;
 
 /// Recovered state of all replicas, apart from their entries.
 #[derive(Debug)]
 pub(crate) struct Members {
-    pub(crate) heads: HashMap<GroupId, ReplicaHead>,
+    pub(crate) hard_states: HashMap<GroupId, HardState>,
     /// Groups with damaged entries.
     pub(crate) damaged: HashSet<GroupId>,
     /// Whether entries of unknown groups are lost.
     pub(crate) has_gap: bool,
     /// Highest LSN that a recovery found to be possibly lost. Hard states up to it may be outdated.
-    pub(crate) lost: u64,
+    pub(crate) lost_lsn: u64,
 }
 
 impl Members {
     fn is_damaged(&self, id: GroupId) -> bool {
-        let is_outdated = self.heads.get(&id).is_some_and(|head| head.lsn <= self.lost);
+        let is_outdated = self
+            .hard_states
+            .get(&id)
+            .is_some_and(|hard_state| hard_state.lsn <= self.lost_lsn);
         is_outdated || self.has_gap || self.damaged.contains(&id)
     }
 }
@@ -56,18 +59,18 @@ fn on_disk(options: &StreamOptions) -> StreamOptions {
 impl Store {
     /// Takes the recovered journal entries of a replica. With `was_unreplicated`, they may be those of an unreplicated
     /// stream.
-    fn find_member(&self, id: GroupId, was_alone: bool) -> Found {
-        let head = self.members.heads.get(&id).cloned();
+    fn find_member(&self, id: GroupId, was_unreplicated: bool) -> RecoveredLog {
+        let hard_state = self.members.hard_states.get(&id).cloned();
         let entries = self.recovered.lock().remove(&id).unwrap_or_default();
         // A hard state is written before a replica's first entry, so it must have been lost. `NEWEST` may not list its
         // file.
-        let has_lost_head = !was_alone && head.is_none() && !entries.is_empty();
-        Found {
-            was_alone: was_alone && head.is_none(),
-            head,
+        let has_lost_hard_state = !was_unreplicated && hard_state.is_none() && !entries.is_empty();
+        RecoveredLog {
+            was_unreplicated: was_unreplicated && hard_state.is_none(),
+            hard_state,
             is_rebuilt: false,
             entries,
-            is_damaged: has_lost_head || self.members.is_damaged(id),
+            is_damaged: has_lost_hard_state || self.members.is_damaged(id),
         }
     }
 
@@ -81,8 +84,8 @@ impl Store {
         options: &StreamOptions,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
         let mut messages = self.create_log(id, &on_disk(options), options.storage)?;
-        let log = self.new_member(id, None, Found::default());
-        messages.join(Arc::clone(log.shared()));
+        let log = self.new_member(id, None, RecoveredLog::default());
+        messages.attach_raft_log(Arc::clone(log.shared()));
         Ok((log, Box::new(messages)))
     }
 
@@ -133,13 +136,19 @@ impl Store {
         options: &StreamOptions,
         kind: Kind,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
-        self.note_opened(id)?;
-        self.note_used(id);
+        self.mark_opened(id)?;
+        self.mark_used(id);
         let mut found = self.find_member(id, kind == Kind::Unreplicated);
-        let head = found.head.as_ref().filter(|head| head.index > LogIndex(0));
-        let rebuild_before = head.filter(|_| kind == Kind::Sole).map(|head| {
-            let is_logged = |entry: &&Waiting| {
-                entry.index > head.index && entry.frame().is_some_and(|frame| frame.lsn > head.since)
+        let hard_state = found
+            .hard_state
+            .as_ref()
+            .filter(|hard_state| hard_state.index > LogIndex(0));
+        let rebuild_before = hard_state.filter(|_| kind == Kind::Sole).map(|hard_state| {
+            let is_logged = |entry: &&RecoveredEntry| {
+                entry.index > hard_state.index
+                    && entry
+                        .frame()
+                        .is_some_and(|frame| frame.lsn > hard_state.void_through)
             };
             found
                 .entries
@@ -151,7 +160,7 @@ impl Store {
         let journal = Replay {
             member: Some(MemberReplay {
                 lacks_entries: found.is_damaged
-                    || head.is_some()
+                    || hard_state.is_some()
                     || (kind == Kind::Sole && found.entries.is_empty()),
                 rebuild_before,
             }),
@@ -160,7 +169,7 @@ impl Store {
         let mut opened = self.open_log(id, &on_disk(options), options.storage, journal)?;
         found.is_rebuilt = rebuild_before.is_some() && opened.checkpoint.is_none();
         let log = self.new_member(id, opened.checkpoint, found);
-        opened.log.join(Arc::clone(log.shared()));
+        opened.log.attach_raft_log(Arc::clone(log.shared()));
         Ok((log, Box::new(opened.log)))
     }
 
@@ -169,8 +178,8 @@ impl Store {
     /// # Errors
     /// As [`Store::open_member_stream`].
     pub fn member_group(&self, id: GroupId) -> io::Result<MemberLog> {
-        self.note_opened(id)?;
-        self.note_used(id);
+        self.mark_opened(id)?;
+        self.mark_used(id);
         let checkpoint = self.open_group(id)?;
         Ok(self.new_member(id, checkpoint, self.find_member(id, false)))
     }
@@ -186,20 +195,25 @@ impl Store {
             {
                 context
                     .damage
-                    .trouble(format!("group {id}: removing its folder failed: {error}"));
+                    .warn(format!("group {id}: removing its folder failed: {error}"));
             }
         });
     }
 
-    fn new_member(&self, id: GroupId, checkpoint: Option<(LogIndex, Bytes)>, found: Found) -> MemberLog {
+    fn new_member(
+        &self,
+        id: GroupId,
+        checkpoint: Option<(LogIndex, Bytes)>,
+        found: RecoveredLog,
+    ) -> MemberLog {
         let saved = checkpoint.as_ref().map_or(LogIndex(0), |(applied, _)| *applied);
-        let rebuilt = found.head.as_ref().filter(|_| found.is_rebuilt);
-        let saved = rebuilt.map_or(saved, |head| head.index);
-        let is_new = found.head.is_none();
+        let rebuilt = found.hard_state.as_ref().filter(|_| found.is_rebuilt);
+        let saved = rebuilt.map_or(saved, |hard_state| hard_state.index);
+        let is_new = found.hard_state.is_none();
         let context = self.context();
         let log = Arc::new(Log::open(id, saved, found, context.logs.clone()));
         if is_new && log.damage().is_none() {
-            log.join(&context.journal);
+            log.register(&context.journal);
         }
         MemberLog::new(Arc::clone(context), self.group_dir(id), checkpoint, log)
     }

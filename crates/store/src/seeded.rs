@@ -5,20 +5,20 @@ use std::cell::Cell;
 
 #[cfg(sim)]
 thread_local! {
-    static MADE: Cell<Option<&'static str>> = const { Cell::new(None) };
+    static ENABLED: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
 /// Enables the mutant `name` on this thread, and disables any other.
 #[cfg(sim)]
 pub fn make(name: Option<&'static str>) {
-    MADE.set(name);
+    ENABLED.set(name);
 }
 
 /// Whether the mutant `name` is enabled.
 #[cfg(sim)]
 #[must_use]
 pub fn has(name: &str) -> bool {
-    MADE.get() == Some(name)
+    ENABLED.get() == Some(name)
 }
 
 /// Always false outside of simulations.

@@ -9,21 +9,21 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::crypto::{self, Encryption, keys_exist, open_vault};
 use crate::damage::Damage;
-use crate::disk::{Disk, is_listed, make_dir};
-use crate::figures::{Figures, StoreStats};
-use crate::group::{Log, read_group, write_group};
+use crate::disk::{Disk, exists, make_dir};
+use crate::group::{Log, read_group_checkpoint, write_group_checkpoint};
 use crate::ids::{GroupId, GroupSet, LogIndex};
-use crate::journal::waiting::Waiting;
+use crate::journal::replay::RecoveredEntry;
 use crate::journal::{Journal, JournalStats, Settings, SyncMode, recover};
 use crate::label::Label;
 use crate::log::{Opened, Replay, Storage, StreamFiles, StreamLog, StreamOptions};
 use crate::member;
-use crate::memory::{Memory, MemoryUse};
+use crate::memory::{MemoryBudget, MemoryUse};
 use crate::replicas::Members;
-use crate::seal::{self, Encryption, keys_exist, open_vault};
 use crate::segment::lazy::Opener;
-use crate::segment::pool::Pool;
+use crate::segment::pool::SegmentContext;
+use crate::stats::{Counters, StoreStats};
 use crate::strays::Stray;
 use crate::traits::MsgStore;
 use crate::worker::Worker;
@@ -68,10 +68,10 @@ pub(crate) struct Context {
     pub(crate) journal: Arc<Journal>,
     pub(crate) worker: Worker,
     pub(crate) damage: Arc<Damage>,
-    pub(crate) figures: Figures,
+    pub(crate) counters: Counters,
     /// The store's key and resources that segments share.
-    pub(crate) pool: Arc<Pool>,
-    pub(crate) memory: Arc<Memory>,
+    pub(crate) pool: Arc<SegmentContext>,
+    pub(crate) memory: Arc<MemoryBudget>,
     /// Whether durable journal entries are lost.
     pub(crate) lossy: bool,
     pub(crate) queue_bytes_max: usize,
@@ -82,20 +82,20 @@ pub(crate) struct Context {
 }
 
 /// Maximum time spent at shutdown on work that only speeds up the next start.
-const CLOSING_MAX: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Context {
     /// Whether [`SHUTDOWN_TIMEOUT`] has elapsed. Checkpoints are skipped then: the journal has everything they lack.
-    pub(crate) fn is_hurried(&self) -> bool {
+    pub(crate) fn is_shutdown_overdue(&self) -> bool {
         self.closing
             .get()
-            .is_some_and(|since| since.elapsed() > CLOSING_MAX)
+            .is_some_and(|since| since.elapsed() > SHUTDOWN_TIMEOUT)
     }
 }
 
 /// Streams that the store asks to run [`MsgStore::upkeep`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Calls {
+pub enum UpkeepRequest {
     /// All streams, because the disk is full or they exceed their memory budget.
     All,
     /// Groups that still need old journal files; usually none.
@@ -120,7 +120,7 @@ pub enum Health {
 pub struct Store {
     context: Arc<Context>,
     root: PathBuf,
-    pub(crate) recovered: Arc<Mutex<HashMap<GroupId, Vec<Waiting>>>>,
+    pub(crate) recovered: Arc<Mutex<HashMap<GroupId, Vec<RecoveredEntry>>>>,
     /// Groups that may have entries in the journal: found at the start, or created since.
     used: Arc<Mutex<GroupSet>>,
     /// Groups with securely erased entries in the journal.
@@ -130,9 +130,9 @@ pub struct Store {
     /// Opened groups, whose journal entries were handed out.
     opened: Arc<Mutex<HashSet<GroupId>>>,
     /// Lowest id above those of all stream folders, including quarantined ones.
-    free: u32,
+    next_dir_id: u32,
     /// Whether messages after the journal's last entries may be missing.
-    is_cut: bool,
+    may_be_truncated: bool,
 }
 
 /// Folder of stream `id` in the store in `root`.
@@ -167,8 +167,8 @@ impl Store {
 
     /// Offers small journal rounds to `committer` while syncs are fast. Only a store's first committer gets offers.
     #[must_use]
-    pub fn lend_rounds(&self, borrower: Box<dyn crate::Borrower>) -> crate::Rounds {
-        self.context.journal.lend(borrower)
+    pub fn enable_inline_commit(&self, committer: Box<dyn crate::InlineCommitter>) -> crate::InlineWriter {
+        self.context.journal.enable_inline_commit(committer)
     }
 
     fn open_as(
@@ -179,26 +179,26 @@ impl Store {
     ) -> io::Result<Self> {
         let journal_dir = root.join(recover::FOLDER);
         let numbers = folder_numbers(disk.as_ref(), &root.join("streams"))?;
-        let is_alone = !numbers.is_empty() && !is_listed(disk.as_ref(), &journal_dir);
+        let lacks_journal = !numbers.is_empty() && !exists(disk.as_ref(), &journal_dir);
         for dir in [root, &journal_dir, &root.join("streams"), &root.join("groups")] {
             make_dir(disk.as_ref(), dir)?;
         }
         let damage = Arc::new(Damage::default());
         if options.encryption.is_some() && !keys_exist(disk.as_ref(), root)? {
             // Without `KEYS`, encrypted files are unreadable. Report that before a new key is created.
-            recover::refuse_sealed(disk.as_ref(), &journal_dir)?;
+            recover::reject_encrypted(disk.as_ref(), &journal_dir)?;
         }
         let vault = open_vault(disk.as_ref(), root, options.encryption.as_ref(), &damage)?.map(Arc::new);
         let recovered = recover::recover(&disk, root, vault.as_deref())?;
         for text in recovered.damage {
-            damage.note(text);
+            damage.report(text);
         }
-        if is_alone {
+        if lacks_journal {
             let text = "the journal is missing; streams are recovered from their folders";
-            damage.note(format!("{}: {text}", journal_dir.display()));
+            damage.report(format!("{}: {text}", journal_dir.display()));
         }
-        let has_lost = recovered.lossy || is_alone;
-        let lost = recovered.start.newest.lost;
+        let has_lost = recovered.lossy || lacks_journal;
+        let lost_lsn = recovered.start.newest.lost_lsn;
         let settings = Settings {
             sync: options.sync,
             file_bytes: options.journal_file_bytes,
@@ -222,10 +222,10 @@ impl Store {
             } else {
                 Worker::start()?
             },
-            pool: Arc::new(Pool::new(vault, Arc::clone(&damage))),
+            pool: Arc::new(SegmentContext::new(vault, Arc::clone(&damage))),
             damage,
-            figures: Figures::default(),
-            memory: Memory::new(options.memory_bytes_max),
+            counters: Counters::default(),
+            memory: MemoryBudget::new(options.memory_bytes_max),
             lossy: has_lost,
             queue_bytes_max: options.queue_bytes_max,
             logs: member::EntryMemory::default(),
@@ -239,16 +239,16 @@ impl Store {
             recovered: Arc::new(Mutex::new(recovered.entries)),
             erased: Arc::new(recovered.erased),
             members: Arc::new(Members {
-                heads: recovered.heads,
+                hard_states: recovered.hard_states,
                 damaged: recovered.damaged,
-                has_gap: recovered.has_gap || is_alone,
-                lost,
+                has_gap: recovered.has_gap || lacks_journal,
+                lost_lsn,
             }),
             opened: Arc::default(),
-            free: numbers.into_iter().max().map_or(0, |last| last.saturating_add(1)),
+            next_dir_id: numbers.into_iter().max().map_or(0, |last| last.saturating_add(1)),
             // Acknowledged messages reach the journal before a segment, so messages that only segments have prove a
             // loss.
-            is_cut: has_lost || recovered.is_blank && options.sync == SyncMode::Always,
+            may_be_truncated: has_lost || recovered.is_blank && options.sync == SyncMode::Always,
         })
     }
 
@@ -268,16 +268,16 @@ impl Store {
         self.context.disk.as_ref()
     }
 
-    pub(crate) fn vault(&self) -> Option<&seal::Vault> {
+    pub(crate) fn vault(&self) -> Option<&crypto::Vault> {
         self.context.pool.vault.as_deref()
     }
 
-    pub(crate) fn pool(&self) -> &Arc<Pool> {
+    pub(crate) fn pool(&self) -> &Arc<SegmentContext> {
         &self.context.pool
     }
 
     pub(crate) fn report(&self, text: String) {
-        self.context.damage.note(text);
+        self.context.damage.report(text);
     }
 
     pub(crate) fn read_label(&self, id: GroupId) -> Option<Label> {
@@ -288,7 +288,10 @@ impl Store {
     #[must_use]
     pub fn next_group(&self) -> GroupId {
         let last = self.used.lock().last();
-        GroupId(last.map_or(0, |last| last.0.saturating_add(1)).max(self.free))
+        GroupId(
+            last.map_or(0, |last| last.0.saturating_add(1))
+                .max(self.next_dir_id),
+        )
     }
 
     /// Creates a stream. Its id must have no journal entries, like that from [`Store::next_group`]: entries of a
@@ -309,7 +312,7 @@ impl Store {
         &self,
         id: GroupId,
         options: &StreamOptions,
-        charged_as: Storage,
+        accounted_as: Storage,
     ) -> io::Result<StreamLog> {
         if !self.used.lock().insert(id) {
             let text = format!("the journal may hold entries of an earlier group with id {id}");
@@ -321,7 +324,7 @@ impl Store {
         }
         let files = StreamFiles {
             dir: dir.clone(),
-            charged_as,
+            accounted_as,
         };
         let log = StreamLog::create(Arc::clone(&self.context), id, files, options)?;
         if !options.label.is_empty() && options.storage == Storage::File {
@@ -339,7 +342,7 @@ impl Store {
     fn clear(&self, id: GroupId) -> io::Result<()> {
         let others: Vec<GroupId> = self.streams()?.into_iter().filter(|other| *other != id).collect();
         for stray in self.strays(&others)? {
-            self.set_aside(&stray, "a new stream reuses its id")?;
+            self.quarantine(&stray, "a new stream reuses its id")?;
         }
         Ok(())
     }
@@ -351,7 +354,7 @@ impl Store {
     /// [`AlreadyExists`](io::ErrorKind::AlreadyExists) when it was opened before, which consumed its recovered entries;
     /// [`Unsupported`](io::ErrorKind::Unsupported) when another version wrote it; and on an I/O error.
     pub fn open_stream(&self, id: GroupId, options: &StreamOptions) -> io::Result<(Log, Box<dyn MsgStore>)> {
-        self.open_with(id, options, self.is_cut)
+        self.open_with(id, options, self.may_be_truncated)
     }
 
     /// Opens a stray stream, see [`Store::strays`]. Works like [`Store::open_stream`], but the journal may not be the
@@ -371,17 +374,17 @@ impl Store {
         &self,
         id: GroupId,
         options: &StreamOptions,
-        is_cut: bool,
+        may_be_truncated: bool,
     ) -> io::Result<(Log, Box<dyn MsgStore>)> {
-        if self.members.heads.contains_key(&id) {
+        if self.members.hard_states.contains_key(&id) {
             let text = format!("group {id} is a replica in a cluster and cannot be opened standalone");
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
-        self.note_opened(id)?;
+        self.mark_opened(id)?;
         let journal = Replay {
             entries: self.recovered.lock().remove(&id).unwrap_or_default(),
             is_erased: self.erased.contains(&id),
-            is_cut,
+            may_be_truncated,
             member: None,
         };
         let opened = self.open_log(id, options, options.storage, journal)?;
@@ -393,19 +396,19 @@ impl Store {
         &self,
         id: GroupId,
         options: &StreamOptions,
-        charged_as: Storage,
+        accounted_as: Storage,
         journal: Replay,
     ) -> io::Result<Opened> {
         let dir = self.stream_dir(id);
         let files = StreamFiles {
             dir: dir.clone(),
-            charged_as,
+            accounted_as,
         };
         let mut opened = StreamLog::open(Arc::clone(&self.context), id, files, options, journal)?;
         if let Some(mut label) = self.read_label(id) {
-            opened.log.recall_label(&label.text);
-            let is_readable = self.vault().is_some() && Label::is_plain(self.disk(), &dir);
-            if label.is_disowned || is_readable {
+            opened.log.restore_label(&label.text);
+            let must_encrypt = self.vault().is_some() && Label::is_plain(self.disk(), &dir);
+            if label.is_disowned || must_encrypt {
                 // The owner opened a disowned stream after all, or the store is encrypted now.
                 label.is_disowned = false;
                 label.write(self.disk(), self.vault(), &dir, true)?;
@@ -415,12 +418,12 @@ impl Store {
     }
 
     /// Records that a group may have journal entries.
-    pub(crate) fn note_used(&self, id: GroupId) {
+    pub(crate) fn mark_used(&self, id: GroupId) {
         self.used.lock().insert(id);
     }
 
     /// Records that a group is opened. Its journal entries are handed out once.
-    pub(crate) fn note_opened(&self, id: GroupId) -> io::Result<()> {
+    pub(crate) fn mark_opened(&self, id: GroupId) -> io::Result<()> {
         if self.opened.lock().insert(id) {
             return Ok(());
         }
@@ -434,7 +437,7 @@ impl Store {
     /// # Errors
     /// As [`Store::open_stream`].
     pub fn group(&self, id: GroupId) -> io::Result<Log> {
-        self.note_opened(id)?;
+        self.mark_opened(id)?;
         let newest = self.open_group(id)?;
         let entries = self.recovered.lock().remove(&id).unwrap_or_default();
         Ok(self.new_group(id, newest, entries))
@@ -450,16 +453,21 @@ impl Store {
         make_dir(self.context.disk.as_ref(), &dir)?;
         let disk = self.context.disk.as_ref();
         let vault = self.context.pool.vault.as_deref();
-        let (newest, plain) = read_group(disk, vault, &dir, &mut |path| {
+        let (newest, plain) = read_group_checkpoint(disk, vault, &dir, &mut |path| {
             self.context.damage.quarantine(disk, path);
         })?;
         if let Some((applied, state)) = newest.as_ref().filter(|_| plain && vault.is_some()) {
-            write_group(&self.context, &dir, *applied, state)?;
+            write_group_checkpoint(&self.context, &dir, *applied, state)?;
         }
         Ok(newest)
     }
 
-    fn new_group(&self, id: GroupId, checkpoint: Option<(LogIndex, Bytes)>, entries: Vec<Waiting>) -> Log {
+    fn new_group(
+        &self,
+        id: GroupId,
+        checkpoint: Option<(LogIndex, Bytes)>,
+        entries: Vec<RecoveredEntry>,
+    ) -> Log {
         Log::new(&self.context, id, self.group_dir(id), checkpoint, entries)
     }
 
@@ -474,7 +482,7 @@ impl Store {
             self.context.journal.release(id, None);
         }
         for stray in self.strays(known)? {
-            self.set_aside(&stray, "this stream is not in the catalog")?;
+            self.quarantine(&stray, "this stream is not in the catalog")?;
         }
         Ok(())
     }
@@ -519,22 +527,22 @@ impl Store {
 
     /// Marks the first `count` reports of [`Self::damage`] as repaired, because other servers have supplied the lost
     /// data. No damaged messages may remain.
-    pub fn heal(&self, count: usize) {
-        self.context.damage.heal(count);
+    pub fn mark_repaired(&self, count: usize) {
+        self.context.damage.mark_repaired(count);
     }
 
     /// Takes the warnings since the last call: failed operations that are being retried.
     #[must_use]
-    pub fn take_troubles(&self) -> Vec<String> {
-        let mut troubles = self.context.journal.take_troubles();
-        troubles.extend(self.context.damage.take_troubles());
-        troubles
+    pub fn take_warnings(&self) -> Vec<String> {
+        let mut warnings = self.context.journal.take_warnings();
+        warnings.extend(self.context.damage.take_warnings());
+        warnings
     }
 
     /// Takes the notices of harmless events since the last call.
     #[must_use]
-    pub fn take_remarks(&self) -> Vec<String> {
-        self.context.damage.take_remarks()
+    pub fn take_notices(&self) -> Vec<String> {
+        self.context.damage.take_notices()
     }
 
     /// Statistics of the journal.
@@ -552,7 +560,7 @@ impl Store {
     /// Statistics of background work.
     #[must_use]
     pub fn stats(&self) -> StoreStats {
-        self.context.figures.stats()
+        self.context.counters.stats()
     }
 
     /// Use of [`StoreOptions::memory_bytes_max`].
@@ -570,11 +578,11 @@ impl Store {
 
     /// Returns the streams that should run their upkeep soon, regardless of their own schedule.
     #[must_use]
-    pub fn calls(&self) -> Calls {
+    pub fn upkeep_request(&self) -> UpkeepRequest {
         if self.context.journal.is_full() || self.context.memory.is_over() {
-            return Calls::All;
+            return UpkeepRequest::All;
         }
-        Calls::Of(self.context.journal.pinning())
+        UpkeepRequest::Of(self.context.journal.pinning())
     }
 
     /// Flushes and stops all threads. Later appends are refused. Slow checkpoints are skipped: the next start replays

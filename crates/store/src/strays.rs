@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::damage::ASIDE;
+use crate::damage::QUARANTINE_SUFFIX;
 use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
 use crate::label::Label;
-use crate::log::{Checkpoint, read_loose, segments_in};
-use crate::segment::pool::Pool;
+use crate::log::{Checkpoint, scan_segment_file, segments_in};
+use crate::segment::pool::SegmentContext;
 use crate::store::Store;
 
 /// Suffix of a stray stream's quarantined folder.
-pub(crate) const UNNAMED: &str = ".unnamed";
+pub(crate) const STRAY_SUFFIX: &str = ".unnamed";
 
 /// A stored stream that the owner does not know.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Store {
     ///
     /// # Errors
     /// On an I/O error.
-    pub fn set_aside(&self, stray: &Stray, why: &str) -> io::Result<Option<PathBuf>> {
+    pub fn quarantine(&self, stray: &Stray, why: &str) -> io::Result<Option<PathBuf>> {
         let dir = self.stream_dir(stray.id);
         let is_empty = stray.messages == 0
             && stray.checkpoint.is_none()
@@ -97,30 +97,30 @@ impl Store {
                 .disk()
                 .list(&dir)?
                 .iter()
-                .any(|name| name.starts_with("CHECKPOINT") || name.ends_with(ASIDE));
+                .any(|name| name.starts_with("CHECKPOINT") || name.ends_with(QUARANTINE_SUFFIX));
         if is_empty {
             self.remove_stray(stray.id)?;
             return Ok(None);
         }
         self.release_stray(stray.id);
-        let aside = self.free_name(&dir)?;
-        self.disk().rename(&dir, &aside)?;
+        let target = self.free_name(&dir)?;
+        self.disk().rename(&dir, &target)?;
         self.disk().sync_dir(&self.streams_dir())?;
         self.report(format!(
             "{}: {why}; {} messages are kept in {}: fsck --export exports them, and the next start checks the folder again if you restore its old name",
             dir.display(),
             stray.messages,
-            aside.display()
+            target.display()
         ));
-        Ok(Some(aside))
+        Ok(Some(target))
     }
 
     /// Returns an unused name for a quarantined folder, since one with the same id may exist.
     fn free_name(&self, dir: &Path) -> io::Result<PathBuf> {
         let taken = self.disk().list(&self.streams_dir())?;
         let stem = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let names = std::iter::once(format!("{stem}{UNNAMED}"))
-            .chain((2..).map(|n: u64| format!("{stem}{UNNAMED}-{n}")));
+        let names = std::iter::once(format!("{stem}{STRAY_SUFFIX}"))
+            .chain((2..).map(|n: u64| format!("{stem}{STRAY_SUFFIX}-{n}")));
         let free = names.into_iter().find(|name| !taken.contains(name));
         Ok(dir.with_file_name(free.unwrap_or(stem)))
     }
@@ -140,7 +140,12 @@ impl Store {
 }
 
 /// Describes the content of folder `dir` of the stream `id`.
-pub(crate) fn describe(disk: &dyn Disk, pool: &Arc<Pool>, dir: &Path, id: GroupId) -> io::Result<Stray> {
+pub(crate) fn describe(
+    disk: &dyn Disk,
+    pool: &Arc<SegmentContext>,
+    dir: &Path,
+    id: GroupId,
+) -> io::Result<Stray> {
     let vault = pool.vault.as_deref();
     let label = Label::read(disk, vault, dir).unwrap_or_default().text;
     // An unreadable stream is not adopted, but quarantined unchanged.
@@ -149,7 +154,7 @@ pub(crate) fn describe(disk: &dyn Disk, pool: &Arc<Pool>, dir: &Path, id: GroupI
         .and_then(|copies| copies.newest);
     let messages = match &newest {
         Some(checkpoint) => checkpoint.msgs,
-        None => count_loose(disk, pool, dir)?,
+        None => count_segment_messages(disk, pool, dir)?,
     };
     let label = match &newest {
         Some(checkpoint) if label.is_empty() => checkpoint.label.clone(),
@@ -164,8 +169,8 @@ pub(crate) fn describe(disk: &dyn Disk, pool: &Arc<Pool>, dir: &Path, id: GroupI
 }
 
 /// Number of messages in the segments of `dir`; unreadable segments are skipped.
-fn count_loose(disk: &dyn Disk, pool: &Arc<Pool>, dir: &Path) -> io::Result<u64> {
+fn count_segment_messages(disk: &dyn Disk, pool: &Arc<SegmentContext>, dir: &Path) -> io::Result<u64> {
     let found = segments_in(disk, dir)?.into_iter();
-    let read = found.filter_map(|segment| read_loose(disk, pool, dir, segment).ok());
+    let read = found.filter_map(|segment| scan_segment_file(disk, pool, dir, segment).ok());
     Ok(read.map(|segment| segment.live() as u64).sum())
 }

@@ -11,7 +11,7 @@ use crate::batch::Committed;
 use crate::ids::{LogIndex, Seq};
 use crate::log::Snapshot;
 use crate::record::Message;
-use crate::segment::cursor::Passing;
+use crate::segment::cursor::MessageRef;
 use crate::subjects::SubjectState;
 use crate::worker::Wake;
 
@@ -94,9 +94,9 @@ pub trait Removed {
 
 /// Ignores removed messages.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Unheard;
+pub struct IgnoreRemoved;
 
-impl Removed for Unheard {
+impl Removed for IgnoreRemoved {
     fn removed(&mut self, _seq: Seq, _subject: &[u8]) {}
 
     fn listens(&self) -> bool {
@@ -172,7 +172,7 @@ pub trait MsgStore: Send + Debug {
     fn next(&self, filter: &FilterSet, from: Seq) -> Option<Message>;
     /// Calls `each` with the messages from `from` on that match `filter`, in order, until it breaks. Much cheaper than
     /// repeated calls of [`MsgStore::next`].
-    fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(Passing<'_>) -> ControlFlow<()>);
+    fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>);
     /// Last message at or before `up_to` that matches `filter`.
     fn last_matching(&self, filter: &FilterSet, up_to: Seq) -> Option<Seq>;
     /// Like [`MsgStore::last_matching`], but faster if few subjects match and their messages are old.

@@ -45,7 +45,7 @@ struct Thread {
 #[derive(Debug)]
 pub(crate) struct Worker {
     thread: Arc<Thread>,
-    bell: Notifier,
+    notifier: Notifier,
 }
 
 impl Worker {
@@ -58,7 +58,7 @@ impl Worker {
         };
         Self {
             thread: Arc::new(thread),
-            bell: Notifier::default(),
+            notifier: Notifier::default(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Worker {
         };
         Ok(Self {
             thread: Arc::new(thread),
-            bell: Notifier::default(),
+            notifier: Notifier::default(),
         })
     }
 
@@ -85,23 +85,23 @@ impl Worker {
     pub(crate) fn for_stream(&self) -> Self {
         Self {
             thread: Arc::clone(&self.thread),
-            bell: Notifier::default(),
+            notifier: Notifier::default(),
         }
     }
 
     /// Registers `wake` to be called after every job submitted through this handle.
     pub(crate) fn wake_with(&self, wake: Wake) {
-        let _only_the_first = self.bell.0.set(wake);
+        let _already_set = self.notifier.0.set(wake);
     }
 
     /// Queues `job`.
     pub(crate) fn submit<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Outcome<T> {
         let slot = Arc::new(Mutex::new(None));
-        let (result, bell) = (Arc::clone(&slot), self.bell.clone());
+        let (result, notifier) = (Arc::clone(&slot), self.notifier.clone());
         let job: Job = Box::new(move || {
             let outcome = job();
             *result.lock() = Some(outcome);
-            if let Some(wake) = bell.0.get() {
+            if let Some(wake) = notifier.0.get() {
                 wake();
             }
         });
@@ -117,7 +117,7 @@ impl Worker {
     pub(crate) fn drain(&self) {
         let (sender, receiver) = mpsc::sync_channel::<()>(1);
         let _slot = self.submit(move || {
-            let _gone = sender.send(());
+            let _closed = sender.send(());
         });
         let _ended = receiver.recv();
     }

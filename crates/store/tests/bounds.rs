@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Limits, Log, MsgStore, NewRecord, OsDisk, Seq, Store, StoreOptions,
-    StreamOptions, SyncMode, TooMany, Unheard,
+    BatchBuilder, EntryBody, GroupId, IgnoreRemoved, Limits, Log, MsgStore, NewRecord, OsDisk, Seq, Store,
+    StoreOptions, StreamOptions, SyncMode, TooMany,
 };
 use natterjack_subject::{Filter, FilterSet};
 
@@ -60,7 +60,7 @@ impl World {
             max_per_subject: Some(HISTORY),
             ..Limits::default()
         };
-        log.set_limits(limits, &mut Unheard);
+        log.set_limits(limits, &mut IgnoreRemoved);
         Self {
             _folder: folder,
             store,
@@ -89,7 +89,8 @@ impl World {
             }
         }
         let body = EntryBody::Messages(builder.finish());
-        self.log.append(&commit(&self.group, body).unwrap(), &mut Unheard);
+        self.log
+            .append(&commit(&self.group, body).unwrap(), &mut IgnoreRemoved);
         self.now += 1_000_000;
         self.log.upkeep(self.now);
         self.store.flush();
@@ -160,7 +161,7 @@ fn histories_of_many_subjects_stay_within_the_budget() {
         let Some(last) = world.model.get_mut(&n).and_then(Vec::pop) else {
             continue;
         };
-        assert!(world.log.remove(Seq(last), false, &mut Unheard));
+        assert!(world.log.remove(Seq(last), false, &mut IgnoreRemoved));
     }
     world.check();
     let peak = world.peak;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Limits, Log, LogIndex, MemoryUse, MsgStore, NewRecord, Purge, Seq,
-    Store, StoreOptions, StreamOptions, SyncMode, Unheard,
+    BatchBuilder, EntryBody, GroupId, IgnoreRemoved, Limits, Log, LogIndex, MemoryUse, MsgStore, NewRecord,
+    Purge, Seq, Store, StoreOptions, StreamOptions, SyncMode,
 };
 use natterjack_subject::{Filter, FilterSet};
 use proptest::prelude::*;
@@ -105,7 +105,7 @@ impl World {
         let mut streams = Vec::new();
         for n in 0..STREAMS {
             let (group, mut log) = store.create_stream(id(n), &StreamOptions::default()).unwrap();
-            log.set_limits(limits(), &mut Unheard);
+            log.set_limits(limits(), &mut IgnoreRemoved);
             let (next, applied) = (0, LogIndex(0));
             streams.push(Stream {
                 group,
@@ -139,7 +139,7 @@ impl World {
         let body = EntryBody::Messages(builder.finish());
         let entry = commit(&stream.group, body).unwrap();
         stream.applied = entry.index;
-        stream.log.append(&entry, &mut Unheard);
+        stream.log.append(&entry, &mut IgnoreRemoved);
         self.check();
         // Like an owner, appends nothing more while the stream is behind.
         while self.streams[n].log.is_behind() {
@@ -178,9 +178,9 @@ impl World {
             let mut applied = group.checkpoint().map_or(LogIndex(0), |(index, _)| *index);
             for entry in group.replay() {
                 applied = entry.index;
-                log.append(&entry, &mut Unheard);
+                log.append(&entry, &mut IgnoreRemoved);
             }
-            log.set_limits(limits(), &mut Unheard);
+            log.set_limits(limits(), &mut IgnoreRemoved);
             self.streams.push(Stream {
                 group,
                 log,
@@ -214,7 +214,7 @@ impl World {
                 let log = &mut self.streams[n].log;
                 let first = log.state().first_seq.0;
                 for seq in first..first + count {
-                    log.remove(Seq(seq), false, &mut Unheard);
+                    log.remove(Seq(seq), false, &mut IgnoreRemoved);
                 }
             }
             Step::Purge(n, part) => {
@@ -222,7 +222,7 @@ impl World {
                     filter: Some(region(part)),
                     ..Purge::default()
                 };
-                self.streams[n].log.purge(&purge, &mut Unheard);
+                self.streams[n].log.purge(&purge, &mut IgnoreRemoved);
             }
             Step::Read(n, part) => self.read(n, part),
             Step::Checkpoint(n) => self.checkpoint(n),

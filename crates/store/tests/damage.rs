@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Cipher, Encryption, EntryBody, GroupId, Health, Key, LoadError, Log, MsgStore, NewRecord,
-    Seq, Store, StoreOptions, StreamOptions, Unheard,
+    BatchBuilder, Cipher, Encryption, EntryBody, GroupId, Health, IgnoreRemoved, Key, LoadError, Log,
+    MsgStore, NewRecord, Seq, Store, StoreOptions, StreamOptions,
 };
 
 use crate::commit::commit;
@@ -80,14 +80,14 @@ fn append(group: &Log, log: &mut dyn MsgStore, count: u64) {
     }
     log.append(
         &commit(group, EntryBody::Messages(builder.finish())).unwrap(),
-        &mut Unheard,
+        &mut IgnoreRemoved,
     );
 }
 
 /// A command of the tests: removes the message whose number it is.
 fn remove(group: &Log, log: &mut dyn MsgStore, seq: u8) {
     commit(group, EntryBody::Command(vec![seq].into())).unwrap();
-    log.remove(Seq(u64::from(seq)), false, &mut Unheard);
+    log.remove(Seq(u64::from(seq)), false, &mut IgnoreRemoved);
 }
 
 /// Segments sealed and not, a checkpoint, and entries behind it; or all in the journal.
@@ -131,8 +131,8 @@ fn read(disk: &SimDisk, coding: Coding) -> (Found, Health) {
     let (mut group, mut log) = store.open_stream(STREAM, &stream_options()).unwrap();
     for entry in group.replay() {
         match &entry.body {
-            EntryBody::Messages(_) => log.append(&entry, &mut Unheard),
-            EntryBody::Command(text) => drop(log.remove(Seq(u64::from(text[0])), false, &mut Unheard)),
+            EntryBody::Messages(_) => log.append(&entry, &mut IgnoreRemoved),
+            EntryBody::Command(text) => drop(log.remove(Seq(u64::from(text[0])), false, &mut IgnoreRemoved)),
         }
     }
     let (mut messages, mut lost) = (Messages::new(), Vec::new());

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use natterjack_store::disk::read_file;
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Committed, Disk, EntryBody, GroupId, Health, Log, MsgStore, NewRecord, OsDisk, Seq, Store,
-    StoreOptions, StreamOptions, Unheard,
+    BatchBuilder, Committed, Disk, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, NewRecord,
+    OsDisk, Seq, Store, StoreOptions, StreamOptions,
 };
 
 use crate::commit::commit;
@@ -136,10 +136,10 @@ impl World {
 
 fn apply(log: &mut dyn MsgStore, entry: &Committed) {
     match &entry.body {
-        EntryBody::Messages(_) => log.append(entry, &mut Unheard),
+        EntryBody::Messages(_) => log.append(entry, &mut IgnoreRemoved),
         EntryBody::Command(text) => {
             let seq = Seq(u64::from_le_bytes(text.as_ref().try_into().unwrap()));
-            log.remove(seq, true, &mut Unheard);
+            log.remove(seq, true, &mut IgnoreRemoved);
         }
     }
 }

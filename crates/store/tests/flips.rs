@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Cipher, Encryption, EntryBody, GroupId, Health, Key, LoadError, NewRecord, Seq, Store,
-    StoreOptions, StreamOptions, Unheard,
+    BatchBuilder, Cipher, Encryption, EntryBody, GroupId, Health, IgnoreRemoved, Key, LoadError, NewRecord,
+    Seq, Store, StoreOptions, StreamOptions,
 };
 use proptest::prelude::*;
 
@@ -73,7 +73,7 @@ fn make(coding: Coding, in_segments: bool) -> SimDisk {
         }));
         log.append(
             &commit(&group, EntryBody::Messages(builder.finish())).unwrap(),
-            &mut Unheard,
+            &mut IgnoreRemoved,
         );
     }
     if in_segments {
@@ -88,7 +88,9 @@ fn make(coding: Coding, in_segments: bool) -> SimDisk {
 fn look(disk: &SimDisk, coding: Coding) -> usize {
     let store = open(disk, coding);
     let (mut group, mut log) = store.open_stream(STREAM, &StreamOptions::default()).unwrap();
-    group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+    group
+        .replay()
+        .for_each(|entry| log.append(&entry, &mut IgnoreRemoved));
     let mut lost = 0;
     for (seq, n) in (1..).zip(0..SIZES.len()) {
         match log.load(Seq(seq)) {

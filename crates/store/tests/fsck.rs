@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Cipher, Disk, Encryption, EntryBody, GroupId, Key, NewRecord, Seq, Store, StoreOptions,
-    StreamOptions, Unheard, fsck,
+    BatchBuilder, Cipher, Disk, Encryption, EntryBody, GroupId, IgnoreRemoved, Key, NewRecord, Seq, Store,
+    StoreOptions, StreamOptions, fsck,
 };
 
 use crate::commit::commit;
@@ -49,7 +49,7 @@ fn make_with(encryption: Option<&Encryption>) -> SimDisk {
         }
         let body = EntryBody::Messages(builder.finish());
         let entry = commit(&group, body).unwrap();
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
         if first == 1 {
             log.checkpoint(entry.index, b"owner".as_slice().into());
             store.flush();
@@ -217,7 +217,10 @@ fn a_segment_that_was_set_aside_is_taken_back() {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let report = fsck::repair(&shared, Path::new(ROOT), encryption).unwrap();
         assert_eq!((report.lost, report.messages), (damaged.lost, damaged.messages));
-        assert!(report.repaired[0].contains("restored from quarantine"), "{report:?}");
+        assert!(
+            report.repaired[0].contains("restored from quarantine"),
+            "{report:?}"
+        );
         let again = check_with(&disk, encryption);
         assert_eq!((again.lost, again.aside.len()), (damaged.lost, 0), "{again:?}");
         let options = StoreOptions {
@@ -227,7 +230,7 @@ fn a_segment_that_was_set_aside_is_taken_back() {
         let store = Store::open(shared, Path::new(ROOT), &options).unwrap();
         let (mut group, mut log) = store.open_stream(GroupId(1), &StreamOptions::default()).unwrap();
         for entry in group.replay() {
-            log.append(&entry, &mut Unheard);
+            log.append(&entry, &mut IgnoreRemoved);
         }
         let loaded = (1..=21).filter(|seq| log.load(Seq(*seq)).is_ok());
         assert!(loaded.eq(readable.iter().copied()));

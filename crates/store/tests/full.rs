@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use natterjack_store::disk::sim::{Faults, SimDisk};
 use natterjack_store::{
-    AppendError, Batch, BatchBuilder, EntryBody, GroupId, Health, Log, MsgStore, NewRecord, Purge, Seq,
-    Store, StoreOptions, StreamOptions, Unheard,
+    AppendError, Batch, BatchBuilder, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, NewRecord,
+    Purge, Seq, Store, StoreOptions, StreamOptions,
 };
 
 use crate::commit::commit;
@@ -75,7 +75,7 @@ impl Stream {
     fn publish(&mut self) -> Result<(), AppendError> {
         let batch = one(self.log.state().last_seq.next());
         let entry = commit(&self.group, EntryBody::Messages(batch))?;
-        self.log.append(&entry, &mut Unheard);
+        self.log.append(&entry, &mut IgnoreRemoved);
         Ok(())
     }
 
@@ -147,7 +147,7 @@ fn a_purge_on_a_full_disk_makes_room() {
         assert!(count > 20, "{count}");
         let purge = EntryBody::Command(b"purge".as_slice().into());
         assert!(commit(&stream.group, purge).is_ok());
-        stream.log.purge(&Purge::default(), &mut Unheard);
+        stream.log.purge(&Purge::default(), &mut IgnoreRemoved);
         stream.resume();
         assert_eq!(stream.log.state().msgs, 1);
     }
@@ -169,7 +169,7 @@ fn the_journal_itself_gives_way_on_a_small_disk() {
         stream.fill();
         let purge = EntryBody::Command(b"purge".as_slice().into());
         assert!(commit(&stream.group, purge).is_ok());
-        stream.log.purge(&Purge::default(), &mut Unheard);
+        stream.log.purge(&Purge::default(), &mut IgnoreRemoved);
         stream.resume();
         for _ in 0..500 {
             stream.publish().unwrap();
@@ -249,7 +249,7 @@ fn a_stream_without_anything_to_free_leaves_the_reserve_to_one_that_was_purged()
         .collect();
     let publish = |(group, log): &mut (Log, Box<dyn MsgStore>)| -> Result<(), AppendError> {
         let entry = commit(group, EntryBody::Messages(one(log.state().last_seq.next())))?;
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
         Ok(())
     };
     let mut now_ns = 1;
@@ -276,7 +276,7 @@ fn a_stream_without_anything_to_free_leaves_the_reserve_to_one_that_was_purged()
             up_to: Some(half),
             ..Purge::default()
         },
-        &mut Unheard,
+        &mut IgnoreRemoved,
     );
     let deadline = Instant::now() + Duration::from_secs(5);
     while publish(&mut streams[0]).is_err() {

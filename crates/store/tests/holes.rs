@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Health, LogIndex, MsgStore, NewRecord, OsDisk, Seq, Store,
-    StoreOptions, StreamOptions, SyncMode, Unheard,
+    BatchBuilder, EntryBody, GroupId, Health, IgnoreRemoved, LogIndex, MsgStore, NewRecord, OsDisk, Seq,
+    Store, StoreOptions, StreamOptions, SyncMode,
 };
 use natterjack_subject::FilterSet;
 
@@ -81,12 +81,12 @@ fn more_than_a_million_holes_take_a_bit_each() {
             }));
         }
         let body = EntryBody::Messages(builder.finish());
-        log.append(&commit(&group, body).unwrap(), &mut Unheard);
+        log.append(&commit(&group, body).unwrap(), &mut IgnoreRemoved);
     }
     tend(&store, log.as_mut(), &mut round, group.last_index());
     let before = log.memory_bytes();
     for seq in (1..=MESSAGES).filter(|seq| !seq.is_multiple_of(LEFT)) {
-        assert!(log.remove(Seq(seq), false, &mut Unheard));
+        assert!(log.remove(Seq(seq), false, &mut IgnoreRemoved));
     }
     check(log.as_mut());
     let taken = log.memory_bytes().saturating_sub(before);

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Disk, EntryBody, GroupId, Health, NewRecord, Seq, Store, StoreOptions, StreamOptions,
-    Unheard, fsck,
+    BatchBuilder, Disk, EntryBody, GroupId, Health, IgnoreRemoved, NewRecord, Seq, Store, StoreOptions,
+    StreamOptions, fsck,
 };
 
 use crate::commit::commit;
@@ -55,7 +55,7 @@ fn make(drained: bool) -> SimDisk {
             ..NewRecord::default()
         }));
         let entry = commit(&group, EntryBody::Messages(builder.finish())).unwrap();
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
     if drained {
         log.checkpoint(group.last_index(), b"".as_slice().into());
@@ -76,7 +76,7 @@ fn assert_all_is_there(disk: &SimDisk, place: &str) {
     let store = open(disk);
     let (mut group, mut log) = store.open_stream(STREAM, &StreamOptions::default()).unwrap();
     for entry in group.replay() {
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
     assert_eq!(log.state().last_seq, Seq(MESSAGES), "{place}");
     for seq in 1..=MESSAGES {

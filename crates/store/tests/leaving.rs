@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, Log, LogIndex, MsgStore, NewRecord, Seq, Storage,
-    Store, StoreOptions, StreamOptions, Unheard, accounted,
+    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, IgnoreRemoved, Log, LogIndex, MsgStore,
+    NewRecord, Seq, Storage, Store, StoreOptions, StreamOptions, accounted,
 };
 
 use crate::commit::commit;
@@ -52,7 +52,7 @@ fn messages() -> EntryBody {
 
 fn append(group: &Log, log: &mut dyn MsgStore) {
     let entry = commit(group, messages()).unwrap();
-    log.append(&entry, &mut Unheard);
+    log.append(&entry, &mut IgnoreRemoved);
 }
 
 /// Stores all messages in segments, and closes the store.
@@ -89,7 +89,7 @@ fn sizes_of_unreadable_messages_are_known() {
         let headers = if seq % 3 == 0 { 12 } else { 0 };
         let bytes = accounted(Storage::File, 3, headers, payload(seq).len());
         assert!(log.load(Seq(seq)).is_err(), "message {seq} cannot be read");
-        assert!(log.remove(Seq(seq), false, &mut Unheard));
+        assert!(log.remove(Seq(seq), false, &mut IgnoreRemoved));
         assert_eq!(log.state().bytes, before.bytes - bytes, "message {seq}");
     }
     store.shutdown();
@@ -116,7 +116,7 @@ fn a_replica_counts_right_again_once_damage_is_replaced() {
                 index,
                 body: messages(),
             },
-            &mut Unheard,
+            &mut IgnoreRemoved,
         );
         log.checkpoint(index, b"".as_slice().into());
         store.flush();
@@ -137,7 +137,7 @@ fn a_replica_counts_right_again_once_damage_is_replaced() {
         let mut have = damaged - 1;
         if is_removed {
             // Nobody knows what it counted for: limits may take too much from now on.
-            assert!(log.remove(Seq(damaged), false, &mut Unheard));
+            assert!(log.remove(Seq(damaged), false, &mut IgnoreRemoved));
             assert_eq!(log.lost(1), [Seq(0)]);
             have = 0;
         }
@@ -156,7 +156,7 @@ fn a_truncated_replica_needs_a_checkpoint_at_the_same_index() {
     let store = open(&disk);
     let (_member, mut log) = store.create_member_stream(STREAM, &options()).unwrap();
     let (index, body) = (LogIndex(1), messages());
-    log.append(&Committed { index, body }, &mut Unheard);
+    log.append(&Committed { index, body }, &mut IgnoreRemoved);
     // The first checkpoint begins before the truncation.
     log.checkpoint(index, b"".as_slice().into());
     store.flush();

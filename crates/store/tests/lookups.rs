@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Log, MsgStore, NewRecord, OsDisk, Seq, Store, StoreOptions,
-    StreamOptions, SyncMode, Unheard,
+    BatchBuilder, EntryBody, GroupId, IgnoreRemoved, Log, MsgStore, NewRecord, OsDisk, Seq, Store,
+    StoreOptions, StreamOptions, SyncMode,
 };
 use natterjack_subject::{Filter, FilterSet};
 
@@ -55,11 +55,11 @@ fn batch(first: u64) -> EntryBody {
 fn fill(store: &Store, group: &Log, log: &mut dyn MsgStore) {
     for first in (1..=MESSAGES).step_by(usize::try_from(BATCH).unwrap()) {
         let body = batch(first);
-        log.append(&commit(group, body).unwrap(), &mut Unheard);
+        log.append(&commit(group, body).unwrap(), &mut IgnoreRemoved);
         log.upkeep(1);
     }
     for seq in (GONE..=MESSAGES).step_by(usize::try_from(GONE).unwrap()) {
-        assert!(log.remove(Seq(seq), false, &mut Unheard));
+        assert!(log.remove(Seq(seq), false, &mut IgnoreRemoved));
     }
     // Idle long enough for all of it to go to segments, and a full one to be sealed.
     for now in [2, 3, 4] {

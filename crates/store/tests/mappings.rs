@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use natterjack_store::{
-    Disk, DiskFile, EntryBody, GroupId, Health, OsDisk, Seq, Store, StoreOptions, StreamOptions, Unheard,
+    Disk, DiskFile, EntryBody, GroupId, Health, IgnoreRemoved, OsDisk, Seq, Store, StoreOptions,
+    StreamOptions,
 };
 
 use crate::commit::{batch, commit};
@@ -107,7 +108,7 @@ fn check(compress: bool) {
             EntryBody::Messages(batch(Seq(seq), &seq.to_le_bytes().repeat(200))),
         )
         .unwrap();
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
         if seq % 50 == 0 {
             log.checkpoint(group.last_index(), Vec::new().into());
             store.flush();
@@ -117,7 +118,7 @@ fn check(compress: bool) {
         }
     }
     assert_eq!(
-        store.take_troubles(),
+        store.take_warnings(),
         Vec::<String>::new(),
         "every segment is written"
     );
@@ -135,7 +136,7 @@ fn check(compress: bool) {
     let store = open();
     let (mut group, mut log) = store.open_stream(GroupId(1), &options).unwrap();
     for entry in group.replay() {
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
     all_there(log.as_ref());
     assert_eq!((log.state().msgs, store.health()), (COUNT, Health::Ok));

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use natterjack_store::{
-    AppendError, BatchBuilder, EntryBody, GroupId, Health, Log, MsgStore, NewRecord, OsDisk, Seq, Store,
-    StoreOptions, StreamOptions, Unheard,
+    AppendError, BatchBuilder, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, NewRecord, OsDisk,
+    Seq, Store, StoreOptions, StreamOptions,
 };
 
 use crate::commit::commit;
@@ -53,7 +53,7 @@ fn append(group: &Log, log: &mut dyn MsgStore, first: u64, end: u64) {
         }));
         log.append(
             &commit(group, EntryBody::Messages(builder.finish())).unwrap(),
-            &mut Unheard,
+            &mut IgnoreRemoved,
         );
     }
 }
@@ -119,7 +119,9 @@ fn look(folder: &Path) -> std::io::Result<(u64, u64, Health)> {
             return Err(error);
         }
     };
-    group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+    group
+        .replay()
+        .for_each(|entry| log.append(&entry, &mut IgnoreRemoved));
     store.retain(&[LIST, STREAM])?;
     let is_there = |seq: &u64| {
         let found = log.load(Seq(*seq));
@@ -171,9 +173,11 @@ fn a_rewritten_segment_is_not_removed_with_leftovers() {
     }
     let store = open(folder.path()).unwrap();
     let (mut group, mut log) = store.open_stream(STREAM, &stream_options()).unwrap();
-    group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+    group
+        .replay()
+        .for_each(|entry| log.append(&entry, &mut IgnoreRemoved));
     for seq in 1..=3 {
-        log.remove(Seq(seq), false, &mut Unheard);
+        log.remove(Seq(seq), false, &mut IgnoreRemoved);
     }
     for round in 0..3 {
         for step in 0..3 {
@@ -233,7 +237,9 @@ fn a_short_segment_is_reported_only_while_messages_are_missing() {
         damage(first, Fate::Cut);
         let store = open(folder.path()).unwrap();
         let (mut group, mut log) = store.open_stream(STREAM, &stream_options()).unwrap();
-        group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+        group
+            .replay()
+            .for_each(|entry| log.append(&entry, &mut IgnoreRemoved));
         let reports = store.damage(0);
         assert!(
             reports.iter().any(|r| r.contains("the file is truncated to")),
@@ -247,7 +253,7 @@ fn a_short_segment_is_reported_only_while_messages_are_missing() {
             append(&group, log.as_mut(), lost[0].0, MESSAGES + 1);
         } else {
             for seq in lost {
-                assert!(log.remove(seq, false, &mut Unheard));
+                assert!(log.remove(seq, false, &mut IgnoreRemoved));
                 left -= 1;
             }
         }
@@ -299,7 +305,10 @@ fn a_stream_that_nothing_names_is_kept() {
     let Health::Damaged(reports) = store.health() else {
         panic!("nobody says so");
     };
-    assert!(reports[0].contains("this stream is not in the catalog"), "{reports:?}");
+    assert!(
+        reports[0].contains("this stream is not in the catalog"),
+        "{reports:?}"
+    );
     store.shutdown();
     assert!(!files(folder.path(), &["00000001.unnamed", ".dat"]).is_empty());
     // Under its old name it is found again.
@@ -396,7 +405,7 @@ fn nothing_is_appended_before_the_replay() {
     );
     // Also when only a part was.
     let first = group.replay().next().unwrap();
-    log.append(&first, &mut Unheard);
+    log.append(&first, &mut IgnoreRemoved);
     assert!(commit(&group, body.clone()).is_err());
     let again = store.open_stream(STREAM, &stream_options()).unwrap_err();
     assert_eq!(
@@ -408,7 +417,9 @@ fn nothing_is_appended_before_the_replay() {
     drop((group, log, store));
     let store = open(folder.path()).unwrap();
     let (mut group, mut log) = store.open_stream(STREAM, &stream_options()).unwrap();
-    group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+    group
+        .replay()
+        .for_each(|entry| log.append(&entry, &mut IgnoreRemoved));
     assert_eq!(log.state().msgs, MESSAGES);
     commit(&group, body).unwrap();
     store.shutdown();

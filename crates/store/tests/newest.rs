@@ -52,7 +52,7 @@ fn replicas() -> tempfile::TempDir {
         }
     }
     for log in &logs {
-        log.keep_vote(Bytes::from_static(b"vote"), Box::new(|told| told.unwrap()));
+        log.save_vote(Bytes::from_static(b"vote"), Box::new(|told| told.unwrap()));
     }
     store.shutdown();
     folder

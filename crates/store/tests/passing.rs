@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use natterjack_store::disk::sim::{Crash, Faults, SimDisk};
 use natterjack_store::{
-    Committed, EntryBody, GroupId, Health, Log, MsgStore, Seq, Store, StoreOptions, StreamOptions, Unheard,
+    Committed, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, Seq, Store, StoreOptions,
+    StreamOptions,
 };
 use rustix::io::Errno;
 
@@ -62,7 +63,7 @@ impl Stream {
     fn publish(&mut self) {
         let body = EntryBody::Messages(batch(self.log.state().last_seq.next(), &[7; 2000]));
         let entry = commit(&self.group, body).unwrap();
-        self.log.append(&entry, &mut Unheard);
+        self.log.append(&entry, &mut IgnoreRemoved);
     }
 
     /// The same for a message that need not be forced to disk by itself.
@@ -72,7 +73,7 @@ impl Stream {
         let done = Box::new(move |outcome| sender.send(outcome).unwrap());
         let index = self.group.append(body.clone(), true, done).unwrap();
         receiver.recv_timeout(LIMIT).unwrap().unwrap();
-        self.log.append(&Committed { index, body }, &mut Unheard);
+        self.log.append(&Committed { index, body }, &mut IgnoreRemoved);
     }
 }
 
@@ -81,7 +82,7 @@ fn survivors(disk: &SimDisk) -> u64 {
     let store = open(disk);
     let (mut group, mut log) = store.open_stream(GroupId(1), &StreamOptions::default()).unwrap();
     for entry in group.replay() {
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
     let state = log.state();
     assert_eq!(state.msgs, state.last_seq.0, "no gap");
@@ -162,7 +163,7 @@ fn writing_waits_for_a_free_descriptor() {
         freed.join().unwrap();
         drop(sender);
         assert_eq!(stream.store.health(), Health::Ok);
-        assert!(!stream.store.take_troubles().is_empty(), "who watches is told");
+        assert!(!stream.store.take_warnings().is_empty(), "who watches is told");
         let end = stream.disk.operations();
         assert_eq!(survivors(&stream.disk.crash(end, Crash::Lose)), 101);
         stream.store.shutdown();
@@ -186,7 +187,7 @@ fn a_segment_that_could_not_be_forced_out_is_written_again() {
         stream.log.checkpoint(applied, Vec::new().into());
         now_ns += 2_000_000_000;
         stream.log.upkeep(now_ns);
-        !stream.store.take_troubles().is_empty()
+        !stream.store.take_warnings().is_empty()
     });
     let end = stream.disk.operations();
     for seed in 0..20 {
@@ -196,7 +197,7 @@ fn a_segment_that_could_not_be_forced_out_is_written_again() {
     until("the store says so", || stream.store.health() == Health::Full);
     until("messages are taken", || {
         let body = EntryBody::Messages(batch(stream.log.state().last_seq.next(), &[7; 2000]));
-        let taken = commit(&stream.group, body).map(|entry| stream.log.append(&entry, &mut Unheard));
+        let taken = commit(&stream.group, body).map(|entry| stream.log.append(&entry, &mut IgnoreRemoved));
         taken.is_ok()
     });
     assert_eq!(stream.store.health(), Health::Ok);

@@ -14,8 +14,8 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
 
 use natterjack_store::{
-    AppendError, BatchBuilder, Committed, EntryBody, GroupId, Health, Log, MsgStore, NewRecord, OsDisk, Seq,
-    Store, StoreOptions, StreamOptions, Unheard,
+    AppendError, BatchBuilder, Committed, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore,
+    NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions,
 };
 
 const CYCLES: u64 = 20;
@@ -108,10 +108,10 @@ struct Run {
 
 fn apply(log: &mut dyn MsgStore, entry: &Committed) {
     match &entry.body {
-        EntryBody::Messages(_) => log.append(entry, &mut Unheard),
+        EntryBody::Messages(_) => log.append(entry, &mut IgnoreRemoved),
         EntryBody::Command(text) => {
             let seq = u64::from_le_bytes(text.as_ref().try_into().unwrap());
-            log.remove(Seq(seq), seq.is_multiple_of(3), &mut Unheard);
+            log.remove(Seq(seq), seq.is_multiple_of(3), &mut IgnoreRemoved);
         }
     }
 }

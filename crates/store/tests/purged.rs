@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Log, MsgStore, NewRecord, Purge, Removed, Seq, State, Storage, Store,
-    StoreOptions, StreamOptions, Unheard,
+    BatchBuilder, EntryBody, GroupId, IgnoreRemoved, Log, MsgStore, NewRecord, Purge, Removed, Seq, State,
+    Storage, Store, StoreOptions, StreamOptions,
 };
 use natterjack_subject::Filter;
 
@@ -47,7 +47,7 @@ fn append(group: &Log, log: &mut dyn MsgStore, batches: u64) {
             }));
         }
         let entry = commit(group, EntryBody::Messages(builder.finish())).unwrap();
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
 }
 
@@ -116,7 +116,7 @@ fn purged_messages_leave_no_bytes() {
             let mut told = Told(0);
             let (_, count, one_by_one) = purged(storage, settles, &mut told);
             assert_eq!((count, told.0), (22_000, 22_000));
-            let (disk, count, at_once) = purged(storage, settles, &mut Unheard);
+            let (disk, count, at_once) = purged(storage, settles, &mut IgnoreRemoved);
             assert_eq!(count, 22_000);
             assert_eq!(at_once, one_by_one, "{storage:?} {settles}");
             let segments = disk.files();

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, Disk, EntryBody, GroupId, Health, MsgStore, NewRecord, Seq, Store, StoreOptions,
-    StreamOptions, Unheard, fsck,
+    BatchBuilder, Disk, EntryBody, GroupId, Health, IgnoreRemoved, MsgStore, NewRecord, Seq, Store,
+    StoreOptions, StreamOptions, fsck,
 };
 
 use crate::commit::commit;
@@ -50,7 +50,7 @@ fn make() -> SimDisk {
         }));
     }
     let entry = commit(&group, EntryBody::Messages(builder.finish())).unwrap();
-    log.append(&entry, &mut Unheard);
+    log.append(&entry, &mut IgnoreRemoved);
     checkpoint(&store, log.as_mut(), 1);
     store.shutdown();
     disk
@@ -83,7 +83,7 @@ fn is_clean(disk: &SimDisk) -> bool {
 fn open_and_tend(disk: &SimDisk) -> Vec<String> {
     let store = open(disk);
     let (_group, mut log) = store.open_stream(STREAM, &options()).unwrap();
-    let remarks = store.take_remarks();
+    let remarks = store.take_notices();
     for seq in 1..=MESSAGES {
         assert_eq!(log.load(Seq(seq)).unwrap().payload(), [7; 400]);
     }

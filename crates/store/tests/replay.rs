@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Health, Log, MsgStore, NewRecord, OsDisk, Seq, Store, StoreOptions,
-    StreamOptions, SyncMode, Unheard,
+    BatchBuilder, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, NewRecord, OsDisk, Seq, Store,
+    StoreOptions, StreamOptions, SyncMode,
 };
 
 use crate::commit::commit;
@@ -76,7 +76,7 @@ fn replay_of_a_large_journal_uses_little_memory() {
     let (store, mut group, mut log) = open(folder.path());
     let mut peak = 0;
     for entry in group.replay() {
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
         peak = peak.max(log.memory_bytes());
     }
     assert_eq!(log.state().msgs, LARGE);
@@ -105,7 +105,7 @@ fn unreadable_entries_stop_writing_until_the_next_start() {
         put(path, &damaged);
     }
     for entry in group.replay() {
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
     assert_eq!(log.state().msgs, 0);
     assert!(
@@ -120,7 +120,7 @@ fn unreadable_entries_stop_writing_until_the_next_start() {
     }
     let (store, mut group, mut log) = open(folder.path());
     for entry in group.replay() {
-        log.append(&entry, &mut Unheard);
+        log.append(&entry, &mut IgnoreRemoved);
     }
     assert_eq!((log.state().msgs, store.health()), (MESSAGES, Health::Ok));
     store.shutdown();

@@ -13,8 +13,8 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use natterjack_store::{
-    BatchBuilder, Committed, Encryption, EntryBody, GroupId, Health, Key, LogBody, LogId, LogIndex,
-    LogRecord, NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions, Unheard,
+    BatchBuilder, Committed, Encryption, EntryBody, GroupId, Health, IgnoreRemoved, Key, LogBody, LogId,
+    LogIndex, LogRecord, NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions,
 };
 
 const STREAM: GroupId = GroupId(2);
@@ -100,13 +100,13 @@ fn leave_replicas() {
                 && n <= SAVED
             {
                 let index = record.at.index;
-                messages.append(&Committed { index, body }, &mut Unheard);
+                messages.append(&Committed { index, body }, &mut IgnoreRemoved);
             }
         }
         messages.checkpoint(LogIndex(SAVED), Bytes::from_static(b"state"));
         store.flush();
         log.purge(record(PURGED).at);
-        log.keep_vote(Bytes::from_static(b"vote"), Box::new(|told| told.unwrap()));
+        log.save_vote(Bytes::from_static(b"vote"), Box::new(|told| told.unwrap()));
         store.flush();
         copy(folder.path(), &kept().join(kind));
         store.shutdown();
@@ -157,7 +157,7 @@ fn segments_of_a_sole_replica_outlive_its_journal_and_checkpoints() {
             .unwrap(),
     );
     let aside = store
-        .set_aside(&store.stray(STREAM).unwrap(), "it starts empty")
+        .quarantine(&store.stray(STREAM).unwrap(), "it starts empty")
         .unwrap();
     let files = names(&aside.unwrap());
     assert!(

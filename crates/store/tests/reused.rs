@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, EntryBody, GroupId, Health, Log, LogIndex, MsgStore, NewRecord, Seq, Store, StoreOptions,
-    StreamOptions, Unheard,
+    BatchBuilder, EntryBody, GroupId, Health, IgnoreRemoved, Log, LogIndex, MsgStore, NewRecord, Seq, Store,
+    StoreOptions, StreamOptions,
 };
 
 use crate::commit::commit;
@@ -35,7 +35,7 @@ fn append(group: &Log, log: &mut dyn MsgStore, payload: &[u8]) {
         ..NewRecord::default()
     }));
     let entry = commit(group, EntryBody::Messages(builder.finish())).unwrap();
-    log.append(&entry, &mut Unheard);
+    log.append(&entry, &mut IgnoreRemoved);
 }
 
 /// A store whose process ended while it wrote messages of a stream that was not announced yet.
@@ -72,7 +72,7 @@ fn unannounced_streams_never_come_back() {
         let store = open(&after);
         let (mut group, mut log) = store.open_stream(number, &StreamOptions::default()).unwrap();
         for entry in group.replay() {
-            log.append(&entry, &mut Unheard);
+            log.append(&entry, &mut IgnoreRemoved);
         }
         assert_eq!(log.state().msgs, whole, "{half} before");
         for seq in 1..=whole {

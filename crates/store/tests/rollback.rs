@@ -121,7 +121,7 @@ fn an_old_newest_file_is_damage() {
     append(&store, &log, 2);
     let mut old = journal(&disk);
     old.retain(|(path, _)| path.extension().is_some_and(|end| end == "jnl"));
-    log.keep_vote(Bytes::from_static(b"vote"), Box::new(|told| told.unwrap()));
+    log.save_vote(Bytes::from_static(b"vote"), Box::new(|told| told.unwrap()));
     store.shutdown();
     put_back(&disk, &old);
     assert_noticed(&disk, "put back to an earlier state");
@@ -135,7 +135,7 @@ fn a_lost_file_with_only_a_newer_vote_is_damage() {
     // The first file keeps the replica's entries and its earlier vote.
     append(&store, &log, 2);
     append(&store, &busy, 25);
-    log.keep_vote(Bytes::from_static(b"newer vote"), Box::new(|told| told.unwrap()));
+    log.save_vote(Bytes::from_static(b"newer vote"), Box::new(|told| told.unwrap()));
     append(&store, &busy, 25);
     store.shutdown();
     let has_vote = |(_, content): &(PathBuf, Vec<u8>)| content.windows(10).any(|w| w == b"newer vote");

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, Cipher, Disk, Encryption, EntryBody, GroupId, Health, Key, Log, MsgStore, NewRecord, Seq,
-    Store, StoreOptions, StreamOptions, Unheard, fsck,
+    BatchBuilder, Cipher, Disk, Encryption, EntryBody, GroupId, Health, IgnoreRemoved, Key, Log, MsgStore,
+    NewRecord, Seq, Store, StoreOptions, StreamOptions, fsck,
 };
 
 use crate::commit::commit;
@@ -62,7 +62,7 @@ fn append(group: &Log, log: &mut dyn MsgStore, count: u64) {
         }));
     }
     let batch = EntryBody::Messages(builder.finish());
-    log.append(&commit(group, batch).unwrap(), &mut Unheard);
+    log.append(&commit(group, batch).unwrap(), &mut IgnoreRemoved);
 }
 
 /// All the store does with a stream: commands and messages, segments, indexes, rewriting, checkpoints; twice.
@@ -82,7 +82,7 @@ fn work(store: &Store, compress: bool) -> u64 {
         append(&group, log.as_mut(), 30);
         let last = log.state().last_seq.0;
         for seq in (last - 20..last).filter(|n| n % 3 > 0) {
-            log.remove(Seq(seq), round % 2 == 0, &mut Unheard);
+            log.remove(Seq(seq), round % 2 == 0, &mut IgnoreRemoved);
         }
         for _ in 0..3 {
             log.upkeep(round << 40);

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use natterjack_store::{
-    BatchBuilder, Cipher, Encryption, EntryBody, GroupId, Health, Key, LoadError, Log, LogIndex, MsgStore,
-    NewRecord, OsDisk, Purge, Seq, Snapshot, Storage, Store, StoreOptions, StreamOptions, Unheard,
+    BatchBuilder, Cipher, Encryption, EntryBody, GroupId, Health, IgnoreRemoved, Key, LoadError, Log,
+    LogIndex, MsgStore, NewRecord, OsDisk, Purge, Seq, Snapshot, Storage, Store, StoreOptions, StreamOptions,
 };
 use natterjack_subject::Filter;
 
@@ -85,7 +85,7 @@ impl World {
         };
         (0..6).for_each(|_| world.append(10));
         for seq in [3, 4, 40] {
-            world.log.remove(Seq(seq), false, &mut Unheard);
+            world.log.remove(Seq(seq), false, &mut IgnoreRemoved);
         }
         world.upkeep();
         world.append(5);
@@ -105,7 +105,7 @@ impl World {
             }));
         }
         let entry = commit(&self.group, EntryBody::Messages(builder.finish())).unwrap();
-        self.log.append(&entry, &mut Unheard);
+        self.log.append(&entry, &mut IgnoreRemoved);
     }
 
     /// Runs an owner's upkeep until there is nothing more to be done.
@@ -162,7 +162,7 @@ fn work(world: &mut World) {
     world.append(30);
     world.upkeep();
     for seq in (1..=60).filter(|n| n % 4 > 0) {
-        world.log.remove(Seq(seq), false, &mut Unheard);
+        world.log.remove(Seq(seq), false, &mut IgnoreRemoved);
     }
     world.upkeep();
     world.log.truncate(Seq(50));
@@ -172,9 +172,9 @@ fn work(world: &mut World) {
         filter: Some(Filter::parse(b"s.1").unwrap()),
         ..Purge::default()
     };
-    world.log.purge(&purge, &mut Unheard);
+    world.log.purge(&purge, &mut IgnoreRemoved);
     world.upkeep();
-    world.log.purge(&Purge::default(), &mut Unheard);
+    world.log.purge(&Purge::default(), &mut IgnoreRemoved);
     world.append(3);
     world.upkeep();
 }
@@ -218,7 +218,7 @@ fn erased_messages_leave_snapshots() {
         let snapshot = world.pin();
         let gone = [3, 4, 5, 30, 40, 64];
         for seq in [5, 30, 64] {
-            assert!(world.log.remove(Seq(seq), true, &mut Unheard));
+            assert!(world.log.remove(Seq(seq), true, &mut IgnoreRemoved));
             assert_eq!(snapshot.load(Seq(seq)), Err(LoadError::Deleted));
         }
         assert_eq!(contents(&snapshot), expected(1..=65, &gone), "{kept:?}");
@@ -236,7 +236,7 @@ fn erased_messages_leave_snapshots() {
         // Another message follows the ones that were taken back.
         world.log.truncate(Seq(60));
         world.append(5);
-        world.log.remove(Seq(62), true, &mut Unheard);
+        world.log.remove(Seq(62), true, &mut IgnoreRemoved);
         world.upkeep();
         assert_eq!(
             contents(&snapshot),
@@ -294,7 +294,7 @@ fn files_go_with_the_last_snapshot_that_reads_them() {
         let folder = world.folder.path().to_owned();
         let before = world.segments();
         let snapshots = [world.pin(), world.pin()];
-        world.log.purge(&Purge::default(), &mut Unheard);
+        world.log.purge(&Purge::default(), &mut IgnoreRemoved);
         world.upkeep();
         let after = world.segments();
         // The last one is still written to.

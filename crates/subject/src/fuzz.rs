@@ -25,7 +25,7 @@ pub fn fuzz_one(input: &[u8]) {
     if let (Ok(source), Ok(destination)) = (std::str::from_utf8(a), std::str::from_utf8(b))
         && let Ok(transform) = crate::transform::Transform::new(source, destination)
     {
-        let _kept = transform.apply(a, &mut || 1);
+        let _result = transform.apply(a, &mut || 1);
     }
 }
 
@@ -34,7 +34,7 @@ mod tests {
     use super::fuzz_one;
 
     #[test]
-    fn committed_corpus_holds() {
+    fn committed_corpus_passes() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
         let mut files = 0;
         for entry in std::fs::read_dir(folder).unwrap() {

@@ -45,7 +45,7 @@ impl Default for SubjectIndex {
     }
 }
 
-fn known(key: u32) -> Option<u32> {
+fn key_or_none(key: u32) -> Option<u32> {
     (key != NONE).then_some(key)
 }
 
@@ -90,8 +90,8 @@ impl SubjectIndex {
     pub fn overlapping(&self, subject: &[u8]) -> Option<u32> {
         let tokens: Vec<&[u8]> = tokens(subject).collect();
         let mut lowest = NONE;
-        let mut open = vec![(0, 0)];
-        while let Some((at, depth)) = open.pop() {
+        let mut stack = vec![(0, 0)];
+        while let Some((at, depth)) = stack.pop() {
             let node: &Node = &self.nodes[at as usize];
             // No key in this subtree is lower.
             if node.ends.min(node.longer) >= lowest {
@@ -107,13 +107,13 @@ impl SubjectIndex {
             }
             lowest = lowest.min(node.full);
             if token == PARTIAL {
-                open.extend(node.next.values().map(|next| (*next, depth + 1)));
+                stack.extend(node.next.values().map(|next| (*next, depth + 1)));
             } else {
                 let fits = [token, PARTIAL].into_iter().filter_map(|t| node.next.get(t));
-                open.extend(fits.map(|next| (*next, depth + 1)));
+                stack.extend(fits.map(|next| (*next, depth + 1)));
             }
         }
-        known(lowest)
+        key_or_none(lowest)
     }
 
     /// The lowest key, other than `except`, of a subject that matches everything that `subject` matches.
@@ -122,8 +122,8 @@ impl SubjectIndex {
         let other = |key: u32| if Some(key) == except { NONE } else { key };
         let tokens: smallvec::SmallVec<[&[u8]; 16]> = tokens(subject).collect();
         let mut lowest = NONE;
-        let mut open: smallvec::SmallVec<[(u32, usize); 16]> = smallvec::smallvec![(0, 0)];
-        while let Some((at, depth)) = open.pop() {
+        let mut stack: smallvec::SmallVec<[(u32, usize); 16]> = smallvec::smallvec![(0, 0)];
+        while let Some((at, depth)) = stack.pop() {
             let node = &self.nodes[at as usize];
             let Some(token) = tokens.get(depth).copied() else {
                 lowest = lowest.min(other(node.ends));
@@ -134,11 +134,11 @@ impl SubjectIndex {
                 continue;
             }
             if token != PARTIAL {
-                open.extend(node.next.get(token).map(|next| (*next, depth + 1)));
+                stack.extend(node.next.get(token).map(|next| (*next, depth + 1)));
             }
-            open.extend(node.next.get(PARTIAL).map(|next| (*next, depth + 1)));
+            stack.extend(node.next.get(PARTIAL).map(|next| (*next, depth + 1)));
         }
-        known(lowest)
+        key_or_none(lowest)
     }
 }
 
@@ -147,22 +147,22 @@ impl SubjectIndex {
 pub struct Overlaps {
     all: SubjectIndex,
     /// Subjects with `>`, which have no fixed length.
-    open: SubjectIndex,
+    open_ended: SubjectIndex,
     /// All other subjects, reversed and prefixed with their token count.
-    ends: SubjectIndex,
+    reversed: SubjectIndex,
     /// Whether `reversed` and `open_ended` are maintained.
-    has_ends: bool,
+    has_reversed: bool,
 }
 
 fn begins_with_wildcard(subject: &[u8]) -> bool {
     subject.starts_with(b"*.")
 }
 
-fn is_open(subject: &[u8]) -> bool {
+fn is_open_ended(subject: &[u8]) -> bool {
     tokens(subject).any(|token| token == FULL)
 }
 
-fn backwards(subject: &[u8]) -> Vec<u8> {
+fn reversed_subject(subject: &[u8]) -> Vec<u8> {
     let mut out = tokens(subject).count().to_string().into_bytes();
     for token in tokens(subject).rev() {
         out.push(SEPARATOR);
@@ -175,7 +175,7 @@ impl Overlaps {
     /// An empty index that will be queried with `subjects`.
     pub fn for_questions<'a>(subjects: impl IntoIterator<Item = &'a [u8]>) -> Self {
         Self {
-            has_ends: subjects.into_iter().any(begins_with_wildcard),
+            has_reversed: subjects.into_iter().any(begins_with_wildcard),
             ..Self::default()
         }
     }
@@ -183,25 +183,25 @@ impl Overlaps {
     /// Adds `subject` under `key`.
     pub fn insert(&mut self, subject: &[u8], key: u32) {
         self.all.insert(subject, key);
-        if !self.has_ends {
+        if !self.has_reversed {
             return;
         }
-        if is_open(subject) {
-            self.open.insert(subject, key);
+        if is_open_ended(subject) {
+            self.open_ended.insert(subject, key);
         } else {
-            self.ends.insert(&backwards(subject), key);
+            self.reversed.insert(&reversed_subject(subject), key);
         }
     }
 
     /// The lowest key of a subject that overlaps with `subject`.
     #[must_use]
     pub fn find(&self, subject: &[u8]) -> Option<u32> {
-        if !self.has_ends || !begins_with_wildcard(subject) || is_open(subject) {
+        if !self.has_reversed || !begins_with_wildcard(subject) || is_open_ended(subject) {
             return self.all.overlapping(subject);
         }
         let found = [
-            self.open.overlapping(subject),
-            self.ends.overlapping(&backwards(subject)),
+            self.open_ended.overlapping(subject),
+            self.reversed.overlapping(&reversed_subject(subject)),
         ];
         found.into_iter().flatten().min()
     }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_of_many_tokens_is_no_burden() {
+    fn very_long_subjects_are_indexed() {
         let long = "a.".repeat(20_000) + "a";
         let index = SubjectIndex::of([long.as_bytes()]);
         assert_eq!(index.overlapping(long.as_bytes()), Some(0));

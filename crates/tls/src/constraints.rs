@@ -57,8 +57,8 @@ pub(crate) fn check_issuers(
         check_issuer(intermediate, &path[..at])?;
     }
     // Certificates before version 3 have no extensions, so they cannot be marked as CAs.
-    let is_old = root.version().0 < X509Version::V3.0 && root.extensions().is_empty();
-    require(is_old || is_authority(root)?, Refusal::IssuerNotAuthority)?;
+    let is_before_v3 = root.version().0 < X509Version::V3.0 && root.extensions().is_empty();
+    require(is_before_v3 || is_authority(root)?, Refusal::IssuerNotAuthority)?;
     check_extensions(root)?;
     require(check_validity(root, now).is_ok(), Refusal::RootExpired)?;
     require(allows(root, purpose)?, Refusal::RootPurpose)?;
@@ -114,7 +114,7 @@ fn check_names(issuer: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> 
 /// Any policy is acceptable, so policies matter only under a critical `requireExplicitPolicy`. Then the whole path must
 /// share one. This is stricter than RFC 5280: mappings are refused, and `inhibitAnyPolicy` applies at once.
 fn check_policies(path: &[&X509Certificate<'_>]) -> Result<(), CertificateError> {
-    let (mut is_required, mut is_mapped, mut any_counts) = (false, false, true);
+    let (mut is_required, mut is_mapped, mut allows_any_policy) = (false, false, true);
     let mut policies: Vec<Vec<&[u8]>> = vec![Vec::new(); path.len()];
     for (below, (certificate, own)) in path.iter().zip(&mut policies).enumerate() {
         for extension in certificate.extensions() {
@@ -124,7 +124,7 @@ fn check_policies(path: &[&X509Certificate<'_>]) -> Result<(), CertificateError>
                     is_required |= skipped.is_some_and(|skipped| skipped as usize <= below);
                 }
                 ParsedExtension::PolicyMappings(_) => is_mapped = true,
-                ParsedExtension::InhibitAnyPolicy(_) => any_counts = false,
+                ParsedExtension::InhibitAnyPolicy(_) => allows_any_policy = false,
                 ParsedExtension::CertificatePolicies(all) => {
                     own.extend(all.iter().map(|one| one.policy_id.as_bytes()))
                 }
@@ -135,7 +135,7 @@ fn check_policies(path: &[&X509Certificate<'_>]) -> Result<(), CertificateError>
     let is_shared = |policy: &&[u8]| {
         let covers = |own: &&[u8]| {
             if *own == ANY_POLICY {
-                any_counts
+                allows_any_policy
             } else {
                 own == policy
             }

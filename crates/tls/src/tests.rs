@@ -96,19 +96,19 @@ fn text(error: impl Into<CertificateError>) -> String {
 }
 
 /// Verifies the `presented` chain as a client's and as a server's, and asserts that the results agree.
-fn verdict(trusted: &[&Certificate], shown: &[&Certificate]) -> Result<(), String> {
+fn verdict(trusted: &[&Certificate], presented: &[&Certificate]) -> Result<(), String> {
     let verifier = verifier(trusted);
-    let shown: Vec<_> = shown.iter().map(|one| one.der.clone()).collect();
+    let presented: Vec<_> = presented.iter().map(|one| one.der.clone()).collect();
     let name = ServerName::try_from(HOST).unwrap();
-    let client = verifier.verify_client_cert(&shown[0], &shown[1..], NOW);
-    let server = verifier.verify_server_cert(&shown[0], &shown[1..], &name, &[], NOW);
+    let client = verifier.verify_client_cert(&presented[0], &presented[1..], NOW);
+    let server = verifier.verify_server_cert(&presented[0], &presented[1..], &name, &[], NOW);
     let client = client.map(drop).map_err(|error| error.to_string());
     assert_eq!(client, server.map(drop).map_err(|error| error.to_string()));
     client
 }
 
 #[test]
-fn an_issuer_vouches_only_as_far_as_its_fields_allow() {
+fn issuer_constraints_are_enforced() {
     let cases: [(Edit, Option<Refusal>); 14] = [
         (plain, None),
         (|p| p.key_usages = vec![KeyUsagePurpose::KeyCertSign], None),
@@ -206,17 +206,17 @@ fn a_root_may_constrain_mail_addresses_beside_hosts() {
 }
 
 #[test]
-fn the_path_length_of_a_root_counts() {
+fn the_path_length_of_a_root_is_enforced() {
     let root = Certificate::authority("root", None, |p| {
         p.is_ca = IsCa::Ca(BasicConstraints::Constrained(1))
     });
     let first = Certificate::authority("first", Some(&root), plain);
     let second = Certificate::authority("second", Some(&first), plain);
-    let near = Certificate::peer(Some(&first), plain);
-    let far = Certificate::peer(Some(&second), plain);
-    assert_eq!(verdict(&[&root], &[&near, &first]), Ok(()));
+    let shallow = Certificate::peer(Some(&first), plain);
+    let deep = Certificate::peer(Some(&second), plain);
+    assert_eq!(verdict(&[&root], &[&shallow, &first]), Ok(()));
     assert_eq!(
-        verdict(&[&root], &[&far, &second, &first]),
+        verdict(&[&root], &[&deep, &second, &first]),
         Err(text(Refusal::PathTooLong))
     );
 }
@@ -282,22 +282,22 @@ fn one_good_chain_is_enough() {
     let other = Certificate::authority("other", None, plain);
     let cross_signed = renewed.reissue(Some(&other), plain);
     let useless = renewed.reissue(Some(&other), |p| p.key_usages = vec![KeyUsagePurpose::CrlSign]);
-    let shown = [useless.der, cross_signed.der.clone()];
-    let chain = verifier(&[&old, &other]).chain(&peer.der, &shown, Purpose::Client, NOW);
+    let presented = [useless.der, cross_signed.der.clone()];
+    let chain = verifier(&[&old, &other]).chain(&peer.der, &presented, Purpose::Client, NOW);
     assert_eq!(chain.unwrap(), [peer.der, cross_signed.der, other.der]);
 }
 
 #[test]
-fn a_namesake_of_an_authority_is_unknown_and_hides_no_cause() {
+fn a_ca_with_the_same_name_is_unknown_and_does_not_mask_errors() {
     let root = Certificate::authority("root", None, expired);
-    let namesake = Certificate::authority("root", None, plain);
+    let same_name = Certificate::authority("root", None, plain);
     let peer = Certificate::peer(Some(&root), plain);
     assert_eq!(
-        verdict(&[&namesake], &[&peer]),
+        verdict(&[&same_name], &[&peer]),
         Err(text(CertificateError::UnknownIssuer))
     );
     assert_eq!(
-        verdict(&[&namesake, &root], &[&peer]),
+        verdict(&[&same_name, &root], &[&peer]),
         Err(text(Refusal::RootExpired))
     );
 }
@@ -346,13 +346,13 @@ fn long_chains_are_accepted_up_to_a_bound() {
     }
     for (length, expected) in [(12, Ok(())), (100, Err(text(Refusal::TooComplex)))] {
         let peer = Certificate::peer(Some(&chain[length]), plain);
-        let shown: Vec<_> = [&peer].into_iter().chain(&chain[1..]).collect();
-        assert_eq!(verdict(&[&chain[0]], &shown), expected);
+        let presented: Vec<_> = [&peer].into_iter().chain(&chain[1..]).collect();
+        assert_eq!(verdict(&[&chain[0]], &presented), expected);
     }
 }
 
 #[test]
-fn a_peer_is_valid_unchanged_and_no_authority() {
+fn a_peer_must_be_valid_unmodified_and_not_a_ca() {
     let root = Certificate::authority("root", None, plain);
     let refusal = |edit| verdict(&[&root], &[&Certificate::peer(Some(&root), edit)]).unwrap_err();
     assert_eq!(refusal(expired), text(CertificateError::Expired));
@@ -416,7 +416,7 @@ fn policies_matter_only_where_one_is_required() {
 }
 
 #[test]
-fn unreadable_name_constraints_admit_nobody() {
+fn malformed_name_constraints_reject_everything() {
     let root = Certificate::authority("root", None, |p| critical(p, 30, &[0x30, 4, 0xa0, 2, 5, 0]));
     assert!(verdict(&[&root], &[&Certificate::peer(Some(&root), plain)]).is_err());
 }

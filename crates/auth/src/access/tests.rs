@@ -25,7 +25,7 @@ fn allows(party: Party, lists: &SubjectRules, action: Action, subject: &str) -> 
 }
 
 #[test]
-fn no_reply_prefix_passes_the_lists_of_a_link() {
+fn reply_prefixes_do_not_bypass_link_permissions() {
     for lists in [rules(&["tele.>"], &[]), rules(&[], &["$JS.>", "_R_.>"])] {
         for subject in ["$JS.ACK.S.c.1.1.1.1.0", "_R_.abc.def"] {
             for action in TRAFFIC {
@@ -39,7 +39,7 @@ fn no_reply_prefix_passes_the_lists_of_a_link() {
 }
 
 #[test]
-fn a_gateway_reply_is_judged_by_the_subject_behind_its_prefix() {
+fn a_gateway_reply_is_authorized_by_the_subject_after_its_prefix() {
     let prefix = "_GR_.F2cAWZ.SrYTpb.";
     for lists in [rules(&["open", "_GR_.>"], &[]), rules(&[], &["secret"])] {
         for action in MESSAGES {
@@ -74,13 +74,13 @@ fn a_gateway_reply_is_judged_by_the_subject_behind_its_prefix() {
 
 #[test]
 fn only_interest_in_loop_detection_and_gateway_replies_is_exempt() {
-    let nothing = rules(&[], &[">"]);
+    let deny_all = rules(&[], &[">"]);
     for subject in ["$LDS.x", "_GR_.>", "$GR.>"] {
         for action in TRAFFIC {
             let is_exempt = INTEREST.contains(action);
-            assert_eq!(allows(Party::Leaf, &nothing, *action, subject), is_exempt);
-            assert!(!allows(Party::Client, &nothing, *action, subject));
-            assert!(!allows(Party::Route, &nothing, *action, subject));
+            assert_eq!(allows(Party::Leaf, &deny_all, *action, subject), is_exempt);
+            assert!(!allows(Party::Client, &deny_all, *action, subject));
+            assert!(!allows(Party::Route, &deny_all, *action, subject));
         }
     }
 }

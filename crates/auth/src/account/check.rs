@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_subject::{collides, is_literal, is_subset, is_valid_publish, is_valid_subject};
 
-use super::export::allowing;
-use super::mapped::{forwarded, reversed, strict, with_places, with_wildcards};
+use super::export::find_export;
+use super::transform::{
+    inverse_transform, reversible_transform, service_transform, with_placeholders, with_wildcards,
+};
 use super::{Draft, Export, Import, Kind, Linked, Links, ServiceImport, StreamImport};
 
 /// Maximum number of (account, subject) pairs that cycle detection visits.
@@ -17,13 +19,13 @@ type Accounts = BTreeMap<String, Linked>;
 
 /// An import, as an edge of the graph that is searched for cycles.
 #[derive(Clone, Copy)]
-struct Step<'a> {
+struct ImportEdge<'a> {
     /// The exporting account.
     account: &'a str,
     /// The subject that may close the cycle.
     reached: &'a str,
     /// The subject with which the search continues.
-    onward: &'a str,
+    next_subject: &'a str,
 }
 
 impl Links {
@@ -93,12 +95,12 @@ fn add_export(accounts: &mut Accounts, owner: &str, export: &Export, errors: &mu
     let same = |other: &&mut Export| other.kind == export.kind && other.subject == export.subject;
     match linked.exports.iter_mut().find(same) {
         // Keep the accounts allowed earlier: repeating an export must not make it public.
-        Some(before) => {
+        Some(existing) => {
             if known.accounts.is_empty() && known.token_position == 0 {
-                known.token_position = before.token_position;
+                known.token_position = existing.token_position;
             }
-            known.accounts.splice(0..0, before.accounts.drain(..));
-            *before = known;
+            known.accounts.splice(0..0, existing.accounts.drain(..));
+            *existing = known;
         }
         None => linked.exports.push(known),
     }
@@ -112,14 +114,14 @@ fn add_import(accounts: &mut Accounts, owner: &str, import: &Import) -> Result<(
             import.account
         ));
     }
-    let failed = |why: String| format!("Error adding {name} import {subject:?}: {why}");
+    let failed = |reason: String| format!("Error adding {name} import {subject:?}: {reason}");
     match import.kind {
         Kind::Stream => {
-            let stream = stream(accounts, owner, import).map_err(failed)?;
+            let stream = resolve_stream_import(accounts, owner, import).map_err(failed)?;
             accounts.entry(owner.to_owned()).or_default().streams.push(stream);
         }
         Kind::Service => {
-            let service = service(accounts, owner, import).map_err(failed)?;
+            let service = resolve_service_import(accounts, owner, import).map_err(failed)?;
             accounts
                 .entry(owner.to_owned())
                 .or_default()
@@ -131,7 +133,7 @@ fn add_import(accounts: &mut Accounts, owner: &str, import: &Import) -> Result<(
 }
 
 /// The subject of a stream import in the importing account.
-fn local(import: &Import) -> Result<String, String> {
+fn local_subject(import: &Import) -> Result<String, String> {
     if import.prefix.is_empty() {
         let named = if import.to.is_empty() {
             &import.subject
@@ -147,27 +149,27 @@ fn local(import: &Import) -> Result<String, String> {
     Ok(format!("{}{dot}{}", import.prefix, import.subject))
 }
 
-fn stream(accounts: &Accounts, owner: &str, import: &Import) -> Result<StreamImport, String> {
-    let local = local(import)?;
+fn resolve_stream_import(accounts: &Accounts, owner: &str, import: &Import) -> Result<StreamImport, String> {
+    let local = local_subject(import)?;
     let (account, subject) = (&import.account, &import.subject);
     let exports = accounts.get(account).map_or(&[][..], |linked| &linked.exports);
-    if allowing(exports, Kind::Stream, owner, subject).is_none() {
+    if find_export(exports, Kind::Stream, owner, subject).is_none() {
         return Err("stream import not authorized".into());
     }
     for name in [&local, subject] {
         find_cycle(accounts, Kind::Stream, owner, account, name)?;
     }
-    let mut ways = None;
+    let mut transforms = None;
     if local != *subject && !is_literal(subject.as_bytes()) {
-        let there = strict(subject, &local).map_err(|why| {
+        let to_local = reversible_transform(subject, &local).map_err(|reason| {
             format!(
-                "failed to create mapping transform for stream import subject from {subject:?} to {local:?}: {why}"
+                "failed to create mapping transform for stream import subject from {subject:?} to {local:?}: {reason}"
             )
         })?;
-        ways = reversed(subject, &local).map(|back| (there, back));
+        transforms = inverse_transform(subject, &local).map(|to_exporter| (to_local, to_exporter));
     }
-    let taken = accounts.get(owner).map_or(&[][..], |linked| &linked.streams);
-    if taken
+    let existing = accounts.get(owner).map_or(&[][..], |linked| &linked.streams);
+    if existing
         .iter()
         .any(|other| other.account == *account && other.subject == *subject)
     {
@@ -176,17 +178,21 @@ fn stream(accounts: &Accounts, owner: &str, import: &Import) -> Result<StreamImp
     Ok(StreamImport {
         account: account.clone(),
         subject: subject.clone(),
-        local: if ways.is_some() {
+        local: if transforms.is_some() {
             with_wildcards(&local)
         } else {
             local
         },
         allow_trace: import.allow_trace,
-        ways,
+        transforms,
     })
 }
 
-fn service(accounts: &Accounts, owner: &str, import: &Import) -> Result<ServiceImport, String> {
+fn resolve_service_import(
+    accounts: &Accounts,
+    owner: &str,
+    import: &Import,
+) -> Result<ServiceImport, String> {
     let (account, subject) = (&import.account, &import.subject);
     let mut local = if import.to.is_empty() {
         subject.clone()
@@ -197,26 +203,26 @@ fn service(accounts: &Accounts, owner: &str, import: &Import) -> Result<ServiceI
         return Err(INVALID.into());
     }
     let exports = accounts.get(account).map_or(&[][..], |linked| &linked.exports);
-    let export = allowing(exports, Kind::Service, owner, subject)
+    let export = find_export(exports, Kind::Service, owner, subject)
         .ok_or("service import not authorized")?
         .clone();
     let has_wildcards = !is_literal(subject.as_bytes());
-    let heard = if has_wildcards {
+    let local_filter = if has_wildcards {
         with_wildcards(&local)
     } else {
         local.clone()
     };
-    find_cycle(accounts, Kind::Service, owner, account, &heard)?;
-    let mut way = None;
+    find_cycle(accounts, Kind::Service, owner, account, &local_filter)?;
+    let mut transform = None;
     if has_wildcards && local != *subject {
-        let failed = |why: String| {
+        let failed = |reason: String| {
             format!(
-                "failed to create mapping transform for service import subject from {local:?} to {subject:?}: {why}"
+                "failed to create mapping transform for service import subject from {local:?} to {subject:?}: {reason}"
             )
         };
-        strict(subject, &with_places(&local)).map_err(failed)?;
-        way = forwarded(subject, &local);
-        local = heard;
+        reversible_transform(subject, &with_placeholders(&local)).map_err(failed)?;
+        transform = service_transform(subject, &local);
+        local = local_filter;
     }
     Ok(ServiceImport {
         account: account.clone(),
@@ -228,7 +234,7 @@ fn service(accounts: &Accounts, owner: &str, import: &Import) -> Result<ServiceI
         threshold_ns: export.threshold_ns,
         latency: export.latency,
         allow_trace: export.allow_trace,
-        way,
+        transform,
     })
 }
 
@@ -241,30 +247,32 @@ fn find_cycle(
     subject: &str,
 ) -> Result<(), String> {
     let mut seen = BTreeSet::from([(account, subject)]);
-    let mut waiting = vec![(account, subject)];
-    while let Some((account, subject)) = waiting.pop() {
+    let mut stack = vec![(account, subject)];
+    while let Some((account, subject)) = stack.pop() {
         if seen.len() >= DEPTH_MAX {
             return Err("search cycle depth exhausted".into());
         }
-        let steps = accounts.get(account).map(|linked| steps(linked, kind, subject));
-        for step in steps.unwrap_or_default() {
-            if !collides(subject.as_bytes(), step.reached.as_bytes()) {
+        let edges = accounts
+            .get(account)
+            .map(|linked| import_edges(linked, kind, subject));
+        for edge in edges.unwrap_or_default() {
+            if !collides(subject.as_bytes(), edge.reached.as_bytes()) {
                 continue;
             }
-            if step.account == owner {
+            if edge.account == owner {
                 return Err("import forms a cycle".into());
             }
-            let narrows = is_subset(step.onward.as_bytes(), subject.as_bytes());
-            let next = (step.account, if narrows { step.onward } else { subject });
+            let narrows = is_subset(edge.next_subject.as_bytes(), subject.as_bytes());
+            let next = (edge.account, if narrows { edge.next_subject } else { subject });
             if seen.insert(next) {
-                waiting.push(next);
+                stack.push(next);
             }
         }
     }
     Ok(())
 }
 
-fn steps<'a>(linked: &'a Linked, kind: Kind, subject: &str) -> Vec<Step<'a>> {
+fn import_edges<'a>(linked: &'a Linked, kind: Kind, subject: &str) -> Vec<ImportEdge<'a>> {
     let covers =
         |export: &Export| export.kind == kind && is_subset(subject.as_bytes(), export.subject.as_bytes());
     match kind {
@@ -273,19 +281,19 @@ fn steps<'a>(linked: &'a Linked, kind: Kind, subject: &str) -> Vec<Step<'a>> {
         Kind::Stream => linked
             .streams
             .iter()
-            .map(|stream| Step {
+            .map(|stream| ImportEdge {
                 account: &stream.account,
                 reached: &stream.local,
-                onward: &stream.local,
+                next_subject: &stream.local,
             })
             .collect(),
         Kind::Service => linked
             .services
             .iter()
-            .map(|service| Step {
+            .map(|service| ImportEdge {
                 account: &service.account,
                 reached: &service.subject,
-                onward: &service.local,
+                next_subject: &service.local,
             })
             .collect(),
     }

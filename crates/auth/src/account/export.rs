@@ -107,7 +107,7 @@ impl Export {
 
 /// Finds the export that lets `account` import `subject`. An export of exactly that subject decides; otherwise any that
 /// covers it will do.
-pub(super) fn allowing<'a>(
+pub(super) fn find_export<'a>(
     exports: &'a [Export],
     kind: Kind,
     account: &str,
@@ -116,11 +116,11 @@ pub(super) fn allowing<'a>(
     if !is_valid_subject(subject.as_bytes()) {
         return None;
     }
-    let mut offered = exports.iter().filter(|export| export.kind == kind);
-    if let Some(same) = offered.clone().find(|export| export.subject == subject) {
+    let mut candidates = exports.iter().filter(|export| export.kind == kind);
+    if let Some(same) = candidates.clone().find(|export| export.subject == subject) {
         return Some(same).filter(|export| export.allows(account, subject));
     }
-    offered.find(|export| {
+    candidates.find(|export| {
         is_subset(subject.as_bytes(), export.subject.as_bytes()) && export.allows(account, subject)
     })
 }

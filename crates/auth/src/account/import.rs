@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use natterjack_subject::transform::Transform;
 
-use super::mapped::common;
+use super::transform::intersection;
 use super::{Kind, Latency, Responses};
 
 /// An import as configured, before validation.
@@ -62,7 +62,7 @@ pub struct StreamImport {
     /// Whether message traces continue into the importing account.
     pub allow_trace: bool,
     /// Transforms from the exporter's subject to the local one and back, if the subjects differ and have wildcards.
-    pub(super) ways: Option<(Transform, Transform)>,
+    pub(super) transforms: Option<(Transform, Transform)>,
 }
 
 impl StreamImport {
@@ -70,10 +70,10 @@ impl StreamImport {
     /// `None` if `filter` does not overlap the import.
     #[must_use]
     pub fn wanted(&self, filter: &[u8]) -> Option<Vec<u8>> {
-        let part = common(filter, self.local.as_bytes())?;
-        match &self.ways {
-            Some((_, back)) => back.apply(&part, &mut || 0),
-            None if self.local == self.subject => Some(part),
+        let overlap = intersection(filter, self.local.as_bytes())?;
+        match &self.transforms {
+            Some((_, to_exporter)) => to_exporter.apply(&overlap, &mut || 0),
+            None if self.local == self.subject => Some(overlap),
             None => Some(self.subject.as_bytes().to_vec()),
         }
     }
@@ -81,8 +81,8 @@ impl StreamImport {
     /// Translates the exporter's `subject` of a message into the importer's.
     #[must_use]
     pub fn local_subject<'a>(&'a self, subject: &'a [u8]) -> Cow<'a, [u8]> {
-        match &self.ways {
-            Some((there, _)) => match there.apply(subject, &mut || 0) {
+        match &self.transforms {
+            Some((to_local, _)) => match to_local.apply(subject, &mut || 0) {
                 Some(local) => local.into(),
                 None => subject.into(),
             },
@@ -115,7 +115,7 @@ pub struct ServiceImport {
     /// Whether message traces continue into the exporting account.
     pub allow_trace: bool,
     /// Transform from the local subject to the exporter's, if the subjects differ and have wildcards.
-    pub(super) way: Option<Transform>,
+    pub(super) transform: Option<Transform>,
 }
 
 impl ServiceImport {
@@ -132,16 +132,16 @@ impl ServiceImport {
             threshold_ns: 0,
             latency: None,
             allow_trace: false,
-            way: None,
+            transform: None,
         }
     }
 
     /// Translates the importer's `subject` of a request into the exporter's.
     #[must_use]
     pub fn target<'a>(&'a self, subject: &'a [u8]) -> Cow<'a, [u8]> {
-        match &self.way {
-            Some(way) => match way.apply(subject, &mut || 0) {
-                Some(there) => there.into(),
+        match &self.transform {
+            Some(transform) => match transform.apply(subject, &mut || 0) {
+                Some(mapped) => mapped.into(),
                 None => subject.into(),
             },
             None if self.local == self.subject => subject.into(),

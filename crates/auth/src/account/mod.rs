@@ -17,7 +17,7 @@
 mod check;
 mod export;
 mod import;
-mod mapped;
+mod transform;
 
 use std::collections::BTreeMap;
 

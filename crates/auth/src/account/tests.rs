@@ -25,12 +25,12 @@ fn allowed(export: &Export, accounts: &[&str], token_position: usize) -> Export 
 /// The tests of `natterjack-config` compare all error texts with nats-server's.
 #[test]
 fn only_exports_allow_imports() {
-    let (x, some) = (Export::stream("x"), Export::service("x.*"));
+    let (x, wildcard) = (Export::stream("x"), Export::service("x.*"));
     let stream = |subject: &str, to: &str| vec![Import::stream("A", subject, to)];
     let request = |subject: &str| vec![Import::service("A", subject, "")];
-    let denied = |exports: &[Export], imports: Vec<Import>, why: &str| {
+    let denied = |exports: &[Export], imports: Vec<Import>, reason: &str| {
         let text = check(exports.to_vec(), imports).unwrap_err();
-        assert!(text.ends_with(why), "{text}");
+        assert!(text.ends_with(reason), "{text}");
     };
     let unauthorized = "import not authorized";
     denied(&[], stream("x", ""), unauthorized);
@@ -43,12 +43,16 @@ fn only_exports_allow_imports() {
         stream("x", ""),
         unauthorized,
     );
-    denied(&[allowed(&some, &[], 2)], request("x.C"), unauthorized);
-    denied(&[allowed(&some, &[], 2)], request("x.*"), unauthorized);
-    denied(&[allowed(&some, &[], 1)], Vec::new(), "sublist: invalid subject");
+    denied(&[allowed(&wildcard, &[], 2)], request("x.C"), unauthorized);
+    denied(&[allowed(&wildcard, &[], 2)], request("x.*"), unauthorized);
+    denied(
+        &[allowed(&wildcard, &[], 1)],
+        Vec::new(),
+        "sublist: invalid subject",
+    );
     let unused = "not using all of the token wildcard(s) in y.$2";
     denied(&[Export::stream("x.*.*")], stream("x.*.*", "y.$2"), unused);
-    assert!(check(vec![allowed(&some, &["C"], 2)], request("x.B")).is_ok());
+    assert!(check(vec![allowed(&wildcard, &["C"], 2)], request("x.B")).is_ok());
     assert!(check(vec![allowed(&x, &["B"], 0)], stream("x", "")).is_ok());
 }
 
@@ -92,7 +96,7 @@ fn a_cycle_of_streams_is_found_by_their_exported_subjects() {
 }
 
 #[test]
-fn subscriptions_find_their_part_of_an_import() {
+fn subscriptions_are_translated_to_exporter_subjects() {
     let import = |subject: &str, to: &str, prefix: &str| {
         let import = Import {
             prefix: prefix.into(),
@@ -101,7 +105,7 @@ fn subscriptions_find_their_part_of_an_import() {
         let links = check(vec![Export::stream(">")], vec![import]).unwrap();
         links.of("B").unwrap().streams[0].clone()
     };
-    for (import, filter, wanted) in [
+    for (import, filter, expected) in [
         (import("s.*", "", "p"), "p.s.*", Some("s.*")),
         (import("s.*", "", "p"), "p.s.a", Some("s.a")),
         (import("s.*", "", "p"), ">", Some("s.*")),
@@ -115,7 +119,11 @@ fn subscriptions_find_their_part_of_an_import() {
         (import("t.*.*.*", "u.$2.$3.$1", ""), "u.b.*.a", Some("t.a.b.*")),
     ] {
         let found = import.wanted(filter.as_bytes());
-        assert_eq!(found.as_deref(), wanted.map(str::as_bytes), "{import:?} {filter}");
+        assert_eq!(
+            found.as_deref(),
+            expected.map(str::as_bytes),
+            "{import:?} {filter}"
+        );
     }
     assert_eq!(&*import("t.*.*", "u.$2.$1", "").local_subject(b"t.a.b"), b"u.b.a");
     assert_eq!(&*import("one", "uno", "").local_subject(b"one"), b"uno");
@@ -156,8 +164,8 @@ proptest! {
         let import = &links.of("B").unwrap().streams[0];
         let matches = |literal: &[u8], filter: &str| natterjack_subject::matches(literal, filter.as_bytes());
         let filter = if prefix.is_empty() { filter } else { format!("p.{filter}") };
-        let wanted = import.wanted(filter.as_bytes());
-        let is_carried = wanted.is_some_and(|wanted| natterjack_subject::matches(message.as_bytes(), &wanted));
+        let expected = import.wanted(filter.as_bytes());
+        let is_carried = expected.is_some_and(|expected| natterjack_subject::matches(message.as_bytes(), &expected));
         let is_imported = matches(message.as_bytes(), &imported);
         let local = import.local_subject(message.as_bytes());
         prop_assert_eq!(is_carried, is_imported && matches(&local, &filter));

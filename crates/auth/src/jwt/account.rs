@@ -280,16 +280,16 @@ impl Body for Activation {
     const ISSUERS: &'static str = "AO";
 }
 
-fn kind<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Kind>, D::Error> {
-    match String::deserialize(from)?.as_str() {
+fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Kind>, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
         "stream" => Ok(Some(Kind::Stream)),
         "service" => Ok(Some(Kind::Service)),
         other => Err(D::Error::custom(format!("unknown export type {other:?}"))),
     }
 }
 
-fn responses<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Responses>, D::Error> {
-    match String::deserialize(from)?.as_str() {
+fn responses<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Responses>, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
         "" => Ok(None),
         "Singleton" => Ok(Some(Responses::Single)),
         "Stream" => Ok(Some(Responses::Stream)),
@@ -301,8 +301,8 @@ fn responses<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Responses>, D:
 }
 
 /// Deserializes a percentage, or `headers` as 0.
-fn sampling<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
-    match Value::deserialize(from)? {
+fn sampling<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+    match Value::deserialize(deserializer)? {
         Value::String(text) if text.eq_ignore_ascii_case("headers") => Ok(0),
         value => value
             .as_u64()
@@ -313,8 +313,8 @@ fn sampling<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
 }
 
 /// Deserializes a scope's template. Omitted limits are unlimited.
-fn template<'de, D: Deserializer<'de>>(from: D) -> Result<UserClaims, D::Error> {
-    let mut map = Map::deserialize(from)?;
+fn template<'de, D: Deserializer<'de>>(deserializer: D) -> Result<UserClaims, D::Error> {
+    let mut map = Map::deserialize(deserializer)?;
     for name in ["subs", "data", "payload"] {
         map.entry(name).or_insert_with(|| (-1).into());
     }
@@ -323,9 +323,9 @@ fn template<'de, D: Deserializer<'de>>(from: D) -> Result<UserClaims, D::Error> 
 
 /// Deserializes a list of plain and scoped signing keys.
 fn signing_keys<'de, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<BTreeMap<String, Option<Arc<Scope>>>, D::Error> {
-    let keys = Vec::<Value>::deserialize(from)?;
+    let keys = Vec::<Value>::deserialize(deserializer)?;
     keys.into_iter()
         .filter(|key| key.is_string() || key.is_object())
         .map(|key| match key {

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::account::is_revoked;
-use super::login::{check, place_and_time, scoped};
+use super::login::{apply_scope, check, check_connection_limits};
 use super::rules::permissions;
 use super::token::{Body, Claims, decode};
 use super::trust::Tenant;
@@ -21,6 +21,9 @@ use super::{Expiry, Moment, Presented, Refusal, encode};
 use crate::authenticate::GLOBAL_ACCOUNT;
 use crate::nkey::{self, ServerKeys};
 use crate::{Identity, Permissions, Rule, User};
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{Home, Question, without_asking};
 
 /// Subject of the requests, in the service's account.
 pub const SUBJECT: &str = "$SYS.REQ.USER.AUTH";
@@ -77,10 +80,10 @@ impl Callout {
     /// Denies `identity` publishing callout requests, if it is in the service's account. As in nats-server, nothing is
     /// denied if `allowed_accounts` lists only other accounts.
     #[must_use]
-    pub fn kept_from_asking(&self, mut identity: Identity) -> Identity {
+    pub fn restrict_identity(&self, mut identity: Identity) -> Identity {
         let decides = self.allowed_accounts.is_empty() || self.allowed_accounts.contains(&self.account);
         if decides && identity.account == self.account {
-            identity.permissions = Some(Arc::new(without_asking(identity.permissions.as_deref())));
+            identity.permissions = Some(Arc::new(deny_callout_requests(identity.permissions.as_deref())));
         }
         identity
     }
@@ -88,7 +91,7 @@ impl Callout {
 
 /// Returns `permissions` with publishing callout requests denied. Only servers may send those.
 #[must_use]
-pub fn without_asking(permissions: Option<&Permissions>) -> Permissions {
+pub fn deny_callout_requests(permissions: Option<&Permissions>) -> Permissions {
     let mut permissions = permissions.cloned().unwrap_or_default();
     permissions.publish.deny.extend(Rule::parse(SUBJECT));
     permissions
@@ -96,7 +99,7 @@ pub fn without_asking(permissions: Option<&Permissions>) -> Permissions {
 
 /// Returns `permissions` with all access to callout requests and responses denied. They contain other users'
 /// credentials.
-pub(crate) fn without_overhearing(permissions: Option<&Permissions>) -> Permissions {
+pub(crate) fn deny_callout_traffic(permissions: Option<&Permissions>) -> Permissions {
     let mut permissions = permissions.cloned().unwrap_or_default();
     for rules in [&mut permissions.publish, &mut permissions.subscribe] {
         rules
@@ -163,7 +166,7 @@ impl Service {
 
 /// The account that a callout places a client in.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Home {
+pub struct TargetAccount {
     /// Permissions of users that have none of their own.
     pub default_permissions: Option<Arc<Permissions>>,
     /// The account's JWT, in operator mode.
@@ -183,7 +186,7 @@ pub struct Approval {
     /// The service that responded.
     service: Service,
     /// The state of the client's account when the response was verified.
-    home: Home,
+    target: TargetAccount,
     /// The JWT that the service issued, to check it again when the account changes.
     token: Box<Claims<UserClaims>>,
     /// Unix time at which the client's connect time window ends; 0 if it has none.
@@ -193,27 +196,27 @@ pub struct Approval {
 impl Approval {
     /// Whether neither the callout `service` nor the client's account, `target`, has changed since this approval.
     #[must_use]
-    pub fn stands(&self, service: &Service, home: Option<&Home>) -> bool {
-        self.service == *service && home == Some(&self.home)
+    pub fn is_current(&self, service: &Service, target: Option<&TargetAccount>) -> bool {
+        self.service == *service && target == Some(&self.target)
     }
 
     /// Revalidates the issued JWT against the current `service` and the client's current account, `target`.
-    pub(crate) fn renewed(
+    pub(crate) fn revalidate(
         &self,
         service: &Service,
-        home: Option<Home>,
+        target: Option<TargetAccount>,
         now: &Moment<'_>,
     ) -> Result<Self, Refusal> {
         let account = &self.identity.account;
-        let home = home.ok_or_else(|| Refusal::Account(account.clone()))?;
+        let target = target.ok_or_else(|| Refusal::Account(account.clone()))?;
         if account != service.account() && !service.may_use(account) {
             return Err(Refusal::Issuer);
         }
-        let rights = rights(&self.token, account, &home, now)?;
+        let rights = effective_claims(&self.token, account, &target, now)?;
         let own = permissions(&rights.publish, &rights.subscribe, rights.responses.as_ref());
         let mut renewed = Self {
             service: service.clone(),
-            home,
+            target,
             ..self.clone()
         };
         renewed.grant(own);
@@ -222,9 +225,9 @@ impl Approval {
 
     /// Sets the permissions and the expiry from the JWT's `own` permissions and the account.
     fn grant(&mut self, own: Option<Permissions>) {
-        let home = &self.home;
-        self.identity.permissions = own.map(Arc::new).or_else(|| home.default_permissions.clone());
-        let account_s = home.tenant.as_ref().map_or(0, |tenant| tenant.claims.expires_s);
+        let target = &self.target;
+        self.identity.permissions = own.map(Arc::new).or_else(|| target.default_permissions.clone());
+        let account_s = target.tenant.as_ref().map_or(0, |tenant| tenant.claims.expires_s);
         let ends = [
             (self.token.expires_s, false),
             (self.until_s, false),
@@ -238,23 +241,23 @@ impl Approval {
 }
 
 /// Validates `user` against its account and returns its permissions and limits: its own, or its signing key's template.
-fn rights(
+fn effective_claims(
     user: &Claims<UserClaims>,
     account: &str,
-    home: &Home,
+    target: &TargetAccount,
     now: &Moment<'_>,
 ) -> Result<UserClaims, Refusal> {
-    let Some(tenant) = &home.tenant else {
+    let Some(tenant) = &target.tenant else {
         return Ok(user.body.clone());
     };
     if !tenant.has_issuer(&user.issuer) {
         return Err(Refusal::Issuer);
     }
     let rights = match tenant.claims.body.signing_keys.get(&user.issuer) {
-        Some(Some(scope)) => scoped(user, tenant, scope)?,
+        Some(Some(scope)) => apply_scope(user, tenant, scope)?,
         _ => user.body.clone(),
     };
-    if !tenant.claims.is_in_force(now.unix_s) {
+    if !tenant.claims.is_valid_at(now.unix_s) {
         return Err(Refusal::AccountExpired(account.to_owned()));
     }
     if is_revoked(&tenant.claims.body.revocations, &user.subject, user.issued_s) {
@@ -288,7 +291,7 @@ impl Body for Response {
 
 /// One callout request and its response, for one client.
 #[derive(Debug)]
-pub struct Question {
+pub struct Exchange {
     service: Service,
     /// A random user key that identifies the client in the request and the response, so that responses cannot be
     /// replayed.
@@ -296,14 +299,14 @@ pub struct Question {
 }
 
 /// Capitalizes the first letter of `text`.
-fn sentence(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     letters
         .next()
         .map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-impl Question {
+impl Exchange {
     /// Starts an exchange with `service`, deriving the one-time user key from `entropy`.
     ///
     /// # Errors
@@ -329,19 +332,19 @@ impl Question {
     pub fn request(
         &self,
         keys: &ServerKeys,
-        mut about: Map<String, Value>,
+        mut fields: Map<String, Value>,
         now_s: i64,
         expires_s: i64,
         entropy: [u8; 24],
     ) -> Result<Request, nkeys::error::Error> {
         let xkey = self.service.xkey().map(|_| keys.xkey());
-        if let (Some(server), Some(xkey)) = (about.get_mut("server_id"), &xkey) {
+        if let (Some(server), Some(xkey)) = (fields.get_mut("server_id"), &xkey) {
             server["xkey"] = xkey.clone().into();
         }
-        about.insert("user_nkey".into(), self.user.clone().into());
-        about.insert("type".into(), "authorization_request".into());
-        about.insert("version".into(), 2.into());
-        let claims = json!({"aud": AUDIENCE, "sub": self.service.issuer(), "iat": now_s, "exp": expires_s, "nats": about});
+        fields.insert("user_nkey".into(), self.user.clone().into());
+        fields.insert("type".into(), "authorization_request".into());
+        fields.insert("version".into(), 2.into());
+        let claims = json!({"aud": AUDIENCE, "sub": self.service.issuer(), "iat": now_s, "exp": expires_s, "nats": fields});
         let Value::Object(claims) = claims else {
             unreachable!("claims are an object");
         };
@@ -357,37 +360,37 @@ impl Question {
     ///
     /// # Errors
     /// The reason for refusing the client, for the log.
-    pub fn judge(
+    pub fn verify_response(
         &self,
         keys: &ServerKeys,
         answer: &[u8],
         client: &Presented<'_>,
         now: &Moment<'_>,
-        find: &dyn Fn(&str) -> Option<Home>,
+        find: &dyn Fn(&str) -> Option<TargetAccount>,
     ) -> Result<Approval, String> {
         let account = self.service.account();
-        let token = self.open(keys, answer, now)?;
-        let user: Claims<UserClaims> = decode(&token).map_err(|error| sentence(&error.to_string()))?;
+        let token = self.open_response(keys, answer, now)?;
+        let user: Claims<UserClaims> = decode(&token).map_err(|error| capitalize(&error.to_string()))?;
         let invalid = |refusal| match refusal {
             Refusal::Invalid(text) => format!("Error validating user JWT: {text}"),
             other => format!("Error validating user JWT: {other}"),
         };
         check(&user, now).map_err(invalid)?;
         if user.subject != self.user {
-            let (wanted, got) = (&self.user, &user.subject);
+            let (expected, got) = (&self.user, &user.subject);
             return Err(format!(
-                "Expected authorized user of {wanted:?} but got {got:?} on account {account:?}"
+                "Expected authorized user of {expected:?} but got {got:?} on account {account:?}"
             ));
         }
-        let (name, home) = self.home(&user, find)?;
-        let body = rights(&user, &name, &home, now).map_err(|refusal| match refusal {
+        let (name, target) = self.target_account(&user, find)?;
+        let body = effective_claims(&user, &name, &target, now).map_err(|refusal| match refusal {
             Refusal::Issuer => format!("User JWT issuer {:?} is not known", user.issuer),
             other => other.to_string(),
         })?;
         if body.proxy_required && !client.is_proxied {
-            return Err(sentence(&Refusal::Proxy.to_string()));
+            return Err(capitalize(&Refusal::Proxy.to_string()));
         }
-        let left_s = place_and_time(&body, client, now).map_err(|refusal| match refusal {
+        let left_s = check_connection_limits(&body, client, now).map_err(|refusal| match refusal {
             Refusal::Times => {
                 format!("Authorized user on account {account:?} outside of valid connect times")
             }
@@ -410,7 +413,7 @@ impl Question {
             issuer,
             expires: None,
             service: self.service.clone(),
-            home,
+            target,
             token: Box::new(user),
             until_s: left_s.map_or(0, |left| now.unix_s + i64::from(left)),
         };
@@ -419,7 +422,7 @@ impl Question {
     }
 
     /// Decrypts and validates a response, and returns the user JWT in it.
-    fn open(&self, keys: &ServerKeys, answer: &[u8], now: &Moment<'_>) -> Result<String, String> {
+    fn open_response(&self, keys: &ServerKeys, answer: &[u8], now: &Moment<'_>) -> Result<String, String> {
         let account = self.service.account();
         if answer.is_empty() {
             return Err(format!(
@@ -427,15 +430,15 @@ impl Question {
             ));
         }
         // The response may be unencrypted even though the request was encrypted.
-        let sealer = self.service.xkey().filter(|_| !answer.starts_with(b"eyJ"));
-        let opened = sealer.map(|from| keys.open(answer, from)).transpose();
-        let opened = opened.map_err(|error| {
+        let service_xkey = self.service.xkey().filter(|_| !answer.starts_with(b"eyJ"));
+        let decrypted = service_xkey.map(|from| keys.open(answer, from)).transpose();
+        let decrypted = decrypted.map_err(|error| {
             format!("Error decrypting auth callout response on account {account:?}: {error}")
         })?;
-        let text = String::from_utf8_lossy(opened.as_deref().unwrap_or(answer));
-        let response: Claims<Response> = decode(&text).map_err(|error| sentence(&error.to_string()))?;
+        let text = String::from_utf8_lossy(decrypted.as_deref().unwrap_or(answer));
+        let response: Claims<Response> = decode(&text).map_err(|error| capitalize(&error.to_string()))?;
         let fail = |text: &str| Err(text.to_owned());
-        if let Some(issue) = issue(&response).or_else(|| response.untimely(now.unix_s)) {
+        if let Some(issue) = validation_error(&response).or_else(|| response.time_error(now.unix_s)) {
             return Err(format!("Authorization response had validation errors: {issue}"));
         }
         if response.subject != self.user {
@@ -445,11 +448,14 @@ impl Question {
             return fail("Auth callout violation: auth callout response is not for server");
         }
         // An encrypted response needs no issuer check: only the owner of the curve key could have produced it.
-        if opened.is_none() {
-            let named = &response.body.issuer_account;
-            if matches!(self.service, Service::OfAccount(_)) && !named.is_empty() && named != account {
+        if decrypted.is_none() {
+            let issuer_account = &response.body.issuer_account;
+            if matches!(self.service, Service::OfAccount(_))
+                && !issuer_account.is_empty()
+                && issuer_account != account
+            {
                 return Err(format!(
-                    "Auth callout response issuer account {named:?} is not the callout account"
+                    "Auth callout response issuer account {issuer_account:?} is not the callout account"
                 ));
             }
             if !self.service.has_signer(&response.issuer) {
@@ -466,45 +472,49 @@ impl Question {
     }
 
     /// Resolves the account that `user` is placed in.
-    fn home(
+    fn target_account(
         &self,
         user: &Claims<UserClaims>,
-        find: &dyn Fn(&str) -> Option<Home>,
-    ) -> Result<(String, Home), String> {
-        let (account, named) = (self.service.account(), &user.body.issuer_account);
+        find: &dyn Fn(&str) -> Option<TargetAccount>,
+    ) -> Result<(String, TargetAccount), String> {
+        let (account, issuer_account) = (self.service.account(), &user.body.issuer_account);
         let is_configured = matches!(self.service, Service::Configured(_));
-        if is_configured && !named.is_empty() {
+        if is_configured && !issuer_account.is_empty() {
             return Err(format!(
                 "Error non operator mode account {account:?}: attempted to use issuer_account"
             ));
         }
-        let issuer = if named.is_empty() { &user.issuer } else { named };
-        let wanted = self.service.issuer();
-        if issuer != wanted && is_configured {
+        let issuer = if issuer_account.is_empty() {
+            &user.issuer
+        } else {
+            issuer_account
+        };
+        let expected = self.service.issuer();
+        if issuer != expected && is_configured {
             return Err(format!(
-                "Wrong issuer for auth callout response on account {account:?}, expected {wanted:?} got {issuer:?}"
+                "Wrong issuer for auth callout response on account {account:?}, expected {expected:?} got {issuer:?}"
             ));
         }
-        if issuer != wanted && !self.service.may_use(issuer) {
+        if issuer != expected && !self.service.may_use(issuer) {
             let issuer = &user.issuer;
             return Err(format!(
                 "Account {issuer:?} not permitted as valid account option for auth callout for account {account:?}"
             ));
         }
         let name = if is_configured { &user.audience } else { issuer };
-        let home = find(name).ok_or_else(|| {
+        let target = find(name).ok_or_else(|| {
             format!(
                 "No valid account {name:?} for auth callout response on account {account:?}: account missing"
             )
         })?;
-        Ok((name.clone(), home))
+        Ok((name.clone(), target))
     }
 }
 
 /// Returns the first validation error of `response`.
-fn issue(response: &Claims<Response>) -> Option<&'static str> {
+fn validation_error(response: &Claims<Response>) -> Option<&'static str> {
     let (jwt, error) = (&response.body.jwt, &response.body.error);
-    let named = &response.body.issuer_account;
+    let issuer_account = &response.body.issuer_account;
     if !nkey::is_user(&response.subject) {
         Some("Subject must be a user public key")
     } else if !nkey::is_server(&response.audience) {
@@ -513,7 +523,7 @@ fn issue(response: &Claims<Response>) -> Option<&'static str> {
         Some("Error or Jwt is required")
     } else if !jwt.is_empty() && !error.is_empty() {
         Some("Only Error or Jwt can be set")
-    } else if !named.is_empty() && !nkey::is_account(named) {
+    } else if !issuer_account.is_empty() && !nkey::is_account(issuer_account) {
         Some("issuer_account is not an account public key")
     } else {
         None

@@ -23,7 +23,7 @@ pub struct Drafts {
 }
 
 /// The subject of a private export, and the Unix time at which its activation expires.
-type Opened<'a> = (&'a str, i64);
+type ActivatedExport<'a> = (&'a str, i64);
 
 /// Services that the system account exports whatever its JWT lists. The fourth token is the importer's key.
 const SYSTEM_EXPORTS: [&str; 2] = ["$SYS.REQ.ACCOUNT.*.CONNZ", "$SYS.REQ.ACCOUNT.*.STATZ"];
@@ -77,7 +77,7 @@ fn import(claims: &ImportClaims) -> Option<Import> {
 
 /// Verifies the activation token of `import` for `importer`. Returns its expiry as a Unix time, or 0 if it never
 /// expires.
-fn activated(
+fn verify_activation(
     exporter: &Tenant,
     export: &ExportClaims,
     import: &ImportClaims,
@@ -86,19 +86,19 @@ fn activated(
 ) -> Option<i64> {
     let token: Claims<Activation> = decode(&import.token).ok()?;
     let account = &exporter.claims.subject;
-    let speaks = token.issuer == *account || token.body.issuer_account == *account;
+    let is_from_exporter = token.issuer == *account || token.body.issuer_account == *account;
     let covers = is_subset(
         import.exported_subject().as_bytes(),
         token.body.subject.as_bytes(),
     );
-    let counts = speaks
+    let is_valid = is_from_exporter
         && (token.issuer == *account || exporter.has_issuer(&token.issuer))
         && token.subject == importer
         && token.body.kind == import.kind
         && covers
-        && token.is_in_force(now_s)
+        && token.is_valid_at(now_s)
         && !is_revoked(&export.revocations, importer, token.issued_s);
-    counts.then_some(token.expires_s)
+    is_valid.then_some(token.expires_s)
 }
 
 impl Trust {
@@ -119,18 +119,18 @@ impl Trust {
         }
         for (key, tenant) in &self.tenants {
             for claims in &tenant.claims.body.imports {
-                let (import, opened) = match self.import(key, claims, now_s) {
+                let (import, activated) = match self.import(key, claims, now_s) {
                     Ok(found) => found,
-                    Err(why) => {
-                        all.refused.push(why);
+                    Err(reason) => {
+                        all.refused.push(reason);
                         continue;
                     }
                 };
-                if let Some((opened, expires_s)) = opened {
+                if let Some((activated, expires_s)) = activated {
                     let exporter = drafts.get_mut(claims.account.as_str());
                     let exports = exporter.into_iter().flat_map(|draft| &mut draft.exports);
                     exports
-                        .filter(|export| export.kind == import.kind && export.subject == opened)
+                        .filter(|export| export.kind == import.kind && export.subject == activated)
                         .for_each(|export| export.accounts.push(key.clone()));
                     let end = Some(expires_s).filter(|end| *end > 0);
                     all.changes_s = all.changes_s.into_iter().chain(end).min();
@@ -156,7 +156,7 @@ impl Trust {
         key: &str,
         claims: &ImportClaims,
         now_s: i64,
-    ) -> Result<(Import, Option<Opened<'_>>), String> {
+    ) -> Result<(Import, Option<ActivatedExport<'_>>), String> {
         let (account, subject) = (&claims.account, &claims.subject);
         let name = claims.kind.unwrap_or_default().name();
         let Some(exporter) = self.tenant(account) else {
@@ -171,8 +171,8 @@ impl Trust {
             )
         };
         let import = import(claims).ok_or_else(refused)?;
-        let offered = exporter.claims.body.exports.iter();
-        let mut covering = offered.filter(|export| {
+        let exports = exporter.claims.body.exports.iter();
+        let mut covering = exports.filter(|export| {
             export.kind == claims.kind && is_subset(import.subject.as_bytes(), export.subject.as_bytes())
         });
         let same = covering.clone().find(|export| export.subject == import.subject);
@@ -181,7 +181,7 @@ impl Trust {
         let Some(export) = export.filter(|export| export.needs_token && export.token_position == 0) else {
             return Ok((import, None));
         };
-        let end = activated(exporter, export, claims, key, now_s).ok_or_else(refused)?;
+        let end = verify_activation(exporter, export, claims, key, now_s).ok_or_else(refused)?;
         Ok((import, Some((&export.subject, end))))
     }
 }

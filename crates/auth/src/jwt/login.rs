@@ -8,7 +8,7 @@ use super::account::{Scope, is_revoked};
 use super::hours;
 use super::rules::permissions;
 use super::source::Network;
-use super::template::For;
+use super::template::TemplateContext;
 use super::token::{Claims, JwtError, decode};
 use super::trust::{Tenant, Trust};
 use super::user::UserClaims;
@@ -208,7 +208,7 @@ impl Trust {
             "" => &user.issuer,
             account => account,
         };
-        if !self.lets_in(account) {
+        if !self.allows_account(account) {
             return Err(Refusal::Pinned(account.to_owned()));
         }
         let tenant = Arc::clone(
@@ -231,20 +231,20 @@ impl Trust {
             .cloned()
             .flatten();
         if let Some(scope) = &scope {
-            user.body = scoped(&user, &tenant, scope)?;
+            user.body = apply_scope(&user, &tenant, scope)?;
             if user.body.proxy_required && !client.is_proxied {
                 return Err(Refusal::Proxy);
             }
         }
-        if !tenant.claims.is_in_force(now.unix_s) {
+        if !tenant.claims.is_valid_at(now.unix_s) {
             return Err(Refusal::AccountExpired(tenant.claims.subject.clone()));
         }
-        prove(&user, client, &tenant)?;
-        let left = place_and_time(&user.body, client, now)?;
+        verify_signature_and_revocation(&user, client, &tenant)?;
+        let left = check_connection_limits(&user.body, client, now)?;
         let until_s = left.map(|left| now.unix_s + i64::from(left));
         let admission = admission(&user, tenant, scope, until_s);
-        let own = &admission.tenant.claims.body.callout.auth_users;
-        if own.is_empty() || own.contains(&user.subject) {
+        let auth_users = &admission.tenant.claims.body.callout.auth_users;
+        if auth_users.is_empty() || auth_users.contains(&user.subject) {
             Ok(Entry::Admitted(admission))
         } else {
             Ok(Entry::Callout(admission))
@@ -255,7 +255,7 @@ impl Trust {
 /// Validates a user JWT on its own, without its account.
 pub(super) fn check(user: &Claims<UserClaims>, now: &Moment<'_>) -> Result<(), Refusal> {
     let invalid = |text: String| Err(Refusal::Invalid(text));
-    if let Some(text) = user.untimely(now.unix_s) {
+    if let Some(text) = user.time_error(now.unix_s) {
         return invalid(text.to_owned());
     }
     let body = &user.body;
@@ -284,7 +284,7 @@ pub(super) fn check(user: &Claims<UserClaims>, now: &Moment<'_>) -> Result<(), R
 }
 
 /// Returns the permissions and limits that `scope` grants to `user`, whose own JWT must have none.
-pub(super) fn scoped(
+pub(super) fn apply_scope(
     user: &Claims<UserClaims>,
     tenant: &Tenant,
     scope: &Scope,
@@ -293,13 +293,17 @@ pub(super) fn scoped(
         return Err(Refusal::Scoped);
     }
     let account = &tenant.claims;
-    For { user, account }
-        .fill(&scope.template)
+    TemplateContext { user, account }
+        .expand(&scope.template)
         .ok_or(Refusal::Template)
 }
 
 /// Checks that the client holds the user's key, and that the account has not revoked the JWT.
-fn prove(user: &Claims<UserClaims>, client: &Presented<'_>, tenant: &Tenant) -> Result<(), Refusal> {
+fn verify_signature_and_revocation(
+    user: &Claims<UserClaims>,
+    client: &Presented<'_>,
+    tenant: &Tenant,
+) -> Result<(), Refusal> {
     let account = &tenant.claims.body;
     if user.body.bearer_token {
         if account.limits.disallow_bearer {
@@ -319,7 +323,7 @@ fn prove(user: &Claims<UserClaims>, client: &Presented<'_>, tenant: &Tenant) -> 
 
 /// Checks the client's connection type, source address and connect time. Returns the seconds it may stay connected, if
 /// limited.
-pub(super) fn place_and_time(
+pub(super) fn check_connection_limits(
     user: &UserClaims,
     client: &Presented<'_>,
     now: &Moment<'_>,
@@ -341,7 +345,9 @@ pub(super) fn place_and_time(
         return Ok(None);
     }
     let second = (now.second_of_day)(&user.time_zone).ok_or(Refusal::Times)?;
-    hours::left(&user.times, second).map(Some).ok_or(Refusal::Times)
+    hours::seconds_left(&user.times, second)
+        .map(Some)
+        .ok_or(Refusal::Times)
 }
 
 /// Builds the result of a successful login, which expires at `until_s` at the latest.

@@ -31,9 +31,12 @@ pub use encode::encode;
 pub use links::Drafts;
 pub use login::{Admission, Entry, Expiry, Moment, Presented, Refusal};
 pub use rules::{RuleClaims, SubjectClaims};
-pub use token::{Body, Claims, JwtError, decode, decode_any, in_text, written_claims};
+pub use token::{Body, Claims, JwtError, decode, decode_any, extract_token, written_claims};
 pub use trust::{OperatorClaims, Tenant, Trust};
 pub use user::{Hours, ResponseClaims, UserClaims};
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::in_text;
 
 #[cfg(test)]
 mod tests;

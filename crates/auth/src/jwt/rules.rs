@@ -38,8 +38,8 @@ pub(super) fn permissions(
     subscribe: &SubjectClaims,
     responses: Option<&ResponseClaims>,
 ) -> Option<Permissions> {
-    let nothing = SubjectClaims::default();
-    if *publish == nothing && *subscribe == nothing && responses.is_none() {
+    let empty = SubjectClaims::default();
+    if *publish == empty && *subscribe == empty && responses.is_none() {
         return None;
     }
     let mut permissions = Permissions {
@@ -68,10 +68,10 @@ fn subjects(claims: &SubjectClaims, queues: bool) -> SubjectRules {
 
 /// As in nats-server, 0 selects the default.
 fn response_rules(claims: &ResponseClaims) -> ResponseRules {
-    let usual = ResponseRules::default();
-    let or = |given: i64, usual: i64| if given == 0 { usual } else { given };
+    let default = ResponseRules::default();
+    let or = |given: i64, default: i64| if given == 0 { default } else { given };
     ResponseRules {
-        max: or(claims.max, usual.max),
-        expires_ns: or(claims.expires_ns, usual.expires_ns),
+        max: or(claims.max, default.max),
+        expires_ns: or(claims.expires_ns, default.expires_ns),
     }
 }

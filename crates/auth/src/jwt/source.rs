@@ -14,9 +14,9 @@ impl Network {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/')?;
         let address: IpAddr = address.parse().ok()?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
+        let max_bits = if address.is_ipv4() { 32 } else { 128 };
         let is_number = bits.bytes().all(|b| b.is_ascii_digit());
-        let bits = bits.parse().ok().filter(|bits| is_number && *bits <= most)?;
+        let bits = bits.parse().ok().filter(|bits| is_number && *bits <= max_bits)?;
         Some(match address.to_canonical() {
             IpAddr::V4(inner) if address.is_ipv6() && bits >= 96 => Self {
                 address: inner.into(),

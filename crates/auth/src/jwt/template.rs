@@ -14,23 +14,23 @@ const SUBJECTS_MAX: usize = 4096;
 
 /// The user that a template is expanded for, and its account.
 #[derive(Clone, Copy)]
-pub(super) struct For<'a> {
+pub(super) struct TemplateContext<'a> {
     pub(super) user: &'a Claims<UserClaims>,
     pub(super) account: &'a Claims<AccountClaims>,
 }
 
 /// The values of all tags of the form `name:value`.
-fn labelled(tags: &[String], name: &str) -> Vec<String> {
+fn tag_values(tags: &[String], name: &str) -> Vec<String> {
     let prefix = format!("{name}:");
     let values = tags.iter().filter_map(|tag| tag.strip_prefix(&prefix));
     values.map(str::to_owned).collect()
 }
 
-impl For<'_> {
+impl TemplateContext<'_> {
     /// Returns the values of a placeholder, or `None` if it is unknown.
-    fn values(self, place: &str) -> Option<Vec<String>> {
-        let place = place.trim();
-        let lower = place.to_lowercase();
+    fn values(self, placeholder: &str) -> Option<Vec<String>> {
+        let placeholder = placeholder.trim();
+        let lower = placeholder.to_lowercase();
         let argument = |function: &str| lower.strip_prefix(function)?.strip_suffix(')');
         Some(match lower.as_str() {
             "name()" => vec![self.user.name.clone()],
@@ -38,52 +38,53 @@ impl For<'_> {
             "account-name()" => vec![self.account.name.clone()],
             "account-subject()" => vec![self.account.subject.clone()],
             _ => match (argument("tag("), argument("account-tag(")) {
-                (Some(name), _) => labelled(&self.user.tags, name),
-                (None, Some(name)) => labelled(&self.account.tags, name),
+                (Some(name), _) => tag_values(&self.user.tags, name),
+                (None, Some(name)) => tag_values(&self.account.tags, name),
                 (None, None) => return None,
             },
         })
     }
 
     /// Returns every expansion of `text`. A repeated placeholder has the same value throughout a subject.
-    fn each(self, text: &str) -> Option<Vec<String>> {
+    fn expand_subject(self, text: &str) -> Option<Vec<String>> {
         // Each partial subject, with the value chosen for each placeholder so far.
-        let mut made = vec![(String::new(), BTreeMap::<&str, usize>::new())];
+        let mut expansions = vec![(String::new(), BTreeMap::<&str, usize>::new())];
         let (mut rest, mut combinations) = (text, 1_usize);
-        while let Some((before, place, behind)) = next_place(rest) {
-            let values = self.values(place)?;
+        while let Some((before, placeholder, after)) = next_placeholder(rest) {
+            let values = self.values(placeholder)?;
             combinations = combinations.saturating_mul(values.len());
             if combinations > SUBJECTS_MAX {
                 return None;
             }
-            for (start, chosen) in std::mem::take(&mut made) {
-                let fits = |(at, _): &(usize, &String)| chosen.get(place).is_none_or(|earlier| earlier == at);
+            for (start, chosen) in std::mem::take(&mut expansions) {
+                let fits =
+                    |(at, _): &(usize, &String)| chosen.get(placeholder).is_none_or(|earlier| earlier == at);
                 for (at, value) in values.iter().enumerate().filter(fits) {
                     let mut chosen = chosen.clone();
-                    chosen.insert(place, at);
-                    made.push((format!("{start}{before}{value}"), chosen));
+                    chosen.insert(placeholder, at);
+                    expansions.push((format!("{start}{before}{value}"), chosen));
                 }
             }
-            rest = behind;
+            rest = after;
         }
-        Some(made.into_iter().map(|(start, _)| start + rest).collect())
+        Some(expansions.into_iter().map(|(start, _)| start + rest).collect())
     }
 
     /// Expands a list. Invalid subjects are dropped from an allow list. In a deny list that would widen access, so it
     /// fails instead.
-    fn list(self, list: &[String], is_denied: bool) -> Option<Vec<String>> {
-        if !list.iter().any(|text| next_place(text).is_some()) {
+    fn expand_list(self, list: &[String], is_deny_list: bool) -> Option<Vec<String>> {
+        if !list.iter().any(|text| next_placeholder(text).is_some()) {
             return Some(list.to_vec());
         }
         let mut filled = Vec::new();
         for text in list {
-            let made = self.each(text)?;
-            let count = made.len();
-            let valid: Vec<_> = made
+            let expansions = self.expand_subject(text)?;
+            let count = expansions.len();
+            let valid: Vec<_> = expansions
                 .into_iter()
                 .filter(|text| is_valid_subject(text.as_bytes()))
                 .collect();
-            if is_denied && (count == 0 || valid.len() < count) {
+            if is_deny_list && (count == 0 || valid.len() < count) {
                 return None;
             }
             filled.extend(valid);
@@ -94,9 +95,9 @@ impl For<'_> {
         Some(filled)
     }
 
-    fn subjects(self, claims: &SubjectClaims) -> Option<SubjectClaims> {
-        let allow = self.list(&claims.allow, false)?;
-        let mut deny = self.list(&claims.deny, true)?;
+    fn expand_rules(self, claims: &SubjectClaims) -> Option<SubjectClaims> {
+        let allow = self.expand_list(&claims.allow, false)?;
+        let mut deny = self.expand_list(&claims.deny, true)?;
         // An empty list would allow everything.
         if allow.is_empty() && !claims.allow.is_empty() {
             deny.push(">".to_owned());
@@ -105,10 +106,10 @@ impl For<'_> {
     }
 
     /// Expands `template` for the user; returns `None` if that fails.
-    pub(super) fn fill(self, template: &UserClaims) -> Option<UserClaims> {
+    pub(super) fn expand(self, template: &UserClaims) -> Option<UserClaims> {
         Some(UserClaims {
-            publish: self.subjects(&template.publish)?,
-            subscribe: self.subjects(&template.subscribe)?,
+            publish: self.expand_rules(&template.publish)?,
+            subscribe: self.expand_rules(&template.subscribe)?,
             issuer_account: self.user.body.issuer_account.clone(),
             ..template.clone()
         })
@@ -116,8 +117,8 @@ impl For<'_> {
 }
 
 /// Splits `text` into the text before the first placeholder, the placeholder's contents, and the text after it.
-fn next_place(text: &str) -> Option<(&str, &str, &str)> {
+fn next_placeholder(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_once("{{")?;
-    let (place, behind) = rest.split_once("}}")?;
-    Some((before, place, behind))
+    let (placeholder, after) = rest.split_once("}}")?;
+    Some((before, placeholder, after))
 }

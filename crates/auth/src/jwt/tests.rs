@@ -21,8 +21,8 @@ fn sign(signer: &KeyPair, header: &Value, claims: &Value, only_claims: bool) -> 
     let part = |value: &Value| BASE64URL_NOPAD.encode(value.to_string().as_bytes());
     let (header, claims) = (part(header), part(claims));
     let signed = format!("{header}.{claims}");
-    let what = if only_claims { &claims } else { &signed };
-    let signature = signer.sign(what.as_bytes()).unwrap();
+    let signed_part = if only_claims { &claims } else { &signed };
+    let signature = signer.sign(signed_part.as_bytes()).unwrap();
     format!("{signed}.{}", BASE64URL_NOPAD.encode(&signature))
 }
 
@@ -49,14 +49,14 @@ fn limits() -> Value {
 }
 
 /// An operator with one account, whose claims the test chooses.
-struct World {
+struct Fixture {
     operator: KeyPair,
     account: KeyPair,
     user: KeyPair,
     trust: Trust,
 }
 
-impl World {
+impl Fixture {
     fn new(account: Value) -> Self {
         let operator = key(KeyPairType::Operator, 1);
         let claims = token(
@@ -66,14 +66,14 @@ impl World {
             json!({}),
             json!({}),
         );
-        let mut world = Self {
+        let mut fixture = Self {
             trust: Trust::in_operators(vec![decode(&claims).unwrap()]),
             operator,
             account: key(KeyPairType::Account, 2),
             user: key(KeyPairType::User, 3),
         };
-        world.add(&key(KeyPairType::Account, 2), account).unwrap();
-        world
+        fixture.add(&key(KeyPairType::Account, 2), account).unwrap();
+        fixture
     }
 
     fn add(&mut self, account: &KeyPair, mut nats: Value) -> Result<(), Vec<String>> {
@@ -115,12 +115,12 @@ impl World {
 
 #[test]
 fn users_of_trusted_accounts_log_in() {
-    let world = World::new(json!({}));
-    let admission = world
+    let fixture = Fixture::new(json!({}));
+    let admission = fixture
         .user(json!({"subs": 5, "payload": -1, "pub": {"allow": ["a.>"]}}))
         .unwrap();
-    assert_eq!(admission.identity.user, Some(world.user.public_key()));
-    assert_eq!(admission.identity.account, world.account.public_key());
+    assert_eq!(admission.identity.user, Some(fixture.user.public_key()));
+    assert_eq!(admission.identity.account, fixture.account.public_key());
     assert_eq!(
         (admission.max_subscriptions, admission.max_payload),
         (Some(5), None)
@@ -129,62 +129,62 @@ fn users_of_trusted_accounts_log_in() {
     assert!(permissions.can_publish(b"a.b") && !permissions.can_publish(b"b"));
     assert_eq!(admission.expires, None);
     // An omitted subscription limit is 0, which allows no subscriptions.
-    assert_eq!(world.user(json!({})).unwrap().max_subscriptions, Some(0));
+    assert_eq!(fixture.user(json!({})).unwrap().max_subscriptions, Some(0));
 }
 
 #[test]
 fn untrusted_issuers_are_refused() {
-    let world = World::new(json!({}));
-    let stranger = key(KeyPairType::Account, 9);
+    let fixture = Fixture::new(json!({}));
+    let untrusted = key(KeyPairType::Account, 9);
     assert_eq!(
-        world.issued_by(&stranger, json!({}), json!({})).unwrap_err(),
-        Refusal::Account(stranger.public_key())
+        fixture.issued_by(&untrusted, json!({}), json!({})).unwrap_err(),
+        Refusal::Account(untrusted.public_key())
     );
-    let account = json!({"issuer_account": world.account.public_key()});
+    let account = json!({"issuer_account": fixture.account.public_key()});
     assert_eq!(
-        world
-            .issued_by(&stranger, account.clone(), json!({}))
+        fixture
+            .issued_by(&untrusted, account.clone(), json!({}))
             .unwrap_err(),
         Refusal::Issuer
     );
-    let by_operator = world.issued_by(&world.operator, account, json!({}));
+    let by_operator = fixture.issued_by(&fixture.operator, account, json!({}));
     assert!(
         matches!(by_operator, Err(Refusal::Token(JwtError::Issuer(_)))),
         "{by_operator:?}"
     );
     let other = token(
-        &world.account,
+        &fixture.account,
         &key(KeyPairType::User, 8).public_key(),
         "user",
         json!({}),
         json!({}),
     );
-    assert_eq!(world.login(&other).unwrap_err(), Refusal::Signature);
+    assert_eq!(fixture.login(&other).unwrap_err(), Refusal::Signature);
     // An account of another operator, and a self-signed account.
-    for signer in [&key(KeyPairType::Operator, 7), &stranger] {
+    for signer in [&key(KeyPairType::Operator, 7), &untrusted] {
         let token = token(
             signer,
-            &stranger.public_key(),
+            &untrusted.public_key(),
             "account",
             json!({"limits": limits()}),
             json!({}),
         );
-        let error = world.trust.read(&token).unwrap_err();
+        let error = fixture.trust.read(&token).unwrap_err();
         assert_eq!(error, ["Account JWT not signed by trusted operator"]);
     }
 }
 
 #[test]
 fn changed_tokens_are_refused() {
-    let world = World::new(json!({}));
+    let fixture = Fixture::new(json!({}));
     let good = token(
-        &world.account,
-        &world.user.public_key(),
+        &fixture.account,
+        &fixture.user.public_key(),
         "user",
         json!({}),
         json!({}),
     );
-    assert!(world.login(&good).is_ok());
+    assert!(fixture.login(&good).is_ok());
     let parts: Vec<&str> = good.split('.').collect();
     let claims = BASE64URL_NOPAD.decode(parts[1].as_bytes()).unwrap();
     let changed = String::from_utf8(claims).unwrap().replace("bob", "eve");
@@ -195,11 +195,11 @@ fn changed_tokens_are_refused() {
         parts[2]
     );
     assert_eq!(
-        world.login(&forged).unwrap_err(),
+        fixture.login(&forged).unwrap_err(),
         Refusal::Token(JwtError::Signature(2))
     );
     let nothing = json!({"typ": "JWT", "alg": "none"});
-    let none = sign(&world.account, &nothing, &json!({}), false);
+    let none = sign(&fixture.account, &nothing, &json!({}), false);
     assert_eq!(
         decode::<UserClaims>(&none),
         Err(JwtError::Algorithm("none".into()))
@@ -210,7 +210,7 @@ fn changed_tokens_are_refused() {
     // An issuer key that is too short must be refused without a panic.
     let short = json!({"iss": "AAAA", "sub": "U", "nats": {"type": "user", "version": 2}});
     let short = sign(
-        &world.account,
+        &fixture.account,
         &json!({"typ": "jwt", "alg": "Ed25519"}),
         &short,
         false,
@@ -219,23 +219,23 @@ fn changed_tokens_are_refused() {
 }
 
 #[test]
-fn tokens_of_the_first_version_count() {
-    let world = World::new(json!({}));
-    let signing = &world.account;
+fn version_1_tokens_are_accepted() {
+    let fixture = Fixture::new(json!({}));
+    let signing = &fixture.account;
     let claims = json!({
-        "iss": signing.public_key(), "sub": world.user.public_key(), "type": "user",
+        "iss": signing.public_key(), "sub": fixture.user.public_key(), "type": "user",
         "issuer_account": signing.public_key(), "nats": {"src": "10.0.0.0/8, 11.0.0.0/8", "pub": null},
     });
     let old = sign(signing, &json!({"typ": "jwt", "alg": "ed25519"}), &claims, true);
-    let admission = world.login(&old).unwrap();
+    let admission = fixture.login(&old).unwrap();
     assert_eq!(admission.identity.account, signing.public_key());
     assert_eq!((admission.max_subscriptions, admission.max_payload), (None, None));
 }
 
 #[test]
-fn time_and_place_count() {
-    let world = World::new(json!({}));
-    let by_time = |more| world.issued_by(&world.account, json!({}), more);
+fn expiry_and_connection_limits_are_enforced() {
+    let fixture = Fixture::new(json!({}));
+    let by_time = |more| fixture.issued_by(&fixture.account, json!({}), more);
     let expires = by_time(json!({"exp": NOW + 5})).unwrap().expires.unwrap();
     assert_eq!((expires.at_s, expires.of_account), (NOW + 5, false));
     assert!(matches!(
@@ -247,82 +247,82 @@ fn time_and_place_count() {
         Err(Refusal::Invalid(_))
     ));
     let hours = |start: &str, end: &str| json!({"times": [{"start": start, "end": end}], "times_location": "Europe/Berlin"});
-    let noon = world
+    let noon = fixture
         .user(hours("11:00:00", "12:00:07"))
         .unwrap()
         .expires
         .unwrap();
     assert_eq!(noon.at_s, NOW + 7);
     assert_eq!(
-        world.user(hours("13:00:00", "14:00:00")).unwrap_err(),
+        fixture.user(hours("13:00:00", "14:00:00")).unwrap_err(),
         Refusal::Times
     );
-    let nowhere = world.user(json!({"times_location": "Nowhere"}));
+    let nowhere = fixture.user(json!({"times_location": "Nowhere"}));
     assert!(matches!(nowhere, Err(Refusal::Invalid(_))));
-    assert!(world.user(json!({"src": ["10.0.0.0/8"]})).is_ok());
+    assert!(fixture.user(json!({"src": ["10.0.0.0/8"]})).is_ok());
     assert_eq!(
-        world.user(json!({"src": ["11.0.0.0/8"]})).unwrap_err(),
+        fixture.user(json!({"src": ["11.0.0.0/8"]})).unwrap_err(),
         Refusal::Source("10.1.2.3".into())
     );
     assert!(matches!(
-        world.user(json!({"src": ["10.1.2.3"]})),
+        fixture.user(json!({"src": ["10.1.2.3"]})),
         Err(Refusal::Invalid(_))
     ));
-    let kinds = |kinds: Value| world.user(json!({"allowed_connection_types": kinds}));
+    let kinds = |kinds: Value| fixture.user(json!({"allowed_connection_types": kinds}));
     assert!(kinds(json!(["FOO", "standard"])).is_ok());
     assert_eq!(kinds(json!(["FOO"])).unwrap_err(), Refusal::Kind);
     assert_eq!(
-        world.user(json!({"proxy_required": true})).unwrap_err(),
+        fixture.user(json!({"proxy_required": true})).unwrap_err(),
         Refusal::Proxy
     );
 }
 
 #[test]
 fn accounts_expire_with_their_users() {
-    let mut world = World::new(json!({}));
+    let mut fixture = Fixture::new(json!({}));
     let nats = json!({"limits": limits()});
-    let key = world.account.public_key();
+    let key = fixture.account.public_key();
     let expires = json!({"exp": NOW + 5});
-    let vouched = token(&world.operator, &key, "account", nats, expires);
-    world.trust.admit(&key, &vouched).unwrap();
-    let expiry = world.user(json!({})).unwrap().expires.unwrap();
+    let account_jwt = token(&fixture.operator, &key, "account", nats, expires);
+    fixture.trust.admit(&key, &account_jwt).unwrap();
+    let expiry = fixture.user(json!({})).unwrap().expires.unwrap();
     assert_eq!((expiry.at_s, expiry.of_account), (NOW + 5, true));
     let user = token(
-        &world.account,
-        &world.user.public_key(),
+        &fixture.account,
+        &fixture.user.public_key(),
         "user",
         json!({}),
         json!({}),
     );
     assert_eq!(
-        world.login_at(&user, NOW + 5).unwrap_err(),
-        Refusal::AccountExpired(world.account.public_key())
+        fixture.login_at(&user, NOW + 5).unwrap_err(),
+        Refusal::AccountExpired(fixture.account.public_key())
     );
 }
 
 #[test]
-fn accounts_take_users_back() {
+fn accounts_revoke_users() {
     let (user, all) = (key(KeyPairType::User, 3).public_key(), "*".to_owned());
-    for (who, until, is_out) in [
+    for (who, until, is_revoked) in [
         (&user, NOW - 10, true),
         (&user, NOW - 11, false),
         (&all, NOW, true),
     ] {
-        let world = World::new(json!({"revocations": {who: until}}));
+        let fixture = Fixture::new(json!({"revocations": {who: until}}));
         assert_eq!(
-            world.user(json!({})).err(),
-            is_out.then_some(Refusal::Revoked),
+            fixture.user(json!({})).err(),
+            is_revoked.then_some(Refusal::Revoked),
             "{who} {until}"
         );
     }
 }
 
 #[test]
-fn bearers_need_no_key_unless_the_account_wants_it() {
-    let bearer = |world: &World| {
+fn bearer_tokens_need_no_signature_unless_disallowed() {
+    let bearer = |fixture: &Fixture| {
         let token = token(
-            &world.account,
-            &world.user.public_key(),
+            &fixture.account,
+            &fixture.user.public_key(),
             "user",
             json!({"bearer_token": true}),
             json!({}),
@@ -332,29 +332,29 @@ fn bearers_need_no_key_unless_the_account_wants_it() {
             kind: "STANDARD",
             ..Presented::default()
         };
-        world.trust.login(&client, &Moment::at(NOW, &|_| None)).err()
+        fixture.trust.login(&client, &Moment::at(NOW, &|_| None)).err()
     };
-    assert_eq!(bearer(&World::new(json!({}))), None);
+    assert_eq!(bearer(&Fixture::new(json!({}))), None);
     let mut strict = limits();
     strict["disallow_bearer"] = true.into();
     assert_eq!(
-        bearer(&World::new(json!({"limits": strict}))),
+        bearer(&Fixture::new(json!({"limits": strict}))),
         Some(Refusal::Bearer)
     );
 }
 
 #[test]
-fn templates_are_filled_in() {
+fn templates_are_expanded() {
     let signing = key(KeyPairType::Account, 4);
     let with = |template: Value, user: Value| {
         let scope =
             json!({"kind": "user_scope", "key": signing.public_key(), "role": "r", "template": template});
-        let world = World::new(json!({"signing_keys": [scope]}));
-        let mut nats = json!({"issuer_account": world.account.public_key()});
+        let fixture = Fixture::new(json!({"signing_keys": [scope]}));
+        let mut nats = json!({"issuer_account": fixture.account.public_key()});
         nats.as_object_mut()
             .unwrap()
             .extend(user.as_object().unwrap().clone());
-        world.issued_by(&signing, nats, json!({"tags": ["dept:x", "dept:y"]}))
+        fixture.issued_by(&signing, nats, json!({"tags": ["dept:x", "dept:y"]}))
     };
     let can = |template: Value, subject: &str| {
         let admission = with(template, json!({})).unwrap();
@@ -395,7 +395,7 @@ fn templates_are_filled_in() {
 }
 
 #[test]
-fn strict_operators_want_signing_keys() {
+fn strict_operators_require_signing_keys() {
     let (operator, signing) = (key(KeyPairType::Operator, 1), key(KeyPairType::Operator, 5));
     let nats = json!({"strict_signing_key_usage": true, "signing_keys": [signing.public_key()]});
     let claims = decode(&token(
@@ -419,11 +419,11 @@ fn strict_operators_want_signing_keys() {
     };
     assert!(trust.read(&by(&operator)).is_err());
     trust.admit(&account, &by(&signing)).unwrap();
-    let world = World {
+    let fixture = Fixture {
         trust,
-        ..World::new(json!({}))
+        ..Fixture::new(json!({}))
     };
-    assert_eq!(world.user(json!({})).unwrap_err(), Refusal::Issuer);
+    assert_eq!(fixture.user(json!({})).unwrap_err(), Refusal::Issuer);
 }
 
 #[test]
@@ -436,12 +436,12 @@ fn private_exports_need_a_token_of_the_exporter() {
     let links = |token: &str, revoked: i64| {
         let export =
             json!({"subject": "svc.*", "type": "service", "token_req": true, "revocations": {"*": revoked}});
-        let mut world = World::new(json!({"exports": [export]}));
+        let mut fixture = Fixture::new(json!({"exports": [export]}));
         let import = json!({
             "subject": "svc.a", "local_subject": "my.a", "type": "service", "account": exporter.public_key(), "token": token,
         });
-        world.add(&importer, json!({"imports": [import]})).unwrap();
-        let drafts = world.trust.drafts(NOW);
+        fixture.add(&importer, json!({"imports": [import]})).unwrap();
+        let drafts = fixture.trust.drafts(NOW);
         let (links, errors) = Links::gather(&drafts.drafts);
         assert_eq!(errors, Vec::<String>::new());
         let services = links
@@ -475,9 +475,9 @@ fn private_exports_need_a_token_of_the_exporter() {
 }
 
 #[test]
-fn impossible_account_claims_are_refused() {
+fn invalid_account_claims_are_refused() {
     let wrong = |nats: Value| {
-        World::new(json!({}))
+        Fixture::new(json!({}))
             .add(&key(KeyPairType::Account, 2), nats)
             .unwrap_err()
     };
@@ -509,7 +509,7 @@ fn an_export_within_another_of_its_kind_is_refused() {
     let issues = |exports: &[(&str, &str)]| {
         let export = |(kind, subject): &(&str, &str)| json!({"subject": subject, "type": kind});
         let nats = json!({"limits": limits(), "exports": exports.iter().map(export).collect::<Vec<_>>()});
-        let added = World::new(json!({})).add(&key(KeyPairType::Account, 2), nats);
+        let added = Fixture::new(json!({})).add(&key(KeyPairType::Account, 2), nats);
         added.err().unwrap_or_default()
     };
     for kind in ["stream", "service"] {
@@ -534,7 +534,7 @@ fn an_export_within_another_of_its_kind_is_refused() {
 }
 
 #[test]
-fn operators_name_the_oldest_server() {
+fn operators_assert_a_minimum_server_version() {
     let claims = |version: &str| {
         let operator = key(KeyPairType::Operator, 1);
         let nats = json!({"assert_server_version": version});
@@ -562,25 +562,25 @@ fn operators_name_the_oldest_server() {
 
 #[test]
 fn an_account_is_known_by_its_own_key() {
-    let mut world = World::new(json!({}));
-    let key = world.account.public_key();
-    let token = world.trust.tenant(&key).unwrap().token.clone();
-    let error = world.trust.admit("other", &token).unwrap_err();
+    let mut fixture = Fixture::new(json!({}));
+    let key = fixture.account.public_key();
+    let token = fixture.trust.tenant(&key).unwrap().token.clone();
+    let error = fixture.trust.admit("other", &token).unwrap_err();
     assert_eq!(error, ["subject does not match jwt content"]);
-    assert!(world.trust.dismiss(&key) && !world.trust.dismiss(&key));
+    assert!(fixture.trust.remove_account(&key) && !fixture.trust.remove_account(&key));
     assert_eq!(
-        world.user(json!({})).unwrap_err(),
-        Refusal::Account(world.account.public_key())
+        fixture.user(json!({})).unwrap_err(),
+        Refusal::Account(fixture.account.public_key())
     );
 }
 
 #[test]
 fn tokens_are_found_in_files_with_comments() {
     assert_eq!(
-        in_text("-----BEGIN NATS USER JWT-----\neyJabc\n------END"),
+        extract_token("-----BEGIN NATS USER JWT-----\neyJabc\n------END"),
         "eyJabc"
     );
-    assert_eq!(in_text(" x \n"), "x");
+    assert_eq!(extract_token(" x \n"), "x");
 }
 
 fn anything() -> impl Strategy<Value = Value> {
@@ -627,13 +627,13 @@ fn anything() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn any_claims_are_answered(nats in anything(), text in ".{0,80}") {
-        let world = World::new(json!({}));
+    fn arbitrary_claims_do_not_panic(nats in anything(), text in ".{0,80}") {
+        let fixture = Fixture::new(json!({}));
         let nats = if nats.is_object() { nats } else { json!({"pub": nats}) };
-        let _any = world.user(nats.clone());
-        let _any = world.login(&text);
-        let mut world = world;
-        let _any = world.add(&key(KeyPairType::Account, 6), nats);
-        let _any = Links::gather(&world.trust.drafts(NOW).drafts);
+        let _result = fixture.user(nats.clone());
+        let _result = fixture.login(&text);
+        let mut fixture = fixture;
+        let _result = fixture.add(&key(KeyPairType::Account, 6), nats);
+        let _result = Links::gather(&fixture.trust.drafts(NOW).drafts);
     }
 }

@@ -100,7 +100,7 @@ pub struct Claims<T> {
 impl<T> Claims<T> {
     /// Returns the error text if the JWT has expired or is not yet valid at the Unix time `now_s`.
     #[must_use]
-    pub const fn untimely(&self, now_s: i64) -> Option<&'static str> {
+    pub const fn time_error(&self, now_s: i64) -> Option<&'static str> {
         if self.expires_s > 0 && now_s > self.expires_s {
             Some("claim is expired")
         } else if self.not_before_s > now_s {
@@ -113,7 +113,7 @@ impl<T> Claims<T> {
     /// Whether an account or activation JWT is valid at the Unix time `now_s`. These are already invalid at
     /// `expires_s`.
     #[must_use]
-    pub const fn is_in_force(&self, now_s: i64) -> bool {
+    pub const fn is_valid_at(&self, now_s: i64) -> bool {
         self.not_before_s <= now_s && (self.expires_s == 0 || now_s < self.expires_s)
     }
 
@@ -134,7 +134,7 @@ impl<T> Claims<T> {
 
 /// Extracts the JWT from `text`, which may surround it with comment lines, as `nsc` does.
 #[must_use]
-pub fn in_text(text: &str) -> &str {
+pub fn extract_token(text: &str) -> &str {
     let mut lines = text.lines().map(str::trim);
     lines
         .find(|line| line.starts_with("eyJ"))
@@ -158,7 +158,7 @@ fn object(part: &str) -> Result<Map<String, Value>, JwtError> {
         .decode(part.as_bytes())
         .map_err(|_| JwtError::Encoding)?;
     let mut value = serde_json::from_slice(&json).map_err(|e| JwtError::Content(e.to_string()))?;
-    forget_nulls(&mut value);
+    remove_nulls(&mut value);
     match value {
         Value::Object(map) => Ok(map),
         _ => Err(JwtError::Content("claims are no object".into())),
@@ -166,19 +166,19 @@ fn object(part: &str) -> Result<Map<String, Value>, JwtError> {
 }
 
 /// Removes `null` fields, so that they get their defaults. The JSON parser bounds the recursion depth.
-fn forget_nulls(value: &mut Value) {
+fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.retain(|_, value| !value.is_null());
-            map.values_mut().for_each(forget_nulls);
+            map.values_mut().for_each(remove_nulls);
         }
-        Value::Array(items) => items.iter_mut().for_each(forget_nulls),
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         _ => {}
     }
 }
 
 impl<'a> Parts<'a> {
-    fn of(token: &'a str) -> Result<Self, JwtError> {
+    fn parse(token: &'a str) -> Result<Self, JwtError> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(JwtError::Content(format!(
                 "token size {} exceeds maximum of {TOKEN_BYTES_MAX} bytes: token too large",
@@ -222,7 +222,7 @@ fn read<T: DeserializeOwned>(map: Map<String, Value>) -> Result<T, JwtError> {
     serde_json::from_value(Value::Object(map)).map_err(|e| JwtError::Content(e.to_string()))
 }
 
-fn nats_of(claims: &mut Map<String, Value>) -> Map<String, Value> {
+fn take_nats_claims(claims: &mut Map<String, Value>) -> Map<String, Value> {
     match claims.remove("nats") {
         Some(Value::Object(nats)) => nats,
         _ => Map::new(),
@@ -234,12 +234,12 @@ fn nats_of(claims: &mut Map<String, Value>) -> Map<String, Value> {
 /// # Errors
 /// [`JwtError`] if it is malformed, wrongly signed, or of another claim type.
 pub fn decode<T: Body>(token: &str) -> Result<Claims<T>, JwtError> {
-    let parts = Parts::of(token)?;
+    let parts = Parts::parse(token)?;
     let mut claims = object(parts.claims)?;
-    let mut nats = nats_of(&mut claims);
+    let mut nats = take_nats_claims(&mut claims);
     // Version 1 has `type` and `issuer_account` at the top level instead of under `nats`.
-    let is_first = !text(&claims, "type").is_empty();
-    let version = if is_first {
+    let is_v1 = !text(&claims, "type").is_empty();
+    let version = if is_v1 {
         1
     } else {
         nats.get("version").and_then(Value::as_i64).unwrap_or(0)
@@ -247,7 +247,7 @@ pub fn decode<T: Body>(token: &str) -> Result<Claims<T>, JwtError> {
     if version > VERSION_MAX {
         return Err(JwtError::Newer);
     }
-    if is_first {
+    if is_v1 {
         // In a version 1 activation, `nats.type` is the import type.
         if let Some(kind) = nats.remove("type") {
             nats.insert("kind".to_owned(), kind);
@@ -284,7 +284,7 @@ pub fn decode<T: Body>(token: &str) -> Result<Claims<T>, JwtError> {
 /// Returns the raw claims of `token` for display, without verifying its signature.
 #[must_use]
 pub fn written_claims(token: &str) -> Option<Map<String, Value>> {
-    object(Parts::of(token).ok()?.claims).ok()
+    object(Parts::parse(token).ok()?.claims).ok()
 }
 
 /// Decodes and verifies a JWT of any claim type. Requests to delete accounts have no type of their own.
@@ -292,9 +292,9 @@ pub fn written_claims(token: &str) -> Option<Map<String, Value>> {
 /// # Errors
 /// [`JwtError`] if it is malformed or wrongly signed.
 pub fn decode_any(token: &str) -> Result<Claims<Map<String, Value>>, JwtError> {
-    let parts = Parts::of(token)?;
+    let parts = Parts::parse(token)?;
     let mut claims = object(parts.claims)?;
-    let nats = nats_of(&mut claims);
+    let nats = take_nats_claims(&mut claims);
     let claims: Claims<()> = read(claims)?;
     let version = if parts.algorithm == "ed25519" { 1 } else { 2 };
     parts.verify(&claims.issuer, version)?;

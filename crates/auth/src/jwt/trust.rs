@@ -51,22 +51,22 @@ impl Claims<OperatorClaims> {
     /// # Errors
     /// If it does not, with nats-server's error text.
     pub fn check_version(&self, own: &str) -> Result<(), String> {
-        let (operator, wanted) = (&self.subject, &self.body.assert_server_version);
-        let Some(least) = version(wanted) else {
+        let (operator, required) = (&self.subject, &self.body.assert_server_version);
+        let Some(min) = version(required) else {
             return Err(format!(
-                "operator {operator} expects version {wanted} got error instead: asserted server version must be of \
+                "operator {operator} expects version {required} got error instead: asserted server version must be of \
                  the form <major>.<minor>.<update>"
             ));
         };
         let own = version(own).unwrap_or_default();
-        let parts = ["major", "minor", "update"].into_iter().zip(least).zip(own);
-        for ((part, least), own) in parts {
-            if least > own {
+        let parts = ["major", "minor", "update"].into_iter().zip(min).zip(own);
+        for ((part, min), own) in parts {
+            if min > own {
                 return Err(format!(
-                    "operator {operator} expected {part} version {least} > server {part} version {own}"
+                    "operator {operator} expected {part} version {min} > server {part} version {own}"
                 ));
             }
-            if least < own {
+            if min < own {
                 break;
             }
         }
@@ -229,10 +229,10 @@ impl Trust {
 
     /// Whether the earlier login `known` is still valid, because its account is unchanged and may still connect.
     #[must_use]
-    pub fn stands_by(&self, known: &Admission) -> bool {
+    pub fn is_current(&self, known: &Admission) -> bool {
         let account = &known.identity.account;
         let is_same = |tenant: &Arc<Tenant>| Arc::ptr_eq(tenant, &known.tenant) || *tenant == known.tenant;
-        self.lets_in(account) && self.tenant(account).is_some_and(is_same)
+        self.allows_account(account) && self.tenant(account).is_some_and(is_same)
     }
 
     /// The operators that are known by JWT, not just by key.
@@ -265,7 +265,7 @@ impl Trust {
     }
 
     /// Whether the list of pinned accounts lets users of `account` connect.
-    pub(super) fn lets_in(&self, account: &str) -> bool {
+    pub(super) fn allows_account(&self, account: &str) -> bool {
         self.pinned.is_empty() || self.pinned.contains(account)
     }
 
@@ -322,7 +322,7 @@ impl Trust {
     }
 
     /// Removes the account `key`. Returns `false` if it was not known.
-    pub fn dismiss(&mut self, key: &str) -> bool {
+    pub fn remove_account(&mut self, key: &str) -> bool {
         self.tenants.remove(key).is_some()
     }
 }

@@ -73,11 +73,11 @@ impl UserClaims {
     /// Whether the claims have no permissions or limits, as required of users issued by a scoped signing key.
     #[must_use]
     pub fn fits_scope(&self) -> bool {
-        let nothing = Self {
+        let empty = Self {
             issuer_account: self.issuer_account.clone(),
             ..Self::default()
         };
-        *self == nothing
+        *self == empty
     }
 }
 
@@ -87,14 +87,14 @@ impl Body for UserClaims {
 }
 
 /// Deserializes networks from a list or a comma-separated string.
-fn networks<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Networks {
         List(Vec<String>),
         Text(String),
     }
-    Ok(match Networks::deserialize(from)? {
+    Ok(match Networks::deserialize(deserializer)? {
         Networks::List(list) => list,
         Networks::Text(text) => text
             .split(',')

@@ -35,7 +35,7 @@ fn certificate(name: &str) -> CertificateNames {
     }
 }
 
-fn typed<'a>(kind: &'a str, user: &'a str, password: Option<&'a str>) -> Attempt<'a> {
+fn password_attempt<'a>(kind: &'a str, user: &'a str, password: Option<&'a str>) -> Attempt<'a> {
     Attempt {
         kind,
         credentials: Credentials {
@@ -53,7 +53,7 @@ fn step(users: &Users, attempt: &Attempt<'_>, evidence: &mut Evidence) -> Step {
         trust: None,
         callout: None,
         proxies: &Proxies::default(),
-        home: &|_| None,
+        target_account: &|_| None,
     };
     listener.log_in(attempt, evidence, &Moment::at(0, &|_| None))
 }
@@ -70,7 +70,7 @@ fn a_certificate_user_needs_its_certificate_on_every_listener() {
         for kind in KINDS {
             for password in [None, Some(""), Some("pw")] {
                 assert!(
-                    !admits(&users, &typed(kind, "billing", password)),
+                    !admits(&users, &password_attempt(kind, "billing", password)),
                     "{mapped} {kind}"
                 );
             }
@@ -80,7 +80,10 @@ fn a_certificate_user_needs_its_certificate_on_every_listener() {
                 ..Attempt::default()
             };
             assert_eq!(admits(&users, &certified), kind == mapped);
-            assert_eq!(admits(&users, &typed(kind, "clerk", Some("pw"))), kind != mapped);
+            assert_eq!(
+                admits(&users, &password_attempt(kind, "clerk", Some("pw"))),
+                kind != mapped
+            );
         }
     }
 }
@@ -92,7 +95,7 @@ fn a_mapped_user_with_a_password_needs_both() {
     for (password, is_admitted) in [(None, false), (Some("px"), false), (Some("pw"), true)] {
         let attempt = Attempt {
             certificate: Some(&names),
-            ..typed("STANDARD", "other", password)
+            ..password_attempt("STANDARD", "other", password)
         };
         assert_eq!(admits(&users, &attempt), is_admitted);
     }
@@ -104,8 +107,8 @@ fn a_user_that_no_certificate_can_map_to_needs_only_its_name() {
     all.no_auth_user = Some("guest".into());
     all.users.get_mut("browser").unwrap().connection_types = vec!["WEBSOCKET".into()];
     let users = Users::new(all, None, vec!["STANDARD"]);
-    assert!(admits(&users, &typed("WEBSOCKET", "guest", None)));
-    assert!(admits(&users, &typed("WEBSOCKET", "browser", None)));
+    assert!(admits(&users, &password_attempt("WEBSOCKET", "guest", None)));
+    assert!(admits(&users, &password_attempt("WEBSOCKET", "browser", None)));
 }
 
 #[test]
@@ -114,9 +117,9 @@ fn a_hash_is_checked_once_until_it_changes() {
         let hash = bcrypt::hash(password, 4).unwrap();
         Users::new(directory(&[("clerk", &hash)]), None, Vec::new())
     };
-    let (attempt, mut evidence) = (typed("MQTT", "clerk", Some("pw")), Evidence::default());
+    let (attempt, mut evidence) = (password_attempt("MQTT", "clerk", Some("pw")), Evidence::default());
     for (users, is_right) in [(users("pw"), true), (users("other"), false)] {
-        let Step::Check(check) = step(&users, &attempt, &mut evidence) else {
+        let Step::CheckPassword(check) = step(&users, &attempt, &mut evidence) else {
             panic!("the hash was not left to the caller");
         };
         assert_eq!(check.run().is_some(), is_right);
@@ -153,5 +156,5 @@ fn certificates_admit_known_servers() {
             .into_iter()
             .any(admits_name)
     );
-    assert!(!admits(&users, &typed("ROUTE", "route.example", None)));
+    assert!(!admits(&users, &password_attempt("ROUTE", "route.example", None)));
 }

@@ -17,14 +17,14 @@ const GROUPS: [Option<&str>; 4] = [None, Some(GROUP), Some("r"), Some("*")];
 type Set = u128;
 
 /// All subjects of up to `max_tokens` tokens from `letters`; `last` may also be the final token.
-fn words(letters: &[&str], last: Option<&str>, most: usize) -> Vec<String> {
-    let (mut all, mut begun) = (Vec::new(), vec![String::new()]);
-    for _ in 0..most {
+fn words(letters: &[&str], last: Option<&str>, max_tokens: usize) -> Vec<String> {
+    let (mut all, mut prefixes) = (Vec::new(), vec![String::new()]);
+    for _ in 0..max_tokens {
         let longer =
-            |end: &str| -> Vec<String> { begun.iter().map(|word| format!("{word}{end}.")).collect() };
+            |end: &str| -> Vec<String> { prefixes.iter().map(|word| format!("{word}{end}.")).collect() };
         all.extend(last.into_iter().flat_map(longer));
-        begun = letters.iter().flat_map(|letter| longer(letter)).collect();
-        all.extend(begun.iter().cloned());
+        prefixes = letters.iter().flat_map(|letter| longer(letter)).collect();
+        all.extend(prefixes.iter().cloned());
     }
     all.iter()
         .map(|word| word.trim_end_matches('.').to_owned())
@@ -41,12 +41,12 @@ fn covers(rule: &[&str], subject: &[&str]) -> bool {
 }
 
 /// All subjects and filters, and what each filter covers.
-struct World {
+struct Model {
     subjects: Vec<String>,
     filters: Vec<(String, Set)>,
 }
 
-impl World {
+impl Model {
     fn new() -> Self {
         let subjects = words(&LETTERS, None, TOKENS_MAX);
         assert!(
@@ -74,33 +74,33 @@ impl World {
 
 /// A rule as the text of the configuration and as a set.
 #[derive(Clone, Copy)]
-struct Known<'a> {
+struct ModelRule<'a> {
     text: &'a str,
     group: Option<&'a str>,
     set: Set,
 }
 
-impl Known<'_> {
+impl ModelRule<'_> {
     fn rule(&self) -> Rule {
         let group = self.group.map_or_else(String::new, |group| format!(" {group}"));
         Rule::parse(&format!("{}{group}", self.text)).unwrap()
     }
 
     /// Whether the rule applies to subscriptions in `group`.
-    fn concerns(&self, group: Option<&str>) -> bool {
+    fn applies_to(&self, group: Option<&str>) -> bool {
         self.group.is_none() || (group.is_some() && (self.group == group || self.group == Some("*")))
     }
 }
 
 /// The model's verdict on a subscription to the subjects in `requested`.
-fn expected(allow: &[Known<'_>], deny: &[Known<'_>], asked: Set, group: Option<&str>) -> Verdict {
-    let covering = || allow.iter().filter(|rule| asked & !rule.set == 0);
+fn expected(allow: &[ModelRule<'_>], deny: &[ModelRule<'_>], requested: Set, group: Option<&str>) -> Verdict {
+    let covering = || allow.iter().filter(|rule| requested & !rule.set == 0);
     let by_group = group.is_some() && covering().any(|rule| rule.group.is_some());
-    let allows = |rule: &Known<'_>| rule.group.is_some() == by_group && rule.concerns(group);
-    let concerned = || deny.iter().filter(|rule| rule.concerns(group));
-    if (!allow.is_empty() && !covering().any(allows)) || concerned().any(|rule| asked & !rule.set == 0) {
+    let allows = |rule: &ModelRule<'_>| rule.group.is_some() == by_group && rule.applies_to(group);
+    let concerned = || deny.iter().filter(|rule| rule.applies_to(group));
+    if (!allow.is_empty() && !covering().any(allows)) || concerned().any(|rule| requested & !rule.set == 0) {
         Verdict::Denied
-    } else if concerned().any(|rule| asked & rule.set != 0) {
+    } else if concerned().any(|rule| requested & rule.set != 0) {
         Verdict::Filtered
     } else {
         Verdict::Allowed
@@ -108,18 +108,18 @@ fn expected(allow: &[Known<'_>], deny: &[Known<'_>], asked: Set, group: Option<&
 }
 
 /// Compares every decision for one user with the model, and returns the number of decisions.
-fn check(world: &World, allow: &[Known<'_>], deny: &[Known<'_>]) -> usize {
+fn check(model: &Model, allow: &[ModelRule<'_>], deny: &[ModelRule<'_>]) -> usize {
     let rules = SubjectRules {
-        allow: Some(allow.iter().map(Known::rule).collect()).filter(|list: &Vec<_>| !list.is_empty()),
-        deny: deny.iter().map(Known::rule).collect(),
+        allow: Some(allow.iter().map(ModelRule::rule).collect()).filter(|list: &Vec<_>| !list.is_empty()),
+        deny: deny.iter().map(ModelRule::rule).collect(),
     };
     let user = Permissions {
         publish: rules.clone(),
         subscribe: rules,
         responses: None,
     };
-    let union = |rules: &[Known<'_>]| rules.iter().fold(0, |all, rule| all | rule.set);
-    let ask = |operation, subject: &str, group: Option<&str>| {
+    let union = |rules: &[ModelRule<'_>]| rules.iter().fold(0, |all, rule| all | rule.set);
+    let decide = |operation, subject: &str, group: Option<&str>| {
         authorize(
             Some(&user),
             operation,
@@ -127,67 +127,67 @@ fn check(world: &World, allow: &[Known<'_>], deny: &[Known<'_>]) -> usize {
             group.map(str::as_bytes),
         )
     };
-    let mut questions = 0;
+    let mut decisions = 0;
     for group in [None, Some(GROUP)] {
         let hidden = deny
             .iter()
-            .filter(|rule| rule.concerns(group))
+            .filter(|rule| rule.applies_to(group))
             .fold(0, |all, rule| all | rule.set);
-        for (filter, set) in &world.filters {
-            let verdict = ask(Operation::Subscribe, filter, group);
-            let wanted = expected(allow, deny, *set, group);
-            assert_eq!(verdict, wanted, "{filter} {group:?} of {user:?}");
-            questions += 1;
+        for (filter, set) in &model.filters {
+            let verdict = decide(Operation::Subscribe, filter, group);
+            let expected_verdict = expected(allow, deny, *set, group);
+            assert_eq!(verdict, expected_verdict, "{filter} {group:?} of {user:?}");
+            decisions += 1;
         }
-        for (at, subject) in world.subjects.iter().enumerate() {
+        for (at, subject) in model.subjects.iter().enumerate() {
             let is_hidden = hidden >> at & 1 == 1;
-            let verdict = ask(Operation::Receive, subject, group);
+            let verdict = decide(Operation::Receive, subject, group);
             assert_eq!(
                 verdict.is_allowed(),
                 !is_hidden,
                 "{subject} {group:?} of {user:?}"
             );
-            questions += 1;
+            decisions += 1;
         }
     }
     // Rules with a queue group do not apply to publishing.
     if allow.iter().chain(deny).all(|rule| rule.group.is_none()) {
         let allowed = if allow.is_empty() { Set::MAX } else { union(allow) } & !union(deny);
-        for (at, subject) in world.subjects.iter().enumerate() {
-            let verdict = ask(Operation::Publish, subject, None);
+        for (at, subject) in model.subjects.iter().enumerate() {
+            let verdict = decide(Operation::Publish, subject, None);
             assert_eq!(
                 verdict.is_allowed(),
                 allowed >> at & 1 == 1,
                 "{subject} of {user:?}"
             );
-            questions += 1;
+            decisions += 1;
         }
     }
-    questions
+    decisions
 }
 
 #[test]
-fn a_million_questions_are_answered_as_by_sets() {
-    let world = World::new();
+fn a_million_decisions_match_the_set_model() {
+    let model = Model::new();
     let known = |group| {
-        let filters = world.filters.iter();
-        filters.map(move |(text, set)| Known {
+        let filters = model.filters.iter();
+        filters.map(move |(text, set)| ModelRule {
             text,
             group,
             set: *set,
         })
     };
-    let one: Vec<Known<'_>> = known(None).collect();
-    let mut questions = 0;
+    let one: Vec<ModelRule<'_>> = known(None).collect();
+    let mut decisions = 0;
     // Every pair of rules, allowed and denied, and each alone.
     for allow in &one {
-        questions += check(&world, &[*allow], &[]) + check(&world, &[], &[*allow]);
+        decisions += check(&model, &[*allow], &[]) + check(&model, &[], &[*allow]);
         for deny in &one {
-            questions += check(&world, &[*allow], &[*deny]);
+            decisions += check(&model, &[*allow], &[*deny]);
         }
     }
     // Up to two allow and two deny rules, also with queue groups, from a fixed random seed.
-    let all: Vec<Known<'_>> = GROUPS.into_iter().flat_map(known).collect();
+    let all: Vec<ModelRule<'_>> = GROUPS.into_iter().flat_map(known).collect();
     let mut state = 1_u64;
     let mut pick = || {
         state = state
@@ -196,9 +196,10 @@ fn a_million_questions_are_answered_as_by_sets() {
         usize::try_from(state >> 33).unwrap()
     };
     for _ in 0..2000 {
-        let mut some = || -> Vec<Known<'_>> { (0..pick() % 3).map(|_| all[pick() % all.len()]).collect() };
+        let mut some =
+            || -> Vec<ModelRule<'_>> { (0..pick() % 3).map(|_| all[pick() % all.len()]).collect() };
         let (allow, deny) = (some(), some());
-        questions += check(&world, &allow, &deny);
+        decisions += check(&model, &allow, &deny);
     }
-    assert!(questions > 1_000_000, "only {questions} decisions");
+    assert!(decisions > 1_000_000, "only {decisions} decisions");
 }

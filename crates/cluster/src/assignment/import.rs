@@ -14,7 +14,7 @@ use natterjack_store::seeded;
 use natterjack_subject::collides;
 
 use crate::rpc::{self, ask_all, ask_meta_leader};
-use crate::runtime::pause;
+use crate::runtime::sleep;
 use crate::{LEVEL_RECOVERY, LocalReplica as _, Node};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -23,10 +23,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
     let mut logged = BTreeSet::new();
     while let Some(node) = node.upgrade().filter(|node| !node.imports().is_empty()) {
-        for own in node.imports() {
-            let (account, name) = (&own.account, &own.config.name);
-            if let Err(why) = step(&*node, &own).await
-                && logged.insert(own.group)
+        for standalone in node.imports() {
+            let (account, name) = (&standalone.account, &standalone.config.name);
+            if let Err(why) = try_import(&*node, &standalone).await
+                && logged.insert(standalone.group)
             {
                 tracing::error!(
                     "Stream '{account} > {name}' stays on this server's disk and is not served: {why}"
@@ -34,33 +34,33 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
             }
         }
         drop(node);
-        pause::<N::Rt>(RETRY_DELAY).await;
+        sleep::<N::Rt>(RETRY_DELAY).await;
     }
 }
 
-async fn step<N: Node>(node: &N, own: &Assignment) -> Result<(), String> {
-    let (meta, account, name) = (node.meta(), &own.account, &own.config.name);
+async fn try_import<N: Node>(node: &N, standalone: &Assignment) -> Result<(), String> {
+    let (meta, account, name) = (node.meta(), &standalone.account, &standalone.config.name);
     let Some(assigned) = meta.read(|registry| registry.stream(account, name).cloned()) else {
-        if meta.read(|registry| registry.was_deleted(own.created)) {
+        if meta.read(|registry| registry.was_deleted(standalone.created)) {
             return Err("the cluster has deleted it".into());
         }
-        if !meta.has_caught_up() || !has_longest_copy(node, own).await {
+        if !meta.has_caught_up() || !has_longest_copy(node, standalone).await {
             return Ok(());
         }
         let request = rpc::Import {
             account: account.clone(),
-            created: own.created.0,
-            config: String::from_utf8_lossy(&json::to_vec(&own.config)).into_owned(),
+            created: standalone.created.0,
+            config: String::from_utf8_lossy(&json::to_vec(&standalone.config)).into_owned(),
         };
         return ask_meta_leader(node, &request).await.map_or(Ok(()), Err);
     };
-    if assigned.created != own.created {
+    if assigned.created != standalone.created {
         return Err("the cluster has another stream of that name".into());
     }
     let is_elsewhere = !assigned.members.contains(&node.me());
     if node
         .local_id(assigned.group)
-        .map_or(is_elsewhere, |local| local != own.group)
+        .map_or(is_elsewhere, |local| local != standalone.group)
     {
         return Err("the cluster has imported another server's copy".into());
     }
@@ -70,7 +70,7 @@ async fn step<N: Node>(node: &N, own: &Assignment) -> Result<(), String> {
             .await
             == Some(true)
     {
-        node.finish_import(own.clone()).await?;
+        node.finish_import(standalone.clone()).await?;
         tracing::info!("Stream '{account} > {name}' belongs to the cluster");
     }
     Ok(())
@@ -78,7 +78,7 @@ async fn step<N: Node>(node: &N, own: &Assignment) -> Result<(), String> {
 
 /// Whether no server has a longer stream of the same name, as may happen when each store of a nats-server cluster was
 /// imported. All members of the meta group must respond, and all online servers of this cluster.
-async fn has_longest_copy<N: Node>(node: &N, own: &Assignment) -> bool {
+async fn has_longest_copy<N: Node>(node: &N, standalone: &Assignment) -> bool {
     let (mut servers, cluster) = (node.meta().status().members.all(), node.settings().cluster);
     for peer in node.peers() {
         if peer.is_before(LEVEL_RECOVERY) || (peer.level > 0 && peer.cluster != cluster) {
@@ -88,8 +88,8 @@ async fn has_longest_copy<N: Node>(node: &N, own: &Assignment) -> bool {
         }
     }
     let request = rpc::ImportLastSeq {
-        account: own.account.clone(),
-        name: own.config.name.clone(),
+        account: standalone.account.clone(),
+        name: standalone.config.name.clone(),
     };
     let copies = ask_all(node, &servers, &request).await;
     let longest = copies.iter().max_by_key(|(id, last_seq)| (**last_seq, **id));

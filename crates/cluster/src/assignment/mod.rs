@@ -43,7 +43,7 @@ pub fn responder_for_move(node: &impl Node, group: u64, online: &BTreeSet<Server
 
 /// The assigned servers of a stream in the order to keep them: `leader`, the other online servers, then the offline
 /// ones.
-pub fn by_importance(node: &impl Node, assigned: &Assigned, leader: ServerId) -> Vec<ServerId> {
+pub fn by_preference(node: &impl Node, assigned: &Assigned, leader: ServerId) -> Vec<ServerId> {
     let mut members = Vec::from_iter(assigned.members.iter().copied());
     members.sort_by_key(|id| (!node.is_online(*id), *id != leader, *id));
     members

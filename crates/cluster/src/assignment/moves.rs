@@ -25,7 +25,7 @@ use natterjack_raft::member::ServerId;
 use natterjack_store::seeded;
 
 use super::placement::{check_growth, choose, choose_for_move, choose_near};
-use super::{by_importance, servers_of};
+use super::{by_preference, servers_of};
 use crate::Node;
 use crate::rpc::{self, ask, ask_all, ask_leader, await_leader};
 
@@ -103,7 +103,7 @@ async fn scale<N: Node>(
         },
     )
     .await;
-    let mut kept = by_importance(
+    let mut kept = by_preference(
         node,
         assigned,
         leader.as_ref().map_or(assigned.preferred, |(id, _)| *id),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use natterjack_jetstream::meta::placement::{Candidate, Reasons, Wanted, place};
+use natterjack_jetstream::meta::placement::{Candidate, Reasons, Requirements, place};
 use natterjack_jetstream::meta::{Assigned, Registry};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
@@ -53,11 +53,11 @@ pub(crate) async fn choose_for_move<N: Node>(
     node: &N,
     config: &StreamConfig,
     keep: &[ServerId],
-    gone: ServerId,
+    leaving: ServerId,
 ) -> Result<Vec<ServerId>, ApiError> {
     let config = in_any_cluster(config);
-    let cluster = cluster_of(node, keep, &[gone]).unwrap_or_else(|| node.settings().cluster);
-    match choose_in(node, &cluster, None, &config, keep, &[gone]).await {
+    let cluster = cluster_of(node, keep, &[leaving]).unwrap_or_else(|| node.settings().cluster);
+    match choose_in(node, &cluster, None, &config, keep, &[leaving]).await {
         Ok(chosen) => Ok(chosen),
         Err(reasons) => choose_outside(node, &cluster, &config, reasons).await,
     }
@@ -101,11 +101,11 @@ pub(crate) async fn choose<N: Node>(
     node: &N,
     config: &StreamConfig,
     keep: &[ServerId],
-    not: &[ServerId],
+    excluded: &[ServerId],
 ) -> Result<Vec<ServerId>, ApiError> {
-    let chosen = match cluster_of(node, keep, not) {
-        Some(cluster) => choose_in(node, &cluster, None, &in_any_cluster(config), keep, not).await,
-        None => choose_in(node, &node.settings().cluster, None, config, keep, not).await,
+    let chosen = match cluster_of(node, keep, excluded) {
+        Some(cluster) => choose_in(node, &cluster, None, &in_any_cluster(config), keep, excluded).await,
+        None => choose_in(node, &node.settings().cluster, None, config, keep, excluded).await,
     };
     chosen.map_err(|reasons| reasons.error())
 }
@@ -131,17 +131,17 @@ async fn choose_in<N: Node>(
     requester: Option<ServerId>,
     config: &StreamConfig,
     keep: &[ServerId],
-    not: &[ServerId],
+    excluded: &[ServerId],
 ) -> Result<Vec<ServerId>, Reasons> {
     let free = if config.max_bytes > 0 {
-        free(node, config.storage).await
+        free_space(node, config.storage).await
     } else {
         BTreeMap::new()
     };
     let loads = node.meta().read(Registry::loads);
     let members = node.meta().status().members;
     let peers = node.peers().into_iter();
-    let known = peers.filter(|peer| !not.contains(&peer.id) && members.all().contains(&peer.id));
+    let known = peers.filter(|peer| !excluded.contains(&peer.id) && members.all().contains(&peer.id));
     let candidates: Vec<Candidate> = known
         .map(|peer| Candidate {
             free: free.get(&peer.id).copied(),
@@ -155,7 +155,7 @@ async fn choose_in<N: Node>(
         })
         .collect();
     let settings = node.settings();
-    let wanted = Wanted {
+    let wanted = Requirements {
         config,
         cluster,
         unique_tag: &settings.unique_tag,
@@ -177,10 +177,10 @@ pub(crate) async fn check_growth<N: Node>(
     let Some(more) = u64::try_from(more).ok().filter(|more| *more > 0) else {
         return Ok(());
     };
-    let free = free(node, config.storage).await;
-    let lacks = |id: &ServerId| free.get(id).is_some_and(|free| *free < more);
+    let free = free_space(node, config.storage).await;
+    let lacks_space = |id: &ServerId| free.get(id).is_some_and(|free| *free < more);
     match config.storage {
-        _ if !assigned.members.iter().any(lacks) => Ok(()),
+        _ if !assigned.members.iter().any(lacks_space) => Ok(()),
         Storage::File => Err(errors::STORAGE_RESOURCES_EXCEEDED),
         Storage::Memory => Err(errors::MEMORY_RESOURCES_EXCEEDED),
     }
@@ -188,16 +188,16 @@ pub(crate) async fn check_growth<N: Node>(
 
 /// The unreserved bytes of each server for this `storage` type. Servers that do not respond are left out, so a stream
 /// may still be placed on them while a quorum is online.
-async fn free<N: Node>(node: &N, storage: Storage) -> BTreeMap<ServerId, u64> {
+async fn free_space<N: Node>(node: &N, storage: Storage) -> BTreeMap<ServerId, u64> {
     let capacities = ask_all(node, &node.online(), &Capacity).await.into_iter();
     let mut free: BTreeMap<ServerId, u64> = capacities
         .map(|(id, (store, memory))| (id, if storage == Storage::File { store } else { memory }))
         .collect();
     node.meta().read(|registry| {
         for assigned in registry.streams().filter(|a| a.config.storage == storage) {
-            let promised = u64::try_from(assigned.config.max_bytes).unwrap_or(0);
-            let held = free.iter_mut().filter(|(id, _)| assigned.members.contains(id));
-            held.for_each(|(_, free)| *free = free.saturating_sub(promised));
+            let reserved = u64::try_from(assigned.config.max_bytes).unwrap_or(0);
+            let hosts = free.iter_mut().filter(|(id, _)| assigned.members.contains(id));
+            hosts.for_each(|(_, free)| *free = free.saturating_sub(reserved));
         }
     });
     free

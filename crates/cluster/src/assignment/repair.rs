@@ -20,9 +20,9 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::RwLockWriteGuard;
 
 use super::placement::{choose, choose_near};
-use super::{by_importance, moves};
+use super::{by_preference, moves};
 use crate::rpc::{self, ask_all};
-use crate::runtime::{AsyncRuntime as _, pause};
+use crate::runtime::{AsyncRuntime as _, sleep};
 use crate::{Node, Notice};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,21 +33,21 @@ const STREAMS_MAX: usize = 100;
 
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
     for round in 0_u64.. {
-        pause::<N::Rt>(POLL_INTERVAL).await;
+        sleep::<N::Rt>(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        if !node.meta().leads() {
+        if !node.meta().is_leader() {
             continue;
         }
         let cluster = node.meta().status().members.all();
         for assigned in sample(&*node, |assigned| !assigned.members.is_subset(&cluster)) {
-            let _repeated = replace_removed(&*node, &assigned, &cluster).await;
+            let _retried_later = replace_removed(&*node, &assigned, &cluster).await;
         }
         if round % REFILL_ROUNDS == 0 && !seeded::has("never-refilled") {
             refill_all(&*node, &cluster).await;
             for assigned in sample(&*node, |assigned| {
                 assigned.members.len() > configured_replicas(assigned)
             }) {
-                let _repeated = shrink(&*node, &assigned).await;
+                let _retried_later = shrink(&*node, &assigned).await;
             }
         }
     }
@@ -120,19 +120,19 @@ async fn replace_removed<N: Node>(node: &N, assigned: &Assigned, cluster: &BTree
 }
 
 async fn refill_all<N: Node>(node: &N, cluster: &BTreeSet<ServerId>) {
-    let short = sample(node, |s| {
+    let under_replicated = sample(node, |s| {
         s.members.len() < configured_replicas(s).min(cluster.len())
     });
-    if short.is_empty() {
+    if under_replicated.is_empty() {
         return;
     }
     let mut available = ask_all(node, cluster, &rpc::TakesReplicas).await;
-    available.retain(|_, takes| *takes);
+    available.retain(|_, accepts| *accepts);
     let available: BTreeSet<ServerId> = available.into_keys().collect();
-    for assigned in short {
+    for assigned in under_replicated {
         if !available.is_subset(&assigned.members) {
             let excluded = Vec::from_iter(&(cluster - &available) - &assigned.members);
-            let _repeated = refill(node, &assigned, &excluded).await;
+            let _retried_later = refill(node, &assigned, &excluded).await;
         }
     }
 }
@@ -173,7 +173,7 @@ async fn shrink<N: Node>(node: &N, assigned: &Assigned) -> Option<u64> {
         },
     )
     .await?;
-    let mut servers = by_importance(node, assigned, leader);
+    let mut servers = by_preference(node, assigned, leader);
     servers.truncate(configured_replicas(assigned));
     assign(node, assigned, &servers).await
 }
@@ -193,7 +193,7 @@ pub(crate) async fn recreate<N: Node>(node: &N, request: rpc::Recreate) -> Optio
         .filter_map(|(id, last_seq)| Some((last_seq?, id)))
         .max();
     let servers = import.map_or_else(
-        || by_importance(node, &assigned, assigned.preferred),
+        || by_preference(node, &assigned, assigned.preferred),
         |(_, id)| vec![id],
     );
     let entry = Entry::Recreate {

@@ -7,11 +7,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_jetstream::consumer::FOUNDED;
+use natterjack_jetstream::consumer::INITIAL_LOG_ID;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{Effects, GroupEvent, GroupKey, Now, StreamGroup};
 use natterjack_raft::Member;
-use natterjack_raft::member::{Event, JournalLog, Mark, Members, Position, Refusal, ServerId, What};
+use natterjack_raft::member::{
+    AppliedState, Event, JournalLog, Members, Payload, Position, Refusal, ServerId,
+};
 use natterjack_store::{EntryBody, LogId, LogIndex};
 
 use super::{MemberEvent, Network, RaftDriver, ReplicaDriver, Restart, Sink, Started};
@@ -21,25 +23,25 @@ use crate::{LEVEL_CONSUMERS, Peer};
 /// How long the members of a new group leave the election to its first server.
 const HEAD_START: Duration = Duration::from_secs(2);
 /// Number of entries after which a checkpoint is saved.
-const UNSAVED_MAX: u64 = 4096;
+const CHECKPOINT_ENTRIES: u64 = 4096;
 /// Maximum number of entries retained for an absent member. Beyond that it restarts from a summary in the stream's log.
-const KEPT_MAX: u64 = 4 * UNSAVED_MAX;
+const RETAINED_ENTRIES_MAX: u64 = 4 * CHECKPOINT_ENTRIES;
 /// Minimum time between two checkpoints, and between two attempts to start a member, in nanoseconds.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
 /// Set in the id of every consumer group, and in no stream's.
-const OF_CONSUMER: u64 = 1 << 63;
+const CONSUMER_GROUP_BIT: u64 = 1 << 63;
 
 /// The cluster-wide id of a consumer's group. `stream` is the id of its stream's group.
 pub const fn consumer_group_number(stream: u64, token: u32) -> u64 {
-    OF_CONSUMER | stream << u32::BITS | token as u64
+    CONSUMER_GROUP_BIT | stream << u32::BITS | token as u64
 }
 
 /// If `number` is the id of a consumer's group, returns the id of its stream's group.
 pub const fn stream_of(number: u64) -> Option<u64> {
-    if number & OF_CONSUMER == 0 {
+    if number & CONSUMER_GROUP_BIT == 0 {
         return None;
     }
-    Some((number & !OF_CONSUMER) >> u32::BITS)
+    Some((number & !CONSUMER_GROUP_BIT) >> u32::BITS)
 }
 
 /// Whether `number` is the id of a stream's group.
@@ -78,15 +80,15 @@ const fn log_id(at: Position) -> LogId {
 }
 
 /// The applied state of a group of `servers` at `at`. The membership never changes, so it dates from the first entry.
-fn mark_at(at: LogId, servers: &[ServerId]) -> Mark {
+fn applied_state_at(at: LogId, servers: &[ServerId]) -> AppliedState {
     let position = |at: LogId| Position {
         term: at.term,
         index: at.index,
     };
-    Mark {
+    AppliedState {
         at: Some(position(at)),
         members: Members::voting(servers.iter().copied()),
-        members_at: Some(position(FOUNDED)),
+        members_at: Some(position(INITIAL_LOG_ID)),
     }
 }
 
@@ -104,13 +106,13 @@ impl ConsumerStartup {
     pub fn new<Rt: AsyncRuntime>(stream: &ReplicaDriver<Rt>) -> Self {
         Self {
             awaited: stream.last_known(),
-            may_have_lost: stream.member().doubts(),
+            may_have_lost: stream.member().is_recovering(),
         }
     }
 
     /// Whether members may be started and stopped: the stream has applied its log, except for entries that a new leader
     /// has truncated.
-    pub fn is_over<Rt: AsyncRuntime>(&mut self, stream: &ReplicaDriver<Rt>) -> bool {
+    pub fn is_complete<Rt: AsyncRuntime>(&mut self, stream: &ReplicaDriver<Rt>) -> bool {
         self.awaited
             .take_if(|end| Some(stream.applied()) >= stream.last_known().min(Some(*end)));
         self.awaited.is_none() && !stream.is_suspended()
@@ -124,20 +126,20 @@ impl ConsumerStartup {
         key: GroupKey,
         me: ServerId,
         log: Arc<JournalLog>,
-        is_known: bool,
+        was_member: bool,
         fx: &mut dyn Effects,
     ) -> Option<ConsumerBase> {
         let stored = log.log().checkpoint().and_then(|(_, state)| {
-            let (state, mark) = Mark::decode(state).ok()?;
-            Some((log_id(mark?.at?), state.to_vec()))
+            let (state, applied_state) = AppliedState::decode(state).ok()?;
+            Some((log_id(applied_state?.at?), state.to_vec()))
         });
         let mut base = ConsumerBase::choose(group, key, log, stored, fx)?;
-        let is_new = base.mark.at.map(log_id) == Some(FOUNDED) && !is_known;
-        if is_known {
-            base.log.recall(&base.mark, true);
+        let is_new = base.applied_state.at.map(log_id) == Some(INITIAL_LOG_ID) && !was_member;
+        if was_member {
+            base.log.detect_data_loss(&base.applied_state, true);
         } else if !is_new || self.may_have_lost {
             // Peers may rely on a log that this server has lost.
-            base.log.doubt();
+            base.log.start_recovery();
         }
         if is_new && group.consumer_group(key.consumer)?.servers.first() != Some(&me) {
             base.election_delay = HEAD_START;
@@ -150,7 +152,7 @@ impl ConsumerStartup {
 #[derive(Debug)]
 pub struct ConsumerBase {
     log: Arc<JournalLog>,
-    mark: Mark,
+    applied_state: AppliedState,
     /// The consumer's state at `applied_state`, encoded as a checkpoint.
     checkpoint: Vec<u8>,
     pub election_delay: Duration,
@@ -167,18 +169,21 @@ impl ConsumerBase {
     ) -> Option<Self> {
         let own = own.as_ref().map(|(at, state)| (*at, state.as_slice()));
         let (at, mut checkpoint) = group.open_group(key, own, fx)?;
-        let mark = mark_at(at, &group.consumer_group(key.consumer)?.servers);
-        mark.encode(&mut checkpoint);
+        let applied_state = applied_state_at(at, &group.consumer_group(key.consumer)?.servers);
+        applied_state.encode(&mut checkpoint);
         Some(Self {
             log,
-            mark,
+            applied_state,
             checkpoint,
             election_delay: Duration::ZERO,
         })
     }
 
     async fn save<Rt: AsyncRuntime>(&self) -> io::Result<()> {
-        let (log, at) = (self.log.log(), self.mark.at.map_or(LogIndex(0), |at| at.index));
+        let (log, at) = (
+            self.log.log(),
+            self.applied_state.at.map_or(LogIndex(0), |at| at.index),
+        );
         if log.saved() < at {
             log.save(at, &self.checkpoint);
         }
@@ -197,7 +202,7 @@ impl ConsumerBase {
         sink: Sink,
     ) -> io::Result<RaftDriver<Rt>> {
         self.save::<Rt>().await?;
-        RaftDriver::start(network, self.log, self.mark, sink).await
+        RaftDriver::start(network, self.log, self.applied_state, sink).await
     }
 }
 
@@ -216,7 +221,7 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         raft.attach();
         Self {
             key,
-            applied: raft.member().mark().at,
+            applied: raft.member().applied_state().at,
             raft,
             due_at: 0,
         }
@@ -237,24 +242,28 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         };
         let member = self.raft.member();
         let event = match &event {
-            Event::Committed { at, what } => {
+            Event::Committed { at, what: payload } => {
                 member.applied(*at);
-                self.applied = member.mark().at;
+                self.applied = member.applied_state().at;
                 let at = self.applied.map(log_id).unwrap_or_default();
-                let (entry, flight): (&[u8], _) = match what {
-                    What::Own(flight, EntryBody::Command(entry)) => (entry, Some(flight.0)),
-                    What::Body(EntryBody::Command(entry)) => (entry, None),
+                let (entry, proposal_id): (&[u8], _) = match payload {
+                    Payload::Own(proposal_id, EntryBody::Command(entry)) => (entry, Some(proposal_id.0)),
+                    Payload::Body(EntryBody::Command(entry)) => (entry, None),
                     _ => (&[], None),
                 };
-                match what {
-                    What::Blank { mine, .. } => GroupEvent::Elected { at, is_mine: *mine },
-                    _ => GroupEvent::Committed { at, entry, flight },
+                match payload {
+                    Payload::Blank { mine, .. } => GroupEvent::Elected { at, is_mine: *mine },
+                    _ => GroupEvent::Committed {
+                        at,
+                        entry,
+                        flight: proposal_id,
+                    },
                 }
             }
             Event::Refused {
-                flight,
+                flight: proposal_id,
                 why: Refusal::NoQuorum,
-            } => GroupEvent::Refused(flight.0),
+            } => GroupEvent::Refused(proposal_id.0),
             Event::Refused { .. } | Event::Deposed { .. } => GroupEvent::Deposed,
         };
 
@@ -269,7 +278,11 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         }
         let (key, member, log) = (self.key, Arc::clone(self.raft.member()), self.raft.log());
         let summary = group.consumer_group(key.consumer).map(|group| group.at.index);
-        if !member.has_failed() && member.lacks().is_none_or(|lack| summary < Some(lack.at)) {
+        if !member.has_failed()
+            && member
+                .needs_snapshot()
+                .is_none_or(|needed| summary < Some(needed.at))
+        {
             if save_if_due(&member, log, || group.group_state(key)) {
                 self.due_at = now.mono_ns + RETRY_DELAY_NS;
             }
@@ -279,8 +292,8 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         group.on_group_event(key, GroupEvent::Deposed, fx);
         let own = self.applied.map(log_id).zip(group.group_state(key));
         let base = ConsumerBase::choose(group, key, Arc::clone(log), own, fx)?;
-        self.applied = base.mark.at;
-        let restart = self.raft.restart(base.mark.clone());
+        self.applied = base.applied_state.at;
+        let restart = self.raft.restart(base.applied_state.clone());
         Some(Box::pin(async move {
             member.stop().await;
             base.save::<Rt>().await?;
@@ -304,25 +317,25 @@ fn save_if_due<Rt: AsyncRuntime>(
     log: &JournalLog,
     state: impl FnOnce() -> Option<Vec<u8>>,
 ) -> bool {
-    let (mark, log) = (member.mark(), log.log());
-    let at = mark.at.map_or(LogIndex(0), |at| at.index);
+    let (applied_state, log) = (member.applied_state(), log.log());
+    let at = applied_state.at.map_or(LogIndex(0), |at| at.index);
     let is_pinning = log.is_pinning();
-    if !is_pinning && at.0.saturating_sub(log.saved().0) < UNSAVED_MAX {
+    if !is_pinning && at.0.saturating_sub(log.saved().0) < CHECKPOINT_ENTRIES {
         return false;
     }
     if at > log.saved() {
         let Some(mut checkpoint) = state() else {
             return false;
         };
-        mark.encode(&mut checkpoint);
+        applied_state.encode(&mut checkpoint);
         log.save(at, &checkpoint);
     }
-    let kept =
+    let retained =
         at.0.saturating_sub(log.purged().map_or(0, |purged| purged.index.0));
-    if is_pinning || kept > KEPT_MAX {
-        member.let_go(mark);
+    if is_pinning || retained > RETAINED_ENTRIES_MAX {
+        member.force_purge(applied_state);
     } else {
-        member.checkpointed(mark);
+        member.checkpointed(applied_state);
     }
     true
 }

@@ -14,7 +14,7 @@ pub use consumer::{
 };
 use futures_util::future::BoxFuture;
 use natterjack_raft::Member;
-use natterjack_raft::member::{Event, Inbox, JournalLog, Mark};
+use natterjack_raft::member::{AppliedState, Event, Inbox, JournalLog};
 use parking_lot::Mutex;
 pub use replica::{Absence, ReplicaDriver};
 
@@ -30,7 +30,12 @@ pub type Restart<Rt = TokioRuntime> = BoxFuture<'static, io::Result<Started<Rt>>
 /// Connects the members of one group.
 pub trait Network<Rt: AsyncRuntime = TokioRuntime>: Send + Sync {
     /// Starts this server's member.
-    fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member<Rt>>>;
+    fn start(
+        &self,
+        applied_state: AppliedState,
+        log: Arc<JournalLog>,
+        inbox: Inbox,
+    ) -> BoxFuture<'_, io::Result<Member<Rt>>>;
     /// Registers the member for calls, heartbeats and elections.
     fn register(&self, member: &Arc<Member<Rt>>) -> Registration;
 }
@@ -46,7 +51,7 @@ pub struct MemberEvent {
 #[derive(Debug)]
 pub struct Started<Rt: AsyncRuntime = TokioRuntime> {
     pub member: Arc<Member<Rt>>,
-    held: Arc<Mutex<Option<Vec<MemberEvent>>>>,
+    buffered: Arc<Mutex<Option<Vec<MemberEvent>>>>,
 }
 
 /// Everything that a driver needs to start a member.
@@ -57,15 +62,19 @@ struct Launcher<Rt: AsyncRuntime> {
 }
 
 impl<Rt: AsyncRuntime> Launcher<Rt> {
-    async fn launch(&self, mark: Mark, generation: u64) -> io::Result<Started<Rt>> {
-        let held = Arc::new(Mutex::new(Some(Vec::new())));
-        let (sink, queue) = (Arc::clone(&self.sink), Arc::clone(&held));
+    async fn launch(&self, applied_state: AppliedState, generation: u64) -> io::Result<Started<Rt>> {
+        let buffered = Arc::new(Mutex::new(Some(Vec::new())));
+        let (sink, queue) = (Arc::clone(&self.sink), Arc::clone(&buffered));
         let inbox = Box::new(move |event| match &mut *queue.lock() {
-            Some(held) => held.push(MemberEvent { generation, event }),
+            Some(buffered) => buffered.push(MemberEvent { generation, event }),
             None => sink(MemberEvent { generation, event }),
         });
-        let member = Arc::new(self.network.start(mark, Arc::clone(&self.log), inbox).await?);
-        Ok(Started { member, held })
+        let member = Arc::new(
+            self.network
+                .start(applied_state, Arc::clone(&self.log), inbox)
+                .await?,
+        );
+        Ok(Started { member, buffered })
     }
 }
 
@@ -100,11 +109,11 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
     pub async fn start(
         network: Arc<dyn Network<Rt>>,
         log: Arc<JournalLog>,
-        mark: Mark,
+        applied_state: AppliedState,
         sink: Sink,
     ) -> io::Result<Self> {
         let launcher = Arc::new(Launcher { network, log, sink });
-        let current = launcher.launch(mark, 0).await?;
+        let current = launcher.launch(applied_state, 0).await?;
         Ok(Self {
             launcher,
             current,
@@ -114,9 +123,13 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
     }
 
     pub(crate) fn attach(&mut self) {
-        let mut held = self.current.held.lock();
-        held.take().into_iter().flatten().for_each(&*self.launcher.sink);
-        drop(held);
+        let mut buffered = self.current.buffered.lock();
+        buffered
+            .take()
+            .into_iter()
+            .flatten()
+            .for_each(&*self.launcher.sink);
+        drop(buffered);
         self.phase = Phase::Attached {
             _registration: self.launcher.network.register(self.member()),
         };
@@ -153,13 +166,13 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
     }
 
     /// Replaces the member with one that starts from `applied_state`.
-    pub(crate) fn restart(&mut self, mark: Mark) -> Restart<Rt> {
+    pub(crate) fn restart(&mut self, applied_state: AppliedState) -> Restart<Rt> {
         let old = self.detach();
         self.phase = Phase::Restarting;
         let (launcher, generation) = (Arc::clone(&self.launcher), self.generation);
         Box::pin(async move {
             old.stop().await;
-            launcher.launch(mark, generation).await
+            launcher.launch(applied_state, generation).await
         })
     }
 

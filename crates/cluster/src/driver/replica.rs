@@ -13,8 +13,8 @@ use std::io;
 use std::sync::Arc;
 
 use natterjack_jetstream::{Effects, Now, Outcome, StreamGroup, Ticket};
-use natterjack_raft::copy::{self, Head, Pinned, Run};
-use natterjack_raft::member::{Event, Lack, Mark, ServerId, What};
+use natterjack_raft::member::{AppliedState, Event, NeedsSnapshot, Payload, ServerId};
+use natterjack_raft::snapshot::{self, Head, Pinned, Run};
 use natterjack_raft::{Checkpoints, Member, Replica};
 use natterjack_store::{EntryBody, LogId, LogIndex, Seq, seeded};
 
@@ -22,15 +22,15 @@ use super::{RaftDriver, Restart, Started};
 use crate::runtime::{AsyncRuntime, TokioRuntime};
 
 /// Bytes of log that are retained for an offline member, however small the stream is.
-const KEPT_BYTES_MIN: u64 = 32 << 20;
+const RETAINED_BYTES_MIN: u64 = 32 << 20;
 
 /// Whether a member is offline, and whether there is space to retain the log for it. The log is not cut short for a
 /// member that merely lags but makes progress, or it would need one snapshot after another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absence {
-    Nobody,
-    WithSpace,
-    ShortOfSpace,
+    AllOnline,
+    OfflineWithSpace,
+    OfflineShortOfSpace,
 }
 
 #[derive(Debug)]
@@ -38,13 +38,13 @@ enum Progress {
     Unchanged,
     /// Messages were modified, so the replica cannot resume until a snapshot is complete.
     Copying,
-    Saving(Mark),
-    Saved(Mark),
+    Saving(AppliedState),
+    Saved(AppliedState),
 }
 
 #[derive(Debug)]
 struct Suspension {
-    lack: Option<Lack>,
+    needed: Option<NeedsSnapshot>,
     progress: Progress,
 }
 
@@ -55,12 +55,12 @@ pub struct ReplicaDriver<Rt: AsyncRuntime = TokioRuntime> {
     checkpoints: Checkpoints,
     applied: LogIndex,
     /// The last purged entry, and the bytes of messages applied since it was purged.
-    kept: (Option<LogId>, u64),
+    retained: (Option<LogId>, u64),
     suspension: Option<Suspension>,
 }
 
 fn applied_by<Rt: AsyncRuntime>(member: &Member<Rt>) -> LogIndex {
-    member.mark().at.map_or(LogIndex(0), |at| at.index)
+    member.applied_state().at.map_or(LogIndex(0), |at| at.index)
 }
 
 impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
@@ -71,7 +71,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         raft.attach();
         Self {
             applied: applied_by(raft.member()),
-            kept: (raft.log().log().purged(), 0),
+            retained: (raft.log().log().purged(), 0),
             raft,
             replica,
             checkpoints: Checkpoints::default(),
@@ -101,10 +101,12 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         now: Now,
         fx: &mut dyn Effects,
     ) -> Vec<(Ticket, Outcome)> {
-        if let Event::Committed { at, what } = &event {
+        if let Event::Committed { at, what: payload } = &event {
             self.applied = *at;
-            if let What::Own(_, EntryBody::Messages(batch)) | What::Body(EntryBody::Messages(batch)) = what {
-                self.kept.1 += batch.body.len() as u64;
+            if let Payload::Own(_, EntryBody::Messages(batch)) | Payload::Body(EntryBody::Messages(batch)) =
+                payload
+            {
+                self.retained.1 += batch.body.len() as u64;
             }
         }
         self.replica.on_event(group, event, self.raft.member(), now, fx)
@@ -113,22 +115,30 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
     /// Makes a checkpoint of the applied state. Entries in flight come after it.
     pub fn checkpoint(&mut self, group: &mut StreamGroup, absence: Absence) {
         let (member, log) = (self.raft.member(), self.raft.log().log());
-        let (mark, member) = match self.suspension.as_ref().map(|suspension| &suspension.progress) {
-            None => (member.mark(), Some(member.as_ref())),
+        let (applied_state, member) = match self.suspension.as_ref().map(|suspension| &suspension.progress) {
+            None => (member.applied_state(), Some(member.as_ref())),
             // An installed snapshot purges no entries before the new member starts.
-            Some(Progress::Saving(mark) | Progress::Saved(mark)) => (mark.clone(), None),
+            Some(Progress::Saving(applied_state) | Progress::Saved(applied_state)) => {
+                (applied_state.clone(), None)
+            }
             Some(Progress::Unchanged | Progress::Copying) => return,
         };
-        if self.kept.0 != log.purged() {
-            self.kept = (log.purged(), 0);
+        if self.retained.0 != log.purged() {
+            self.retained = (log.purged(), 0);
         }
         // Twice the stream, since entries are larger than their messages.
-        let is_larger = self.kept.1 > group.store().state().bytes.saturating_mul(2).max(KEPT_BYTES_MIN);
+        let is_larger = self.retained.1
+            > group
+                .store()
+                .state()
+                .bytes
+                .saturating_mul(2)
+                .max(RETAINED_BYTES_MIN);
         self.checkpoints
-            .set_exceeds_stream(absence != Absence::Nobody && is_larger);
+            .set_exceeds_stream(absence != Absence::AllOnline && is_larger);
         self.checkpoints
-            .set_short_of_space(absence == Absence::ShortOfSpace);
-        self.checkpoints.begin(group, member, log, mark);
+            .set_short_of_space(absence == Absence::OfflineShortOfSpace);
+        self.checkpoints.begin(group, member, log, applied_state);
     }
 
     /// Purges the entries that a durable checkpoint covers.
@@ -138,18 +148,18 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
 
     /// Whether a durable checkpoint records the replica's log position. Starts a checkpoint if not.
     pub(crate) fn save_position(&mut self, group: &mut StreamGroup) -> bool {
-        if !self.checkpoints.is_marked() {
-            self.checkpoint(group, Absence::Nobody);
+        if !self.checkpoints.has_durable_checkpoint() {
+            self.checkpoint(group, Absence::AllOnline);
         }
-        self.checkpoints.is_marked()
+        self.checkpoints.has_durable_checkpoint()
     }
 
     /// Leaves the group until [`Self::resume`], and returns the member for the caller to stop. Returns `None` while a
     /// member is starting. The caller must also make the stream step down.
-    pub fn suspend(&mut self, lack: Option<Lack>) -> Option<Arc<Member<Rt>>> {
+    pub fn suspend(&mut self, needed: Option<NeedsSnapshot>) -> Option<Arc<Member<Rt>>> {
         let member = self.raft.may_restart().then(|| self.raft.detach())?;
         let progress = Progress::Unchanged;
-        self.suspension.get_or_insert(Suspension { lack, progress });
+        self.suspension.get_or_insert(Suspension { needed, progress });
         Some(member)
     }
 
@@ -158,8 +168,8 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
     }
 
     /// The snapshot that a suspended replica waits for.
-    pub fn lack(&self) -> Option<Lack> {
-        self.suspension.as_ref()?.lack
+    pub fn needs_snapshot(&self) -> Option<NeedsSnapshot> {
+        self.suspension.as_ref()?.needed
     }
 
     /// Whether the replica has a partial snapshot, and so no usable state.
@@ -170,17 +180,17 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
 
     /// Rejoins the group, unless a snapshot is only partly installed.
     pub fn resume(&mut self) -> Option<Restart<Rt>> {
-        let mark = match &self
+        let applied_state = match &self
             .suspension
             .as_ref()
             .filter(|_| self.raft.may_restart())?
             .progress
         {
-            Progress::Unchanged => self.member().mark(),
-            Progress::Saved(mark) => mark.clone(),
+            Progress::Unchanged => self.member().applied_state(),
+            Progress::Saved(applied_state) => applied_state.clone(),
             Progress::Copying | Progress::Saving(_) => return None,
         };
-        Some(self.raft.restart(mark))
+        Some(self.raft.restart(applied_state))
     }
 
     /// Attaches the member that [`Self::resume`] has started.
@@ -204,7 +214,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         if self.is_suspended() || must_be_intact && group.store().state().lost_msgs > 0 {
             return None;
         }
-        copy::pin(group, &self.member().mark(), have)
+        snapshot::pin(group, &self.member().applied_state(), have)
     }
 
     fn set_progress(&mut self, progress: Progress) {
@@ -215,53 +225,59 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
 
     /// Removes the messages after `have`, and those that are deleted according to `head`. From now on only a snapshot
     /// at index `at` or later is acceptable.
-    pub(crate) fn begin_copy(&mut self, group: &mut StreamGroup, head: &Head, at: LogIndex, have: Seq) {
+    pub(crate) fn begin_snapshot(&mut self, group: &mut StreamGroup, head: &Head, at: LogIndex, have: Seq) {
         self.set_progress(Progress::Copying);
-        if let Some(lack) = self
+        if let Some(needed) = self
             .suspension
             .as_mut()
-            .and_then(|suspension| suspension.lack.as_mut())
+            .and_then(|suspension| suspension.needed.as_mut())
         {
-            lack.at = lack.at.max(at);
+            needed.at = needed.at.max(at);
         }
-        copy::trim(group.store(), head, have);
+        snapshot::trim(group.store(), head, have);
     }
 
-    pub(crate) fn add_copied(&self, group: &mut StreamGroup, runs: Vec<Run>) -> Result<(), String> {
-        copy::add(
+    pub(crate) fn add_snapshot_messages(
+        &self,
+        group: &mut StreamGroup,
+        runs: Vec<Run>,
+    ) -> Result<(), String> {
+        snapshot::add(
             group.store(),
             runs,
-            self.lack().map_or(LogIndex(0), |lack| lack.at),
+            self.needs_snapshot().map_or(LogIndex(0), |needed| needed.at),
         )
     }
 
     /// Installs the snapshot's state, after its messages.
-    pub(crate) fn finish_copy(
+    pub(crate) fn finish_snapshot(
         &mut self,
         group: &mut StreamGroup,
         head: &Head,
         now: Now,
     ) -> Result<(), String> {
-        self.set_progress(Progress::Saving(copy::take_over(group, head, now)?));
+        self.set_progress(Progress::Saving(snapshot::install_state(group, head, now)?));
         Ok(())
     }
 
     /// Whether the installed snapshot is durable. Starts a checkpoint if not, since an earlier checkpoint may have
     /// blocked the last attempt.
-    pub(crate) fn save_copy(&mut self, group: &mut StreamGroup) -> bool {
+    pub(crate) fn save_snapshot(&mut self, group: &mut StreamGroup) -> bool {
         let Some(Suspension {
-            progress: Progress::Saving(mark),
+            progress: Progress::Saving(applied_state),
             ..
         }) = &self.suspension
         else {
             return true;
         };
-        let is_saved =
-            mark.at.is_none_or(|at| group.store().checkpointed() >= at.index) || seeded::has("copy-unsaved");
+        let is_saved = applied_state
+            .at
+            .is_none_or(|at| group.store().checkpointed() >= at.index)
+            || seeded::has("copy-unsaved");
         if is_saved {
-            self.set_progress(Progress::Saved(mark.clone()));
+            self.set_progress(Progress::Saved(applied_state.clone()));
         } else {
-            self.checkpoint(group, Absence::Nobody);
+            self.checkpoint(group, Absence::AllOnline);
         }
         is_saved
     }

@@ -57,12 +57,12 @@ impl View {
 /// nats-server, so any majority can make progress and any server can lead. An offline member stays until it is removed.
 pub(super) fn with_servers(members: &Members, online: &BTreeSet<ServerId>) -> Members {
     let voters = members.voters.last().cloned().unwrap_or_default();
-    let most = if seeded::has("five-voters") { 5 } else { usize::MAX };
+    let max_voters = if seeded::has("five-voters") { 5 } else { usize::MAX };
     let voters: BTreeSet<ServerId> = voters
         .iter()
         .chain(online.difference(&voters))
         .copied()
-        .take(most)
+        .take(max_voters)
         .collect();
     Members {
         learners: &(&members.learners | online) - &voters,

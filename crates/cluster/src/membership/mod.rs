@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bootstrap::{View, with_servers};
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_raft::member::{Lack, Members, ServerId};
+use natterjack_raft::member::{Members, NeedsSnapshot, ServerId};
 use natterjack_store::{LogIndex, seeded};
 
 use crate::assignment::moves;
 use crate::meta::{META, install_snapshot};
 use crate::rpc::{self, ask, ask_all};
-use crate::runtime::pause;
+use crate::runtime::sleep;
 use crate::{Node, Peer};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,15 +73,13 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
         let Some(strong) = node.upgrade() else { return };
         let (node, meta) = (&*strong, strong.meta());
         let status = meta.status();
-        if let Some(lack) = status.lacks {
+        if let Some(needed) = status.lacks {
             tracing::info!(
                 "The meta state is behind the leader's purged log: installing a snapshot from another server"
             );
-            if let Err(why) = install_snapshot(node, lack).await {
-                tracing::warn!(
-                    "Failed to install a snapshot of the meta state: {why}"
-                );
-                pause::<N::Rt>(Duration::from_secs(1)).await;
+            if let Err(why) = install_snapshot(node, needed).await {
+                tracing::warn!("Failed to install a snapshot of the meta state: {why}");
+                sleep::<N::Rt>(Duration::from_secs(1)).await;
             }
         } else if status.members.all().is_empty() {
             let online = candidates(node.peers());
@@ -111,7 +109,7 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
         lost = lost_servers(node, &lost).await;
         node.set_lost(lost.clone());
         drop(strong);
-        pause::<N::Rt>(POLL_INTERVAL).await;
+        sleep::<N::Rt>(POLL_INTERVAL).await;
     }
 }
 
@@ -136,7 +134,7 @@ async fn bootstrap<N: Node>(node: &N, servers: BTreeSet<ServerId>) {
         .into_iter()
         .flatten();
     let voters = Members::voting(voters);
-    if let Err(error) = node.meta().member().form(&voters).await {
+    if let Err(error) = node.meta().member().bootstrap(&voters).await {
         tracing::warn!("JetStream cluster could not be made: {error}");
     }
 }
@@ -156,7 +154,7 @@ pub(crate) fn commit_bootstrap(node: &impl Node, from: ServerId, servers: &BTree
     let joins = prepare_bootstrap(node, from, servers);
     if joins {
         node.meta().started_without_log.store(false, Ordering::Relaxed);
-        node.meta().member().trust();
+        node.meta().member().finish_recovery();
     }
     joins
 }
@@ -191,7 +189,7 @@ async fn add_servers<N: Node>(node: &N) {
         .learners
         .extend(ids(true).filter(|id| !members.is_voter(*id)));
     if wanted != members
-        && let Err(error) = meta.member().change(&wanted).await
+        && let Err(error) = meta.member().change_members(&wanted).await
     {
         tracing::warn!("Failed to add servers to the JetStream cluster: {error}");
     }
@@ -226,19 +224,19 @@ pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), Ap
         voters: vec![voters],
         learners,
     };
-    if meta.member().change(&rest).await.is_err() {
+    if meta.member().change_members(&rest).await.is_err() {
         meta.membership.lock().removed.remove(&server);
         return Err(errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
     }
-    let _offline = ask(node, server, &rpc::Removed).await;
+    let _may_be_offline = ask(node, server, &rpc::Removed).await;
     Ok(())
 }
 
 /// The meta leader. Also works on a removed server, which is not informed of elections.
 pub(crate) fn leader(node: &impl Node) -> Option<ServerId> {
     let known = node.meta().status().leader;
-    let claims = |id: &ServerId| node.claims_lead(*id, META);
-    let is_confirmed = |id: &ServerId| claims(id) || node.meta().leads();
+    let claims = |id: &ServerId| node.claims_leadership(*id, META);
+    let is_confirmed = |id: &ServerId| claims(id) || node.meta().is_leader();
     known
         .filter(is_confirmed)
         .or_else(|| node.online().into_iter().find(claims))
@@ -257,7 +255,7 @@ async fn follow_if_removed<N: Node>(node: &N) -> Option<()> {
         .filter(|index| *index > node.meta().applied())?;
     install_snapshot(
         node,
-        Lack {
+        NeedsSnapshot {
             leader,
             at: LogIndex(index),
         },
@@ -268,7 +266,7 @@ async fn follow_if_removed<N: Node>(node: &N) -> Option<()> {
 
 /// Returns the unresponsive servers that were removed from the cluster. `known` is the previous result.
 async fn lost_servers<N: Node>(node: &N, known: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
-    let silent = node.silent();
+    let silent = node.unresponsive();
     let removed = || &silent - &node.meta().status().members.all();
     // A server that has only just joined may be missing from a stale membership.
     if !removed().is_subset(known) && rpc::sync_with_leader(node).await {

@@ -10,7 +10,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_raft::member::{Heard, Members, ServerId, Status, agree_for_lost, report_lost};
+use natterjack_raft::member::{Liveness, Members, ServerId, Status, agree_for_lost, report_lost};
 
 use crate::driver::is_stream;
 use crate::{LEVEL_RECOVERY, Peer};
@@ -78,12 +78,12 @@ impl Losses<'_> {
         &self,
         group: u64,
         members: &Members,
-        heard: &mut BTreeMap<ServerId, Heard>,
+        liveness: &mut BTreeMap<ServerId, Liveness>,
         now: Duration,
     ) {
         for id in self.stand_ins(group, members) {
-            let heard = heard.entry(id).or_default();
-            (heard.at, heard.refuses, heard.leads) = (now, false, false);
+            let liveness = liveness.entry(id).or_default();
+            (liveness.at, liveness.refuses, liveness.leads) = (now, false, false);
         }
     }
 }
@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn a_new_disk_without_a_leader_may_need_a_rescue_although_most_voters_are_online() {
-        let led_by = |leader, doubts| Status {
-            doubts,
+        let led_by = |leader, is_recovering| Status {
+            doubts: is_recovering,
             leader: Some(leader),
             members: Members::voting([1, 2, 3]),
             ..Status::default()

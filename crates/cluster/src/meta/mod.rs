@@ -12,17 +12,19 @@ use std::time::Duration;
 use natterjack_jetstream::meta::{Applied, Assigned, Entry, Registry};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 use natterjack_raft::Member;
-use natterjack_raft::member::{Event, Flight, JournalLog, LogStorage as _, Mark, ServerId, Status, What};
+use natterjack_raft::member::{
+    AppliedState, Event, JournalLog, LogStorage as _, Payload, ProposalId, ServerId, Status,
+};
 use natterjack_store::{EntryBody, LogIndex, seeded};
 use openraft_rt::Instant as _;
 use parking_lot::Mutex;
-pub use snapshots::Saving;
+pub use snapshots::SnapshotStats;
 pub(crate) use snapshots::install_snapshot;
 use tokio::sync::{Notify, RwLock, mpsc, oneshot};
 
 use crate::driver::{MemberEvent, Network, RaftDriver};
 use crate::membership::{self, identity};
-use crate::runtime::{AsyncRuntime, TokioRuntime, random, within};
+use crate::runtime::{AsyncRuntime, TokioRuntime, random, timeout};
 use crate::{Node, Notice, reconcile};
 
 /// The group id of the meta group.
@@ -37,20 +39,20 @@ pub type Events = mpsc::UnboundedReceiver<MemberEvent>;
 struct State {
     registry: Registry,
     /// The term this server leads in.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// When the last term began.
-    elected: Option<GoTime>,
+    elected_at: Option<GoTime>,
     /// Pending proposals by id. Each receives the index of its entry and the outcome.
     waiting: BTreeMap<u64, oneshot::Sender<(u64, Applied)>>,
     proposals: u64,
-    saving: Saving,
+    snapshot_stats: SnapshotStats,
     /// The term of the first leader since startup, and the last entry known to have been committed before that contact.
     first_contact: Option<(u64, u64)>,
 }
 
 impl State {
     fn step_down(&mut self) {
-        self.leads = None;
+        self.leader_term = None;
         self.waiting.clear();
     }
 }
@@ -91,14 +93,14 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         log: Arc<JournalLog>,
         network: Arc<dyn Network<Rt>>,
     ) -> io::Result<(Self, Events)> {
-        let (registry, mark) = match log.log().checkpoint() {
-            None => (Registry::default(), Mark::default()),
+        let (registry, applied_state) = match log.log().checkpoint() {
+            None => (Registry::default(), AppliedState::default()),
             Some((_, state)) => {
-                let (state, mark) = Mark::decode(state)?;
+                let (state, applied_state) = AppliedState::decode(state)?;
                 let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the meta snapshot is damaged");
                 (
                     Registry::decode(&state).ok_or_else(damaged)?,
-                    mark.unwrap_or_default(),
+                    applied_state.unwrap_or_default(),
                 )
             }
         };
@@ -106,13 +108,13 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             tracing::error!("Recovering the meta state from other servers, because {why}");
         } else if log.extent().vote.is_none() {
             // Either the server is new, or its disk was replaced and peers may rely on data that it has lost.
-            log.doubt();
+            log.start_recovery();
         }
         // unbounded: a member pauses while many of its events are not applied.
         let (sender, events) = mpsc::unbounded_channel();
         let sink = Arc::new(move |event| drop(sender.send(event)));
-        let applied = mark.at.map_or(0, |at| at.index.0);
-        let driver = RaftDriver::start(network, Arc::clone(&log), mark, sink).await?;
+        let applied = applied_state.at.map_or(0, |at| at.index.0);
+        let driver = RaftDriver::start(network, Arc::clone(&log), applied_state, sink).await?;
         let meta = Self {
             me,
             driver: Mutex::new(driver),
@@ -152,13 +154,13 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     }
 
     /// Whether this server is the meta leader.
-    pub fn leads(&self) -> bool {
-        self.state.lock().leads.is_some()
+    pub fn is_leader(&self) -> bool {
+        self.state.lock().leader_term.is_some()
     }
 
-    pub fn leads_since(&self) -> Option<GoTime> {
+    pub fn leader_since(&self) -> Option<GoTime> {
         let state = self.state.lock();
-        state.leads.and(state.elected)
+        state.leader_term.and(state.elected_at)
     }
 
     pub fn member(&self) -> Arc<Member<Rt>> {
@@ -185,7 +187,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     }
 
     /// Waits until the entry at `index` is applied locally.
-    pub async fn has_applied(&self, index: u64) {
+    pub async fn wait_applied(&self, index: u64) {
         loop {
             let changed = self.changed.notified();
             if self.applied() >= index {
@@ -199,14 +201,16 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     /// would seem unhealthy.
     pub fn has_caught_up(&self) -> bool {
         let member = self.member();
-        if member.doubts() || member.lacks().is_some() {
+        if member.is_recovering() || member.needs_snapshot().is_some() {
             return false;
         }
-        let is_there = self.leads()
+        let has_applied_commit = self.is_leader()
             || member
                 .leader_commit()
                 .is_some_and(|commit| commit.0 <= self.applied());
-        self.has_reached_leader.fetch_or(is_there, Ordering::Relaxed) || is_there
+        self.has_reached_leader
+            .fetch_or(has_applied_commit, Ordering::Relaxed)
+            || has_applied_commit
     }
 
     /// Whether the entry at `index` may predate this server's start, and so may be outdated or already acted on.
@@ -222,13 +226,13 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     /// # Errors
     /// `conflict` if the entry's precondition does not hold. 10008 if this server is not the leader or the commit times
     /// out; the entry may still be committed then.
-    pub async fn commit(&self, entry: &Entry, void: ApiError) -> Result<u64, ApiError> {
-        match within::<Rt, _>(COMMIT_TIMEOUT + self.member().answer_delay(), self.propose(entry))
+    pub async fn commit(&self, entry: &Entry, conflict: ApiError) -> Result<u64, ApiError> {
+        match timeout::<Rt, _>(COMMIT_TIMEOUT + self.member().answer_delay(), self.propose(entry))
             .await
             .flatten()
         {
             Some((index, Applied::Done)) => Ok(index),
-            Some((_, Applied::Void)) => Err(void),
+            Some((_, Applied::Void)) => Err(conflict),
             None => Err(errors::CLUSTER_NOT_AVAIL),
         }
     }
@@ -245,7 +249,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let (term, entry) = {
             let state = self.state.lock();
             (
-                state.leads?,
+                state.leader_term?,
                 identity::missing_entry(&state.registry, self.id_seed),
             )
         };
@@ -257,16 +261,16 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
 
     async fn propose_in(&self, term: u64, entry: &Entry) -> Option<(u64, Applied)> {
         let (sender, receiver) = oneshot::channel();
-        let flight = {
+        let proposal_id = {
             let mut state = self.state.lock();
-            state.leads.filter(|leads| *leads == term)?;
+            state.leader_term.filter(|leads| *leads == term)?;
             state.proposals += 1;
-            let flight = state.proposals;
-            state.waiting.insert(flight, sender);
-            flight
+            let proposal_id = state.proposals;
+            state.waiting.insert(proposal_id, sender);
+            proposal_id
         };
         self.member()
-            .propose(term, EntryBody::Command(entry.encode()), Flight(flight));
+            .propose(term, EntryBody::Command(entry.encode()), ProposalId(proposal_id));
         receiver.await.ok()
     }
 
@@ -274,8 +278,8 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let mut state = self.state.lock();
         let event = self.driver.lock().accept(event);
         match event {
-            Some(Event::Committed { at, what }) => {
-                if self.apply(node, &mut state, at, what).is_none() {
+            Some(Event::Committed { at, what: payload }) => {
+                if self.apply(node, &mut state, at, payload).is_none() {
                     return self.stop_before(&mut state, at);
                 }
                 let member = self.member();
@@ -283,7 +287,11 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
                 let first = || (member.status().term, member.first_commit().unwrap_or(0));
                 let (term, upto) = state.first_contact.get_or_insert_with(first);
                 // A new leader does not immediately know its predecessor's commit index.
-                if member.mark().at.is_some_and(|applied| applied.term < *term) {
+                if member
+                    .applied_state()
+                    .at
+                    .is_some_and(|applied| applied.term < *term)
+                {
                     *upto = at.0.max(*upto);
                 }
                 if self.update_cluster_id(node, &state.registry) {
@@ -292,8 +300,10 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
                 }
                 self.set_applied(at);
             }
-            Some(Event::Refused { flight, .. }) => drop(state.waiting.remove(&flight.0)),
-            Some(Event::Deposed { term }) if state.leads == Some(term) => state.step_down(),
+            Some(Event::Refused {
+                flight: proposal_id, ..
+            }) => drop(state.waiting.remove(&proposal_id.0)),
+            Some(Event::Deposed { term }) if state.leader_term == Some(term) => state.step_down(),
             Some(Event::Deposed { .. }) | None => {}
         }
     }
@@ -322,16 +332,16 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     }
 
     /// Returns `None` for an entry of a later version.
-    fn apply(&self, node: &impl Node, state: &mut State, at: LogIndex, what: What) -> Option<()> {
-        let (flight, bytes) = match what {
-            What::Own(flight, EntryBody::Command(bytes)) => (Some(flight), bytes),
-            What::Body(EntryBody::Command(bytes)) => (None, bytes),
-            What::Blank { term, mine } => {
+    fn apply(&self, node: &impl Node, state: &mut State, at: LogIndex, payload: Payload) -> Option<()> {
+        let (proposal_id, bytes) = match payload {
+            Payload::Own(proposal_id, EntryBody::Command(bytes)) => (Some(proposal_id), bytes),
+            Payload::Body(EntryBody::Command(bytes)) => (None, bytes),
+            Payload::Blank { term, mine } => {
                 state.step_down();
-                state.leads = mine
+                state.leader_term = mine
                     .then_some(term)
                     .inspect(|term| node.notify(Notice::Elected(*term)));
-                state.elected = Some(node.wall_clock());
+                state.elected_at = Some(node.wall_clock());
                 return Some(());
             }
             _ => return Some(()),
@@ -340,8 +350,9 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let before = entry
             .group()
             .and_then(|group| state.registry.group(group).cloned());
-        let is_skipped =
-            seeded::has("placement-unreplicated") && flight.is_none() && matches!(entry, Entry::Place { .. });
+        let is_skipped = seeded::has("placement-unreplicated")
+            && proposal_id.is_none()
+            && matches!(entry, Entry::Place { .. });
         let applied = if is_skipped {
             Applied::Void
         } else {
@@ -358,9 +369,9 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         if let Some(created) = state.registry.group(at.0) {
             node.notify(Notice::Assigned(created));
         }
-        state.saving.count(bytes.len(), self.uptime());
-        if let Some(waiting) = flight.and_then(|flight| state.waiting.remove(&flight.0)) {
-            let _gone = waiting.send((at.0, applied));
+        state.snapshot_stats.count(bytes.len(), self.uptime());
+        if let Some(waiting) = proposal_id.and_then(|proposal_id| state.waiting.remove(&proposal_id.0)) {
+            let _receiver_dropped = waiting.send((at.0, applied));
         }
         Some(())
     }

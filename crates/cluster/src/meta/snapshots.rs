@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::GoTime;
-use natterjack_raft::copy::{Head, Pinned};
-use natterjack_raft::member::{Lack, Mark};
+use natterjack_raft::member::{AppliedState, NeedsSnapshot};
+use natterjack_raft::snapshot::{Head, Pinned};
 use natterjack_store::{Seq, seeded};
 
 use super::{META, MetaState, State};
@@ -22,7 +22,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Statistics on the last snapshot, and on the changes since.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Saving {
+pub struct SnapshotStats {
     pub changes: u64,
     pub bytes: u64,
     /// Uptime at the first unsaved change.
@@ -33,7 +33,7 @@ pub struct Saving {
     pub took: Duration,
 }
 
-impl Saving {
+impl SnapshotStats {
     pub(super) fn count(&mut self, bytes: usize, now: Duration) {
         self.changes += 1;
         self.bytes += bytes as u64;
@@ -41,33 +41,33 @@ impl Saving {
     }
 }
 
-fn encode(registry: &Registry, mark: &Mark) -> Vec<u8> {
+fn encode(registry: &Registry, applied_state: &AppliedState) -> Vec<u8> {
     let mut bytes = registry.encode();
-    mark.encode(&mut bytes);
+    applied_state.encode(&mut bytes);
     bytes
 }
 
 impl<Rt: AsyncRuntime> MetaState<Rt> {
-    pub fn saving(&self) -> Saving {
-        self.state.lock().saving
+    pub fn snapshot_stats(&self) -> SnapshotStats {
+        self.state.lock().snapshot_stats
     }
 
     /// The applied state, unless a snapshot is being installed.
-    fn mark(&self) -> Option<Mark> {
+    fn applied_state(&self) -> Option<AppliedState> {
         let driver = self.driver.lock();
-        driver.is_attached().then(|| driver.member().mark())
+        driver.is_attached().then(|| driver.member().applied_state())
     }
 
     /// A snapshot of the current state, for a peer.
     pub(crate) fn snapshot(&self) -> Option<Pinned> {
         let state = self.state.lock();
-        let mark = self.mark()?;
+        let applied_state = self.applied_state()?;
         let head = Head {
-            state: encode(&state.registry, &mark).into(),
+            state: encode(&state.registry, &applied_state).into(),
             ..Head::default()
         };
         Some(Pinned {
-            at: mark.at?.index,
+            at: applied_state.at?.index,
             head,
             messages: None,
         })
@@ -75,17 +75,21 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
 
     pub fn save_if_due(&self, now: GoTime) {
         let mut state = self.state.lock();
-        let Saving { changes, since, .. } = state.saving;
+        let SnapshotStats { changes, since, .. } = state.snapshot_stats;
         let is_pinning = self.log.log().is_pinning();
         if is_pinning && changes == 0 {
             // Only an offline server lacks entries, and it installs a snapshot when it returns.
-            let is_saved = |mark: &Mark| mark.at.is_none_or(|at| at.index <= self.log.log().saved());
-            if let Some(mark) = self
-                .mark()
+            let is_saved = |applied_state: &AppliedState| {
+                applied_state
+                    .at
+                    .is_none_or(|at| at.index <= self.log.log().saved())
+            };
+            if let Some(applied_state) = self
+                .applied_state()
                 .filter(is_saved)
                 .or_else(|| self.write_snapshot(&state.registry))
             {
-                self.member().let_go(mark);
+                self.member().force_purge(applied_state);
             }
         } else if is_pinning
             || changes >= CHANGES_MAX
@@ -97,7 +101,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
 
     /// Saves unsaved changes, and stops the member and the reconciler.
     pub async fn shut_down(&self, now: GoTime) {
-        if self.saving().changes > 0 {
+        if self.snapshot_stats().changes > 0 {
             self.save(&mut self.state.lock(), now);
         }
         self.has_stopped.store(true, Ordering::Release);
@@ -105,31 +109,33 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     }
 
     /// Writes a snapshot of `registry`, and returns its position.
-    pub(super) fn write_snapshot(&self, registry: &Registry) -> Option<Mark> {
-        let mark = self.mark()?;
-        self.log.log().save(mark.at?.index, &encode(registry, &mark));
-        Some(mark)
+    pub(super) fn write_snapshot(&self, registry: &Registry) -> Option<AppliedState> {
+        let applied_state = self.applied_state()?;
+        self.log
+            .log()
+            .save(applied_state.at?.index, &encode(registry, &applied_state));
+        Some(applied_state)
     }
 
     fn save(&self, state: &mut State, now: GoTime) {
-        let begun = self.uptime();
-        if let Some(mark) = self.write_snapshot(&state.registry) {
-            self.member().checkpointed(mark);
-            state.saving = Saving {
+        let started_at = self.uptime();
+        if let Some(applied_state) = self.write_snapshot(&state.registry) {
+            self.member().checkpointed(applied_state);
+            state.snapshot_stats = SnapshotStats {
                 last: Some(now),
-                took: self.uptime() - begun,
-                ..Saving::default()
+                took: self.uptime() - started_at,
+                ..SnapshotStats::default()
             };
         }
     }
 
     fn replace(&self, node: &impl Node, registry: Registry) {
         let mut state = self.state.lock();
-        let gone = state
+        let removed = state
             .registry
             .streams()
             .filter(|old| registry.group(old.group).is_none());
-        gone.for_each(|old| node.notify(Notice::Unassigned(old)));
+        removed.for_each(|old| node.notify(Notice::Unassigned(old)));
         registry
             .streams()
             .for_each(|assigned| node.notify(Notice::Assigned(assigned)));
@@ -137,16 +143,20 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         if !seeded::has("meta-snapshot-ignored") {
             state.registry = registry;
         }
-        (state.saving.changes, state.saving.bytes, state.saving.since) = (0, 0, None);
+        (
+            state.snapshot_stats.changes,
+            state.snapshot_stats.bytes,
+            state.snapshot_stats.since,
+        ) = (0, 0, None);
     }
 }
 
 /// Installs a peer's snapshot that includes the `needed` entry, and restarts the member from it.
-pub(crate) async fn install_snapshot<N: Node>(node: &N, lack: Lack) -> Result<(), String> {
+pub(crate) async fn install_snapshot<N: Node>(node: &N, needed: NeedsSnapshot) -> Result<(), String> {
     let meta = node.meta();
-    let download = Download::begin(node, META, lack, Seq(0), false).await;
+    let download = Download::begin(node, META, needed, Seq(0), false).await;
     let (_, head) = download.map_err(|e| e.to_string())?;
-    let (state, mark, at) = head.read()?;
+    let (state, applied_state, at) = head.read()?;
     let registry = Registry::decode(&state).ok_or("the snapshot is damaged")?;
     let old = {
         let (mut state, mut driver) = (meta.state.lock(), meta.driver.lock());
@@ -161,7 +171,7 @@ pub(crate) async fn install_snapshot<N: Node>(node: &N, lack: Lack) -> Result<()
     await_saved::<N::Rt, _>(|| ready(Some(meta.log.log().saved() >= at))).await?;
     meta.replace(node, registry);
     meta.set_applied(at);
-    let restart = meta.driver.lock().restart(mark);
+    let restart = meta.driver.lock().restart(applied_state);
     let started = restart.await;
     meta.driver.lock().install(started).map_err(|e| e.to_string())
 }

@@ -7,7 +7,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_store::seeded;
 
 use super::RETRY_DELAY;
-use crate::runtime::pause;
+use crate::runtime::sleep;
 use crate::{Disposal, Node, rpc};
 
 /// Decides what happens to the replica of a `group` without an assignment. It is deleted only if the stream with the
@@ -40,6 +40,6 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
             }
         }
         drop(node);
-        pause::<N::Rt>(RETRY_DELAY).await;
+        sleep::<N::Rt>(RETRY_DELAY).await;
     }
 }

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use natterjack_jetstream::meta::Assigned;
-use natterjack_raft::member::{ChangeError, Lack};
+use natterjack_raft::member::{ChangeError, NeedsSnapshot};
 use natterjack_store::seeded;
 
 use super::plan::{Job, Step, next_step};
-use super::recovery::Holding;
+use super::recovery::LocalCopy;
 use super::{POLL_INTERVAL, cleanup, opening, recovery, snapshots};
 use crate::driver::group_servers;
 use crate::rpc::{self, ask, ask_all, confirm};
-use crate::runtime::{pause, within};
+use crate::runtime::{sleep, timeout};
 use crate::{Disposal, LocalReplica as _, Node, Notice, Task, leadership};
 
 /// Timeout of one attempt at a membership change.
@@ -56,7 +56,7 @@ pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), S
 async fn commit_task<N: Node>(node: &N, group: u64, replica: N::Replica, task: Task) -> Result<(), String> {
     let mut task = node.run_task(group, replica, task);
     loop {
-        if let Some(outcome) = within::<N::Rt, _>(CHANGE_TIMEOUT, &mut task).await {
+        if let Some(outcome) = timeout::<N::Rt, _>(CHANGE_TIMEOUT, &mut task).await {
             return outcome;
         }
         if let Some(replica) = node.replica(group) {
@@ -82,7 +82,7 @@ async fn leave<N: Node>(node: &N, assigned: &Assigned, replica: &N::Replica) -> 
                 .await
                 .inspect_err(|_| node.notify(Notice::RepairFailed(assigned.group)));
         }
-        pause::<N::Rt>(POLL_INTERVAL).await;
+        sleep::<N::Rt>(POLL_INTERVAL).await;
         return install_snapshot(node, assigned.group, replica).await;
     };
     if disposal == Disposal::SetAside {
@@ -111,7 +111,7 @@ async fn release<N: Node>(node: &N, assigned: &Assigned, replica: &N::Replica) -
     if node.manages_recovery()
         && let Some(member) = replica.member()
     {
-        let Holding::Replica(copy) = ask(node, leader, &rpc::Inspect { group, placed: 0 }).await?? else {
+        let LocalCopy::Replica(copy) = ask(node, leader, &rpc::Inspect { group, placed: 0 }).await?? else {
             return None;
         };
         if copy.epoch < member.epoch() {
@@ -134,17 +134,17 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
         .is_subset(&group_servers(assigned, &peers))
     {
         // Consumer groups need their servers until they have passed their last acks to the stream.
-        pause::<N::Rt>(POLL_INTERVAL).await;
+        sleep::<N::Rt>(POLL_INTERVAL).await;
         return recovery::recover(node, assigned.group, &replica).await;
     }
     let outcome = match next_step(node.me(), &member.status().members, &assigned.members) {
-        Step::HandOver => {
+        Step::TransferLeadership => {
             peers.retain(|peer| assigned.members.contains(&peer.id));
-            node.hand_over_replica(replica, peers).await
+            node.transfer_stream_leadership(replica, peers).await
         }
-        Step::Change(members) => match within::<N::Rt, _>(
+        Step::Change(members) => match timeout::<N::Rt, _>(
             CHANGE_TIMEOUT + member.answer_delay() * 4,
-            member.change(&members),
+            member.change_members(&members),
         )
         .await
         {
@@ -164,9 +164,9 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
 }
 
 async fn install_snapshot<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
-    if let Some(lack) = replica.lack() {
-        snapshots::install(node, group, replica, lack).await?;
-        pause::<N::Rt>(SETTLE_DELAY).await;
+    if let Some(needed) = replica.needs_snapshot() {
+        snapshots::install(node, group, replica, needed).await?;
+        sleep::<N::Rt>(SETTLE_DELAY).await;
     }
     Ok(())
 }
@@ -179,31 +179,29 @@ async fn restart<N: Node>(replica: &N::Replica) {
         && let Some(member) = replica.suspend(None).await
     {
         let ((account, name), why) = (replica.name(), member.status().failure.unwrap_or_default());
-        tracing::warn!(
-            "The replica of stream '{account} > {name}' rejoins its group after a failure: {why}"
-        );
+        tracing::warn!("The replica of stream '{account} > {name}' rejoins its group after a failure: {why}");
         replica.resume();
     }
-    pause::<N::Rt>(super::RETRY_DELAY).await;
+    sleep::<N::Rt>(super::RETRY_DELAY).await;
 }
 
 /// Repairs a damaged or diverged replica with a snapshot from a peer, which replaces the first damaged message and all
 /// later ones. A leader transfers the leadership first.
 async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
-    pause::<N::Rt>(SETTLE_DELAY).await;
+    sleep::<N::Rt>(SETTLE_DELAY).await;
     let Some(member) = replica.member().filter(|_| replica.needs_repair()) else {
         return Ok(());
     };
     if replica.is_leader() {
-        let handed = leadership::transfer(&member, node.me(), &node.peers(), None).await;
-        return handed.map_err(|_| "it has damaged messages, and no other server can lead it".into());
+        let transferred = leadership::transfer(&member, node.me(), &node.peers(), None).await;
+        return transferred.map_err(|_| "it has damaged messages, and no other server can lead it".into());
     }
-    let (Some(leader), Some(at)) = (member.status().leader, member.mark().at) else {
+    let (Some(leader), Some(at)) = (member.status().leader, member.applied_state().at) else {
         return Ok(());
     };
     tracing::warn!(
         "Repairing the replica of stream {:?} with a snapshot from another server",
         replica.name().1
     );
-    snapshots::install(node, group, replica, Lack { leader, at: at.index }).await
+    snapshots::install(node, group, replica, NeedsSnapshot { leader, at: at.index }).await
 }

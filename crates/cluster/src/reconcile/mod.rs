@@ -27,7 +27,7 @@ pub use opening::{Loaded, Opening, Source};
 use parking_lot::Mutex;
 use plan::{Condition, Job};
 
-use crate::runtime::{AsyncRuntime as _, pause, unless, within};
+use crate::runtime::{AsyncRuntime as _, cancel_on, sleep, timeout};
 use crate::{LocalReplica as _, Node, Task};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,7 +62,7 @@ pub(crate) struct State {
 /// A stream name, and whether its running job is a membership change.
 type Slot = (Name, bool);
 
-struct Ended {
+struct FinishedJob {
     slot: Slot,
     /// Whether the job may have made another job for its stream due.
     has_changed: bool,
@@ -71,7 +71,7 @@ struct Ended {
 
 #[derive(Default)]
 struct Scheduler {
-    running: FuturesUnordered<BoxFuture<'static, Ended>>,
+    running: FuturesUnordered<BoxFuture<'static, FinishedJob>>,
     busy: BTreeMap<Slot, AbortHandle>,
     planned: VecDeque<(Name, u64, Job)>,
     /// Whether a job has changed a stream since the last plan.
@@ -99,7 +99,7 @@ impl Scheduler {
         replica: &N::Replica,
     ) -> Condition {
         let (member, now, leads) = (replica.member(), node.meta().uptime(), replica.is_leader());
-        let is_leaderless = !leads && !online.iter().any(|id| node.claims_lead(*id, group));
+        let is_leaderless = !leads && !online.iter().any(|id| node.claims_leadership(*id, group));
         if !is_leaderless {
             self.recover_at.remove(&group);
         }
@@ -107,7 +107,7 @@ impl Scheduler {
             Condition::Superseded
         } else if is_leaderless && *self.recover_at.entry(group).or_insert(now + RECOVERY_DELAY) <= now {
             Condition::Leaderless
-        } else if replica.lack().is_some() {
+        } else if replica.needs_snapshot().is_some() {
             Condition::NeedsSnapshot
         } else if member.is_none_or(|member| member.has_failed()) {
             Condition::Stopped
@@ -184,7 +184,7 @@ impl Scheduler {
             );
             let (task, abort) = abortable(async move {
                 let error = jobs::run(&*node, group, job).await.err()?;
-                pause::<N::Rt>(RETRY_DELAY).await;
+                sleep::<N::Rt>(RETRY_DELAY).await;
                 Some(error)
             });
             self.busy.insert(slot.clone(), abort);
@@ -193,7 +193,7 @@ impl Scheduler {
                 let error = task
                     .await
                     .map_or_else(|error| Some(error.to_string()), Result::unwrap_or_default);
-                Ended {
+                FinishedJob {
                     slot,
                     has_changed,
                     error,
@@ -207,16 +207,16 @@ impl Scheduler {
         let Some(first) = self.running.next().await else {
             return pending().await;
         };
-        self.end(first, now);
-        while let Some(Some(ended)) = self.running.next().now_or_never() {
-            self.end(ended, now);
+        self.on_finished(first, now);
+        while let Some(Some(finished)) = self.running.next().now_or_never() {
+            self.on_finished(finished, now);
         }
     }
 
-    fn end(&mut self, ended: Ended, now: Duration) {
-        self.busy.remove(&ended.slot);
-        self.has_changed |= ended.has_changed;
-        let ((name, _), Some(why)) = (ended.slot, ended.error) else {
+    fn on_finished(&mut self, finished: FinishedJob, now: Duration) {
+        self.busy.remove(&finished.slot);
+        self.has_changed |= finished.has_changed;
+        let ((name, _), Some(why)) = (finished.slot, finished.error) else {
             return;
         };
         let is_recent = |at: &Duration| now < *at + LOG_INTERVAL;
@@ -225,7 +225,11 @@ impl Scheduler {
             .get(&name)
             .is_some_and(|(last, at)| *last == why && is_recent(at))
         {
-            tracing::warn!("Failed to reconcile stream '{} > {}', will retry: {why}", name.0, name.1);
+            tracing::warn!(
+                "Failed to reconcile stream '{} > {}', will retry: {why}",
+                name.0,
+                name.1
+            );
             self.logged.retain(|_, (_, at)| is_recent(at));
             self.logged.insert(name, (why, now));
         }
@@ -249,7 +253,7 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
             meta.reconciler.uploads.expire(meta.uptime());
             poll_at = meta.uptime() + POLL_INTERVAL;
         }
-        let news = unless(meta.has_applied(applied + 1), scheduler.collect(meta.uptime()));
-        within::<N::Rt, _>(poll_at.saturating_sub(meta.uptime()), news).await;
+        let wakeup = cancel_on(meta.wait_applied(applied + 1), scheduler.collect(meta.uptime()));
+        timeout::<N::Rt, _>(poll_at.saturating_sub(meta.uptime()), wakeup).await;
     }
 }

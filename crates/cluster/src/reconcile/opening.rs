@@ -12,13 +12,15 @@ use std::time::Duration;
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{Now, StreamGroup};
-use natterjack_raft::member::{Body, Extent, JournalLog, LogStorage as _, Mark, Members, Position, ServerId};
+use natterjack_raft::member::{
+    AppliedState, Body, Extent, JournalLog, LogStorage as _, Members, Position, ServerId,
+};
 use natterjack_store::{GroupId, LogIndex, MemberLog, MsgStore, Store, StreamOptions, seeded};
 
 use crate::Node;
 use crate::assignment::{has_moved, servers_of};
 use crate::rpc::{self, ask_all, confirm};
-use crate::runtime::pause;
+use crate::runtime::sleep;
 
 /// How long after startup the only replica of a stream waits for the meta state to catch up. It would elect itself,
 /// although the stream may have moved elsewhere.
@@ -51,7 +53,7 @@ pub struct Opening {
     /// The assigned servers, and previous ones that may still store the stream.
     pub servers: BTreeSet<ServerId>,
     /// Whether this server may have had a replica that is missing from its store.
-    pub is_suspect: bool,
+    pub may_have_lost_replica: bool,
     /// Whether the stream was reassigned after the last meta entry that this disk had at startup.
     pub is_reassigned: bool,
     /// Term and index at which the longest log of the other online servers ends, if the stream has moved.
@@ -63,9 +65,9 @@ pub struct Opening {
 pub struct Loaded {
     pub group: StreamGroup,
     pub log: Arc<JournalLog>,
-    pub mark: Mark,
+    pub applied_state: AppliedState,
     /// The membership to bootstrap the group with, if that is this server's job.
-    pub forms: Option<Members>,
+    pub bootstrap_members: Option<Members>,
     /// Why the replica may lack data.
     pub damage: Option<&'static str>,
     /// Whether its messages were rebuilt from segments, and its consumers are lost.
@@ -82,8 +84,8 @@ impl Opening {
     /// replica. Only the copy that registered a stream seeds its group: any other would start a second group with the
     /// same id.
     pub fn source(&self, stored: Option<GroupId>, import: Option<GroupId>) -> Option<Source> {
-        let has_registered =
-            (self.is_sole() && self.assigned.is_made_by(self.me)) || seeded::has("every-import-seeds");
+        let has_registered = (self.is_sole() && self.assigned.is_bootstrapped_by(self.me))
+            || seeded::has("every-import-seeds");
         let import = import.filter(|id| stored.map_or(has_registered, |stored| stored == *id));
         import.map(Source::Import).or_else(|| stored.map(Source::Stored))
     }
@@ -118,38 +120,40 @@ impl Opening {
             matches!(source, Source::Import(_)),
             matches!(source, Source::Stored(_)),
         );
-        let alone = (is_import || is_rebuilt).then(|| Mark::alone(self.me, log.log()));
+        let as_sole_voter = (is_import || is_rebuilt).then(|| AppliedState::sole_voter(self.me, log.log()));
         let (config, created) = (self.assigned.config.clone(), self.assigned.created);
-        let (group, mark) = match log.log().checkpoint() {
+        let (group, applied_state) = match log.log().checkpoint() {
             None => (
                 StreamGroup::new(config, created, messages, names),
-                alone.unwrap_or_default(),
+                as_sole_voter.unwrap_or_default(),
             ),
             Some((at, state)) => {
-                let (state, mark) = Mark::decode(state)?;
-                let mark = mark
-                    .or(alone)
+                let (state, applied_state) = AppliedState::decode(state)?;
+                let applied_state = applied_state
+                    .or(as_sole_voter)
                     .ok_or_else(|| io::Error::other("the applied position in its log is unknown"))?;
                 let checkpoint = Some((*at, state.as_ref()));
                 (
                     StreamGroup::restore_replica(config, created, messages, names, checkpoint, now),
-                    mark,
+                    applied_state,
                 )
             }
         };
         let is_empty = log.extent() == Extent::default();
-        let has_lost_journal = !is_import && log.recall(&mark, is_stored || self.is_suspect);
+        let has_lost_journal =
+            !is_import && log.detect_data_loss(&applied_state, is_stored || self.may_have_lost_replica);
         // A disk restored from a backup may hold the only voter of a group that has since continued with other servers.
         let is_behind = log.extent().last.map(|last| (last.term, last.index.0)) < self.longest;
         let may_be_outdated = is_stored && (self.is_reassigned || is_behind);
-        if is_rebuilt || (may_be_outdated && may_lead_alone(&log, &mark)?) {
-            log.doubt();
+        if is_rebuilt || (may_be_outdated && may_lead_alone(&log, &applied_state)?) {
+            log.start_recovery();
         }
-        let forms = self.assigned.is_made_by(self.me) && is_empty && !log.doubts();
+        let should_bootstrap = self.assigned.is_bootstrapped_by(self.me) && is_empty && !log.doubts();
         Ok(Loaded {
             group,
-            mark,
-            forms: forms.then(|| Members::voting(self.assigned.members.iter().copied())),
+            applied_state,
+            bootstrap_members: should_bootstrap
+                .then(|| Members::voting(self.assigned.members.iter().copied())),
             damage: log
                 .log()
                 .damage()
@@ -162,11 +166,14 @@ impl Opening {
 
 /// Whether the group has a single voter at the checkpoint, or at the end of the log, from where raft takes its
 /// membership.
-fn may_lead_alone(log: &JournalLog, mark: &Mark) -> io::Result<bool> {
+fn may_lead_alone(log: &JournalLog, applied_state: &AppliedState) -> io::Result<bool> {
     let is_alone = |members: &Members| members.voters.iter().all(|voters| voters.len() <= 1);
     let (extent, mut is_alone_at_end) = (log.extent(), false);
     let after = |at: Option<Position>| at.map_or(LogIndex(1), |at| at.index.next());
-    let (mut from, end) = (after(mark.at).max(after(extent.purged)), after(extent.last));
+    let (mut from, end) = (
+        after(applied_state.at).max(after(extent.purged)),
+        after(extent.last),
+    );
     while from < end {
         let records = log.read(from..end, READ_BYTES)?;
         from = records.last().map_or(end, |last| last.at.index.next());
@@ -176,7 +183,7 @@ fn may_lead_alone(log: &JournalLog, mark: &Mark) -> io::Result<bool> {
             }
         }
     }
-    Ok(is_alone_at_end || is_alone(&mark.members))
+    Ok(is_alone_at_end || is_alone(&applied_state.members))
 }
 
 pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(), String> {
@@ -191,7 +198,7 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
     // A meta entry that has not been reapplied yet may have left the stream on this server alone.
     let may_be_alone = was_alone || is_alone(&assigned.members) || meta.applied() < meta.known_at_start;
     while is_stored && may_be_alone && !meta.has_caught_up() && meta.uptime() < CATCH_UP_TIMEOUT {
-        pause::<N::Rt>(POLL_INTERVAL).await;
+        sleep::<N::Rt>(POLL_INTERVAL).await;
     }
     // This server may have deleted the replica before it restarted, because of a meta entry that it has not reapplied
     // yet.
@@ -202,7 +209,8 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
         me: node.me(),
         servers: &assigned.members | &former_servers(node, &assigned).await,
         // A stream may move back to a server that removed its replica, whose vote a lagging member still counts.
-        is_suspect: (has_moved(&assigned) || may_have_lost(node, &assigned)) && !seeded::has("empty-trusted"),
+        may_have_lost_replica: (has_moved(&assigned) || may_have_lost(node, &assigned))
+            && !seeded::has("empty-trusted"),
         is_reassigned: assigned.placed > meta.known_at_start,
         longest: if is_stored && has_moved(&assigned) {
             super::recovery::longest_elsewhere(node, &assigned).await

@@ -81,7 +81,7 @@ fn job(me: ServerId, registry: &Registry, group: u64, condition: &Condition) -> 
         } if !same(config, &assigned.config) && *refused_version != assigned.version => {
             Job::Run(Task::Configure(assigned))
         }
-        Condition::Leading { .. } if registry.doomed(group).is_some() => Job::Run(Task::ApplyTombstones),
+        Condition::Leading { .. } if registry.tombstones(group).is_some() => Job::Run(Task::ApplyTombstones),
         Condition::Leading { members, .. } if members.are_voting(&assigned.members) => return None,
         Condition::Leading { .. } => Job::ChangeMembers(assigned),
         Condition::Stopped => Job::Restart,
@@ -96,7 +96,7 @@ fn job(me: ServerId, registry: &Registry, group: u64, condition: &Condition) -> 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Change(Members),
-    HandOver,
+    TransferLeadership,
 }
 
 /// A leader that is no longer `assigned` first makes the assigned servers voters, and then transfers the leadership to
@@ -104,7 +104,7 @@ pub(super) enum Step {
 pub(super) fn next_step(me: ServerId, members: &Members, assigned: &BTreeSet<ServerId>) -> Step {
     if !assigned.contains(&me) && members.voters.len() == 1 && assigned.iter().any(|id| members.is_voter(*id))
     {
-        return Step::HandOver;
+        return Step::TransferLeadership;
     }
     Step::Change(Members::voting(assigned.iter().copied().chain([me])))
 }
@@ -142,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hands_over_only_to_an_assigned_voter() {
+    fn a_leader_transfers_only_to_an_assigned_voter() {
         let step = |voters: &[u64]| next_step(1, &Members::voting(voters.iter().copied()), &[3].into());
         assert_eq!(step(&[1, 2]), Step::Change(Members::voting([1, 3])));
-        assert_eq!(step(&[1, 3]), Step::HandOver);
+        assert_eq!(step(&[1, 3]), Step::TransferLeadership);
     }
 }

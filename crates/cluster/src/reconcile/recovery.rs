@@ -24,20 +24,20 @@ use serde::{Deserialize, Serialize};
 use crate::assignment::{has_moved, servers_of};
 use crate::membership::quorum::LOST_AFTER;
 use crate::rpc::{self, ask_all, ask_meta_leader, confirm};
-use crate::runtime::within;
+use crate::runtime::timeout;
 use crate::{LocalReplica as _, Node, Notice};
 
 /// What a server has of a stream.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Holding {
+pub enum LocalCopy {
     Nothing,
     /// A partly installed snapshot, which neither votes nor counts as a replica.
     Incomplete,
-    Replica(Report),
+    Replica(ReplicaReport),
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Report {
+pub struct ReplicaReport {
     /// Term and index of the last entry.
     last: Option<(u64, u64)>,
     pub(super) epoch: u64,
@@ -48,7 +48,7 @@ pub struct Report {
     voters: Vec<BTreeSet<ServerId>>,
 }
 
-impl Report {
+impl ReplicaReport {
     fn members(&self) -> Members {
         Members {
             voters: self.voters.clone(),
@@ -62,9 +62,9 @@ struct Survey {
     assigned: BTreeSet<ServerId>,
     /// The assigned servers and the previous ones.
     recent: BTreeSet<ServerId>,
-    copies: BTreeMap<ServerId, Report>,
+    copies: BTreeMap<ServerId, ReplicaReport>,
     /// Servers that may have a replica, have not reported one, and were not declared lost.
-    silent: BTreeSet<ServerId>,
+    unresponsive: BTreeSet<ServerId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ enum Decision {
 
 impl Survey {
     fn decide(&self) -> Decision {
-        let rank = |id: ServerId, copy: &Report| {
+        let rank = |id: ServerId, copy: &ReplicaReport| {
             (
                 copy.last,
                 copy.leads,
@@ -90,7 +90,7 @@ impl Survey {
         let longest = self.copies.iter().max_by_key(|(id, copy)| rank(**id, copy));
         let Some((&best, copy, (term, index))) = longest.and_then(|(id, copy)| Some((id, copy, copy.last?)))
         else {
-            return if self.silent.is_empty() {
+            return if self.unresponsive.is_empty() {
                 Decision::Recreate
             } else {
                 Decision::Wait
@@ -106,10 +106,10 @@ impl Survey {
         // An intact voter that is still assigned knows which servers matter. Any other replica may be long out of date.
         let is_informed = self.assigned.contains(&best) && members.is_voter(best) && !copy.is_recovering;
         let matters = |id: &ServerId| !is_informed || self.recent.contains(id) || members.is_voter(*id);
-        let may_answer = |id| self.copies.contains_key(&id) || self.silent.contains(&id);
-        let is_led = |other: &Report| other.leads && other.members().has_quorum(may_answer);
+        let may_answer = |id| self.copies.contains_key(&id) || self.unresponsive.contains(&id);
+        let is_led = |other: &ReplicaReport| other.leads && other.members().has_quorum(may_answer);
         let mut current = self.copies.iter().filter(|(_, other)| other.epoch >= copy.epoch);
-        if self.silent.iter().any(matters) || current.clone().any(|(_, other)| is_led(other)) {
+        if self.unresponsive.iter().any(matters) || current.clone().any(|(_, other)| is_led(other)) {
             return Decision::Wait;
         }
         // If a voter's replica is missing, an entry may have been committed that no surveyed replica has. That requires
@@ -125,7 +125,7 @@ impl Survey {
     }
 
     /// Whether a quorum would vote for `candidate` on server `id`.
-    fn is_electable(&self, id: ServerId, candidate: &Report, recovering_may_vote: bool) -> bool {
+    fn is_electable(&self, id: ServerId, candidate: &ReplicaReport, recovering_may_vote: bool) -> bool {
         let votes = |id| {
             self.copies.get(&id).is_some_and(|voter| {
                 let is_reachable =
@@ -220,7 +220,7 @@ async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
         let peer = peers.iter().find(|peer| peer.id == id);
         let is_lost = peer.map_or_else(
             || meta.uptime() >= LOST_AFTER,
-            |peer| !peer.is_online && peer.last_heard >= LOST_AFTER,
+            |peer| !peer.is_online && peer.last_seen >= LOST_AFTER,
         );
         is_lost
             && (!cluster.contains(&id)
@@ -234,10 +234,10 @@ async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
     };
     for id in servers {
         match replies.remove(&id).flatten() {
-            Some(Holding::Replica(copy)) => drop(survey.copies.insert(id, copy)),
+            Some(LocalCopy::Replica(copy)) => drop(survey.copies.insert(id, copy)),
             // An assigned server is about to open a replica, and may bootstrap the group.
-            Some(Holding::Nothing) if assigned.members.contains(&id) => _ = survey.silent.insert(id),
-            None if !is_given_up(id) => _ = survey.silent.insert(id),
+            Some(LocalCopy::Nothing) if assigned.members.contains(&id) => _ = survey.unresponsive.insert(id),
+            None if !is_given_up(id) => _ = survey.unresponsive.insert(id),
             _ => {}
         }
     }
@@ -257,7 +257,7 @@ pub(super) async fn longest_elsewhere<N: Node>(node: &N, assigned: &Assigned) ->
     )
     .await;
     let last = |reply| match reply {
-        Some(Holding::Replica(copy)) => copy.last,
+        Some(LocalCopy::Replica(copy)) => copy.last,
         _ => None,
     };
     replies.into_values().filter_map(last).max()
@@ -283,7 +283,7 @@ async fn promote<N: Node>(
     node.notify(Notice::Promoting(assigned, last));
     let promoted = member.promote(last, epoch).await;
     if promoted.is_ok() {
-        member.trust();
+        member.finish_recovery();
         let (account, name) = replica.name();
         tracing::warn!(
             "Stream '{account} > {name}' has permanently lost its quorum, and continues from this server's replica, which has the longest surviving log"
@@ -300,23 +300,23 @@ async fn promote<N: Node>(
     promoted.map_err(|error| error.to_string())
 }
 
-pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<Holding> {
+pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<LocalCopy> {
     let (meta, group) = (node.meta(), request.group);
-    within::<N::Rt, _>(rpc::ENTRY_TIMEOUT, meta.has_applied(request.placed)).await?;
+    timeout::<N::Rt, _>(rpc::ENTRY_TIMEOUT, meta.wait_applied(request.placed)).await?;
     if meta.reconciler.opening.lock().contains(&group) {
         return None;
     }
     let Some(replica) = node.replica(group) else {
-        return node.local_id(group).is_none().then_some(Holding::Nothing);
+        return node.local_id(group).is_none().then_some(LocalCopy::Nothing);
     };
     let Some(member) = replica.member() else {
         return replica
             .drive(|driver, _, _| driver.is_incomplete())
             .await?
-            .then_some(Holding::Incomplete);
+            .then_some(LocalCopy::Incomplete);
     };
     let status = Some(member.status()).filter(|status| status.failure.is_none())?;
-    Some(Holding::Replica(Report {
+    Some(LocalCopy::Replica(ReplicaReport {
         last: member.last().map(|last| (last.term, last.index.0)),
         epoch: member.epoch(),
         leads: status.leads,
@@ -357,12 +357,12 @@ mod tests {
     };
 
     /// A survey of a stream on servers 1 to 3. `copies` has the length of each log; an empty one is recovering.
-    fn survey(copies: &[(ServerId, u64)], silent: &[ServerId]) -> Survey {
-        let report = |entries| Report {
+    fn survey(copies: &[(ServerId, u64)], unresponsive: &[ServerId]) -> Survey {
+        let report = |entries| ReplicaReport {
             last: (entries > 0).then_some((1, entries)),
             is_recovering: entries == 0,
             voters: vec![[1, 2, 3].into()],
-            ..Report::default()
+            ..ReplicaReport::default()
         };
         Survey {
             assigned: [1, 2, 3].into(),
@@ -371,7 +371,7 @@ mod tests {
                 .iter()
                 .map(|(id, entries)| (*id, report(*entries)))
                 .collect(),
-            silent: silent.iter().copied().collect(),
+            unresponsive: unresponsive.iter().copied().collect(),
         }
     }
 
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_awaited_if_it_may_have_more() {
+    fn an_unresponsive_server_is_awaited_if_it_may_have_more() {
         assert_eq!(survey(&[(2, 9)], &[3]).decide(), Decision::Wait);
         assert_eq!(survey(&[(1, 0)], &[7]).decide(), Decision::Wait);
         assert_eq!(survey(&[(4, 9)], &[7]).decide(), Decision::Wait);

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use natterjack_raft::Member;
-use natterjack_raft::copy::{self, Head, PIECE_BYTES, Piece, Pinned};
-use natterjack_raft::member::{Lack, ServerId, epoch_of};
+use natterjack_raft::member::{NeedsSnapshot, ServerId, epoch_of};
+use natterjack_raft::snapshot::{self, CHUNK_BYTES, Chunk, Head, Pinned};
 use natterjack_store::{Seq, Snapshot};
 use parking_lot::Mutex;
 use prost::Message;
@@ -65,7 +65,7 @@ struct Request {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Begun {
+struct UploadStarted {
     #[prost(uint64, tag = "1")]
     upload: u64,
     /// Length of the encoded [`Head`].
@@ -85,15 +85,17 @@ pub(super) struct Uploads(Mutex<BTreeMap<u64, (Arc<Upload>, Duration)>>);
 
 impl Uploads {
     pub(super) fn expire(&self, now: Duration) {
-        self.0.lock().retain(|_, (_, asked)| now < *asked + IDLE_TIMEOUT);
+        self.0
+            .lock()
+            .retain(|_, (_, last_request)| now < *last_request + IDLE_TIMEOUT);
     }
 
-    fn begin(&self, id: u64, snapshot: Pinned, now: Duration) -> io::Result<Begun> {
+    fn begin(&self, id: u64, snapshot: Pinned, now: Duration) -> io::Result<UploadStarted> {
         let upload = Upload {
             head: snapshot.head.encode_to_vec().into(),
             messages: snapshot.messages,
         };
-        let begun = Begun {
+        let started = UploadStarted {
             upload: id,
             head_bytes: upload.head.len() as u64,
         };
@@ -102,20 +104,24 @@ impl Uploads {
             return Err(io::Error::other("too many snapshot transfers are in progress"));
         }
         uploads.insert(id, (Arc::new(upload), now));
-        Ok(begun)
+        Ok(started)
     }
 
-    fn piece(&self, request: &Request, now: Duration) -> io::Result<Bytes> {
-        let upload = self.0.lock().get_mut(&request.upload).map(|(upload, asked)| {
-            *asked = now;
-            Arc::clone(upload)
-        });
+    fn chunk(&self, request: &Request, now: Duration) -> io::Result<Bytes> {
+        let upload = self
+            .0
+            .lock()
+            .get_mut(&request.upload)
+            .map(|(upload, last_request)| {
+                *last_request = now;
+                Arc::clone(upload)
+            });
         let upload = upload.ok_or_else(|| io::Error::other("the snapshot was dropped"))?;
-        let (piece, is_last) = if request.of_messages {
-            let piece = upload
+        let (chunk, is_last) = if request.of_messages {
+            let chunk = upload
                 .messages
                 .as_ref()
-                .map(|messages| copy::read(messages, Seq(request.from)))
+                .map(|messages| snapshot::read(messages, Seq(request.from)))
                 .unwrap_or_default();
             // Without the erased message, limits would evict different messages on the receiver until it applies the
             // erase. The receiver keeps the earlier chunks, and continues from a new snapshot.
@@ -123,16 +129,16 @@ impl Uploads {
                 .messages
                 .as_ref()
                 .and_then(|messages| messages.next_erased(Seq(request.from)));
-            if erased.is_some_and(|seq| piece.next == 0 || seq.0 < piece.next) {
+            if erased.is_some_and(|seq| chunk.next == 0 || seq.0 < chunk.next) {
                 self.0.lock().remove(&request.upload);
                 return Err(io::Error::other("a message of the snapshot was erased"));
             }
-            (piece.encode_to_vec().into(), piece.next == 0)
+            (chunk.encode_to_vec().into(), chunk.next == 0)
         } else {
             let from = usize::try_from(request.from)
                 .unwrap_or(usize::MAX)
                 .min(upload.head.len());
-            let end = upload.head.len().min(from + PIECE_BYTES);
+            let end = upload.head.len().min(from + CHUNK_BYTES);
             (
                 upload.head.slice(from..end),
                 end == upload.head.len() && upload.messages.is_none(),
@@ -141,7 +147,7 @@ impl Uploads {
         if is_last {
             self.0.lock().remove(&request.upload);
         }
-        Ok(piece)
+        Ok(chunk)
     }
 }
 
@@ -153,7 +159,7 @@ pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
     let (meta, request) = (node.meta(), Request::decode(request).map_err(io::Error::other)?);
     let uploads = &meta.reconciler.uploads;
     if request.upload != 0 {
-        return node.run_blocking(|| uploads.piece(&request, meta.uptime()));
+        return node.run_blocking(|| uploads.chunk(&request, meta.uptime()));
     }
     let snapshot = match node.replica(request.group) {
         Some(replica) => replica
@@ -164,7 +170,8 @@ pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
         None => None,
     };
     let snapshot = snapshot.filter(|snapshot| snapshot.at.0 >= request.at_least);
-    let snapshot = snapshot.ok_or_else(|| io::Error::other("the peer has no snapshot that is recent enough"))?;
+    let snapshot =
+        snapshot.ok_or_else(|| io::Error::other("the peer has no snapshot that is recent enough"))?;
     Ok(uploads
         .begin(random::<N::Rt>().max(1), snapshot, meta.uptime())?
         .encode_to_vec()
@@ -183,19 +190,19 @@ impl<'a, N: Node> Download<'a, N> {
     pub(crate) async fn begin(
         node: &'a N,
         group: u64,
-        lack: Lack,
+        needed: NeedsSnapshot,
         have: Seq,
         must_be_intact: bool,
     ) -> io::Result<(Self, Head)> {
         let request = Request {
             group,
-            at_least: lack.at.0,
+            at_least: needed.at.0,
             have: have.0,
             must_be_intact,
             ..Request::default()
         };
         let mut servers = Vec::from_iter(&node.online() - &[node.me()].into());
-        servers.sort_by_key(|id| (*id != lack.leader, !node.claims_lead(*id, group)));
+        servers.sort_by_key(|id| (*id != needed.leader, !node.claims_leadership(*id, group)));
         let mut failure = None;
         for server in servers {
             match node
@@ -203,7 +210,8 @@ impl<'a, N: Node> Download<'a, N> {
                 .await
             {
                 Ok(reply) => {
-                    let Begun { upload, head_bytes } = Begun::decode(reply).map_err(io::Error::other)?;
+                    let UploadStarted { upload, head_bytes } =
+                        UploadStarted::decode(reply).map_err(io::Error::other)?;
                     let download = Self { node, server, upload };
                     let head = download.head(head_bytes).await?;
                     return Ok((download, head));
@@ -217,16 +225,16 @@ impl<'a, N: Node> Download<'a, N> {
     async fn head(&self, bytes: u64) -> io::Result<Head> {
         let mut head = BytesMut::new();
         while (head.len() as u64) < bytes {
-            let piece = self.piece(head.len() as u64, false).await?;
-            if piece.is_empty() {
+            let chunk = self.chunk(head.len() as u64, false).await?;
+            if chunk.is_empty() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            head.extend_from_slice(&piece);
+            head.extend_from_slice(&chunk);
         }
         Head::decode(head.freeze()).map_err(io::Error::other)
     }
 
-    async fn piece(&self, from: u64, of_messages: bool) -> io::Result<Bytes> {
+    async fn chunk(&self, from: u64, of_messages: bool) -> io::Result<Bytes> {
         let request = Request {
             upload: self.upload,
             from,
@@ -244,34 +252,37 @@ pub(super) async fn install<N: Node>(
     node: &N,
     group: u64,
     replica: &N::Replica,
-    lack: Lack,
+    needed: NeedsSnapshot,
 ) -> Result<(), String> {
-    let Some(member) = replica.suspend(Some(lack)).await else {
+    let Some(member) = replica.suspend(Some(needed)).await else {
         return Ok(());
     };
     member.stop().await;
-    let copied = fetch(node, group, replica, lack, &member).await;
+    let installed = fetch(node, group, replica, needed, &member).await;
     replica.resume();
-    copied
+    installed
 }
 
 async fn fetch<N: Node>(
     node: &N,
     group: u64,
     replica: &N::Replica,
-    lack: Lack,
+    needed: NeedsSnapshot,
     member: &Member<N::Rt>,
 ) -> Result<(), String> {
     let ended = "the stream has stopped";
-    let state =
-        replica.drive(|_, stream, _| (copy::whole(stream.store()), stream.store().state().lost_msgs > 0));
+    let state = replica.drive(|_, stream, _| {
+        (
+            snapshot::last_intact_seq(stream.store()),
+            stream.store().state().lost_msgs > 0,
+        )
+    });
     let (intact, is_damaged) = state.await.ok_or(ended)?;
     let have = if replica.has_diverged() { Seq(0) } else { intact };
-    let begun = Download::begin(node, group, lack, have, is_damaged).await;
-    let (download, head) =
-        begun.map_err(|error| format!("no snapshot is available: {error}"))?;
-    let (_, mark, at) = head.read()?;
-    let epoch = mark.at.map_or(0, |at| epoch_of(at.term));
+    let started = Download::begin(node, group, needed, have, is_damaged).await;
+    let (download, head) = started.map_err(|error| format!("no snapshot is available: {error}"))?;
+    let (_, applied_state, at) = head.read()?;
+    let epoch = applied_state.at.map_or(0, |at| epoch_of(at.term));
     if epoch < member.epoch() {
         return Err("the peer's replica is from an earlier epoch".into());
     } else if !member.may_follow(epoch) {
@@ -286,24 +297,24 @@ async fn fetch<N: Node>(
     );
     let first = head.clone();
     replica
-        .drive(move |driver, stream, _| driver.begin_copy(stream, &first, at, have))
+        .drive(move |driver, stream, _| driver.begin_snapshot(stream, &first, at, have))
         .await
         .ok_or(ended)?;
     let mut from = have.0 + 1;
     while from != 0 {
-        let piece = download.piece(from, true).await.map_err(|e| e.to_string())?;
-        let Piece { runs, next } = Piece::decode(piece).map_err(|e| e.to_string())?;
+        let chunk = download.chunk(from, true).await.map_err(|e| e.to_string())?;
+        let Chunk { runs, next } = Chunk::decode(chunk).map_err(|e| e.to_string())?;
         replica
-            .drive(move |driver, stream, _| driver.add_copied(stream, runs))
+            .drive(move |driver, stream, _| driver.add_snapshot_messages(stream, runs))
             .await
             .ok_or(ended)??;
         from = next;
     }
     replica
-        .drive(move |driver, stream, now| driver.finish_copy(stream, &head, now))
+        .drive(move |driver, stream, now| driver.finish_snapshot(stream, &head, now))
         .await
         .ok_or(ended)??;
-    await_saved::<N::Rt, _>(|| replica.drive(|driver, stream, _| driver.save_copy(stream))).await?;
-    node.notify(Notice::Copied(group));
+    await_saved::<N::Rt, _>(|| replica.drive(|driver, stream, _| driver.save_snapshot(stream))).await?;
+    node.notify(Notice::SnapshotInstalled(group));
     Ok(())
 }

@@ -18,7 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::runtime::{pause, unless, within};
+use crate::runtime::{cancel_on, sleep, timeout};
 use crate::{Node, Service, assignment, membership};
 
 /// Delay between requests to the servers of a leaderless stream.
@@ -110,13 +110,13 @@ pub fn encode_reply<R: Rpc>(reply: &R::Reply) -> io::Result<Bytes> {
 async fn call<N: Node>(node: &N, server: ServerId, request: String) -> Option<Bytes> {
     let is_offline = async {
         while node.is_online(server) {
-            pause::<N::Rt>(POLL_INTERVAL).await;
+            sleep::<N::Rt>(POLL_INTERVAL).await;
         }
     };
     let reply = node
         .is_online(server)
         .then(|| node.call(server, Service::Requests, request.into()))?;
-    unless(is_offline, reply).await?.ok()
+    cancel_on(is_offline, reply).await?.ok()
 }
 
 /// Sends a request to a server, which may be this one. Returns `None` if there is no reply.
@@ -138,8 +138,8 @@ pub async fn ask_all<N: Node, R: Rpc>(
     servers: &BTreeSet<ServerId>,
     request: &R,
 ) -> BTreeMap<ServerId, R::Reply> {
-    let asked: Vec<_> = servers.iter().map(|id| ask_tagged(node, *id, request)).collect();
-    join_all(asked).await.into_iter().flatten().collect()
+    let calls: Vec<_> = servers.iter().map(|id| ask_tagged(node, *id, request)).collect();
+    join_all(calls).await.into_iter().flatten().collect()
 }
 
 /// Sends a request that only the meta leader answers.
@@ -171,16 +171,16 @@ pub async fn await_leader<N: Node, T, R: Rpc<Reply = Option<T>>>(
     request: &R,
     limit: Duration,
 ) -> Option<T> {
-    let asking = async {
+    let retrying = async {
         loop {
             if let Some((_, reply)) = ask_leader(node, assigned, request).await {
                 return reply;
             }
-            pause::<N::Rt>(RETRY_DELAY).await;
+            sleep::<N::Rt>(RETRY_DELAY).await;
         }
     };
     // A new group needs about eight syncs and message exchanges before its leader serves.
-    within::<N::Rt, _>(limit + node.meta().member().answer_delay() * 4, asking).await
+    timeout::<N::Rt, _>(limit + node.meta().member().answer_delay() * 4, retrying).await
 }
 
 /// Waits until this server has applied everything that the meta leader has applied now. Returns whether it has.
@@ -188,7 +188,7 @@ pub async fn sync_with_leader<N: Node>(node: &N) -> bool {
     let Some(index) = ask_meta_leader(node, &MetaIndex).await else {
         return false;
     };
-    within::<N::Rt, _>(SYNC_TIMEOUT, node.meta().has_applied(index))
+    timeout::<N::Rt, _>(SYNC_TIMEOUT, node.meta().wait_applied(index))
         .await
         .is_some()
 }
@@ -216,7 +216,7 @@ pub(crate) async fn confirm<N: Node>(node: &N, assigned: &Assigned) -> bool {
     .await
         == Some(true);
     if !is_current {
-        within::<N::Rt, _>(ENTRY_TIMEOUT, node.meta().has_applied(applied + 1)).await;
+        timeout::<N::Rt, _>(ENTRY_TIMEOUT, node.meta().wait_applied(applied + 1)).await;
     }
     is_current
 }

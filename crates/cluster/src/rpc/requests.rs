@@ -10,8 +10,8 @@ use natterjack_raft::member::{Members, ServerId};
 
 use super::{ENTRY_TIMEOUT, Envelope};
 use crate::assignment::{import, repair};
-use crate::reconcile::recovery::{self, Holding};
-use crate::runtime::within;
+use crate::reconcile::recovery::{self, LocalCopy};
+use crate::runtime::timeout;
 use crate::{LocalReplica as _, Node, Notice, dispatch, membership, requests};
 
 /// How long a handler waits for a request to take effect. The requester times out a little later.
@@ -46,7 +46,7 @@ requests! {
     pub Voters = "Voters" { group: u64 } -> Option<BTreeSet<ServerId>>;
     /// Describes the server's replica of a stream, once it has applied meta entry `placed`. Returns `None` while the
     /// replica is in transition.
-    pub Inspect = "Inspect" { group: u64, placed: u64 } -> Option<Holding>;
+    pub Inspect = "Inspect" { group: u64, placed: u64 } -> Option<LocalCopy>;
     /// Notifies the server that a stream continues in `epoch`, from a log that ends at this term and index.
     pub AcceptEpoch = "AcceptEpoch" { group: u64, epoch: u64, last: (u64, u64) } -> ();
     /// Notifies the server that an operator has removed these offline servers from a stream.
@@ -71,16 +71,16 @@ pub async fn answer<N: Node>(node: &N, from: ServerId, request: Envelope) -> io:
         PrepareBootstrap(r) => membership::prepare_bootstrap(node, from, &r.servers),
         CommitBootstrap(r) => membership::commit_bootstrap(node, from, &r.servers),
         MetaMembers(_) => meta.status().members.all(),
-        MetaIndex(_) => meta.leads().then(|| meta.applied()),
-        AwaitApplied(r) => within::<N::Rt, _>(EFFECT_TIMEOUT, meta.has_applied(r.index)).await.is_some(),
+        MetaIndex(_) => meta.is_leader().then(|| meta.applied()),
+        AwaitApplied(r) => timeout::<N::Rt, _>(EFFECT_TIMEOUT, meta.wait_applied(r.index)).await.is_some(),
         IsAssigned(r) => is_assigned(node, r).await,
         Removed(_) => node.notify(Notice::Removed),
         Evacuated(_) => is_evacuated.swap(true, Ordering::Relaxed),
         TakesReplicas(_) => !is_evacuated.load(Ordering::Relaxed) && node.can_write(),
         Capacity(_) => node.settings().capacity,
         Stores(r) => node.local_id(r.group).is_some(),
-        LeadsWithout(r) => led(node, r.group).is_some_and(|members| !members.all().contains(&from)),
-        Voters(r) => led(node, r.group).map(|members| members.voters.into_iter().flatten().collect()),
+        LeadsWithout(r) => members_if_leader(node, r.group).is_some_and(|members| !members.all().contains(&from)),
+        Voters(r) => members_if_leader(node, r.group).map(|members| members.voters.into_iter().flatten().collect()),
         Inspect(r) => recovery::inspect(node, r).await,
         AcceptEpoch(r) => recovery::accept_epoch(node, &r),
         Abandon(r) => recovery::abandon(node, r),
@@ -92,18 +92,22 @@ pub async fn answer<N: Node>(node: &N, from: ServerId, request: Envelope) -> io:
 }
 
 /// The members of a stream that this server leads.
-fn led(node: &impl Node, group: u64) -> Option<Members> {
+fn members_if_leader(node: &impl Node, group: u64) -> Option<Members> {
     let replica = node.replica(group).filter(|replica| replica.is_leader())?;
     Some(replica.member()?.status().members)
 }
 
-async fn is_assigned<N: Node>(node: &N, asked: IsAssigned) -> Option<bool> {
-    let meta = Some(node.meta()).filter(|meta| meta.leads())?;
+async fn is_assigned<N: Node>(node: &N, request: IsAssigned) -> Option<bool> {
+    let meta = Some(node.meta()).filter(|meta| meta.is_leader())?;
     // A follower may apply an entry before its leader does.
-    within::<N::Rt, _>(ENTRY_TIMEOUT, meta.has_applied(asked.version.max(asked.placed))).await?;
+    timeout::<N::Rt, _>(
+        ENTRY_TIMEOUT,
+        meta.wait_applied(request.version.max(request.placed)),
+    )
+    .await?;
     Some(
-        meta.assigned(asked.group)
-            .is_some_and(|now| (now.version, now.placed) == (asked.version, asked.placed)),
+        meta.assigned(request.group)
+            .is_some_and(|now| (now.version, now.placed) == (request.version, request.placed)),
     )
 }
 

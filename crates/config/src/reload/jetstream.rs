@@ -1,7 +1,7 @@
 //! Compares old and new `jetstream` blocks. A reload may enable or disable JetStream, change its limits, and raise its
 //! storage limits; everything else needs a restart.
 
-use super::{NotReloadable, said, same, same_block, shown};
+use super::{NotReloadable, go_duration, log_if_changed, require_block_unchanged, require_unchanged};
 use crate::options::{JetStream, Options, Sync};
 use crate::size;
 use crate::table::jetstream::BLOCK;
@@ -15,22 +15,22 @@ pub(super) fn check(old: &JetStream, new: &JetStream) -> Result<(), NotReloadabl
         key.reload.check(old, new)?;
     }
     if old.enabled {
-        room(old.max_memory_bytes, new.max_memory_bytes, new.enabled)?;
-        room(old.max_store_bytes, new.max_store_bytes, new.enabled)?;
+        check_storage_limit(old.max_memory_bytes, new.max_memory_bytes, new.enabled)?;
+        check_storage_limit(old.max_store_bytes, new.max_store_bytes, new.enabled)?;
     }
-    same_block("JetStreamKey", &old.key, &new.key)?;
-    same_block("JetStreamOldKey", &old.previous_key, &new.previous_key)?;
-    same("SyncAlways", old.sync == Sync::Always, new.sync == Sync::Always)?;
+    require_block_unchanged("JetStreamKey", &old.key, &new.key)?;
+    require_block_unchanged("JetStreamOldKey", &old.previous_key, &new.previous_key)?;
+    require_unchanged("SyncAlways", old.sync == Sync::Always, new.sync == Sync::Always)?;
     if let (Sync::Interval(old), Sync::Interval(new)) = (&old.sync, &new.sync) {
-        same("SyncInterval", shown(*old), shown(*new))?;
+        require_unchanged("SyncInterval", go_duration(*old), go_duration(*new))?;
     }
     if old.enabled && new.enabled {
-        same(
+        require_unchanged(
             "JetStreamConcurrentIOs",
             old.concurrent_io_max,
             new.concurrent_io_max,
         )?;
-        same_block("MemoryBudget", &old.memory_budget_bytes, &new.memory_budget_bytes)?;
+        require_block_unchanged("MemoryBudget", &old.memory_budget_bytes, &new.memory_budget_bytes)?;
     }
     Ok(())
 }
@@ -55,10 +55,10 @@ pub(super) fn check_storage(old: &Options, new: &Options) -> Result<(), NotReloa
 }
 
 /// Appends a log line for each changed option.
-pub(super) fn lines(lines: &mut Vec<String>, old: &JetStream, new: &JetStream) {
-    said(lines, old.enabled != new.enabled, "JetStream");
+pub(super) fn log_changes(lines: &mut Vec<String>, old: &JetStream, new: &JetStream) {
+    log_if_changed(lines, old.enabled != new.enabled, "JetStream");
     if !old.enabled {
-        return said(lines, !has_same_limits(old, new), "JetStream limits");
+        return log_if_changed(lines, !has_same_limits(old, new), "JetStream limits");
     }
     for (name, before, now) in [
         ("max_mem_store", old.max_memory_bytes, new.max_memory_bytes),
@@ -68,7 +68,7 @@ pub(super) fn lines(lines: &mut Vec<String>, old: &JetStream, new: &JetStream) {
             lines.push(format!("Reloaded: JetStream {name} = {}", size(now)));
         }
     }
-    said(lines, !has_same_limits(old, new), "JetStream limits");
+    log_if_changed(lines, !has_same_limits(old, new), "JetStream limits");
 }
 
 fn has_same_limits(a: &JetStream, b: &JetStream) -> bool {
@@ -85,10 +85,10 @@ fn has_same_limits(a: &JetStream, b: &JetStream) -> bool {
 
 /// A storage limit may only grow, and only if it was set before (`reload.go`, `diffOptions`). It may be removed when
 /// JetStream is disabled.
-fn room(old: Option<u64>, new: Option<u64>, stays: bool) -> Result<(), NotReloadable> {
+fn check_storage_limit(old: Option<u64>, new: Option<u64>, stays_enabled: bool) -> Result<(), NotReloadable> {
     let what = match (old, new) {
         (None, Some(_)) => "jetstream dynamic max memory and store",
-        (Some(_), None) if stays => "jetstream max memory and max store",
+        (Some(_), None) if stays_enabled => "jetstream max memory and max store",
         (Some(old), Some(new)) if new < old => "decreasing jetstream max memory and store",
         _ => return Ok(()),
     };
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_change_and_room_grows() {
+    fn limits_may_change_and_storage_may_grow() {
         for (old, new) in [
             ("", "limits { max_ack_pending: 3, batch { max_msgs: 2 } }"),
             ("limits { duplicate_window: \"10s\" }", ""),
@@ -124,8 +124,8 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_refused_in_nats_servers_words() {
-        for (old, new, wanted) in [
+    fn other_changes_get_nats_server_error_texts() {
+        for (old, new, expected) in [
             ("", "domain: x", "JetStreamDomain: old=, new=x"),
             ("", "strict: false", "NoJetStreamStrict: old=false, new=true"),
             (
@@ -180,8 +180,8 @@ mod tests {
             ),
         ] {
             let error = check(&read(old), &read(new)).unwrap_err().to_string();
-            let wanted = format!("config reload not supported for {wanted}");
-            assert_eq!(error, wanted, "{old} to {new}");
+            let expected = format!("config reload not supported for {expected}");
+            assert_eq!(error, expected, "{old} to {new}");
         }
     }
 
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn where_streams_are_stays_while_jetstream_is_on() {
+    fn the_store_dir_cannot_change_while_jetstream_is_on() {
         let read = |text: &str| {
             let options = Options::default();
             let loaded = crate::load(text, "a.conf", &mut natterjack_conf::NoSource, options);
             loaded.unwrap().options
         };
         let on = "jetstream { store_dir: a }";
-        for (old, new, wanted) in [
+        for (old, new, expected) in [
             (on, "jetstream { store_dir: b }", "jetstream storage directory"),
             (on, "store_dir: b", "jetstream storage directory"),
             (on, "jetstream: enabled", "jetstream storage dir"),
@@ -208,17 +208,17 @@ mod tests {
             ("store_dir: a", "jetstream { store_dir: b }", ""),
         ] {
             let refused = check_storage(&read(old), &read(new)).err();
-            let wanted = match wanted {
+            let expected = match expected {
                 "" => None,
                 what => Some(NotReloadable::Room(what)),
             };
-            assert_eq!(refused, wanted, "{old} to {new}");
+            assert_eq!(refused, expected, "{old} to {new}");
         }
     }
 
     #[test]
-    fn changes_are_logged_in_nats_servers_words() {
-        for (old, new, wanted) in [
+    fn changes_are_logged_with_nats_server_texts() {
+        for (old, new, expected) in [
             ("enabled: false", "max_mem: 10", "JetStream"),
             ("", "enabled: false", "JetStream"),
             ("", "limits { max_ack_pending: 5 }", "JetStream limits"),
@@ -229,9 +229,9 @@ mod tests {
                 "JetStream max_file_store = 19.53 KB",
             ),
         ] {
-            let mut said = Vec::new();
-            lines(&mut said, &read(old), &read(new));
-            assert_eq!(said, [format!("Reloaded: {wanted}")], "{old} to {new}");
+            let mut lines = Vec::new();
+            log_changes(&mut lines, &read(old), &read(new));
+            assert_eq!(lines, [format!("Reloaded: {expected}")], "{old} to {new}");
         }
     }
 }

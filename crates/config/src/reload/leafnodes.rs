@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use super::shown;
+use super::go_duration;
 use crate::leafnodes::{LeafNodes, Remote};
 use crate::link::RttThresholds;
 
@@ -20,12 +20,17 @@ pub struct Hubs {
 }
 
 /// Refuses a change of `field`.
-fn same<T: PartialEq + Display>(of: &str, field: &str, old: T, new: T) -> Result<(), String> {
+fn require_unchanged<T: PartialEq + Display>(
+    prefix: &str,
+    field: &str,
+    old: T,
+    new: T,
+) -> Result<(), String> {
     if old == new {
         return Ok(());
     }
     Err(format!(
-        "config reload not supported for LeafNode: {of}field {field:?}: old={old}, new={new}"
+        "config reload not supported for LeafNode: {prefix}field {field:?}: old={old}, new={new}"
     ))
 }
 
@@ -35,7 +40,7 @@ fn list(texts: &[String]) -> String {
 }
 
 /// Placeholders for the old and new value of a secret. They reveal only whether it changed.
-fn hidden<T: PartialEq>(old: &T, new: &T) -> (&'static str, &'static str) {
+fn redacted<T: PartialEq>(old: &T, new: &T) -> (&'static str, &'static str) {
     if old == new {
         ("", "")
     } else {
@@ -45,25 +50,25 @@ fn hidden<T: PartialEq>(old: &T, new: &T) -> (&'static str, &'static str) {
 
 /// Refuses changes to the fields of a remote that cannot be reloaded.
 fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
-    let of = format!("remote {}: ", old.named());
-    same(
-        &of,
+    let prefix = format!("remote {}: ", old.named());
+    require_unchanged(
+        &prefix,
         "DenyImports",
         list(&old.deny_imports),
         list(&new.deny_imports),
     )?;
-    same(
-        &of,
+    require_unchanged(
+        &prefix,
         "DenyExports",
         list(&old.deny_exports),
         list(&new.deny_exports),
     )?;
-    same(&of, "Hub", old.hub, new.hub)?;
-    same(&of, "NoRandomize", old.no_randomize, new.no_randomize)?;
+    require_unchanged(&prefix, "Hub", old.hub, new.hub)?;
+    require_unchanged(&prefix, "NoRandomize", old.no_randomize, new.no_randomize)?;
     let migrates = |remote: &Remote| remote.migrate_after_ns.is_some();
-    same(&of, "JetStreamClusterMigrate", migrates(old), migrates(new))?;
-    let delay = |remote: &Remote| shown(remote.migrate_after_ns.unwrap_or(0));
-    same(&of, "JetStreamClusterMigrateDelay", delay(old), delay(new))?;
+    require_unchanged(&prefix, "JetStreamClusterMigrate", migrates(old), migrates(new))?;
+    let delay = |remote: &Remote| go_duration(remote.migrate_after_ns.unwrap_or(0));
+    require_unchanged(&prefix, "JetStreamClusterMigrateDelay", delay(old), delay(new))?;
     let rest = |remote: &Remote| Remote {
         disabled: false,
         // Certificates are reloaded for each connection.
@@ -72,50 +77,50 @@ fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
         rtt_thresholds: RttThresholds::default(),
         ..remote.clone()
     };
-    let (before, after) = hidden(&rest(old), &rest(new));
-    same(&of, "Options", before, after)
+    let (before, after) = redacted(&rest(old), &rest(new));
+    require_unchanged(&prefix, "Options", before, after)
 }
 
 /// Refuses changes to the fields of the block that cannot be reloaded.
 fn check_block(old: &LeafNodes, new: &LeafNodes) -> Result<(), String> {
-    same("", "Host", &old.host, &new.host)?;
-    same("", "Port", old.port, new.port)?;
-    let user = |leafs: &LeafNodes| {
-        leafs
+    require_unchanged("", "Host", &old.host, &new.host)?;
+    require_unchanged("", "Port", old.port, new.port)?;
+    let user = |leafnodes: &LeafNodes| {
+        leafnodes
             .user
             .as_ref()
             .map_or_else(String::new, |user| user.name.clone())
     };
-    same("", "Username", user(old), user(new))?;
-    let (before, after) = hidden(
+    require_unchanged("", "Username", user(old), user(new))?;
+    let (before, after) = redacted(
         &(&old.user, &old.users, &old.account, &old.proxied_users),
         &(&new.user, &new.users, &new.account, &new.proxied_users),
     );
-    same("", "Users", before, after)?;
-    same("", "ProxyRequired", old.proxy_required, new.proxy_required)?;
-    same(
+    require_unchanged("", "Users", before, after)?;
+    require_unchanged("", "ProxyRequired", old.proxy_required, new.proxy_required)?;
+    require_unchanged(
         "",
         "AuthTimeout",
-        shown(old.auth_timeout_ns),
-        shown(new.auth_timeout_ns),
+        go_duration(old.auth_timeout_ns),
+        go_duration(new.auth_timeout_ns),
     )?;
-    same("", "Advertise", &old.advertise, &new.advertise)?;
-    same("", "NoAdvertise", old.no_advertise, new.no_advertise)?;
-    same(
+    require_unchanged("", "Advertise", &old.advertise, &new.advertise)?;
+    require_unchanged("", "NoAdvertise", old.no_advertise, new.no_advertise)?;
+    require_unchanged(
         "",
         "ReconnectInterval",
-        shown(old.reconnect_ns),
-        shown(new.reconnect_ns),
+        go_duration(old.reconnect_ns),
+        go_duration(new.reconnect_ns),
     )?;
-    same(
+    require_unchanged(
         "",
         "DialTimeout",
-        shown(old.dial_timeout_ns),
-        shown(new.dial_timeout_ns),
+        go_duration(old.dial_timeout_ns),
+        go_duration(new.dial_timeout_ns),
     )?;
-    same("", "MinVersion", &old.min_version, &new.min_version)?;
-    same("", "IsolateLeafnodeInterest", old.isolate, new.isolate)?;
-    same("", "TLS", old.tls.is_some(), new.tls.is_some())
+    require_unchanged("", "MinVersion", &old.min_version, &new.min_version)?;
+    require_unchanged("", "IsolateLeafnodeInterest", old.isolate, new.isolate)?;
+    require_unchanged("", "TLS", old.tls.is_some(), new.tls.is_some())
 }
 
 /// The changes from `old` to `new`.
@@ -175,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn added_and_removed_hubs_are_logged_in_nats_servers_words() {
+    fn added_and_removed_remotes_are_logged_with_nats_server_texts() {
         let a = "{ url: \"nats://127.0.0.1:1\", account: A }";
         let off = "{ url: \"nats://127.0.0.1:1\", account: A, disabled: true }";
         let b = "{ url: \"nats://127.0.0.1:2\", account: B }";
@@ -192,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_takes_a_restart_in_nats_servers_words() {
+    fn other_changes_get_nats_server_error_texts() {
         let b = "{ url: \"nats://127.0.0.1:2\", account: B }";
         let denying = "{ url: \"nats://127.0.0.1:2\", account: B, deny_imports: a }";
         let refused = |old: LeafNodes, new: LeafNodes| changes(&old, &new).unwrap_err();
@@ -201,7 +206,7 @@ mod tests {
             "config reload not supported for LeafNode: remote urls=[\"nats://127.0.0.1:2\"], account=\"B\": \
              field \"DenyImports\": old=[], new=[a]"
         );
-        for (more, wanted) in [
+        for (more, expected) in [
             ("port: 7", "field \"Port\": old=0, new=7"),
             ("reconnect: 5s", "field \"ReconnectInterval\": old=1s, new=5s"),
             ("min_version: 2.9.0", "field \"MinVersion\": old=, new=2.9.0"),
@@ -214,7 +219,7 @@ mod tests {
             let text = refused(leafs(b, ""), leafs(b, more));
             assert_eq!(
                 text,
-                format!("config reload not supported for LeafNode: {wanted}")
+                format!("config reload not supported for LeafNode: {expected}")
             );
         }
     }

@@ -43,25 +43,29 @@ pub fn changes(old: &Options, new: &Options) -> Result<Vec<String>, NotReloadabl
     jetstream::check(&old.jetstream, &new.jetstream)?;
     jetstream::check_storage(old, new)?;
     let mut lines = Vec::new();
-    authorization(&mut lines, old, new);
+    log_authorization_changes(&mut lines, old, new);
     lines.extend(keys().filter_map(|key| key.reload.line(old, new)));
-    jetstream::lines(&mut lines, &old.jetstream, &new.jetstream);
+    jetstream::log_changes(&mut lines, &old.jetstream, &new.jetstream);
     Ok(lines)
 }
 
-fn said(lines: &mut Vec<String>, changed: bool, what: &str) {
+fn log_if_changed(lines: &mut Vec<String>, changed: bool, what: &str) {
     if changed {
         lines.push(format!("Reloaded: {what}"));
     }
 }
 
 /// A duration as Go prints it.
-pub(crate) fn shown(ns: u64) -> Nanos {
+pub(crate) fn go_duration(ns: u64) -> Nanos {
     Nanos(i64::try_from(ns).unwrap_or(i64::MAX))
 }
 
 /// Refuses a change of the option `name`.
-pub(crate) fn same<T: PartialEq + ToString>(name: &'static str, old: T, new: T) -> Result<(), NotReloadable> {
+pub(crate) fn require_unchanged<T: PartialEq + ToString>(
+    name: &'static str,
+    old: T,
+    new: T,
+) -> Result<(), NotReloadable> {
     if old == new {
         return Ok(());
     }
@@ -70,7 +74,7 @@ pub(crate) fn same<T: PartialEq + ToString>(name: &'static str, old: T, new: T) 
 }
 
 /// Like [`require_unchanged`], for values too long to print.
-pub(crate) fn same_block<T: PartialEq + Debug>(
+pub(crate) fn require_block_unchanged<T: PartialEq + Debug>(
     name: &'static str,
     old: &T,
     new: &T,
@@ -82,7 +86,7 @@ pub(crate) fn same_block<T: PartialEq + Debug>(
     Err(NotReloadable::Changed { name, old, new })
 }
 
-fn authorization(lines: &mut Vec<String>, old: &Options, new: &Options) {
+fn log_authorization_changes(lines: &mut Vec<String>, old: &Options, new: &Options) {
     let keys = |o: &Options| {
         let all = o.authorization.users.iter();
         all.chain(o.accounts.iter().flat_map(|a| &a.users))
@@ -91,13 +95,13 @@ fn authorization(lines: &mut Vec<String>, old: &Options, new: &Options) {
             .collect::<Vec<_>>()
     };
     let (a, b) = (&old.authorization, &new.authorization);
-    said(lines, keys(old) != keys(new), "authorization nkey users");
+    log_if_changed(lines, keys(old) != keys(new), "authorization nkey users");
     // nats-server rebuilds and logs both on every reload.
-    said(lines, true, "authorization users");
-    said(lines, true, "accounts");
-    said(lines, a.user != b.user, "authorization username");
-    said(lines, a.password != b.password, "authorization password");
-    said(lines, a.token != b.token, "authorization token");
+    log_if_changed(lines, true, "authorization users");
+    log_if_changed(lines, true, "accounts");
+    log_if_changed(lines, a.user != b.user, "authorization username");
+    log_if_changed(lines, a.password != b.password, "authorization password");
+    log_if_changed(lines, a.token != b.token, "authorization token");
     if a.timeout_ns != b.timeout_ns {
         let seconds = std::time::Duration::from_nanos(new.auth_timeout_ns()).as_secs_f64();
         lines.push(format!("Reloaded: authorization timeout = {seconds}"));
@@ -122,8 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn reloadable_options_are_logged_in_nats_servers_words() {
-        for (new, wanted) in [
+    fn reloadable_options_are_logged_with_nats_server_texts() {
+        for (new, expected) in [
             ("max_payload: 2000", "Reloaded: max_payload = 2000"),
             ("ping_interval: \"30s\"", "Reloaded: ping_interval = 30s"),
             ("write_deadline: \"3s\"", "Reloaded: write_deadline = 3s"),
@@ -145,14 +149,14 @@ mod tests {
             ),
         ] {
             let lines = lines("", new);
-            assert!(lines.iter().any(|l| l == wanted), "{new}: {lines:?}");
+            assert!(lines.iter().any(|l| l == expected), "{new}: {lines:?}");
             assert!(lines.iter().any(|l| l == "Reloaded: accounts"), "{lines:?}");
         }
     }
 
     #[test]
-    fn other_options_are_refused_in_nats_servers_words() {
-        for (new, wanted) in [
+    fn other_options_get_nats_server_error_texts() {
+        for (new, expected) in [
             ("max_subscriptions: 10", "MaxSubs: old=0, new=10"),
             ("max_pending: 5MB", "MaxPending: old=67108864, new=5242880"),
             ("server_name: foo", "ServerName: old=, new=foo"),
@@ -167,7 +171,7 @@ mod tests {
             let error = changes(&options(""), &options(new)).unwrap_err();
             assert_eq!(
                 error.to_string(),
-                format!("config reload not supported for {wanted}")
+                format!("config reload not supported for {expected}")
             );
         }
     }
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_file_again_changes_nothing_that_could_be_named() {
+    fn an_unchanged_file_logs_only_users_and_accounts() {
         let text = "max_payload: 2000\naccounts { A { users: [{user: a, password: b}] } }";
         assert_eq!(
             lines(text, text),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use natterjack_conf::{Kind, Value};
 
-use super::authorization::{duplicate, identity};
+use super::authorization::{duplicate_error, identity};
 use crate::options::{Account, AccountJetStream, Authorization};
 use crate::table::access::{self as table, Draft};
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads the accounts block: a map, or a list of names.
-pub(crate) fn read(value: &Value, accounts: &mut Vec<Account>, f: &mut Findings) {
+pub(crate) fn read(value: &Value, accounts: &mut Vec<Account>, f: &mut Diagnostics) {
     match &value.kind {
         Kind::List(items) => {
             for item in items {
@@ -41,16 +41,16 @@ pub(crate) fn read(value: &Value, accounts: &mut Vec<Account>, f: &mut Findings)
             format!("Expected accounts to be a map or array, got {}", value.go_type()),
         ),
     }
-    duplicates(value, accounts, f);
+    check_duplicate_users(value, accounts, f);
 }
 
 /// Rejects combinations that would lock users out: a token or single user together with account users, and a name that
 /// is in both blocks.
-pub(crate) fn beside_authorization(
+pub(crate) fn check_authorization_conflicts(
     value: &Value,
     accounts: &[Account],
     auth: &Authorization,
-    f: &mut Findings,
+    f: &mut Diagnostics,
 ) {
     let Some(first) = accounts.iter().find(|account| !account.users.is_empty()) else {
         return;
@@ -64,18 +64,18 @@ pub(crate) fn beside_authorization(
     let seen: HashSet<&str> = auth.users.iter().map(identity).collect();
     for account in accounts {
         for user in account.users.iter().filter(|user| seen.contains(identity(user))) {
-            f.error(users_of(value, &account.name), duplicate(user));
+            f.error(users_of(value, &account.name), duplicate_error(user));
         }
     }
 }
 
 /// Rejects duplicate users. All accounts share one namespace.
-fn duplicates(value: &Value, accounts: &[Account], f: &mut Findings) {
+fn check_duplicate_users(value: &Value, accounts: &[Account], f: &mut Diagnostics) {
     let mut seen = HashSet::new();
     for account in accounts {
         for user in &account.users {
             if !seen.insert(identity(user)) {
-                f.error(users_of(value, &account.name), duplicate(user));
+                f.error(users_of(value, &account.name), duplicate_error(user));
             }
         }
     }
@@ -89,7 +89,7 @@ fn users_of<'a>(accounts: &'a Value, name: &str) -> &'a Value {
     lists.next().map_or(accounts, |(_, users)| users)
 }
 
-fn account(name: &str, value: &Value, f: &mut Findings) -> Option<Account> {
+fn account(name: &str, value: &Value, f: &mut Diagnostics) -> Option<Account> {
     let Some(map) = value.as_map() else {
         f.error(value, "Expected map entries for accounts");
         return None;
@@ -112,7 +112,7 @@ fn account(name: &str, value: &Value, f: &mut Findings) -> Option<Account> {
 }
 
 /// Reads an account's `limits` block.
-pub(crate) fn limits(value: &Value, account: &mut Account, f: &mut Findings) {
+pub(crate) fn limits(value: &Value, account: &mut Account, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         return f.expected(value, "account limits to be a map/struct");
     };
@@ -124,7 +124,7 @@ pub(crate) fn limits(value: &Value, account: &mut Account, f: &mut Findings) {
 }
 
 /// Reads an account's `jetstream` value: whether it is enabled, and its limits.
-pub(crate) fn jetstream(value: &Value, f: &mut Findings) -> Option<AccountJetStream> {
+pub(crate) fn jetstream(value: &Value, f: &mut Diagnostics) -> Option<AccountJetStream> {
     let map = match &value.kind {
         Kind::Bool(on) => return on.then(AccountJetStream::default),
         Kind::Text(text) => match text.to_lowercase().as_str() {
@@ -152,9 +152,9 @@ pub(crate) fn jetstream(value: &Value, f: &mut Findings) -> Option<AccountJetStr
         if !table::ACCOUNT_JETSTREAM.read(name, value, &mut draft, f) {
             f.unknown(name, value);
         }
-        if draft.broken {
+        if draft.is_invalid {
             return None;
         }
     }
-    Some(draft.made)
+    Some(draft.value)
 }

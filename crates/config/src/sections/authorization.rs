@@ -8,7 +8,7 @@ use natterjack_conf::{Kind, Value};
 
 use crate::options::Authorization;
 use crate::table::access::{self as table, Draft};
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Connection types that a user may be restricted to.
 const CONNECTION_TYPES: [&str; 7] = [
@@ -22,7 +22,7 @@ const CONNECTION_TYPES: [&str; 7] = [
 ];
 
 /// Reads an authorization block.
-pub(crate) fn read(value: &Value, auth: &mut Authorization, f: &mut Findings) {
+pub(crate) fn read(value: &Value, auth: &mut Authorization, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         return f.mismatch(value, "map[string]interface {}");
     };
@@ -34,7 +34,7 @@ pub(crate) fn read(value: &Value, auth: &mut Authorization, f: &mut Findings) {
     }
     let mut seen = HashSet::new();
     for user in auth.users.iter().filter(|user| !seen.insert(identity(user))) {
-        f.error(value, duplicate(user));
+        f.error(value, duplicate_error(user));
     }
     // An empty `users` array counts too.
     let has_users = map.keys().any(|name| name.eq_ignore_ascii_case("users"));
@@ -59,7 +59,7 @@ pub(crate) fn identity(user: &User) -> &str {
 }
 
 /// The error message for a duplicate user.
-pub(crate) fn duplicate(user: &User) -> String {
+pub(crate) fn duplicate_error(user: &User) -> String {
     match &user.nkey {
         Some(key) => format!("Duplicate nkey {key:?} detected"),
         None => format!("Duplicate user {:?} detected", user.name),
@@ -67,13 +67,13 @@ pub(crate) fn duplicate(user: &User) -> String {
 }
 
 /// Reads a list of users that belong to `account`.
-pub(crate) fn users(value: &Value, account: &str, f: &mut Findings) -> Vec<User> {
+pub(crate) fn users(value: &Value, account: &str, f: &mut Diagnostics) -> Vec<User> {
     let items = value.as_list().unwrap_or_default().iter();
     items.filter_map(|item| user(item, account, f)).collect()
 }
 
 /// Reads `allowed_connection_types`.
-pub(crate) fn connection_types(value: &Value, f: &mut Findings) -> Vec<String> {
+pub(crate) fn connection_types(value: &Value, f: &mut Diagnostics) -> Vec<String> {
     let types = f.texts("allowed connection types", value);
     let types: Vec<String> = types.iter().map(|kind| kind.to_uppercase()).collect();
     let unknown = types
@@ -86,7 +86,7 @@ pub(crate) fn connection_types(value: &Value, f: &mut Findings) -> Vec<String> {
     types
 }
 
-fn user(item: &Value, account: &str, f: &mut Findings) -> Option<User> {
+fn user(item: &Value, account: &str, f: &mut Diagnostics) -> Option<User> {
     let Some(map) = item.as_map() else {
         f.error(
             item,
@@ -105,18 +105,18 @@ fn user(item: &Value, account: &str, f: &mut Findings) -> Option<User> {
         if !table::USER.read(name, value, &mut draft, f) {
             f.unknown(name, value);
         }
-        if draft.broken {
+        if draft.is_invalid {
             return None;
         }
     }
-    let user = draft.made;
-    let wrong = match &user.nkey {
+    let user = draft.value;
+    let error = match &user.nkey {
         None => user.name.is_empty().then_some("User entry requires a user"),
         Some(key) if !nkey::is_user(key) => Some("Not a valid public nkey for a user"),
         Some(_) => (!user.name.is_empty() || !user.password.is_empty())
             .then_some("Nkey users do not take usernames or passwords"),
     };
-    if let Some(text) = wrong {
+    if let Some(text) = error {
         // nats-server reports the position of the last key that it read.
         f.error(map.values().next_back().unwrap_or(item), text);
         return None;
@@ -125,7 +125,7 @@ fn user(item: &Value, account: &str, f: &mut Findings) -> Option<User> {
 }
 
 /// Reads a permissions block.
-pub(crate) fn permissions(value: &Value, f: &mut Findings) -> Option<Permissions> {
+pub(crate) fn permissions(value: &Value, f: &mut Diagnostics) -> Option<Permissions> {
     let Some(map) = value.as_map() else {
         f.expected(value, "permissions to be a map/struct");
         return None;
@@ -144,7 +144,7 @@ pub(crate) fn permissions(value: &Value, f: &mut Findings) -> Option<Permissions
 }
 
 /// Reads publish or subscribe permissions. `queues` allows a queue group after each subject.
-pub(crate) fn rules(value: &Value, queues: bool, f: &mut Findings) -> SubjectRules {
+pub(crate) fn rules(value: &Value, queues: bool, f: &mut Diagnostics) -> SubjectRules {
     let Some(map) = value.as_map() else {
         return SubjectRules {
             // nats-server reports no position here.
@@ -174,9 +174,9 @@ fn allowed(list: Vec<Rule>) -> Option<Vec<Rule>> {
     Some(list).filter(|list| !list.is_empty())
 }
 
-fn entries(value: &Value, at: Option<&Value>, queues: bool, f: &mut Findings) -> Vec<Rule> {
+fn entries(value: &Value, at: Option<&Value>, queues: bool, f: &mut Diagnostics) -> Vec<Rule> {
     let mut list = Vec::new();
-    let wrong = |f: &mut Findings, text: String| match at {
+    let report = |f: &mut Diagnostics, text: String| match at {
         Some(at) => f.error(at, text),
         None => f.errors.push(text),
     };
@@ -187,7 +187,7 @@ fn entries(value: &Value, at: Option<&Value>, queues: bool, f: &mut Findings) ->
             let kind = value.go_type();
             let text =
                 format!("Expected subject permissions to be a subject, or array of subjects, got {kind}");
-            wrong(f, text);
+            report(f, text);
             return list;
         }
     };
@@ -198,14 +198,14 @@ fn entries(value: &Value, at: Option<&Value>, queues: bool, f: &mut Findings) ->
         };
         match Rule::parse(text) {
             Ok(rule) if queues || rule.queue.is_none() => list.push(rule),
-            _ => wrong(f, format!("subject {text:?} is not a valid subject")),
+            _ => report(f, format!("subject {text:?} is not a valid subject")),
         }
     }
     list
 }
 
 /// Reads `allow_responses`.
-pub(crate) fn responses(value: &Value, f: &mut Findings) -> Option<ResponseRules> {
+pub(crate) fn responses(value: &Value, f: &mut Diagnostics) -> Option<ResponseRules> {
     let mut rules = ResponseRules::default();
     let map = match &value.kind {
         Kind::Bool(on) => return on.then_some(rules),
@@ -227,7 +227,7 @@ pub(crate) fn responses(value: &Value, f: &mut Findings) -> Option<ResponseRules
 }
 
 /// Reads the `expires` of response permissions.
-pub(crate) fn expires(value: &Value, rules: &mut ResponseRules, f: &mut Findings) {
+pub(crate) fn expires(value: &Value, rules: &mut ResponseRules, f: &mut Diagnostics) {
     let Some(text) = value.as_text() else {
         f.error(value, "error parsing expires, not a duration string");
         return;

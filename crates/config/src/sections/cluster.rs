@@ -10,10 +10,10 @@ use crate::cluster::{Cluster, PING_INTERVAL_NS_MAX, RouteUrl};
 use crate::options::{Authorization, Secret};
 use crate::table::cluster::BLOCK;
 use crate::tls::Tls;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads the `cluster` block. `known` has already reported unknown keys.
-pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
+pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<Cluster> {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(value, format!("Expected map to define cluster, got {kind}"));
@@ -37,17 +37,18 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
 }
 
 /// Reads `ping_interval` in nanoseconds, and warns if it exceeds the maximum for routes.
-pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Findings) -> u64 {
+pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Diagnostics) -> u64 {
     let interval = f.duration(key, value).filter(|ns| *ns > 0);
     if interval.is_some_and(|ns| ns > PING_INTERVAL_NS_MAX) {
         let text = "Cluster 'ping_interval' will reset to 30s which is the max for routes";
-        f.warnings.push(format!("{}: {text}", crate::walk::place(value)));
+        f.warnings
+            .push(format!("{}: {text}", crate::walk::position(value)));
     }
     interval.unwrap_or(PING_INTERVAL_NS_MAX).min(PING_INTERVAL_NS_MAX)
 }
 
 /// Sets the subjects that routes import and export; `value` is their block.
-pub(crate) fn permit(permissions: Permissions, value: &Value, c: &mut Cluster, f: &mut Findings) {
+pub(crate) fn set_permissions(permissions: Permissions, value: &Value, c: &mut Cluster, f: &mut Diagnostics) {
     // Routes match on subjects alone, so a rule with a queue group would have no effect.
     let export = &permissions.subscribe;
     let allowed = export.allow.iter().flatten().map(|rule| ("allow", rule));
@@ -66,12 +67,13 @@ pub(crate) fn permit(permissions: Permissions, value: &Value, c: &mut Cluster, f
 }
 
 /// Reads the cluster's `authorization`: the credentials that all servers share, and the timeout.
-pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
-    let login = one_login("Cluster", value, f);
+pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Diagnostics) {
+    let login = single_user_login("Cluster", value, f);
     if let Some(permissions) = login.permissions {
         let text = "invalid use of field \"authorization\": setting \"permissions\" within cluster authorization block is deprecated";
-        f.warnings.push(format!("{}: {text}", crate::walk::place(value)));
-        permit(permissions, value, c, f);
+        f.warnings
+            .push(format!("{}: {text}", crate::walk::position(value)));
+        set_permissions(permissions, value, c, f);
     }
     if login.timeout_ns > 0 {
         c.auth_timeout_ns = login.timeout_ns;
@@ -89,16 +91,19 @@ pub(crate) struct Login {
 }
 
 /// Reads an `authorization` block that allows only a single user. `block` names the enclosing block in errors.
-pub(crate) fn one_login(of: &str, value: &Value, f: &mut Findings) -> Login {
+pub(crate) fn single_user_login(block: &str, value: &Value, f: &mut Diagnostics) -> Login {
     let mut auth = Authorization::default();
     let before = f.errors.len();
     authorization::read(value, &mut auth, f);
     if auth.token.is_some() {
-        f.error(value, format!("{of} authorization does not support tokens"));
+        f.error(value, format!("{block} authorization does not support tokens"));
     }
     if !auth.users.is_empty() {
         f.errors.truncate(before);
-        f.error(value, format!("{of} authorization does not allow multiple users"));
+        f.error(
+            value,
+            format!("{block} authorization does not allow multiple users"),
+        );
     }
     Login {
         user: auth.user,
@@ -109,7 +114,7 @@ pub(crate) fn one_login(of: &str, value: &Value, f: &mut Findings) -> Login {
 }
 
 /// Reads the list of servers to connect to.
-pub(crate) fn routes(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
+pub(crate) fn routes(value: &Value, f: &mut Diagnostics) -> Vec<RouteUrl> {
     if value.as_list().is_none() {
         f.mismatch(value, "[]interface {}");
         return Vec::new();
@@ -119,26 +124,27 @@ pub(crate) fn routes(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
 
 /// Reads server URLs with `parse`. `link_type` names their type in errors.
 pub(crate) fn urls(
-    of: &str,
+    link_type: &str,
     parse: fn(&str) -> Option<RouteUrl>,
     value: &Value,
-    f: &mut Findings,
+    f: &mut Diagnostics,
 ) -> Vec<RouteUrl> {
     let mut seen = BTreeMap::new();
     let mut urls = Vec::new();
     for item in value.as_list().unwrap_or_else(|| std::slice::from_ref(value)) {
         let Some(text) = f.text(item) else { continue };
         // Redact any password.
-        let shown = match (text.rsplit_once('@'), text.split_once("://")) {
+        let redacted = match (text.rsplit_once('@'), text.split_once("://")) {
             (Some((_, address)), Some((scheme, _))) => format!("{scheme}://xxxxx@{address}"),
             (Some((_, address)), None) => format!("xxxxx@{address}"),
             _ => text.clone(),
         };
         match parse(&text) {
-            None => f.error(item, format!("error parsing {of} url [{shown:?}]")),
+            None => f.error(item, format!("error parsing {link_type} url [{redacted:?}]")),
             Some(_) if seen.insert(text, ()).is_some() => {
-                let text = format!("invalid use of field {shown:?}: Duplicate {of} entry detected");
-                f.warnings.push(format!("{}: {text}", crate::walk::place(item)));
+                let text = format!("invalid use of field {redacted:?}: Duplicate {link_type} entry detected");
+                f.warnings
+                    .push(format!("{}: {text}", crate::walk::position(item)));
             }
             Some(url) => urls.push(url),
         }

@@ -2,14 +2,14 @@
 
 use natterjack_conf::Value;
 
-use super::cluster::{one_login, urls};
+use super::cluster::{single_user_login, urls};
 use crate::gateways::{AUTH_TIMEOUT_NS, Gateways, Remote};
 use crate::table::gateways::{BLOCK, REMOTE};
 use crate::tls::Tls;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads the block.
-pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Gateways> {
+pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<Gateways> {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(value, format!("Expected gateway to be a map, got {kind}"));
@@ -28,11 +28,11 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Gateways> {
         let tls = gateways.tls.as_ref();
         gateways.auth_timeout_ns = tls.map_or(AUTH_TIMEOUT_NS, Tls::auth_timeout_ns);
     }
-    gateways.is_on().then_some(gateways)
+    gateways.is_enabled().then_some(gateways)
 }
 
 /// Reads the name of a cluster.
-pub(crate) fn name(value: &Value, f: &mut Findings) -> String {
+pub(crate) fn name(value: &Value, f: &mut Diagnostics) -> String {
     let name = f.text(value).unwrap_or_default();
     if name.contains(' ') {
         f.error(value, "gateway name cannot contain spaces");
@@ -41,8 +41,8 @@ pub(crate) fn name(value: &Value, f: &mut Findings) -> String {
 }
 
 /// Reads the credentials that all clusters share.
-pub(crate) fn login(value: &Value, gateways: &mut Gateways, f: &mut Findings) {
-    let login = one_login("Gateway", value, f);
+pub(crate) fn login(value: &Value, gateways: &mut Gateways, f: &mut Diagnostics) {
+    let login = single_user_login("Gateway", value, f);
     if login.timeout_ns > 0 {
         gateways.auth_timeout_ns = login.timeout_ns;
     }
@@ -50,7 +50,7 @@ pub(crate) fn login(value: &Value, gateways: &mut Gateways, f: &mut Findings) {
 }
 
 /// Reads the other clusters.
-pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
+pub(crate) fn remotes(value: &Value, f: &mut Diagnostics) -> Vec<Remote> {
     let Some(items) = value.as_list() else {
         let kind = value.go_type();
         f.error(
@@ -77,6 +77,6 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
 }
 
 /// Reads the URLs of a remote cluster.
-pub(crate) fn servers(value: &Value, f: &mut Findings) -> Vec<crate::cluster::RouteUrl> {
+pub(crate) fn servers(value: &Value, f: &mut Diagnostics) -> Vec<crate::cluster::RouteUrl> {
     urls("gateway", Remote::url, value, f)
 }

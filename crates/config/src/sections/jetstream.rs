@@ -6,13 +6,13 @@ use natterjack_conf::{Kind, Value};
 
 use crate::options::{JetStream, Secret};
 use crate::table::jetstream as table;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// The error for a `store_dir` that is set twice.
-pub(crate) const DUPLICATE_FOLDER: &str = "Duplicate 'store_dir' configuration";
+pub(crate) const DUPLICATE_STORE_DIR: &str = "Duplicate 'store_dir' configuration";
 
 /// Reads the jetstream block.
-pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Findings) {
+pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Diagnostics) {
     match &value.kind {
         Kind::Bool(on) => js.enabled = *on,
         Kind::Text(text) => match text.to_lowercase().as_str() {
@@ -25,7 +25,7 @@ pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Findings) {
         },
         Kind::Map(map) => {
             js.enabled = true;
-            f.framed(value, |f| {
+            f.with_mismatch_position(value, |f| {
                 for (key, value) in map {
                     if !table::BLOCK.read(key, value, js, f) {
                         f.unknown(key, value);
@@ -44,7 +44,7 @@ pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Findings) {
 }
 
 /// Reads `default_js_domain`, a map from account to domain.
-pub(crate) fn default_domains(value: &Value, into: &mut BTreeMap<String, String>, f: &mut Findings) {
+pub(crate) fn default_domains(value: &Value, into: &mut BTreeMap<String, String>, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(
@@ -53,7 +53,7 @@ pub(crate) fn default_domains(value: &Value, into: &mut BTreeMap<String, String>
         );
         return;
     };
-    f.framed(value, |f| {
+    f.with_mismatch_position(value, |f| {
         for (account, domain) in map {
             into.insert(account.clone(), f.text(domain).unwrap_or_default());
         }
@@ -61,7 +61,7 @@ pub(crate) fn default_domains(value: &Value, into: &mut BTreeMap<String, String>
 }
 
 /// A size in bytes.
-pub(crate) fn bytes(field: &str, value: &Value, f: &mut Findings) -> Option<u64> {
+pub(crate) fn bytes(field: &str, value: &Value, f: &mut Diagnostics) -> Option<u64> {
     f.storage(field, value).and_then(|n| u64::try_from(n).ok())
 }
 
@@ -74,17 +74,19 @@ pub(crate) fn as_text(value: &Value) -> String {
 }
 
 /// Reads an encryption key. An empty key counts as unset.
-pub(crate) fn secret(value: &Value, f: &mut Findings) -> Option<Secret> {
+pub(crate) fn secret(value: &Value, f: &mut Diagnostics) -> Option<Secret> {
     f.text(value).filter(|text| !text.is_empty()).map(Secret::new)
 }
 
 /// Converts a queue limit. Zero or less counts as unset.
-pub(crate) fn queue(asked: Option<i64>) -> Option<usize> {
-    asked.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0)
+pub(crate) fn queue_limit(configured: Option<i64>) -> Option<usize> {
+    configured
+        .and_then(|n| usize::try_from(n).ok())
+        .filter(|n| *n > 0)
 }
 
 /// Reads the block `limits`.
-pub(crate) fn limits(value: &Value, js: &mut JetStream, f: &mut Findings) {
+pub(crate) fn limits(value: &Value, js: &mut JetStream, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         f.error(
             value,
@@ -103,7 +105,7 @@ pub(crate) fn limits(value: &Value, js: &mut JetStream, f: &mut Findings) {
 }
 
 /// Reads the block `batch`.
-pub(crate) fn batch(value: &Value, js: &mut JetStream, f: &mut Findings) {
+pub(crate) fn batch(value: &Value, js: &mut JetStream, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         f.error(
             value,

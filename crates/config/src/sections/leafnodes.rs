@@ -12,52 +12,60 @@ use crate::leafnodes::{AUTH_TIMEOUT_NS, LeafNodes, MIN_VERSION, Proxy, Remote, v
 use crate::options::Secret;
 use crate::table::leafnodes::{BLOCK, REMOTE};
 use crate::tls::Tls;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads the block.
-pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<LeafNodes> {
+pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<LeafNodes> {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(value, format!("Expected map to define a leafnode, got {kind}"));
         return None;
     };
-    let mut leafs = LeafNodes {
+    let mut leafnodes = LeafNodes {
         auth_timeout_ns: 0,
         ..LeafNodes::default()
     };
     for (name, inner) in map {
-        if !BLOCK.read(name, inner, &mut leafs, f) {
+        if !BLOCK.read(name, inner, &mut leafnodes, f) {
             f.unknown(name, inner);
         }
     }
-    if leafs.auth_timeout_ns == 0 {
-        leafs.auth_timeout_ns = leafs.tls.as_ref().map_or(AUTH_TIMEOUT_NS, Tls::auth_timeout_ns);
+    if leafnodes.auth_timeout_ns == 0 {
+        leafnodes.auth_timeout_ns = leafnodes
+            .tls
+            .as_ref()
+            .map_or(AUTH_TIMEOUT_NS, Tls::auth_timeout_ns);
     }
-    Some(leafs)
+    Some(leafnodes)
 }
 
 /// A value as Go prints it.
-fn shown(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match &value.kind {
         Kind::Text(text) | Kind::Time(text) => text.clone(),
         Kind::Integer(n) => n.to_string(),
         Kind::Float(n) => n.to_string(),
         Kind::Bool(on) => on.to_string(),
-        Kind::List(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
+        Kind::List(items) => format!(
+            "[{}]",
+            items.iter().map(format_value).collect::<Vec<_>>().join(" ")
+        ),
         Kind::Map(map) => {
-            let entries = map.iter().map(|(key, value)| format!("{key}:{}", shown(value)));
+            let entries = map
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", format_value(value)));
             format!("map[{}]", entries.collect::<Vec<_>>().join(" "))
         }
     }
 }
 
 /// Reads the oldest version that leaf nodes may have.
-pub(crate) fn min_version(value: &Value, f: &mut Findings) -> Option<String> {
+pub(crate) fn min_version(value: &Value, f: &mut Diagnostics) -> Option<String> {
     let text = f.text(value)?;
     match version(&text).filter(|_| !text.starts_with('v')) {
         _ if text.is_empty() => {}
         None => f.error(value, "invalid leafnode's minimum version: invalid semver"),
-        Some(least) if least < MIN_VERSION => {
+        Some(minimum) if minimum < MIN_VERSION => {
             f.error(value, "the minimum version should be at least 2.8.0");
         }
         Some(_) => {}
@@ -66,7 +74,7 @@ pub(crate) fn min_version(value: &Value, f: &mut Findings) -> Option<String> {
 }
 
 /// Reads an nkey seed. The error does not include it.
-pub(crate) fn seed(value: &Value, f: &mut Findings) -> Option<Secret> {
+pub(crate) fn seed(value: &Value, f: &mut Diagnostics) -> Option<Secret> {
     let seed = f.name(value)?;
     if creds::sign(&seed, "").is_err() {
         f.error(value, "Remote leafnode nkey is not a valid seed");
@@ -75,7 +83,7 @@ pub(crate) fn seed(value: &Value, f: &mut Findings) -> Option<Secret> {
 }
 
 /// Reads the field `name` into `user`. Returns `false` if it is not a user field.
-fn user(name: &str, value: &Value, user: &mut User, f: &mut Findings) -> bool {
+fn user(name: &str, value: &Value, user: &mut User, f: &mut Diagnostics) -> bool {
     match name.to_lowercase().as_str() {
         "user" | "username" => user.name = f.text(value).unwrap_or_default(),
         "pass" | "password" => user.password = f.text(value).unwrap_or_default(),
@@ -92,7 +100,7 @@ fn user(name: &str, value: &Value, user: &mut User, f: &mut Findings) -> bool {
 }
 
 /// Reads the credentials that leaf nodes log in with.
-pub(crate) fn login(value: &Value, leafs: &mut LeafNodes, f: &mut Findings) {
+pub(crate) fn login(value: &Value, leafnodes: &mut LeafNodes, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         return f.mismatch(value, "map[string]interface {}");
     };
@@ -101,27 +109,27 @@ pub(crate) fn login(value: &Value, leafs: &mut LeafNodes, f: &mut Findings) {
         match name.to_lowercase().as_str() {
             "timeout" => {
                 let before = f.errors.len();
-                leafs.auth_timeout_ns = f.timeout(inner).unwrap_or(0);
+                leafnodes.auth_timeout_ns = f.timeout(inner).unwrap_or(0);
                 for error in &mut f.errors[before..] {
                     *error = error.replace("parsing authorization", "parsing leafnode authorization");
                 }
             }
-            "users" => leafs.users = users(value, inner, &mut leafs.proxied_users, f),
-            "proxy_required" => leafs.proxy_required = f.flag(inner).unwrap_or(false),
+            "users" => leafnodes.users = users(value, inner, &mut leafnodes.proxied_users, f),
+            "proxy_required" => leafnodes.proxy_required = f.flag(inner).unwrap_or(false),
             _ if user(name, inner, &mut only, f) => {}
             _ => f.unknown(name, inner),
         }
     }
     let is_named = !only.name.is_empty() || only.nkey.is_some();
-    if is_named && !leafs.users.is_empty() {
+    if is_named && !leafnodes.users.is_empty() {
         f.error(value, "can not have a single user/pass and a users array");
     }
-    leafs.account.clone_from(&only.account);
-    leafs.user = is_named.then_some(only);
+    leafnodes.account.clone_from(&only.account);
+    leafnodes.user = is_named.then_some(only);
 }
 
 /// Reads the list `value` of the authorization `block`; adds those who need a trusted proxy to `proxied`.
-fn users(block: &Value, value: &Value, proxied: &mut BTreeSet<String>, f: &mut Findings) -> Vec<User> {
+fn users(block: &Value, value: &Value, proxied: &mut BTreeSet<String>, f: &mut Diagnostics) -> Vec<User> {
     let Some(items) = value.as_list() else {
         f.expected(value, "users field to be an array");
         return Vec::new();
@@ -160,7 +168,7 @@ fn users(block: &Value, value: &Value, proxied: &mut BTreeSet<String>, f: &mut F
 }
 
 /// Reads `remotes`.
-pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
+pub(crate) fn remotes(value: &Value, f: &mut Diagnostics) -> Vec<Remote> {
     let Some(items) = value.as_list() else {
         let kind = value.go_type();
         f.error(
@@ -172,7 +180,7 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
     let mut remotes = Vec::new();
     for item in items {
         let Some(map) = item.as_map() else {
-            let got = shown(item);
+            let got = format_value(item);
             f.error(
                 item,
                 format!("Expected remote leafnode entry to be a map/struct, got {got}"),
@@ -202,9 +210,9 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
 }
 
 /// Reads the URLs of a remote.
-pub(crate) fn urls(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
+pub(crate) fn urls(value: &Value, f: &mut Diagnostics) -> Vec<RouteUrl> {
     if !matches!(value.kind, Kind::Text(_) | Kind::List(_)) {
-        let got = shown(value);
+        let got = format_value(value);
         let text = format!("Expected remote leafnode url to be an array or string, got {got}");
         f.error(value, text);
         return Vec::new();
@@ -214,9 +222,9 @@ pub(crate) fn urls(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
 
 /// Reads `jetstream_cluster_migrate`: whether leaders move away while the hub is disconnected, and after how many
 /// nanoseconds.
-pub(crate) fn migration(value: &Value, f: &mut Findings) -> Option<u64> {
+pub(crate) fn migration(value: &Value, f: &mut Diagnostics) -> Option<u64> {
     match &value.kind {
-        Kind::Bool(wanted) => wanted.then_some(0),
+        Kind::Bool(expected) => expected.then_some(0),
         Kind::Map(map) => {
             let delay = map.get("leader_migrate_delay");
             let delay = delay.and_then(|delay| f.duration("leader_migrate_delay", delay));
@@ -234,7 +242,7 @@ pub(crate) fn migration(value: &Value, f: &mut Findings) -> Option<u64> {
 }
 
 /// The `tls` keys that are allowed for a proxy; nats-server refuses all others.
-const FOR_PROXIES: &[&str] = &[
+const PROXY_TLS_KEYS: &[&str] = &[
     "cert_file",
     "key_file",
     "certs",
@@ -254,10 +262,10 @@ const FOR_PROXIES: &[&str] = &[
 ];
 
 /// Reads the TLS options for connecting to a proxy.
-fn proxy_tls(value: &Value, f: &mut Findings) -> Option<Tls> {
+fn proxy_tls(value: &Value, f: &mut Diagnostics) -> Option<Tls> {
     let before = f.errors.len();
     for (name, inner) in value.as_map().into_iter().flatten() {
-        if !FOR_PROXIES.contains(&name.to_lowercase().as_str()) {
+        if !PROXY_TLS_KEYS.contains(&name.to_lowercase().as_str()) {
             f.error(inner, format!("{name:?} is not supported for proxy TLS"));
         }
     }
@@ -268,13 +276,13 @@ fn proxy_tls(value: &Value, f: &mut Findings) -> Option<Tls> {
 }
 
 /// Reads an HTTP proxy.
-pub(crate) fn proxy(value: &Value, f: &mut Findings) -> Option<Proxy> {
+pub(crate) fn proxy(value: &Value, f: &mut Diagnostics) -> Option<Proxy> {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(value, format!("Expected proxy to be a map, got {kind}"));
         return None;
     };
-    let (mut proxy, mut url, mut is_past) = (Proxy::default(), String::new(), false);
+    let (mut proxy, mut url, mut is_negative) = (Proxy::default(), String::new(), false);
     for (name, inner) in map {
         match name.to_lowercase().as_str() {
             "url" => url = f.text(inner).unwrap_or_default(),
@@ -284,7 +292,7 @@ pub(crate) fn proxy(value: &Value, f: &mut Findings) -> Option<Proxy> {
             }
             "timeout" => {
                 let text = inner.as_text().and_then(|text| Nanos::parse(text).ok());
-                is_past = text.is_some_and(|ns| ns.0 < 0);
+                is_negative = text.is_some_and(|ns| ns.0 < 0);
                 proxy.timeout_ns = f.duration("proxy timeout", inner).unwrap_or(0);
             }
             "tls" => proxy.tls = proxy_tls(inner, f),
@@ -299,7 +307,7 @@ pub(crate) fn proxy(value: &Value, f: &mut Findings) -> Option<Proxy> {
     let address = address
         .and_then(|address| address.rsplit('@').next())
         .unwrap_or_default();
-    let why = match scheme.to_lowercase().as_str() {
+    let reason = match scheme.to_lowercase().as_str() {
         _ if url.is_empty() => {
             let is_empty = proxy == Proxy::default();
             if is_empty {
@@ -310,7 +318,7 @@ pub(crate) fn proxy(value: &Value, f: &mut Findings) -> Option<Proxy> {
         "http" | "https" if address.contains(' ') => {
             format!("invalid proxy URL: parse {url:?}: invalid character \" \" in host name")
         }
-        "http" | "https" if is_past => "proxy timeout must be >= 0".to_owned(),
+        "http" | "https" if is_negative => "proxy timeout must be >= 0".to_owned(),
         "http" | "https" if address.is_empty() => "proxy URL must specify a host".to_owned(),
         "http" if proxy.tls.is_some() => {
             "proxy TLS configuration requires an https proxy URL, got: http".to_owned()
@@ -334,12 +342,12 @@ pub(crate) fn proxy(value: &Value, f: &mut Findings) -> Option<Proxy> {
         }
         other => format!("proxy URL scheme must be http or https, got: {other}"),
     };
-    f.error(value, why);
+    f.error(value, reason);
     None
 }
 
 /// Reads `deny_imports` or `deny_exports`.
-pub(crate) fn denied(key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
+pub(crate) fn denied(key: &str, value: &Value, f: &mut Diagnostics) -> Vec<String> {
     if !matches!(value.kind, Kind::Text(_) | Kind::List(_)) {
         let kind = value.go_type();
         let text = format!("Expected subject permissions to be a subject, or array of subjects, got {kind}");

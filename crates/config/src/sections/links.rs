@@ -6,11 +6,11 @@ use natterjack_jsapi::Nanos;
 
 use crate::options;
 use crate::table::Section;
-use crate::table::links::{Draft, EXPORT, IMPORT, responses_named};
-use crate::walk::Findings;
+use crate::table::links::{Draft, EXPORT, IMPORT, parse_response_type};
+use crate::walk::Diagnostics;
 
 /// Reads what the accounts of the block `accounts` export and import.
-pub(crate) fn read(value: &Value, known: &[options::Account], f: &mut Findings) -> Links {
+pub(crate) fn read(value: &Value, known: &[options::Account], f: &mut Diagnostics) -> Links {
     let mut accounts: Vec<Account> = known.iter().map(|account| Account::new(&account.name)).collect();
     for account in &mut accounts {
         let block = value.as_map().and_then(|map| map.get(&account.account));
@@ -37,7 +37,7 @@ fn entries<T: Default>(
     name: &str,
     section: &Section<Draft<T>>,
     value: &Value,
-    f: &mut Findings,
+    f: &mut Diagnostics,
 ) -> Vec<(Draft<T>, Value)> {
     let Some(items) = value.as_list() else {
         let text = format!("{plural} should be an array, got {}", value.go_type());
@@ -61,35 +61,35 @@ fn entries<T: Default>(
             if !section.read(name, value, &mut draft, f) {
                 f.unknown(name, value);
             }
-            if draft.broken {
+            if draft.is_invalid {
                 break;
             }
         }
-        if !draft.broken {
+        if !draft.is_invalid {
             list.push((draft, item.clone()));
         }
     }
     list
 }
 
-fn exports(value: &Value, f: &mut Findings) -> Vec<Export> {
+fn exports(value: &Value, f: &mut Diagnostics) -> Vec<Export> {
     let mut exports = Vec::new();
     for (mut draft, _) in entries("Exports", "Export", &EXPORT, value, f) {
-        if draft.kind == Some(Kind::Stream) && !draft.only.is_empty() {
-            f.errors.push(draft.only.remove(0));
+        if draft.kind == Some(Kind::Stream) && !draft.wrong_kind_errors.is_empty() {
+            f.errors.push(draft.wrong_kind_errors.remove(0));
         } else if let Some(kind) = draft.kind {
-            draft.made.kind = kind;
-            exports.push(draft.made);
+            draft.value.kind = kind;
+            exports.push(draft.value);
         }
     }
     exports
 }
 
-fn imports(value: &Value, f: &mut Findings) -> Vec<Import> {
+fn imports(value: &Value, f: &mut Diagnostics) -> Vec<Import> {
     let mut imports: Vec<Import> = Vec::new();
     for (mut draft, item) in entries("Imports", "Import", &IMPORT, value, f) {
         let Some(kind) = draft.kind else { continue };
-        let mut import = draft.made;
+        let mut import = draft.value;
         import.kind = kind;
         if kind == Kind::Stream {
             if !import.to.is_empty() && !import.prefix.is_empty() {
@@ -102,8 +102,8 @@ fn imports(value: &Value, f: &mut Findings) -> Vec<Import> {
                 continue;
             }
         } else {
-            if !draft.only.is_empty() {
-                f.errors.push(draft.only.remove(0));
+            if !draft.wrong_kind_errors.is_empty() {
+                f.errors.push(draft.wrong_kind_errors.remove(0));
                 continue;
             }
             import.prefix.clear();
@@ -128,7 +128,7 @@ fn imports(value: &Value, f: &mut Findings) -> Vec<Import> {
 }
 
 /// Reads the subject of an export.
-pub(crate) fn offer(kind: Kind, value: &Value, draft: &mut Draft<Export>, f: &mut Findings) {
+pub(crate) fn export_subject(kind: Kind, value: &Value, draft: &mut Draft<Export>, f: &mut Diagnostics) {
     let name = kind.name();
     let Some(subject) = value.as_text() else {
         let text = format!("Expected {name} name to be string, got {}", value.go_type());
@@ -139,19 +139,19 @@ pub(crate) fn offer(kind: Kind, value: &Value, draft: &mut Draft<Export>, f: &mu
         return draft.refuse(value, text, f);
     }
     draft.kind = Some(kind);
-    subject.clone_into(&mut draft.made.subject);
+    subject.clone_into(&mut draft.value.subject);
 }
 
 /// Reads the accounts that may import an export.
-pub(crate) fn accounts(value: &Value, draft: &mut Draft<Export>, f: &mut Findings) {
+pub(crate) fn accounts(value: &Value, draft: &mut Draft<Export>, f: &mut Diagnostics) {
     let Some(items) = value.as_list() else {
         f.mismatch(value, "[]interface {}");
-        draft.broken = true;
+        draft.is_invalid = true;
         return;
     };
     let names: Vec<_> = items.iter().filter_map(|item| f.text(item)).collect();
-    draft.broken |= names.len() < items.len();
-    draft.made.accounts = names;
+    draft.is_invalid |= names.len() < items.len();
+    draft.value.accounts = names;
 }
 
 /// Reads the response type of a service.
@@ -159,21 +159,21 @@ pub(crate) fn responses(value: &Value) -> Result<Responses, String> {
     let text = value
         .as_text()
         .ok_or_else(|| format!("Expected response type to be string, got {}", value.go_type()))?;
-    responses_named(text).ok_or_else(|| format!("Unknown response type: {text:?}"))
+    parse_response_type(text).ok_or_else(|| format!("Unknown response type: {text:?}"))
 }
 
 /// Reads the response threshold, in nanoseconds.
 pub(crate) fn threshold(value: &Value) -> Result<u64, String> {
-    let wanted = "Expected response threshold to be a parseable time duration, got";
+    let expected = "Expected response threshold to be a parseable time duration, got";
     let text = value
         .as_text()
-        .ok_or_else(|| format!("{wanted} {}", value.go_type()))?;
-    let duration = Nanos::parse(text).map_err(|_| format!("{wanted} {text:?}"))?;
+        .ok_or_else(|| format!("{expected} {}", value.go_type()))?;
+    let duration = Nanos::parse(text).map_err(|_| format!("{expected} {text:?}"))?;
     Ok(duration.as_u64())
 }
 
 /// Reads latency tracking: a subject, or a block with a subject and a sampling rate.
-pub(crate) fn latency(value: &Value, f: &mut Findings) -> Option<Latency> {
+pub(crate) fn latency(value: &Value, f: &mut Diagnostics) -> Option<Latency> {
     let map = match &value.kind {
         Type::Text(subject) => return Some(Latency::new(subject.clone(), 100)),
         Type::Map(map) => map,
@@ -236,7 +236,7 @@ fn sampling(value: &Value) -> Result<u8, String> {
 }
 
 /// Reads the account and subject of an import.
-pub(crate) fn take(kind: Kind, value: &Value, draft: &mut Draft<Import>, f: &mut Findings) {
+pub(crate) fn import_source(kind: Kind, value: &Value, draft: &mut Draft<Import>, f: &mut Diagnostics) {
     if let Some(other) = draft.kind {
         let text = format!("Detected {} but already saw a {}", kind.name(), other.name());
         return draft.refuse(value, text, f);
@@ -248,12 +248,12 @@ pub(crate) fn take(kind: Kind, value: &Value, draft: &mut Draft<Import>, f: &mut
     };
     for (name, value) in map {
         match name.to_lowercase().as_str() {
-            "account" => draft.made.account = f.text(value).unwrap_or_default(),
-            "subject" => draft.made.subject = f.text(value).unwrap_or_default(),
+            "account" => draft.value.account = f.text(value).unwrap_or_default(),
+            "subject" => draft.value.subject = f.text(value).unwrap_or_default(),
             _ => f.unknown(name, value),
         }
     }
-    if draft.made.account.is_empty() || draft.made.subject.is_empty() {
+    if draft.value.account.is_empty() || draft.value.subject.is_empty() {
         return draft.refuse(value, "Expect an account name and a subject", f);
     }
     draft.kind = Some(kind);

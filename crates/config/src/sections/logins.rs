@@ -12,10 +12,10 @@ use crate::logins::Logins;
 use crate::options::Account;
 use crate::table::access::Draft;
 use crate::table::logins::{CALLOUT, PROXIES};
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Collects these settings from all blocks of the tree.
-pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut Findings) -> Logins {
+pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut Diagnostics) -> Logins {
     let mut logins = Logins::default();
     for (name, value) in tree {
         match name.to_lowercase().as_str() {
@@ -29,7 +29,7 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut
                     users(account, &mut logins, f);
                     logins
                         .leaf_nodes_max
-                        .extend(leaf_nodes_max(account).map(|most| (name.clone(), most)));
+                        .extend(leaf_nodes_max(account).map(|max| (name.clone(), max)));
                 }
             }
             _ => {}
@@ -49,7 +49,7 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut
     logins
 }
 
-fn proxies(value: &Value, logins: &mut Logins, f: &mut Findings) {
+fn proxies(value: &Value, logins: &mut Logins, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(value, format!("expected proxies to be a map/struct, got {kind}"));
@@ -63,7 +63,7 @@ fn proxies(value: &Value, logins: &mut Logins, f: &mut Findings) {
 }
 
 /// Reads the keys of trusted proxies.
-pub(crate) fn trusted(value: &Value, f: &mut Findings) -> Vec<String> {
+pub(crate) fn trusted(value: &Value, f: &mut Diagnostics) -> Vec<String> {
     let Some(items) = value.as_list() else {
         let kind = value.go_type();
         f.error(
@@ -97,7 +97,7 @@ pub(crate) fn trusted(value: &Value, f: &mut Findings) -> Vec<String> {
     keys
 }
 
-fn authorization(value: &Value, logins: &mut Logins, f: &mut Findings) {
+fn authorization(value: &Value, logins: &mut Logins, f: &mut Diagnostics) {
     for (name, inner) in value.as_map().into_iter().flatten() {
         match name.to_lowercase().as_str() {
             "auth_callout" | "auth_hook" => logins.callout = callout(inner, f).map(Arc::new),
@@ -116,13 +116,13 @@ fn leaf_nodes_max(account: &Value) -> Option<u64> {
         found.map(|(_, value)| value)
     }
     match field(field(account, &["limits"])?, &["max_leafnodes", "max_leafs"])?.kind {
-        Kind::Integer(most) => u64::try_from(most).ok(),
+        Kind::Integer(max) => u64::try_from(max).ok(),
         _ => None,
     }
 }
 
 /// Records the users of a block that have `proxy_required`.
-fn users(block: &Value, logins: &mut Logins, f: &mut Findings) {
+fn users(block: &Value, logins: &mut Logins, f: &mut Diagnostics) {
     let lists = block.as_map().into_iter().flatten();
     let lists = lists.filter(|(name, _)| name.eq_ignore_ascii_case("users"));
     let users = lists.flat_map(|(_, list)| list.as_list().unwrap_or_default());
@@ -140,7 +140,7 @@ fn users(block: &Value, logins: &mut Logins, f: &mut Findings) {
 }
 
 /// Reads a list of names.
-pub(crate) fn names(what: &str, value: &Value, f: &mut Findings) -> Option<BTreeSet<String>> {
+pub(crate) fn names(what: &str, value: &Value, f: &mut Diagnostics) -> Option<BTreeSet<String>> {
     let Kind::List(items) = &value.kind else {
         let kind = value.go_type();
         f.error(value, format!("Expected {what} to be an array, got {kind}"));
@@ -149,7 +149,7 @@ pub(crate) fn names(what: &str, value: &Value, f: &mut Findings) -> Option<BTree
     items.iter().map(|item| f.text(item)).collect()
 }
 
-fn callout(value: &Value, f: &mut Findings) -> Option<Callout> {
+fn callout(value: &Value, f: &mut Diagnostics) -> Option<Callout> {
     let Some(map) = value.as_map() else {
         f.expected(value, "authorization callout to be a map/struct");
         return None;
@@ -162,11 +162,11 @@ fn callout(value: &Value, f: &mut Findings) -> Option<Callout> {
                 format!("Unknown field {name:?} parsing authorization callout"),
             );
         }
-        if draft.broken {
+        if draft.is_invalid {
             return None;
         }
     }
-    let mut callout = draft.made;
+    let mut callout = draft.value;
     if callout.account.is_empty() {
         callout.account = GLOBAL_ACCOUNT.to_owned();
     }

@@ -4,10 +4,10 @@ use natterjack_conf::{Kind, Value};
 use natterjack_subject::is_valid_subject;
 use natterjack_subject::transform::{Mapping, MappingError};
 
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads a mappings block.
-pub(crate) fn read(value: &Value, f: &mut Findings) -> Vec<Mapping> {
+pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Vec<Mapping> {
     let mut mappings = Vec::new();
     let Some(map) = value.as_map() else {
         f.mismatch(value, "map[string]interface {}");
@@ -46,30 +46,30 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Vec<Mapping> {
     mappings
 }
 
-fn destination(value: &Value, f: &mut Findings) -> Option<(String, u8, String)> {
+fn destination(value: &Value, f: &mut Diagnostics) -> Option<(String, u8, String)> {
     let Some(map) = value.as_map() else {
         f.error(value, "Expected an entry for the mapping destination");
         return None;
     };
     let (mut destination, mut weight, mut cluster) = (String::new(), None, String::new());
-    let mut whole = true;
-    f.framed(value, |f| {
+    let mut is_valid = true;
+    f.with_mismatch_position(value, |f| {
         for (name, value) in map {
             match name.to_lowercase().as_str() {
-                "dest" | "destination" => whole &= f.text(value).map(|text| destination = text).is_some(),
+                "dest" | "destination" => is_valid &= f.text(value).map(|text| destination = text).is_some(),
                 "weight" => {
                     weight = percent(value, f);
-                    whole &= weight.is_some();
+                    is_valid &= weight.is_some();
                 }
-                "cluster" => whole &= f.text(value).map(|text| cluster = text).is_some(),
+                "cluster" => is_valid &= f.text(value).map(|text| cluster = text).is_some(),
                 _ => {
                     f.error(value, format!("Unknown field {name:?} for mapping destination"));
-                    whole = false;
+                    is_valid = false;
                 }
             }
         }
     });
-    if !whole {
+    if !is_valid {
         return None;
     }
     let Some(weight) = weight else {
@@ -82,7 +82,7 @@ fn destination(value: &Value, f: &mut Findings) -> Option<(String, u8, String)> 
     Some((destination, weight, cluster))
 }
 
-fn percent(value: &Value, f: &mut Findings) -> Option<u8> {
+fn percent(value: &Value, f: &mut Diagnostics) -> Option<u8> {
     let weight = match &value.kind {
         Kind::Integer(n) => Some(*n),
         Kind::Text(text) => text.trim_end_matches('%').parse().ok(),
@@ -99,8 +99,11 @@ fn percent(value: &Value, f: &mut Findings) -> Option<u8> {
             None
         }
         None => {
-            let shown = value.as_text().unwrap_or_default().trim_end_matches('%');
-            f.error(value, format!("Invalid weight {shown:?} for mapping destination"));
+            let digits = value.as_text().unwrap_or_default().trim_end_matches('%');
+            f.error(
+                value,
+                format!("Invalid weight {digits:?} for mapping destination"),
+            );
             None
         }
     }

@@ -5,10 +5,10 @@ use natterjack_conf::{Kind, Value};
 use natterjack_subject::is_valid_literal;
 
 use crate::options::MessageTrace;
-use crate::walk::{Findings, place};
+use crate::walk::{Diagnostics, position};
 
 /// Reads a destination, or a block with destination and sampling.
-pub(crate) fn read(key: &str, value: &Value, f: &mut Findings) -> Option<MessageTrace> {
+pub(crate) fn read(key: &str, value: &Value, f: &mut Diagnostics) -> Option<MessageTrace> {
     let map = match &value.kind {
         Kind::Text(_) => {
             let dest = dest(key, value, f)?;
@@ -37,7 +37,7 @@ pub(crate) fn read(key: &str, value: &Value, f: &mut Findings) -> Option<Message
     }
     if to.is_none() && share.is_some() {
         let text = "Trace destination sampling ignored since no destination was set";
-        f.warnings.push(format!("{}: {text}", place(value)));
+        f.warnings.push(format!("{}: {text}", position(value)));
     }
     to.map(|dest| MessageTrace {
         dest,
@@ -45,7 +45,7 @@ pub(crate) fn read(key: &str, value: &Value, f: &mut Findings) -> Option<Message
     })
 }
 
-fn dest(key: &str, value: &Value, f: &mut Findings) -> Option<String> {
+fn dest(key: &str, value: &Value, f: &mut Diagnostics) -> Option<String> {
     let Kind::Text(dest) = &value.kind else {
         f.error(
             value,
@@ -60,7 +60,7 @@ fn dest(key: &str, value: &Value, f: &mut Findings) -> Option<String> {
     Some(dest.clone())
 }
 
-fn sampling(key: &str, value: &Value, f: &mut Findings) -> Option<u8> {
+fn sampling(key: &str, value: &Value, f: &mut Diagnostics) -> Option<u8> {
     let share = match &value.kind {
         Kind::Integer(n) => *n,
         Kind::Text(text) => match text.strip_suffix('%').unwrap_or(text).parse() {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_those_of_nats_server() {
+    fn errors_match_nats_server() {
         for (line, text) in [
             (
                 "msg_trace: 5",

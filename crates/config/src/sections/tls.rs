@@ -4,7 +4,7 @@ use natterjack_conf::Value;
 
 use crate::table::tls::BLOCK;
 use crate::tls::{KeyPair, Tls};
-use crate::walk::{Findings, place};
+use crate::walk::{Diagnostics, position};
 
 /// Supported cipher suites, by nats-server's names. Those of TLS 1.3 cannot be disabled.
 const SUITES: &[&str] = &[
@@ -19,7 +19,7 @@ const SUITES: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 /// Cipher suites that only nats-server has.
-const OTHER_SUITES: &[&str] = &[
+const UNSUPPORTED_SUITES: &[&str] = &[
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
@@ -38,7 +38,7 @@ const OTHER_SUITES: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 const CURVES: &[&str] = &["X25519", "CurveP256", "CurveP384"];
-const OTHER_CURVES: &[&str] = &[
+const UNSUPPORTED_CURVES: &[&str] = &[
     "CurveP521",
     "X25519MLKEM768",
     "SecP256r1MLKEM768",
@@ -46,13 +46,13 @@ const OTHER_CURVES: &[&str] = &[
 ];
 
 /// Reads a block, like nats-server's `parseTLS`. `is_for_servers` is set for connections between servers.
-pub(crate) fn read(value: &Value, is_for_servers: bool, f: &mut Findings) -> Option<Tls> {
+pub(crate) fn read(value: &Value, is_for_servers: bool, f: &mut Diagnostics) -> Option<Tls> {
     let Some(map) = value.as_map() else {
         f.mismatch(value, "map[string]interface {}");
         return None;
     };
     let mut tls = Tls {
-        place: place(value),
+        place: position(value),
         is_for_servers,
         ..Tls::default()
     };
@@ -70,12 +70,12 @@ pub(crate) fn read(value: &Value, is_for_servers: bool, f: &mut Findings) -> Opt
         let text = "error parsing tls config, cannot combine 'cert_file' option with 'certs' option";
         f.error(value, text);
     } else if !tls.is_list {
-        incomplete(value, &tls.certificates, f);
+        check_key_pairs(value, &tls.certificates, f);
     }
     Some(tls)
 }
 
-fn incomplete(value: &Value, pairs: &[KeyPair], f: &mut Findings) {
+fn check_key_pairs(value: &Value, pairs: &[KeyPair], f: &mut Diagnostics) {
     for pair in pairs {
         let missing = match (pair.cert_file.is_empty(), pair.key_file.is_empty()) {
             (false, true) => "key_file",
@@ -87,38 +87,38 @@ fn incomplete(value: &Value, pairs: &[KeyPair], f: &mut Findings) {
 }
 
 /// Cipher suites by name.
-pub(crate) fn cipher_suites(key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
-    let choice = Choice {
+pub(crate) fn cipher_suites(key: &str, value: &Value, f: &mut Diagnostics) -> Vec<String> {
+    let choice = NameList {
         known: SUITES,
-        foreign: OTHER_SUITES,
+        unsupported: UNSUPPORTED_SUITES,
         noun: "cipher",
     };
     choice.read(key, value, f)
 }
 
 /// Groups for the key exchange by name.
-pub(crate) fn curves(key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
-    let choice = Choice {
+pub(crate) fn curves(key: &str, value: &Value, f: &mut Diagnostics) -> Vec<String> {
+    let choice = NameList {
         known: CURVES,
-        foreign: OTHER_CURVES,
+        unsupported: UNSUPPORTED_CURVES,
         noun: "curve preference",
     };
     choice.read(key, value, f)
 }
 
 /// The names that a list of cipher suites or curves may contain.
-struct Choice {
+struct NameList {
     known: &'static [&'static str],
     /// Names that only nats-server knows.
-    foreign: &'static [&'static str],
+    unsupported: &'static [&'static str],
     /// What the names are called in errors.
     noun: &'static str,
 }
 
-impl Choice {
+impl NameList {
     /// Reads the names in a list. Names that only nats-server supports are dropped with a warning, or refused if no
     /// other remains, since an empty list would allow everything.
-    fn read(&self, key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
+    fn read(&self, key: &str, value: &Value, f: &mut Diagnostics) -> Vec<String> {
         let Some(items) = value.as_list() else {
             f.mismatch(value, "[]interface {}");
             return Vec::new();
@@ -129,20 +129,20 @@ impl Choice {
                 format!("error parsing tls config, '{key}' cannot be empty"),
             );
         }
-        let (mut names, mut foreign) = (Vec::new(), Vec::new());
+        let (mut names, mut unsupported) = (Vec::new(), Vec::new());
         for item in items {
             let Some(name) = f.text(item) else { continue };
             if self.known.contains(&name.as_str()) {
                 names.push(name);
-            } else if self.foreign.contains(&name.as_str()) {
-                foreign.push((name, item));
+            } else if self.unsupported.contains(&name.as_str()) {
+                unsupported.push((name, item));
             } else {
                 f.error(item, format!("unrecognized {} {name}", self.noun));
             }
         }
-        for (name, item) in foreign {
+        for (name, item) in unsupported {
             if names.is_empty() {
-                f.not_yet(&format!("tls.{key}: {name}"), item);
+                f.add_unsupported(&format!("tls.{key}: {name}"), item);
             } else {
                 f.remark(
                     item,

@@ -8,15 +8,15 @@ use super::accounts;
 use crate::known;
 use crate::options::Options;
 use crate::table::server::SECTIONS;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads the whole tree into `options`.
-pub(crate) fn read(tree: &BTreeMap<String, Value>, options: &mut Options, f: &mut Findings) {
+pub(crate) fn read(tree: &BTreeMap<String, Value>, options: &mut Options, f: &mut Diagnostics) {
     for (name, value) in tree {
         let taken = SECTIONS
             .iter()
             .any(|section| section.read(name, value, options, f));
-        if !taken && !known::section(&name.to_lowercase(), value, f) {
+        if !taken && !known::handle_key(&name.to_lowercase(), value, f) {
             f.unknown(name, value);
         }
     }
@@ -24,6 +24,6 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, options: &mut Options, f: &mu
         .iter()
         .filter(|(name, _)| name.eq_ignore_ascii_case("accounts"));
     if let Some((_, value)) = blocks.next() {
-        accounts::beside_authorization(value, &options.accounts, &options.authorization, f);
+        accounts::check_authorization_conflicts(value, &options.accounts, &options.authorization, f);
     }
 }

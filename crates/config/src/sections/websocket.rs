@@ -4,11 +4,11 @@ use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 
 use crate::table::websocket::{BLOCK, LOGIN};
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 use crate::websocket::WebSocket;
 
 /// Reads a block.
-pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<WebSocket> {
+pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<WebSocket> {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
         f.error(value, format!("Expected websocket to be a map, got {kind}"));
@@ -24,7 +24,7 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<WebSocket> {
 }
 
 /// Reads the `authorization` block for WebSocket clients.
-pub(crate) fn login(value: &Value, block: &mut WebSocket, f: &mut Findings) {
+pub(crate) fn login(value: &Value, block: &mut WebSocket, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         return f.mismatch(value, "map[string]interface {}");
     };
@@ -36,7 +36,7 @@ pub(crate) fn login(value: &Value, block: &mut WebSocket, f: &mut Findings) {
 }
 
 /// Seconds as a number, or a duration.
-pub(crate) fn handshake_timeout(value: &Value, f: &mut Findings) -> Option<u64> {
+pub(crate) fn handshake_timeout(value: &Value, f: &mut Diagnostics) -> Option<u64> {
     match &value.kind {
         Kind::Integer(_) => f.timeout(value),
         Kind::Text(text) => match Nanos::parse(text) {
@@ -58,7 +58,7 @@ pub(crate) fn handshake_timeout(value: &Value, f: &mut Findings) -> Option<u64> 
 }
 
 /// Headers by name.
-pub(crate) fn headers(value: &Value, f: &mut Findings) -> Vec<(String, String)> {
+pub(crate) fn headers(value: &Value, f: &mut Diagnostics) -> Vec<(String, String)> {
     let mut headers = Vec::new();
     for (name, inner) in f.entries("headers", value) {
         match inner.as_text() {

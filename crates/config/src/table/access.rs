@@ -8,26 +8,29 @@ use natterjack_conf::Value;
 use super::{Key, Reload, Section};
 use crate::options::{Account, AccountJetStream, Authorization};
 use crate::sections::{accounts, authorization as read, mappings, msg_trace};
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// A block being read, which is dropped entirely if one of its values is invalid.
 pub(crate) struct Draft<T> {
     /// The values so far.
-    pub(crate) made: T,
+    pub(crate) value: T,
     /// Whether a value had the wrong type. Reading stops then.
-    pub(crate) broken: bool,
+    pub(crate) is_invalid: bool,
 }
 
 impl<T> Draft<T> {
-    pub(crate) const fn new(made: T) -> Self {
-        Self { made, broken: false }
+    pub(crate) const fn new(value: T) -> Self {
+        Self {
+            value,
+            is_invalid: false,
+        }
     }
 
     /// Stores `value` in its field, or marks the block as invalid if it is `None`.
     pub(crate) fn put<V>(&mut self, value: Option<V>, place: impl FnOnce(&mut T) -> &mut V) {
         match value {
-            Some(value) => *place(&mut self.made) = value,
-            None => self.broken = true,
+            Some(value) => *place(&mut self.value) = value,
+            None => self.is_invalid = true,
         }
     }
 }
@@ -94,7 +97,7 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
             example: "{ issuer: ADLGEVANYDKDQ6WYXPNBEGVUURXZY4LLLK5BJPOUDN6NGNXLNH4ATPWR, auth_users: [ auth ] }",
             reload: Reload::Live,
             about: "A service that decides who may connect: see below.",
-            read: |key, value, _, f| f.not_yet(&format!("authorization.{key}"), value),
+            read: |key, value, _, f| f.add_unsupported(&format!("authorization.{key}"), value),
         },
         Key {
             names: &["proxy_required"],
@@ -102,7 +105,7 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
             example: "true",
             reload: Reload::Live,
             about: "Whether the single user, and clients with the token, must come through a [trusted proxy](#proxies).",
-            read: |_, value, _, f| f.not_yet("authorization.proxy_required", value),
+            read: |_, value, _, f| f.add_unsupported("authorization.proxy_required", value),
         },
     ],
 };
@@ -145,7 +148,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             example: "{ publish: \"a.>\" }",
             reload: Reload::Live,
             about: "What the user may do; everything without it.",
-            read: |_, value, draft, f| draft.made.permissions = read::permissions(value, f).map(Arc::new),
+            read: |_, value, draft, f| draft.value.permissions = read::permissions(value, f).map(Arc::new),
         },
         Key {
             names: &["allowed_connection_types", "connection_types", "clients"],
@@ -153,7 +156,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             example: "[ STANDARD ]",
             reload: Reload::Live,
             about: "Kinds of connection that the user may log in by; all without it.",
-            read: |_, value, draft, f| draft.made.connection_types = read::connection_types(value, f),
+            read: |_, value, draft, f| draft.value.connection_types = read::connection_types(value, f),
         },
         Key {
             names: &["proxy_required"],
@@ -161,7 +164,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             example: "true",
             reload: Reload::Live,
             about: "Whether the user must come through a [trusted proxy](#proxies).",
-            read: |_, value, _, f| f.not_yet("authorization.users.proxy_required", value),
+            read: |_, value, _, f| f.add_unsupported("authorization.users.proxy_required", value),
         },
     ],
 };
@@ -227,15 +230,18 @@ pub(crate) static RESPONSES: Section<ResponseRules> = Section {
 };
 
 /// Records `imports` or `exports` as unsupported by [`crate::Options`]. [`crate::Settings`] reads them separately.
-fn shared(key: &str, value: &Value, _: &mut Account, f: &mut Findings) {
-    f.not_yet(&format!("accounts.{key}"), value);
+fn defer_to_settings(key: &str, value: &Value, _: &mut Account, f: &mut Diagnostics) {
+    f.add_unsupported(&format!("accounts.{key}"), value);
 }
 
-fn public_key(_: &str, value: &Value, _: &mut Account, f: &mut Findings) {
+fn public_key(_: &str, value: &Value, _: &mut Account, f: &mut Diagnostics) {
     let key = value.as_text().unwrap_or_default();
     if !nkey::is_account(key) {
-        let shown = natterjack_jsapi::json::quoted(key);
-        f.error(value, format!("Not a valid public nkey for an account: {shown}"));
+        let quoted_key = natterjack_jsapi::json::quoted(key);
+        f.error(
+            value,
+            format!("Not a valid public nkey for an account: {quoted_key}"),
+        );
     }
 }
 
@@ -307,7 +313,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             example: "[]",
             reload: Reload::Live,
             about: "Subjects of other accounts: see below.",
-            read: shared,
+            read: defer_to_settings,
         },
         Key {
             names: &["exports"],
@@ -315,7 +321,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             example: "[]",
             reload: Reload::Live,
             about: "Subjects for other accounts: see below.",
-            read: shared,
+            read: defer_to_settings,
         },
         Key {
             names: &["nkey"],
@@ -414,7 +420,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             reload: Reload::Live,
             about: "Whether each stream must say how large it may grow.",
             read: |key, value, draft, f| match value.kind {
-                natterjack_conf::Kind::Bool(on) => draft.made.max_bytes_required = on,
+                natterjack_conf::Kind::Bool(on) => draft.value.max_bytes_required = on,
                 _ => f.expected(value, &format!("a parseable bool for {key:?}")),
             },
         },

@@ -8,11 +8,11 @@ use crate::sections::authorization::permissions;
 use crate::sections::{cluster as read, tls};
 use crate::walk::listen;
 
-const RESTART: Reload<Cluster> = Reload::Ruled("restart");
+const RESTART: Reload<Cluster> = Reload::Custom("restart");
 /// Open routes keep the former value.
-const NEW_ROUTES: Reload<Cluster> = Reload::Ruled("for new routes");
+const NEW_ROUTES: Reload<Cluster> = Reload::Custom("for new routes");
 /// The server closes its routes, so that both sides agree on the new value.
-const RECONNECTS: Reload<Cluster> = Reload::Ruled("yes, routes reconnect");
+const RECONNECTS: Reload<Cluster> = Reload::Custom("yes, routes reconnect");
 
 /// Keys of the block.
 pub(crate) static BLOCK: Section<Cluster> = Section {
@@ -85,7 +85,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             names: &["authorization"],
             default: "",
             example: "{ user: a, password: b }",
-            reload: Reload::Ruled("yes, servers log in again"),
+            reload: Reload::Custom("yes, servers log in again"),
             about: "The `user` and `password` that the servers present to each other, and the `timeout` of that login.",
             read: |_, value, c, f| read::login(value, c, f),
         },
@@ -101,7 +101,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             names: &["tls"],
             default: "",
             example: "{ verify: true }",
-            reload: Reload::Ruled("certificates"),
+            reload: Reload::Custom("certificates"),
             about: "TLS of all connections between the servers: see [tls](#tls) and [Security](security.md#between-servers).",
             read: |_, value, c, f| c.tls = tls::read(value, true, f),
         },
@@ -117,7 +117,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             names: &["no_advertise"],
             default: "false",
             example: "true",
-            reload: Reload::Ruled("for new routes and clients"),
+            reload: Reload::Custom("for new routes and clients"),
             about: "Keeps the addresses of the cluster's servers from clients.",
             read: |_, value, c, f| c.no_advertise = f.flag(value).unwrap_or(false),
         },
@@ -148,7 +148,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             about: "Limits interest by subject: `import` for this server's subscriptions that others learn of, `export` for theirs that it serves.",
             read: |_, value, c, f| {
                 if let Some(permissions) = permissions(value, f) {
-                    read::permit(permissions, value, c, f);
+                    read::set_permissions(permissions, value, c, f);
                 }
             },
         },
@@ -195,8 +195,8 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             reload: NEW_ROUTES,
             about: "Unanswered pings before a route is closed; the top-level `ping_max` without it.",
             read: |_, value, c, f| {
-                let most = f.count(value).and_then(|n| u32::try_from(n).ok());
-                c.ping_max = most.filter(|n| *n > 0);
+                let max = f.count(value).and_then(|n| u32::try_from(n).ok());
+                c.ping_max = max.filter(|n| *n > 0);
             },
         },
         Key {

@@ -6,8 +6,8 @@ use crate::link::write_timeout;
 use crate::sections::{gateways as read, tls};
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
-const RESTART: Reload<Gateways> = Reload::Ruled("restart");
-const REMOTE_RESTART: Reload<Remote> = Reload::Ruled("restart");
+const RESTART: Reload<Gateways> = Reload::Custom("restart");
+const REMOTE_RESTART: Reload<Remote> = Reload::Custom("restart");
 
 /// Keys of the block.
 pub(crate) static BLOCK: Section<Gateways> = Section {
@@ -59,7 +59,7 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             names: &["tls"],
             default: "",
             example: "{ verify: true }",
-            reload: Reload::Ruled("certificates"),
+            reload: Reload::Custom("certificates"),
             about: "TLS between the clusters: see [tls](#tls).",
             read: |_, value, gateways, f| gateways.tls = tls::read(value, true, f),
         },
@@ -104,7 +104,9 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             example: "\"5s\"",
             reload: Reload::Live,
             about: "Closes a new gateway connection that stalls for so long: see [stalled links](limits.md#stalled-links).",
-            read: |key, value, gateways, f| gateways.writes.deadline_ns = positive(f.duration(key, value)),
+            read: |key, value, gateways, f| {
+                gateways.write_policy.deadline_ns = positive(f.duration(key, value))
+            },
         },
         Key {
             names: &["write_timeout"],
@@ -112,7 +114,7 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             example: "retry",
             reload: Reload::Live,
             about: "`retry` restarts the deadline whenever the other server takes something; `close` does not.",
-            read: |_, value, gateways, f| gateways.writes.retry = write_timeout(value, f),
+            read: |_, value, gateways, f| gateways.write_policy.retry = write_timeout(value, f),
         },
         Key {
             names: &["gateways"],
@@ -165,7 +167,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             names: &["tls"],
             default: "",
             example: "{ verify: true }",
-            reload: Reload::Ruled("certificates"),
+            reload: Reload::Custom("certificates"),
             about: "TLS for connections to this cluster, where it is not that of all.",
             read: |_, value, remote, f| remote.tls = tls::read(value, true, f),
         },

@@ -31,11 +31,11 @@ pub(crate) static BATCH: Section<JetStream> = Section {
 /// Limits are reloaded immediately, with one log line for all of them.
 const AS_LIMITS: Reload<JetStream> = Reload::Live;
 /// The request queue limit that nats-server reports when none is configured.
-const REQUESTS_SHOWN: usize = 10_000;
+const REPORTED_QUEUE_LIMIT: usize = 10_000;
 
 /// The request queue limit as nats-server reports it.
-fn requests(of: &JetStream) -> usize {
-    of.request_queue_limit.unwrap_or(REQUESTS_SHOWN)
+fn reported_queue_limit(js: &JetStream) -> usize {
+    js.request_queue_limit.unwrap_or(REPORTED_QUEUE_LIMIT)
 }
 
 const KEYS: &[Key<JetStream>] = &[
@@ -51,11 +51,11 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["store_dir", "storedir", "store"],
         default: "",
         example: "\"/data\"",
-        reload: Reload::Ruled("while JetStream is off"),
+        reload: Reload::Custom("while JetStream is off"),
         about: "Folder below which `jetstream/` is made; without one it is temporary.",
         read: |_, value, js, f| {
             if js.store_dir.is_some() {
-                f.error(value, read::DUPLICATE_FOLDER);
+                f.error(value, read::DUPLICATE_STORE_DIR);
             } else {
                 js.store_dir = f.text(value).filter(|dir| !dir.is_empty());
             }
@@ -65,7 +65,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["max_memory_store", "max_mem_store", "max_mem"],
         default: "",
         example: "1GB",
-        reload: Reload::Ruled("may grow, once set"),
+        reload: Reload::Custom("may grow, once set"),
         about: "Memory for streams; without it three quarters of the machine's.",
         read: |_, value, js, f| js.max_memory_bytes = bytes("max_mem_store", value, f),
     },
@@ -73,7 +73,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["max_file_store", "max_file"],
         default: "",
         example: "100GB",
-        reload: Reload::Ruled("may grow, once set"),
+        reload: Reload::Custom("may grow, once set"),
         about: "Disk for streams; without it three quarters of what is free.",
         read: |_, value, js, f| js.max_store_bytes = bytes("max_file_store", value, f),
     },
@@ -81,7 +81,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["memory_budget"],
         default: "",
         example: "512MB",
-        reload: Reload::Ruled("while JetStream is off"),
+        reload: Reload::Custom("while JetStream is off"),
         about: "Natterjack's own: memory for indexes and caches of streams on disk; without it a share of the machine's.",
         read: |key, value, js, f| js.memory_budget_bytes = bytes(key, value, f),
     },
@@ -89,7 +89,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["sync", "sync_interval"],
         default: "always",
         example: "\"2m\"",
-        reload: Reload::Ruled("restart"),
+        reload: Reload::Custom("restart"),
         about: "When messages are forced to disk: `always` does so before they are acknowledged.",
         read: |_, value, js, f| match value.as_text() {
             Some(text) if text.eq_ignore_ascii_case("always") => js.sync = Sync::Always,
@@ -109,8 +109,8 @@ const KEYS: &[Key<JetStream>] = &[
         read: |_, value, js, f| match &value.kind {
             Kind::Bool(on) => js.strict = *on,
             _ => {
-                let shown = read::as_text(value);
-                let text = format!("Expected 'true' or 'false' for bool value, got '{shown}'");
+                let formatted = read::as_text(value);
+                let text = format!("Expected 'true' or 'false' for bool value, got '{formatted}'");
                 f.error(value, text);
             }
         },
@@ -127,7 +127,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["key", "ek", "encryption_key"],
         default: "\"\"",
         example: "$JS_KEY",
-        reload: Reload::Ruled("restart"),
+        reload: Reload::Custom("restart"),
         about: "Key that encrypts what is stored; take it from the environment.",
         read: |_, value, js, f| js.key = secret(value, f),
     },
@@ -135,7 +135,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["prev_key", "prev_ek", "prev_encryption_key"],
         default: "\"\"",
         example: "$OLD_JS_KEY",
-        reload: Reload::Ruled("restart"),
+        reload: Reload::Custom("restart"),
         about: "Key that did so before.",
         read: |_, value, js, f| js.previous_key = secret(value, f),
     },
@@ -172,19 +172,23 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["request_queue_limit"],
         default: "0",
         example: "5000",
-        reload: Reload::Restart("JetStreamRequestQueueLimit", |js| requests(js).to_string()),
+        reload: Reload::Restart("JetStreamRequestQueueLimit", |js| {
+            reported_queue_limit(js).to_string()
+        }),
         about: "Requests of the API that may wait before they are dropped; 0 makes clients wait instead.",
-        read: |key, value, js, f| js.request_queue_limit = read::queue(f.number(key, value)),
+        read: |key, value, js, f| js.request_queue_limit = read::queue_limit(f.number(key, value)),
     },
     Key {
         names: &["info_queue_limit"],
         default: "0",
         example: "5000",
         reload: Reload::Restart("JetStreamInfoQueueLimit", |js| {
-            js.info_queue_limit.unwrap_or_else(|| requests(js)).to_string()
+            js.info_queue_limit
+                .unwrap_or_else(|| reported_queue_limit(js))
+                .to_string()
         }),
         about: "The same for requests that only ask what is there.",
-        read: |key, value, js, f| js.info_queue_limit = read::queue(f.number(key, value)),
+        read: |key, value, js, f| js.info_queue_limit = read::queue_limit(f.number(key, value)),
     },
     Key {
         names: &["max_buffered_msgs"],
@@ -194,7 +198,7 @@ const KEYS: &[Key<JetStream>] = &[
             js.max_buffered_messages.unwrap_or(0).to_string()
         }),
         about: "Messages that may wait for a stream before they are refused; 0 makes publishers wait instead.",
-        read: |key, value, js, f| js.max_buffered_messages = read::queue(f.number(key, value)),
+        read: |key, value, js, f| js.max_buffered_messages = read::queue_limit(f.number(key, value)),
     },
     Key {
         names: &["max_buffered_size"],
@@ -204,7 +208,7 @@ const KEYS: &[Key<JetStream>] = &[
             js.max_buffered_bytes.unwrap_or(0).to_string()
         }),
         about: "The same by their size.",
-        read: |key, value, js, f| js.max_buffered_bytes = read::queue(f.storage(key, value)),
+        read: |key, value, js, f| js.max_buffered_bytes = read::queue_limit(f.storage(key, value)),
     },
     Key {
         names: &["unique_tag"],
@@ -234,7 +238,7 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["max_concurrent_io"],
         default: "4096",
         example: "64",
-        reload: Reload::Ruled("while JetStream is off"),
+        reload: Reload::Custom("while JetStream is off"),
         about: "No effect: few threads read and write all files.",
         read: |key, value, js, f| match value.kind {
             Kind::Integer(n @ 4..=8192) => js.concurrent_io_max = n,
@@ -279,9 +283,9 @@ const KEYS: &[Key<JetStream>] = &[
         names: &["tpm"],
         default: "",
         example: "{ keys_file: \"k\" }",
-        reload: Reload::Later,
+        reload: Reload::Unsupported,
         about: "Key from a TPM.",
-        read: |_, value, _, f| f.not_yet("jetstream.tpm", value),
+        read: |_, value, _, f| f.add_unsupported("jetstream.tpm", value),
     },
 ];
 

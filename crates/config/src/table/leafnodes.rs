@@ -6,14 +6,14 @@ use super::{Key, Reload, Section, positive, set};
 use crate::leafnodes::{LeafNodes, Remote};
 use crate::link::{RttThresholds, write_timeout};
 use crate::sections::{leafnodes as read, tls};
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
-const RESTART: Reload<LeafNodes> = Reload::Ruled("restart");
-const REMOTE_RESTART: Reload<Remote> = Reload::Ruled("restart");
+const RESTART: Reload<LeafNodes> = Reload::Custom("restart");
+const REMOTE_RESTART: Reload<Remote> = Reload::Custom("restart");
 
 /// The mode and thresholds in a `compression` value.
-pub(crate) fn compression(value: &Value, yes: &str, f: &mut Findings) -> (String, RttThresholds) {
+pub(crate) fn compression(value: &Value, yes: &str, f: &mut Diagnostics) -> (String, RttThresholds) {
     let mut thresholds = RttThresholds::default();
     let mode = match &value.kind {
         Kind::Bool(on) => if *on { yes } else { "off" }.to_owned(),
@@ -53,7 +53,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"127.0.0.1:7422\"",
             reload: RESTART,
             about: "Address and port that leaf nodes are listened for on; none without it.",
-            read: |_, value, leafs, f| f.address(value, &mut leafs.host, &mut leafs.port),
+            read: |_, value, leafnodes, f| f.address(value, &mut leafnodes.host, &mut leafnodes.port),
         },
         Key {
             names: &["host", "net"],
@@ -61,7 +61,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"127.0.0.1\"",
             reload: RESTART,
             about: "The address alone.",
-            read: |_, value, leafs, f| set(&mut leafs.host, f.text(value)),
+            read: |_, value, leafnodes, f| set(&mut leafnodes.host, f.text(value)),
         },
         Key {
             names: &["port"],
@@ -69,7 +69,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "7422",
             reload: RESTART,
             about: "The port alone; -1 takes a free one.",
-            read: |_, value, leafs, f| set(&mut leafs.port, f.port(value)),
+            read: |_, value, leafnodes, f| set(&mut leafnodes.port, f.port(value)),
         },
         Key {
             names: &["advertise", "leafnode_advertise"],
@@ -77,7 +77,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"hub.example.com:7422\"",
             reload: RESTART,
             about: "Host and port that this server advertises to leaf nodes.",
-            read: |_, value, leafs, f| set(&mut leafs.advertise, f.text(value)),
+            read: |_, value, leafnodes, f| set(&mut leafnodes.advertise, f.text(value)),
         },
         Key {
             names: &["no_advertise"],
@@ -85,7 +85,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "true",
             reload: RESTART,
             about: "Keeps this server's address from leaf nodes.",
-            read: |_, value, leafs, f| set(&mut leafs.no_advertise, f.flag(value)),
+            read: |_, value, leafnodes, f| set(&mut leafnodes.no_advertise, f.flag(value)),
         },
         Key {
             names: &["authorization"],
@@ -94,7 +94,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             reload: RESTART,
             about: "Who may come: `user` and `password` or `nkey`, with `account`; or a list of `users` of such; `proxy_required`, \
                     for all or one of them; and `timeout`. Without it leaf nodes log in as clients do.",
-            read: |_, value, leafs, f| read::login(value, leafs, f),
+            read: |_, value, leafnodes, f| read::login(value, leafnodes, f),
         },
         Key {
             names: &["tls"],
@@ -102,7 +102,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "{ verify: true }",
             reload: RESTART,
             about: "TLS of leaf nodes that come: see [tls](#tls).",
-            read: |_, value, leafs, f| leafs.tls = tls::read(value, true, f),
+            read: |_, value, leafnodes, f| leafnodes.tls = tls::read(value, true, f),
         },
         Key {
             names: &["reconnect", "reconnect_delay", "reconnect_interval"],
@@ -110,7 +110,9 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"5s\"",
             reload: RESTART,
             about: "Pause before a hub is tried again; up to as much comes on top by chance.",
-            read: |key, value, leafs, f| set(&mut leafs.reconnect_ns, positive(f.duration(key, value))),
+            read: |key, value, leafnodes, f| {
+                set(&mut leafnodes.reconnect_ns, positive(f.duration(key, value)))
+            },
         },
         Key {
             names: &["dial_timeout"],
@@ -118,7 +120,9 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"10s\"",
             reload: RESTART,
             about: "How long it may take to reach a hub.",
-            read: |key, value, leafs, f| set(&mut leafs.dial_timeout_ns, positive(f.duration(key, value))),
+            read: |key, value, leafnodes, f| {
+                set(&mut leafnodes.dial_timeout_ns, positive(f.duration(key, value)))
+            },
         },
         Key {
             names: &["min_version"],
@@ -126,7 +130,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"2.10.0\"",
             reload: RESTART,
             about: "Refuses leaf nodes of older versions.",
-            read: |_, value, leafs, f| set(&mut leafs.min_version, read::min_version(value, f)),
+            read: |_, value, leafnodes, f| set(&mut leafnodes.min_version, read::min_version(value, f)),
         },
         Key {
             names: &["compression"],
@@ -134,8 +138,8 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "off",
             reload: Reload::Live,
             about: "Compression of accepted connections: `off`, `accept`, `s2_fast`, `s2_better`, `s2_best`, or `s2_auto`.",
-            read: |_, value, leafs, f| {
-                (leafs.compression, leafs.rtt_thresholds) = compression(value, "s2_auto", f)
+            read: |_, value, leafnodes, f| {
+                (leafnodes.compression, leafnodes.rtt_thresholds) = compression(value, "s2_auto", f)
             },
         },
         Key {
@@ -144,7 +148,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "true",
             reload: RESTART,
             about: "Tells leaf nodes nothing of what other leaf nodes listen to.",
-            read: |_, value, leafs, f| set(&mut leafs.isolate, f.flag(value)),
+            read: |_, value, leafnodes, f| set(&mut leafnodes.isolate, f.flag(value)),
         },
         Key {
             names: &["write_deadline"],
@@ -152,7 +156,9 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "\"5s\"",
             reload: Reload::Live,
             about: "Closes a new leaf node connection that stalls for so long: see [stalled links](limits.md#stalled-links).",
-            read: |key, value, leafs, f| leafs.writes.deadline_ns = positive(f.duration(key, value)),
+            read: |key, value, leafnodes, f| {
+                leafnodes.write_policy.deadline_ns = positive(f.duration(key, value))
+            },
         },
         Key {
             names: &["write_timeout"],
@@ -160,20 +166,20 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "retry",
             reload: Reload::Live,
             about: "`retry` restarts the deadline whenever the other server takes something; `close` does not.",
-            read: |_, value, leafs, f| leafs.writes.retry = write_timeout(value, f),
+            read: |_, value, leafnodes, f| leafnodes.write_policy.retry = write_timeout(value, f),
         },
         Key {
             names: &["remotes"],
             default: "",
             example: "[ { url: \"nats://hub:7422\" } ]",
-            reload: Reload::Ruled("hubs that come and go"),
+            reload: Reload::Custom("hubs that come and go"),
             about: "Hubs that this server is a leaf node of: see below.",
-            read: |_, value, leafs, f| leafs.remotes = read::remotes(value, f),
+            read: |_, value, leafnodes, f| leafnodes.remotes = read::remotes(value, f),
         },
     ],
 };
 
-fn switch(value: &Value, into: &mut bool, f: &mut Findings) {
+fn switch(value: &Value, into: &mut bool, f: &mut Diagnostics) {
     set(into, f.flag(value));
 }
 

@@ -5,38 +5,39 @@ use natterjack_conf::Value;
 
 use super::{Key, Reload, Section};
 use crate::sections::links as read;
-use crate::walk::{Findings, place};
+use crate::walk::{Diagnostics, position};
 
 /// An export or import being read. Like nats-server, it rejects service keys on a stream and the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct Draft<T> {
-    pub(crate) made: T,
+    pub(crate) value: T,
     /// Stream or service, once that is known.
     pub(crate) kind: Option<Kind>,
     /// Errors to report, with their positions, if the entry turns out to be of the kind that does not allow their keys.
-    pub(crate) only: Vec<String>,
+    pub(crate) wrong_kind_errors: Vec<String>,
     /// Whether the entry is invalid and must be dropped.
-    pub(crate) broken: bool,
+    pub(crate) is_invalid: bool,
 }
 
 impl<T> Draft<T> {
     /// Reports an error at `value` and marks the entry as invalid.
-    pub(crate) fn refuse(&mut self, value: &Value, text: impl AsRef<str>, f: &mut Findings) {
+    pub(crate) fn refuse(&mut self, value: &Value, text: impl AsRef<str>, f: &mut Diagnostics) {
         f.error(value, text);
-        self.broken = true;
+        self.is_invalid = true;
     }
 
     /// Records a key that only one kind allows; `text` is the error for the other kind.
-    fn note(&mut self, value: &Value, text: &str) {
-        self.only.push(format!("{}: {text}", place(value)));
+    fn note_kind_specific(&mut self, value: &Value, text: &str) {
+        self.wrong_kind_errors
+            .push(format!("{}: {text}", position(value)));
     }
 }
 
-fn token_position(value: &Value, draft: &mut Draft<Export>, f: &mut Findings) {
+fn token_position(value: &Value, draft: &mut Draft<Export>, f: &mut Diagnostics) {
     match f.integer(value) {
         // An out-of-range position is rejected when the export is validated.
-        Some(n) => draft.made.token_position = usize::try_from(n).unwrap_or(usize::MAX),
-        None => draft.broken = true,
+        Some(n) => draft.value.token_position = usize::try_from(n).unwrap_or(usize::MAX),
+        None => draft.is_invalid = true,
     }
 }
 
@@ -51,7 +52,7 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             example: "\"news.>\"",
             reload: Reload::Live,
             about: "Subject whose messages others may hear.",
-            read: |_, value, draft, f| read::offer(Kind::Stream, value, draft, f),
+            read: |_, value, draft, f| read::export_subject(Kind::Stream, value, draft, f),
         },
         Key {
             names: &["service"],
@@ -59,7 +60,7 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             example: "\"orders.*\"",
             reload: Reload::Live,
             about: "Subject to which others may send requests.",
-            read: |_, value, draft, f| read::offer(Kind::Service, value, draft, f),
+            read: |_, value, draft, f| read::export_subject(Kind::Service, value, draft, f),
         },
         Key {
             names: &["accounts"],
@@ -84,9 +85,9 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             reload: Reload::Live,
             about: "Answers to a request: `single`, `stream` for any number, `chunked` for any number up to an empty one.",
             read: |_, value, draft, f| {
-                draft.note(value, "Detected response directive on non-service");
+                draft.note_kind_specific(value, "Detected response directive on non-service");
                 match read::responses(value) {
-                    Ok(responses) => draft.made.responses = responses,
+                    Ok(responses) => draft.value.responses = responses,
                     Err(text) => draft.refuse(value, text, f),
                 }
             },
@@ -103,9 +104,9 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             reload: Reload::Live,
             about: "How long a service may take to answer, and between two answers.",
             read: |_, value, draft, f| {
-                draft.note(value, "Detected response directive on non-service");
+                draft.note_kind_specific(value, "Detected response directive on non-service");
                 match read::threshold(value) {
-                    Ok(ns) => draft.made.threshold_ns = ns,
+                    Ok(ns) => draft.value.threshold_ns = ns,
                     Err(text) => draft.refuse(value, text, f),
                 }
             },
@@ -118,9 +119,9 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             about: "Subject on which is published how long answers took, and for which share of requests: percent, or `headers` for \
                     those that are traced.",
             read: |_, value, draft, f| {
-                draft.note(value, "Detected latency directive on non-service");
-                draft.made.latency = read::latency(value, f);
-                draft.broken |= draft.made.latency.is_none();
+                draft.note_kind_specific(value, "Detected latency directive on non-service");
+                draft.value.latency = read::latency(value, f);
+                draft.is_invalid |= draft.value.latency.is_none();
             },
         },
         Key {
@@ -130,10 +131,10 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             reload: Reload::Live,
             about: "Whether traces of requests go on in this account.",
             read: |_, value, draft, f| {
-                draft.note(value, "Detected allow_trace directive on non-service");
+                draft.note_kind_specific(value, "Detected allow_trace directive on non-service");
                 match f.flag(value) {
-                    Some(on) => draft.made.allow_trace = on,
-                    None => draft.broken = true,
+                    Some(on) => draft.value.allow_trace = on,
+                    None => draft.is_invalid = true,
                 }
             },
         },
@@ -151,7 +152,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             example: "{ account: SHOP, subject: \"news.>\" }",
             reload: Reload::Live,
             about: "Messages to hear.",
-            read: |_, value, draft, f| read::take(Kind::Stream, value, draft, f),
+            read: |_, value, draft, f| read::import_source(Kind::Stream, value, draft, f),
         },
         Key {
             names: &["service"],
@@ -159,7 +160,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             example: "{ account: SHOP, subject: \"orders.*\" }",
             reload: Reload::Live,
             about: "Service to use.",
-            read: |_, value, draft, f| read::take(Kind::Service, value, draft, f),
+            read: |_, value, draft, f| read::import_source(Kind::Service, value, draft, f),
         },
         Key {
             names: &["to"],
@@ -168,8 +169,8 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             reload: Reload::Live,
             about: "Subject in this account, with `$1` for the first wildcard and so on; the same without it.",
             read: |_, value, draft, f| match f.text(value) {
-                Some(to) => draft.made.to = to,
-                None => draft.broken = true,
+                Some(to) => draft.value.to = to,
+                None => draft.is_invalid = true,
             },
         },
         Key {
@@ -179,8 +180,8 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             reload: Reload::Live,
             about: "What stands before the subject of a stream in this account.",
             read: |_, value, draft, f| match f.text(value) {
-                Some(prefix) => draft.made.prefix = prefix,
-                None => draft.broken = true,
+                Some(prefix) => draft.value.prefix = prefix,
+                None => draft.is_invalid = true,
             },
         },
         Key {
@@ -190,8 +191,8 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             reload: Reload::Live,
             about: "Whether the service learns which client asks.",
             read: |_, value, draft, f| match f.flag(value) {
-                Some(on) => draft.made.share = on,
-                None => draft.broken = true,
+                Some(on) => draft.value.share = on,
+                None => draft.is_invalid = true,
             },
         },
         Key {
@@ -201,10 +202,10 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             reload: Reload::Live,
             about: "Whether traces of a stream's messages go on in this account.",
             read: |_, value, draft, f| {
-                draft.note(value, "Detected allow_trace directive on a non-stream");
+                draft.note_kind_specific(value, "Detected allow_trace directive on a non-stream");
                 match f.flag(value) {
-                    Some(on) => draft.made.allow_trace = on,
-                    None => draft.broken = true,
+                    Some(on) => draft.value.allow_trace = on,
+                    None => draft.is_invalid = true,
                 }
             },
         },
@@ -212,7 +213,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
 };
 
 /// Parses the name of a response type.
-pub(crate) fn responses_named(name: &str) -> Option<Responses> {
+pub(crate) fn parse_response_type(name: &str) -> Option<Responses> {
     match name.to_lowercase().as_str() {
         "single" | "singleton" => Some(Responses::Single),
         "stream" => Some(Responses::Stream),

@@ -1,7 +1,7 @@
 //! Keys of the log and of the monitoring port.
 
 use super::server::file;
-use super::{Key, Reload, set, told};
+use super::{Key, Reload, set, value_line};
 use crate::options::Options;
 use crate::walk::listen;
 
@@ -10,7 +10,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["log_file", "logfile"],
         default: "",
         example: "\"/var/log/nats.log\"",
-        reload: Reload::Told(|a, b| told("log_file", &file(&a.logging.file), &file(&b.logging.file))),
+        reload: Reload::Logged(|a, b| value_line("log_file", &file(&a.logging.file), &file(&b.logging.file))),
         about: "File for the log; without one it goes to standard error.",
         read: |_, value, o, f| o.logging.file = f.text(value).filter(|path| !path.is_empty()),
     },
@@ -34,7 +34,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["logtime"],
         default: "true",
         example: "false",
-        reload: Reload::Told(|a, b| told("logtime", &a.logging.time, &b.logging.time)),
+        reload: Reload::Logged(|a, b| value_line("logtime", &a.logging.time, &b.logging.time)),
         about: "Begins lines with the time.",
         read: |_, value, o, f| set(&mut o.logging.time, f.flag(value)),
     },
@@ -42,7 +42,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["logtime_utc"],
         default: "false",
         example: "true",
-        reload: Reload::Told(|a, b| told("logtime_utc", &a.logging.time_utc, &b.logging.time_utc)),
+        reload: Reload::Logged(|a, b| value_line("logtime_utc", &a.logging.time_utc, &b.logging.time_utc)),
         about: "Writes the time in UTC.",
         read: |_, value, o, f| set(&mut o.logging.time_utc, f.flag(value)),
     },
@@ -50,7 +50,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["debug"],
         default: "false",
         example: "true",
-        reload: Reload::Told(|a, b| told("debug", &a.logging.debug, &b.logging.debug)),
+        reload: Reload::Logged(|a, b| value_line("debug", &a.logging.debug, &b.logging.debug)),
         about: "Logs how connections come and go.",
         read: |_, value, o, f| set(&mut o.logging.debug, f.flag(value)),
     },
@@ -58,7 +58,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["trace"],
         default: "false",
         example: "true",
-        reload: Reload::Told(|a, b| told("trace", &a.logging.trace, &b.logging.trace)),
+        reload: Reload::Logged(|a, b| value_line("trace", &a.logging.trace, &b.logging.trace)),
         about: "Logs each operation and message.",
         read: |_, value, o, f| set(&mut o.logging.trace, f.flag(value)),
     },
@@ -66,8 +66,8 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["trace_verbose"],
         default: "false",
         example: "true",
-        reload: Reload::Told(|a, b| {
-            told(
+        reload: Reload::Logged(|a, b| {
+            value_line(
                 "trace_verbose",
                 &a.logging.trace_verbose,
                 &b.logging.trace_verbose,
@@ -83,8 +83,8 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["trace_headers"],
         default: "false",
         example: "true",
-        reload: Reload::Told(|a, b| {
-            told(
+        reload: Reload::Logged(|a, b| {
+            value_line(
                 "trace_headers",
                 &a.logging.trace_headers,
                 &b.logging.trace_headers,
@@ -100,9 +100,9 @@ pub(super) const KEYS: &[Key<Options>] = &[
         names: &["max_traced_msg_len"],
         default: "0",
         example: "100",
-        reload: Reload::Told(|a, b| {
-            let most = |o: &Options| o.logging.max_traced_message_bytes;
-            told("max_traced_msg_len", &most(a), &most(b))
+        reload: Reload::Logged(|a, b| {
+            let max = |o: &Options| o.logging.max_traced_message_bytes;
+            value_line("max_traced_msg_len", &max(a), &max(b))
         }),
         about: "Bytes of a payload that traces show; 0 shows all.",
         read: |_, value, o, f| set(&mut o.logging.max_traced_message_bytes, f.size(value)),

@@ -9,10 +9,10 @@ use natterjack_jsapi::json::quoted;
 use super::access::Draft;
 use super::{Key, Reload, Section};
 use crate::sections::logins as read;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Reads an nkey that `is_valid` accepts.
-fn key(value: &Value, what: &str, is_valid: fn(&str) -> bool, f: &mut Findings) -> Option<String> {
+fn key(value: &Value, what: &str, is_valid: fn(&str) -> bool, f: &mut Diagnostics) -> Option<String> {
     let key = f.text(value)?;
     if is_valid(&key) {
         return Some(key);

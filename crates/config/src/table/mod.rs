@@ -25,10 +25,10 @@ use natterjack_conf::{Kind, Value};
 pub use reference::reference;
 
 use crate::reload::NotReloadable;
-use crate::walk::Findings;
+use crate::walk::Diagnostics;
 
 /// Parses a value; the first argument is the key as it was spelt, in lower case.
-pub(crate) type Read<T> = fn(&str, &Value, &mut T, &mut Findings);
+pub(crate) type Read<T> = fn(&str, &Value, &mut T, &mut Diagnostics);
 
 /// A key of a block that is read into a `T`.
 pub(crate) struct Key<T: 'static> {
@@ -51,23 +51,23 @@ pub(crate) enum Reload<T: 'static> {
     /// On reload, without a log line.
     Live,
     /// On reload. The function returns the log line if the value changed.
-    Told(fn(&T, &T) -> Option<String>),
+    Logged(fn(&T, &T) -> Option<String>),
     /// After a restart; a reload that changes it is refused. Holds nats-server's name for the option, and a function
     /// that formats its value.
     Restart(&'static str, fn(&T) -> String),
     /// As the text describes; the check is in `reload/`.
-    Ruled(&'static str),
+    Custom(&'static str),
     /// The feature is not supported.
-    Later,
+    Unsupported,
 }
 
 impl<T> Reload<T> {
     /// Refuses a change that needs a restart.
     pub(crate) fn check(&self, old: &T, new: &T) -> Result<(), NotReloadable> {
-        let Self::Restart(name, shown) = self else {
+        let Self::Restart(name, format_value) = self else {
             return Ok(());
         };
-        let (old, new) = (shown(old), shown(new));
+        let (old, new) = (format_value(old), format_value(new));
         if old == new {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl<T> Reload<T> {
     /// The log line for a change, if there is one.
     pub(crate) fn line(&self, old: &T, new: &T) -> Option<String> {
         match self {
-            Self::Told(line) => line(old, new),
+            Self::Logged(line) => line(old, new),
             _ => None,
         }
     }
@@ -103,7 +103,7 @@ impl<T> Section<T> {
     }
 
     /// Reads `value` if `name` is one of the keys, ignoring case. Returns whether it is.
-    pub(crate) fn read(&self, name: &str, value: &Value, into: &mut T, f: &mut Findings) -> bool {
+    pub(crate) fn read(&self, name: &str, value: &Value, into: &mut T, f: &mut Diagnostics) -> bool {
         let name = name.to_lowercase();
         let found = self.keys.iter().find(|key| key.names.contains(&name.as_str()));
         if let Some(key) = found {
@@ -126,17 +126,17 @@ pub(crate) fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
 }
 
 /// The reload log line with the new value, if it differs from the old one.
-pub(crate) fn told<V: PartialEq + Display>(name: &str, old: &V, new: &V) -> Option<String> {
+pub(crate) fn value_line<V: PartialEq + Display>(name: &str, old: &V, new: &V) -> Option<String> {
     (old != new).then(|| format!("Reloaded: {name} = {new}"))
 }
 
 /// The reload log line for an option whose value is not printed.
-pub(crate) fn named(what: &str, changed: bool) -> Option<String> {
+pub(crate) fn change_line(what: &str, changed: bool) -> Option<String> {
     changed.then(|| format!("Reloaded: {what}"))
 }
 
 /// Whether a value enables something, that is, is neither `false` nor 0.
-pub(crate) const fn asks(value: &Value) -> bool {
+pub(crate) const fn is_enabled(value: &Value) -> bool {
     !matches!(value.kind, Kind::Bool(false) | Kind::Integer(0))
 }
 

@@ -5,10 +5,10 @@ use natterjack_conf::{Kind, Value};
 use super::{Key, Reload, Section, positive, set};
 use crate::mqtt::Mqtt;
 use crate::sections::tls;
-use crate::walk::{Findings, listen};
+use crate::walk::{Diagnostics, listen};
 
 /// Reads the block, like nats-server's `parseMQTT`.
-pub(crate) fn read(value: &Value, f: &mut Findings) -> Mqtt {
+pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Mqtt {
     let mut mqtt = Mqtt::default();
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
@@ -24,7 +24,7 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Mqtt {
 }
 
 /// Reads the `authorization` block for MQTT clients.
-fn login(value: &Value, mqtt: &mut Mqtt, f: &mut Findings) {
+fn login(value: &Value, mqtt: &mut Mqtt, f: &mut Diagnostics) {
     for (name, inner) in f.entries("authorization", value) {
         match name.to_lowercase().as_str() {
             "user" | "username" => mqtt.user = f.name(inner),
@@ -37,7 +37,7 @@ fn login(value: &Value, mqtt: &mut Mqtt, f: &mut Findings) {
 }
 
 /// Reads a duration. Negative ones are kept, and rejected at start-up.
-fn duration(key: &str, value: &Value, f: &mut Findings) -> Option<i64> {
+fn duration(key: &str, value: &Value, f: &mut Diagnostics) -> Option<i64> {
     if let Kind::Text(_) = &value.kind {
         return f.go_duration(key, value).map(|ns| ns.0).filter(|ns| *ns != 0);
     }
@@ -54,7 +54,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             names: &["listen"],
             default: "",
             example: "\"0.0.0.0:1883\"",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Address and port.",
             read: |_, value, mqtt, f| match listen(value) {
                 Ok((host, port)) => {
@@ -70,7 +70,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             names: &["host", "net"],
             default: "0.0.0.0",
             example: "127.0.0.1",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Address alone.",
             read: |_, value, mqtt, f| set(&mut mqtt.host, f.text(value)),
         },
@@ -78,7 +78,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             names: &["port"],
             default: "0",
             example: "1883",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Port alone: 0 serves nobody, -1 takes a free one.",
             read: |_, value, mqtt, f| mqtt.port = f.port(value).unwrap_or(0),
         },
@@ -142,7 +142,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             names: &["js_domain"],
             default: "\"\"",
             example: "hub",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Domain whose JetStream keeps sessions and messages.",
             read: |_, value, mqtt, f| mqtt.domain = f.text(value).unwrap_or_default(),
         },
@@ -164,7 +164,8 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
                 let _number = f.integer(value);
                 let text = "consumer replicas setting ignored in this server version";
                 let text = format!("invalid use of field {key:?}: {text}");
-                f.warnings.push(format!("{}: {text}", crate::walk::place(value)));
+                f.warnings
+                    .push(format!("{}: {text}", crate::walk::position(value)));
             },
         },
         Key {

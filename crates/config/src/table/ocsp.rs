@@ -6,7 +6,7 @@ use natterjack_jsapi::Nanos;
 use super::{Key, Reload, Section, set};
 use crate::http_url::HttpUrl;
 use crate::ocsp::{Cache, Mode, PeerCheck, Stapling};
-use crate::walk::{Findings, place};
+use crate::walk::{Diagnostics, position};
 
 /// Shortest time between two writes of the cache, nanoseconds.
 const SAVE_INTERVAL_MIN_NS: u64 = 1_000_000_000;
@@ -120,7 +120,7 @@ pub(crate) static CACHE: Section<Cache> = Section {
                     value,
                     "error parsing OCSP peer cache config, conversion error: unexpected type",
                 ),
-                Err(Some(why)) => f.error(value, conversion(&why)),
+                Err(Some(reason)) => f.error(value, conversion(&reason)),
             },
         },
     ],
@@ -149,7 +149,7 @@ pub(crate) static PEER: Section<PeerCheck> = Section {
             read: |_, value, check, f| match seconds(value) {
                 // 0 is the default.
                 Ok(ns) => set(&mut check.timeout_ns, ns.filter(|ns| *ns > 0)),
-                Err(why) => f.error(value, conversion(why.as_deref().unwrap_or("unexpected type"))),
+                Err(reason) => f.error(value, conversion(reason.as_deref().unwrap_or("unexpected type"))),
             },
         },
         Key {
@@ -171,7 +171,7 @@ pub(crate) static PEER: Section<PeerCheck> = Section {
             about: "How long an answer counts that does not say so itself, likewise.",
             read: |_, value, check, f| match seconds(value) {
                 Ok(ns) => set(&mut check.ttl_ns, ns),
-                Err(why) => f.error(value, conversion(why.as_deref().unwrap_or("unexpected type"))),
+                Err(reason) => f.error(value, conversion(reason.as_deref().unwrap_or("unexpected type"))),
             },
         },
         Key {
@@ -216,18 +216,18 @@ fn seconds(value: &Value) -> Result<Option<u64>, Option<String>> {
     Ok((ns.0 >= 0).then(|| ns.as_u64()))
 }
 
-fn conversion(why: &str) -> String {
-    format!("error parsing tls peer config, conversion error: {why}")
+fn conversion(reason: &str) -> String {
+    format!("error parsing tls peer config, conversion error: {reason}")
 }
 
-fn unknown(key: &str, value: &Value, f: &mut Findings) {
+fn unknown(key: &str, value: &Value, f: &mut Diagnostics) {
     f.error(
         value,
         format!("error parsing OCSP peer cache config, unknown field [{key:?}]"),
     );
 }
 
-fn flag(key: &str, value: &Value, into: &mut bool, f: &mut Findings) {
+fn flag(key: &str, value: &Value, into: &mut bool, f: &mut Diagnostics) {
     match value.kind {
         Kind::Bool(flag) => *into = flag,
         _ => f.error(
@@ -238,12 +238,12 @@ fn flag(key: &str, value: &Value, into: &mut bool, f: &mut Findings) {
 }
 
 /// Reads the value of `ocsp`.
-pub(crate) fn stapling(value: &Value, f: &mut Findings) -> Stapling {
+pub(crate) fn stapling(value: &Value, f: &mut Diagnostics) -> Stapling {
     let mut stapling = Stapling::default();
     match &value.kind {
         Kind::Bool(true) => {}
         Kind::Bool(false) => stapling.mode = Mode::Never,
-        Kind::Map(map) => f.framed(value, |f| {
+        Kind::Map(map) => f.with_mismatch_position(value, |f| {
             for (name, inner) in map {
                 if !STAPLING.read(name, inner, &mut stapling, f) {
                     f.error(inner, "error parsing ocsp config: unsupported field string");
@@ -262,7 +262,7 @@ pub(crate) fn stapling(value: &Value, f: &mut Findings) -> Stapling {
 }
 
 /// Reads the value of `ocsp_cache`.
-pub(crate) fn cache(value: &Value, f: &mut Findings) -> Cache {
+pub(crate) fn cache(value: &Value, f: &mut Diagnostics) -> Cache {
     let mut cache = Cache::default();
     match &value.kind {
         Kind::Bool(flag) => cache.is_on = *flag,
@@ -282,7 +282,7 @@ pub(crate) fn cache(value: &Value, f: &mut Findings) -> Cache {
 }
 
 /// Reads the value of `ocsp_peer`.
-pub(crate) fn peer(value: &Value, f: &mut Findings) -> PeerCheck {
+pub(crate) fn peer(value: &Value, f: &mut Diagnostics) -> PeerCheck {
     let mut check = PeerCheck::default();
     let before = f.errors.len();
     match &value.kind {
@@ -298,7 +298,7 @@ pub(crate) fn peer(value: &Value, f: &mut Findings) -> PeerCheck {
             }
             // nats-server reports both positions.
             for error in f.errors.iter_mut().skip(before) {
-                *error = format!("{}: {error}", place(value));
+                *error = format!("{}: {error}", position(value));
             }
         }
         _ => f.error(

@@ -11,7 +11,7 @@ use super::{Key, Reload, Section, positive, set};
 use crate::http_url::HttpUrl;
 use crate::operator::{Folder, OperatorMode, Resolver, Written};
 use crate::sections::tls;
-use crate::walk::{Findings, place};
+use crate::walk::{Diagnostics, position};
 
 /// Top-level keys.
 pub(crate) static TOP: Section<OperatorMode> = Section {
@@ -30,7 +30,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             ],
             default: "",
             example: "operator.jwt",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Files with the tokens of operators, or the tokens themselves: whose accounts the server serves.",
             read: |_, value, mode, f| {
                 let named = texts(value, "operators", f);
@@ -38,7 +38,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
                     .into_iter()
                     .map(|text| Written {
                         text,
-                        place: place(value),
+                        place: position(value),
                     })
                     .collect();
             },
@@ -47,7 +47,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             names: &["trusted_keys", "trusted"],
             default: "",
             example: "[ \"OD…\" ]",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Public keys of operators instead of their tokens.",
             read: |_, value, mode, f| {
                 mode.trusted_keys = texts(value, "trusted", f);
@@ -61,7 +61,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             names: &["resolver", "account_resolver", "accounts_resolver"],
             default: "",
             example: "MEMORY",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Where tokens of accounts are: `MEMORY` for those of `resolver_preload`; `URL(http://…)` for an account server; \
                     `{ type: full, dir: … }` for a folder that `nsc push` fills, there also `allow_delete`, `hard_delete`, `limit`, \
                     `interval` and `timeout`; `{ type: cache, dir: … }` for one with the accounts that were needed, there also \
@@ -108,7 +108,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
 };
 
 /// Reads a string or a list of strings.
-fn texts(value: &Value, name: &str, f: &mut Findings) -> Vec<String> {
+fn texts(value: &Value, name: &str, f: &mut Diagnostics) -> Vec<String> {
     match &value.kind {
         Kind::Text(text) => vec![text.clone()],
         Kind::List(items) => items.iter().filter_map(|item| f.text(item)).collect(),
@@ -120,7 +120,7 @@ fn texts(value: &Value, name: &str, f: &mut Findings) -> Vec<String> {
     }
 }
 
-fn resolver(value: &Value, f: &mut Findings) -> Option<Resolver> {
+fn resolver(value: &Value, f: &mut Diagnostics) -> Option<Resolver> {
     let named = match &value.kind {
         Kind::Text(text) => text.trim(),
         Kind::Map(map) => map.get("type").and_then(Value::as_text).unwrap_or_default(),
@@ -157,13 +157,13 @@ fn resolver(value: &Value, f: &mut Findings) -> Option<Resolver> {
 const CACHED_MAX: usize = 1000;
 
 /// Reads the options of a full or cache resolver.
-fn folder(map: &BTreeMap<String, Value>, is_full: bool, at: &Value, f: &mut Findings) -> Option<Folder> {
+fn folder(map: &BTreeMap<String, Value>, is_full: bool, at: &Value, f: &mut Diagnostics) -> Option<Folder> {
     let mut folder = Folder::default();
-    let duration = |name, value, f: &mut Findings| f.go_duration(name, value).map(|given| given.as_u64());
+    let duration = |name, value, f: &mut Diagnostics| f.go_duration(name, value).map(|given| given.as_u64());
     for (name, value) in map {
         match name.as_str() {
             "dir" => set(&mut folder.dir, f.text(value)),
-            "limit" => folder.limit = f.size(value).filter(|most| *most > 0),
+            "limit" => folder.limit = f.size(value).filter(|max| *max > 0),
             "allow_delete" => set(&mut folder.allow_delete, f.flag(value)),
             "hard_delete" => set(&mut folder.hard_delete, f.flag(value)),
             "interval" => set(&mut folder.interval_ns, positive(duration("interval", value, f))),
@@ -206,7 +206,7 @@ fn folder(map: &BTreeMap<String, Value>, is_full: bool, at: &Value, f: &mut Find
     Some(folder)
 }
 
-fn preload(value: &Value, mode: &mut OperatorMode, f: &mut Findings) {
+fn preload(value: &Value, mode: &mut OperatorMode, f: &mut Diagnostics) {
     let Some(map) = value.as_map() else {
         f.error(value, "preload should be a map of account_public_key:account_jwt");
         return;

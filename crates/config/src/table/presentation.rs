@@ -1,6 +1,6 @@
 //! Keys of the log format, syslog and the web console.
 
-use super::{Key, Reload, Section, positive, set, told};
+use super::{Key, Reload, Section, positive, set, value_line};
 use crate::presentation::Presentation;
 
 /// Top-level keys.
@@ -13,9 +13,9 @@ pub(crate) static TOP: Section<Presentation> = Section {
             names: &["log_format"],
             default: "text",
             example: "json",
-            reload: Reload::Told(|a, b| {
+            reload: Reload::Logged(|a, b| {
                 let name = |p: &Presentation| if p.json_log { "json" } else { "text" };
-                told("log_format", &name(a), &name(b))
+                value_line("log_format", &name(a), &name(b))
             }),
             about: "Form of the lines: `text` as of nats-server, or `json` with an [object](monitoring.md#log) a line.",
             read: |_, value, p, f| match f.text(value).as_deref() {
@@ -28,7 +28,7 @@ pub(crate) static TOP: Section<Presentation> = Section {
             names: &["http_console"],
             default: "true",
             example: "false",
-            reload: Reload::Told(|a, b| told("http_console", &a.console, &b.console)),
+            reload: Reload::Logged(|a, b| value_line("http_console", &a.console, &b.console)),
             about: "Shows the monitoring pages as a [web page](monitoring.md#console), at `/ui`.",
             read: |_, value, p, f| set(&mut p.console, f.flag(value)),
         },
@@ -36,8 +36,8 @@ pub(crate) static TOP: Section<Presentation> = Section {
             names: &["http_console_messages"],
             default: "false",
             example: "true",
-            reload: Reload::Told(|a, b| {
-                told("http_console_messages", &a.console_messages, &b.console_messages)
+            reload: Reload::Logged(|a, b| {
+                value_line("http_console_messages", &a.console_messages, &b.console_messages)
             }),
             about: "Lets users log in there with a password or token and look at the messages that they may read.",
             read: |_, value, p, f| set(&mut p.console_messages, f.flag(value)),
@@ -55,7 +55,7 @@ pub(crate) static SYSLOG: Section<Presentation> = Section {
             names: &["syslog"],
             default: "false",
             example: "true",
-            reload: Reload::Told(|a, b| told("syslog", &a.syslog, &b.syslog)),
+            reload: Reload::Logged(|a, b| value_line("syslog", &a.syslog, &b.syslog)),
             about: "Logs to the syslog daemon of this machine.",
             read: |_, value, p, f| set(&mut p.syslog, f.flag(value)),
         },
@@ -63,7 +63,7 @@ pub(crate) static SYSLOG: Section<Presentation> = Section {
             names: &["remote_syslog"],
             default: "",
             example: "\"udp://127.0.0.1:514\"",
-            reload: Reload::Told(|a, b| told("remote_syslog", &a.remote_syslog, &b.remote_syslog)),
+            reload: Reload::Logged(|a, b| value_line("remote_syslog", &a.remote_syslog, &b.remote_syslog)),
             about: "Logs to the syslog daemon at a `udp://`, `tcp://` or `unix://` URL.",
             read: |_, value, p, f| set(&mut p.remote_syslog, f.text(value)),
         },
@@ -80,8 +80,8 @@ pub(crate) static REPORTS: Section<Presentation> = Section {
             names: &["connect_error_reports"],
             default: "3600",
             example: "10",
-            reload: Reload::Told(|a, b| {
-                told("connect_error_reports", &a.connect_reports, &b.connect_reports)
+            reload: Reload::Logged(|a, b| {
+                value_line("connect_error_reports", &a.connect_reports, &b.connect_reports)
             }),
             about: "Logs one in so many attempts to reach a server for the first time.",
             read: |_, value, p, f| {
@@ -95,8 +95,8 @@ pub(crate) static REPORTS: Section<Presentation> = Section {
             names: &["reconnect_error_reports"],
             default: "1",
             example: "10",
-            reload: Reload::Told(|a, b| {
-                told(
+            reload: Reload::Logged(|a, b| {
+                value_line(
                     "reconnect_error_reports",
                     &a.reconnect_reports,
                     &b.reconnect_reports,

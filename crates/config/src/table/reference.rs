@@ -28,7 +28,7 @@ Files are UTF-8, or UTF-16 with a byte-order mark. This page is written from the
 ";
 
 /// One row for each key that is supported.
-fn put<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
+fn write_section<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
     write!(page, "\n## {}\n\n", section.title)?;
     if !section.place.is_empty() {
         write!(page, "`{}`", section.place)?;
@@ -40,10 +40,10 @@ fn put<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
     page.push_str("| key | default | reload | |\n| --- | --- | --- | --- |\n");
     for key in section.keys {
         let reload = match key.reload {
-            Reload::Live | Reload::Told(_) => "yes",
+            Reload::Live | Reload::Logged(_) => "yes",
             Reload::Restart(..) => "restart",
-            Reload::Ruled(when) => when,
-            Reload::Later => continue,
+            Reload::Custom(when) => when,
+            Reload::Unsupported => continue,
         };
         let names: Vec<String> = key.names.iter().map(|name| format!("`{name}`")).collect();
         let (default, example) = match key.default {
@@ -57,12 +57,12 @@ fn put<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
 }
 
 /// Writes a row for each unsupported key of the section.
-fn put_later<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
-    let later = section
+fn write_unsupported<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
+    let unsupported = section
         .keys
         .iter()
-        .filter(|key| matches!(key.reload, Reload::Later));
-    for key in later {
+        .filter(|key| matches!(key.reload, Reload::Unsupported));
+    for key in unsupported {
         let names: Vec<String> = key.names.iter().map(|name| format!("`{name}`")).collect();
         writeln!(
             page,
@@ -79,48 +79,48 @@ fn write_page(page: &mut String) -> std::fmt::Result {
     page.push_str(HEAD);
     server::SECTIONS
         .iter()
-        .try_for_each(|section| put(page, section))?;
-    put(page, &presentation::TOP)?;
-    put(page, &presentation::SYSLOG)?;
-    put(page, &presentation::REPORTS)?;
-    put(page, &tls::TOP)?;
-    put(page, &tls::BLOCK)?;
-    put(page, &ocsp::PEER)?;
-    put(page, &ocsp::STAPLING)?;
-    put(page, &ocsp::CACHE)?;
-    put(page, &access::AUTHORIZATION)?;
-    put(page, &access::USER)?;
-    put(page, &logins::CALLOUT)?;
-    put(page, &logins::PROXIES)?;
-    put(page, &access::PERMISSIONS)?;
-    put(page, &access::RESPONSES)?;
-    put(page, &access::ACCOUNT)?;
-    put(page, &links::EXPORT)?;
-    put(page, &links::IMPORT)?;
-    put(page, &access::ACCOUNT_LIMITS)?;
-    put(page, &access::ACCOUNT_JETSTREAM)?;
-    put(page, &operator::TOP)?;
-    put(page, &websocket::BLOCK)?;
-    put(page, &websocket::LOGIN)?;
-    put(page, &jetstream::BLOCK)?;
-    put(page, &jetstream::LIMITS)?;
-    put(page, &jetstream::BATCH)?;
-    put(page, &mqtt::BLOCK)?;
-    put(page, &cluster::BLOCK)?;
-    put(page, &gateways::BLOCK)?;
-    put(page, &gateways::REMOTE)?;
-    put(page, &leafnodes::BLOCK)?;
-    put(page, &leafnodes::REMOTE)?;
+        .try_for_each(|section| write_section(page, section))?;
+    write_section(page, &presentation::TOP)?;
+    write_section(page, &presentation::SYSLOG)?;
+    write_section(page, &presentation::REPORTS)?;
+    write_section(page, &tls::TOP)?;
+    write_section(page, &tls::BLOCK)?;
+    write_section(page, &ocsp::PEER)?;
+    write_section(page, &ocsp::STAPLING)?;
+    write_section(page, &ocsp::CACHE)?;
+    write_section(page, &access::AUTHORIZATION)?;
+    write_section(page, &access::USER)?;
+    write_section(page, &logins::CALLOUT)?;
+    write_section(page, &logins::PROXIES)?;
+    write_section(page, &access::PERMISSIONS)?;
+    write_section(page, &access::RESPONSES)?;
+    write_section(page, &access::ACCOUNT)?;
+    write_section(page, &links::EXPORT)?;
+    write_section(page, &links::IMPORT)?;
+    write_section(page, &access::ACCOUNT_LIMITS)?;
+    write_section(page, &access::ACCOUNT_JETSTREAM)?;
+    write_section(page, &operator::TOP)?;
+    write_section(page, &websocket::BLOCK)?;
+    write_section(page, &websocket::LOGIN)?;
+    write_section(page, &jetstream::BLOCK)?;
+    write_section(page, &jetstream::LIMITS)?;
+    write_section(page, &jetstream::BATCH)?;
+    write_section(page, &mqtt::BLOCK)?;
+    write_section(page, &cluster::BLOCK)?;
+    write_section(page, &gateways::BLOCK)?;
+    write_section(page, &gateways::REMOTE)?;
+    write_section(page, &leafnodes::BLOCK)?;
+    write_section(page, &leafnodes::REMOTE)?;
     page.push_str(
         "\n## Not supported yet\n\nA server does not start with these, because leaving them out would not be safe.\n\n\
          | feature | keys |\n| --- | --- |\n",
     );
-    put_later(page, &tls::BLOCK)?;
-    put_later(page, &access::AUTHORIZATION)?;
-    put_later(page, &access::USER)?;
-    put_later(page, &access::ACCOUNT)?;
-    put_later(page, &jetstream::BLOCK)?;
-    put_later(page, &leafnodes::REMOTE)
+    write_unsupported(page, &tls::BLOCK)?;
+    write_unsupported(page, &access::AUTHORIZATION)?;
+    write_unsupported(page, &access::USER)?;
+    write_unsupported(page, &access::ACCOUNT)?;
+    write_unsupported(page, &jetstream::BLOCK)?;
+    write_unsupported(page, &leafnodes::REMOTE)
 }
 
 /// The reference of all keys, in Markdown.
@@ -133,6 +133,6 @@ fn write_page(page: &mut String) -> std::fmt::Result {
 pub fn reference() -> String {
     let mut page = String::new();
     // Writing to a `String` cannot fail.
-    let _fits = write_page(&mut page);
+    let _infallible = write_page(&mut page);
     page
 }

@@ -3,9 +3,9 @@
 use natterjack_conf::Kind;
 use natterjack_jsapi::Nanos;
 
-use super::{Key, Reload, Section, log, named, positive, set, told};
+use super::{Key, Reload, Section, change_line, log, positive, set, value_line};
 use crate::options::Options;
-use crate::reload::shown;
+use crate::reload::go_duration;
 use crate::sections::{accounts, authorization, jetstream, mappings};
 use crate::walk::listen;
 
@@ -80,7 +80,7 @@ const CLIENTS: &[Key<Options>] = &[
         names: &["listen"],
         default: "\"0.0.0.0:4222\"",
         example: "\"127.0.0.1:5222\"",
-        reload: Reload::Ruled("restart"),
+        reload: Reload::Custom("restart"),
         about: "`host` and `port` in one.",
         read: |_, value, o, f| match listen(value) {
             Ok((host, port)) => {
@@ -96,7 +96,7 @@ const CLIENTS: &[Key<Options>] = &[
         names: &["client_advertise"],
         default: "",
         example: "\"nats.example.com:4222\"",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let changed = a.client_advertise != b.client_advertise;
             changed.then(|| format!("Reload: client_advertise = {}", b.client_advertise))
         }),
@@ -131,10 +131,10 @@ const CLIENTS: &[Key<Options>] = &[
         names: &["no_fast_producer_stall"],
         default: "false",
         example: "true",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let not = if b.no_fast_producer_stall { "not " } else { "" };
             let changed = a.no_fast_producer_stall != b.no_fast_producer_stall;
-            named(&format!("fast producers will {not}be stalled"), changed)
+            change_line(&format!("fast producers will {not}be stalled"), changed)
         }),
         about: "Never makes a publisher wait for a slow receiver.",
         read: |_, value, o, f| set(&mut o.no_fast_producer_stall, f.flag(value)),
@@ -146,16 +146,16 @@ const LIMITS: &[Key<Options>] = &[
         names: &["max_connections", "max_conn"],
         default: "65536",
         example: "100",
-        reload: Reload::Told(|a, b| {
-            let most = |o: &Options| i128::from(o.limits.max_connections);
-            let shown = |o| if most(o) == 0 { -1 } else { most(o) };
-            told("max_connections", &shown(a), &shown(b))
+        reload: Reload::Logged(|a, b| {
+            let max = |o: &Options| i128::from(o.limits.max_connections);
+            let reported = |o| if max(o) == 0 { -1 } else { max(o) };
+            value_line("max_connections", &reported(a), &reported(b))
         }),
         about: "Client connections at a time; 0 and -1 admit no client.",
         // `Logins::refuses_clients` distinguishes a configured 0 from the 0 that means unlimited in `Options`.
         read: |_, value, o, f| {
-            let most = f.integer(value).map(|n| u64::try_from(n).unwrap_or(0));
-            set(&mut o.limits.max_connections, most);
+            let max = f.integer(value).map(|n| u64::try_from(n).unwrap_or(0));
+            set(&mut o.limits.max_connections, max);
         },
     },
     Key {
@@ -183,9 +183,9 @@ const LIMITS: &[Key<Options>] = &[
         names: &["max_control_line"],
         default: "4KB",
         example: "1KB",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let (a, b) = (&a.limits, &b.limits);
-            told(
+            value_line(
                 "max_control_line",
                 &a.max_control_line_bytes,
                 &b.max_control_line_bytes,
@@ -205,8 +205,8 @@ const LIMITS: &[Key<Options>] = &[
         names: &["max_payload"],
         default: "1MB",
         example: "8MB",
-        reload: Reload::Told(|a, b| {
-            told(
+        reload: Reload::Logged(|a, b| {
+            value_line(
                 "max_payload",
                 &a.limits.max_payload_bytes,
                 &b.limits.max_payload_bytes,
@@ -231,9 +231,9 @@ const LIMITS: &[Key<Options>] = &[
         names: &["write_deadline"],
         default: "\"10s\"",
         example: "\"2s\"",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let (a, b) = (a.limits.write_deadline_ns, b.limits.write_deadline_ns);
-            told("write_deadline", &shown(a), &shown(b))
+            value_line("write_deadline", &go_duration(a), &go_duration(b))
         }),
         about: "How long a client may take nothing of what waits for it.",
         read: |key, value, o, f| set(&mut o.limits.write_deadline_ns, positive(f.duration(key, value))),
@@ -252,9 +252,9 @@ const LIMITS: &[Key<Options>] = &[
         names: &["ping_interval"],
         default: "\"2m\"",
         example: "\"20s\"",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let (a, b) = (a.limits.ping_interval_ns, b.limits.ping_interval_ns);
-            told("ping_interval", &shown(a), &shown(b))
+            value_line("ping_interval", &go_duration(a), &go_duration(b))
         }),
         about: "Silence after which a client is asked whether it is there.",
         read: |key, value, o, f| set(&mut o.limits.ping_interval_ns, positive(f.duration(key, value))),
@@ -263,11 +263,11 @@ const LIMITS: &[Key<Options>] = &[
         names: &["ping_max"],
         default: "2",
         example: "5",
-        reload: Reload::Told(|a, b| told("ping_max", &a.limits.ping_max, &b.limits.ping_max)),
+        reload: Reload::Logged(|a, b| value_line("ping_max", &a.limits.ping_max, &b.limits.ping_max)),
         about: "Unanswered pings before it is closed.",
         read: |_, value, o, f| {
-            let most = positive(f.count(value)).and_then(|n| u32::try_from(n).ok());
-            set(&mut o.limits.ping_max, most);
+            let max = positive(f.count(value)).and_then(|n| u32::try_from(n).ok());
+            set(&mut o.limits.ping_max, max);
         },
     },
     Key {
@@ -282,9 +282,9 @@ const LIMITS: &[Key<Options>] = &[
         names: &["pre_auth_max_bytes"],
         default: "16KB",
         example: "4KB",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let (a, b) = (&a.limits, &b.limits);
-            told("pre_auth_max_bytes", &a.pre_auth_bytes_max, &b.pre_auth_bytes_max)
+            value_line("pre_auth_max_bytes", &a.pre_auth_bytes_max, &b.pre_auth_bytes_max)
         }),
         about: "Natterjack's own: what a client may send before it has logged in.",
         read: |_, value, o, f| set(&mut o.limits.pre_auth_bytes_max, f.size(value)),
@@ -293,9 +293,9 @@ const LIMITS: &[Key<Options>] = &[
         names: &["pre_auth_max_connections"],
         default: "0",
         example: "1000",
-        reload: Reload::Told(|a, b| {
+        reload: Reload::Logged(|a, b| {
             let (a, b) = (&a.limits, &b.limits);
-            told(
+            value_line(
                 "pre_auth_max_connections",
                 &a.pre_auth_connections_max,
                 &b.pre_auth_connections_max,
@@ -308,9 +308,9 @@ const LIMITS: &[Key<Options>] = &[
         names: &["pre_auth_max_connections_per_ip"],
         default: "0",
         example: "10",
-        reload: Reload::Told(|a, b| {
-            let most = |o: &Options| o.limits.pre_auth_connections_per_address_max;
-            told("pre_auth_max_connections_per_ip", &most(a), &most(b))
+        reload: Reload::Logged(|a, b| {
+            let max = |o: &Options| o.limits.pre_auth_connections_per_address_max;
+            value_line("pre_auth_max_connections_per_ip", &max(a), &max(b))
         }),
         about: "Natterjack's own: the same for each address.",
         read: |_, value, o, f| set(&mut o.limits.pre_auth_connections_per_address_max, f.count(value)),
@@ -322,7 +322,7 @@ const IDENTITY: &[Key<Options>] = &[
         names: &["pid_file", "pidfile"],
         default: "",
         example: "\"/run/nats.pid\"",
-        reload: Reload::Told(|a, b| told("pid_file", &file(&a.pid_file), &file(&b.pid_file))),
+        reload: Reload::Logged(|a, b| value_line("pid_file", &file(&a.pid_file), &file(&b.pid_file))),
         about: "File for the process id.",
         read: |_, value, o, f| o.pid_file = f.text(value).filter(|path| !path.is_empty()),
     },
@@ -330,8 +330,8 @@ const IDENTITY: &[Key<Options>] = &[
         names: &["ports_file_dir"],
         default: "",
         example: "\"/run\"",
-        reload: Reload::Told(|a, b| {
-            told(
+        reload: Reload::Logged(|a, b| {
+            value_line(
                 "ports_file_dir",
                 &file(&a.ports_file_dir),
                 &file(&b.ports_file_dir),
@@ -345,13 +345,13 @@ const IDENTITY: &[Key<Options>] = &[
         default: "\"2m\"",
         example: "\"30s\"",
         reload: Reload::Restart("LameDuckDuration", |o| {
-            shown(o.limits.lame_duck_duration_ns).to_string()
+            go_duration(o.limits.lame_duck_duration_ns).to_string()
         }),
         about: "Time over which lame duck mode closes its clients, at least 30 seconds.",
         read: |key, value, o, f| match f.go_duration(key, value) {
-            Some(shown) if shown.0 < 30_000_000_000 => f.error(
+            Some(duration) if duration.0 < 30_000_000_000 => f.error(
                 value,
-                format!("invalid lame_duck_duration of {shown}, minimum is 30 seconds"),
+                format!("invalid lame_duck_duration of {duration}, minimum is 30 seconds"),
             ),
             other => set(&mut o.limits.lame_duck_duration_ns, other.map(Nanos::as_u64)),
         },
@@ -361,7 +361,7 @@ const IDENTITY: &[Key<Options>] = &[
         default: "\"10s\"",
         example: "\"5s\"",
         reload: Reload::Restart("LameDuckGracePeriod", |o| {
-            shown(o.limits.lame_duck_grace_ns).to_string()
+            go_duration(o.limits.lame_duck_grace_ns).to_string()
         }),
         about: "Time that it gives them to leave first.",
         read: |key, value, o, f| match f.go_duration(key, value) {
@@ -373,7 +373,7 @@ const IDENTITY: &[Key<Options>] = &[
         names: &["server_tags"],
         default: "",
         example: "[\"region:north\"]",
-        reload: Reload::Told(|a, b| named("tags", a.tags != b.tags)),
+        reload: Reload::Logged(|a, b| change_line("tags", a.tags != b.tags)),
         about: "Tags by which requests to the system account choose servers.",
         read: |_, value, o, f| match &value.kind {
             Kind::List(items) if items.iter().any(|item| item.as_text().is_none()) => f.error(
@@ -395,7 +395,7 @@ const IDENTITY: &[Key<Options>] = &[
         names: &["server_metadata"],
         default: "",
         example: "{ rack: \"7\" }",
-        reload: Reload::Told(|a, b| named("metadata", a.metadata != b.metadata)),
+        reload: Reload::Logged(|a, b| change_line("metadata", a.metadata != b.metadata)),
         about: "Names and values that the server shows of itself.",
         read: |_, value, o, f| {
             for (name, value) in f.entries("metadata", value) {
@@ -494,11 +494,11 @@ const BLOCKS: &[Key<Options>] = &[
         names: &["store_dir", "storedir"],
         default: "",
         example: "\"/data\"",
-        reload: Reload::Ruled("while JetStream is off"),
+        reload: Reload::Custom("while JetStream is off"),
         about: "Folder for streams, where the block `jetstream` names none.",
         read: |_, value, o, f| {
             if o.store_dir.is_some() || o.jetstream.store_dir.is_some() {
-                f.error(value, jetstream::DUPLICATE_FOLDER);
+                f.error(value, jetstream::DUPLICATE_STORE_DIR);
             } else {
                 o.store_dir = f.text(value).filter(|dir| !dir.is_empty());
             }

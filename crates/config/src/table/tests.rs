@@ -46,16 +46,16 @@ fn check<T>(section: &Section<T>, place: &str) {
             assert_ne!(other, base, "{name}: {}", key.example);
         }
         let changed = changes(&base, &other);
-        let counts = match &key.reload {
-            Reload::Live | Reload::Told(_) => true,
-            Reload::Ruled("while JetStream is off") => !base.jetstream.enabled,
-            Reload::Restart(..) | Reload::Ruled(_) => false,
-            Reload::Later => {
+        let is_reloadable = match &key.reload {
+            Reload::Live | Reload::Logged(_) => true,
+            Reload::Custom("while JetStream is off") => !base.jetstream.enabled,
+            Reload::Restart(..) | Reload::Custom(_) => false,
+            Reload::Unsupported => {
                 assert!(!other.unsupported.is_empty(), "{name} is supported");
                 continue;
             }
         };
-        assert_eq!(changed.is_ok(), counts, "{name}: {changed:?}");
+        assert_eq!(changed.is_ok(), is_reloadable, "{name}: {changed:?}");
     }
 }
 
@@ -79,7 +79,7 @@ fn tables_agree_with_the_server() {
         ..access::ACCOUNT_LIMITS
     };
     check(&keys(in_options), &place);
-    check_encryption(&keys(of_leaf_nodes), &place);
+    check_settings(&keys(of_leaf_nodes), &place);
     check(
         &access::ACCOUNT_JETSTREAM,
         &accounts.replace('_', "jetstream { … }"),
@@ -102,7 +102,7 @@ fn settings(text: &str) -> Settings {
 }
 
 /// Like [`check`], for keys that are not part of `Options`.
-fn check_encryption<T>(section: &Section<T>, place: &str) {
+fn check_settings<T>(section: &Section<T>, place: &str) {
     let within = |entry: &str| settings(&place.replace('…', entry));
     let base = within("");
     for key in section.keys {
@@ -121,7 +121,7 @@ fn check_encryption<T>(section: &Section<T>, place: &str) {
             let is_other = other(spelling) != base;
             assert_eq!(is_other, !key.about.starts_with("No effect"), "{spelling}");
         }
-        if matches!(key.reload, Reload::Later) {
+        if matches!(key.reload, Reload::Unsupported) {
             continue;
         }
         let changed = base.encryption.changes(&other(name).encryption);
@@ -135,7 +135,7 @@ fn check_encryption<T>(section: &Section<T>, place: &str) {
 
 #[test]
 fn keys_of_tls_do_what_their_tables_say() {
-    check_encryption(&tls::TOP, "debug: false\n…");
+    check_settings(&tls::TOP, "debug: false\n…");
     // Skip `cert_file` and `key_file`, which are refused without each other.
     let keys = Section {
         title: "",
@@ -143,20 +143,20 @@ fn keys_of_tls_do_what_their_tables_say() {
         about: "",
         keys: &tls::BLOCK.keys[2..],
     };
-    check_encryption(&keys, "tls { … }");
+    check_settings(&keys, "tls { … }");
 }
 
 #[test]
 fn keys_of_ocsp_do_what_their_tables_say() {
-    check_encryption(&ocsp::STAPLING, "ocsp { … }");
-    check_encryption(&ocsp::CACHE, "ocsp_cache { … }");
-    check_encryption(&ocsp::PEER, "tls { ocsp_peer { … } }");
+    check_settings(&ocsp::STAPLING, "ocsp { … }");
+    check_settings(&ocsp::CACHE, "ocsp_cache { … }");
+    check_settings(&ocsp::PEER, "tls { ocsp_peer { … } }");
 }
 
 #[test]
-fn ocsp_is_refused_in_nats_servers_words() {
+fn invalid_ocsp_gets_nats_server_error_texts() {
     let peer = "1:6: m.conf:1:18: error parsing tls peer config,";
-    for (text, wanted) in [
+    for (text, expected) in [
         (
             "ocsp: foo",
             "1:0: error parsing ocsp config: unsupported type string".to_owned(),
@@ -209,7 +209,7 @@ fn ocsp_is_refused_in_nats_servers_words() {
         let errors = Settings::default()
             .load(text, "m.conf", &mut NoSource)
             .unwrap_err();
-        assert_eq!(errors, [format!("m.conf:{wanted}")], "{text}");
+        assert_eq!(errors, [format!("m.conf:{expected}")], "{text}");
     }
 }
 
@@ -230,7 +230,7 @@ fn the_reference_is_that_of_the_tables() {
 #[test]
 fn keys_of_callout_and_proxies_do_what_their_tables_say() {
     let known = "accounts { APP {} }\n";
-    check_encryption(&logins::PROXIES, &format!("{known}proxies {{ … }}"));
+    check_settings(&logins::PROXIES, &format!("{known}proxies {{ … }}"));
     // Skip the required keys, which are always present.
     let keys = |keys| Section {
         title: "",
@@ -240,13 +240,13 @@ fn keys_of_callout_and_proxies_do_what_their_tables_say() {
     };
     let needed = "issuer: ADLGEVANYDKDQ6WYXPNBEGVUURXZY4LLLK5BJPOUDN6NGNXLNH4ATPWR, auth_users: [ a ]";
     let place = format!("{known}authorization {{ auth_callout {{ {needed}, … }} }}");
-    check_encryption(&keys(&logins::CALLOUT.keys[1..2]), &place);
-    check_encryption(&keys(&logins::CALLOUT.keys[3..]), &place);
+    check_settings(&keys(&logins::CALLOUT.keys[1..2]), &place);
+    check_settings(&keys(&logins::CALLOUT.keys[3..]), &place);
 }
 
 #[test]
-fn callouts_are_refused_in_nats_servers_words() {
-    for (text, wanted) in [
+fn invalid_callouts_get_nats_server_error_texts() {
+    for (text, expected) in [
         (
             "authorization { auth_callout { auth_users: [ a ] } }",
             "m.conf:1:31: Authorization callouts require an issuer to be specified",
@@ -267,7 +267,7 @@ fn callouts_are_refused_in_nats_servers_words() {
         let errors = Settings::default()
             .load(text, "m.conf", &mut NoSource)
             .unwrap_err();
-        assert_eq!(errors, [wanted], "{text}");
+        assert_eq!(errors, [expected], "{text}");
     }
 }
 
@@ -316,8 +316,8 @@ fn keys_of_operator_mode_are_read() {
 }
 
 #[test]
-fn operator_mode_is_refused_in_nats_servers_words() {
-    for (text, wanted) in [
+fn invalid_operator_mode_gets_nats_server_error_texts() {
+    for (text, expected) in [
         (
             "operator: 5",
             "1:0: error parsing operators: unsupported type int64",
@@ -340,7 +340,7 @@ fn operator_mode_is_refused_in_nats_servers_words() {
         let errors = Settings::default()
             .load(text, "m.conf", &mut NoSource)
             .unwrap_err();
-        assert_eq!(errors, [format!("m.conf:{wanted}")], "{text}");
+        assert_eq!(errors, [format!("m.conf:{expected}")], "{text}");
     }
 }
 

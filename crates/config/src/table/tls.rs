@@ -8,7 +8,7 @@ use natterjack_jsapi::Nanos;
 use super::{Key, Reload, Section, ocsp};
 use crate::sections::tls;
 use crate::tls::{Encryption, Handshake, KeyPair, Tls};
-use crate::walk::{Findings, listen};
+use crate::walk::{Diagnostics, listen};
 
 /// How long `auto` waits for a client to begin the handshake, nanoseconds.
 const FIRST_WITHIN_NS: u64 = 50_000_000;
@@ -47,7 +47,7 @@ pub(crate) static TOP: Section<Encryption> = Section {
             names: &["allow_non_tls"],
             default: "false",
             example: "true",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Leaves it to clients whether they use TLS.",
             read: |_, value, e, f| e.allow_non_tls = f.flag(value).unwrap_or(false),
         },
@@ -55,7 +55,7 @@ pub(crate) static TOP: Section<Encryption> = Section {
             names: &["https_port"],
             default: "0",
             example: "8222",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "Port for monitoring over HTTPS with the certificate of `tls`; -1 takes a free one.",
             read: |_, value, e, f| e.https_port = f.port(value).unwrap_or(0),
         },
@@ -63,7 +63,7 @@ pub(crate) static TOP: Section<Encryption> = Section {
             names: &["https"],
             default: "",
             example: "\"127.0.0.1:8222\"",
-            reload: Reload::Ruled("restart"),
+            reload: Reload::Custom("restart"),
             about: "The same with an address.",
             read: |_, value, e, f| match listen(value) {
                 Ok((host, port)) => (e.https_host, e.https_port) = (host, port),
@@ -136,7 +136,7 @@ const KEYS: &[Key<Tls>] = &[
         names: &["verify_and_map"],
         default: "false",
         example: "true",
-        reload: Reload::Ruled("restart"),
+        reload: Reload::Custom("restart"),
         about: "The same, and the certificate says which user a client is: by an e-mail address, DNS name or URI in it, or its subject.",
         read: |key, value, t, f| {
             t.map = flag(key, value, f);
@@ -194,7 +194,7 @@ const KEYS: &[Key<Tls>] = &[
         names: &["connection_rate_limit"],
         default: "0",
         example: "100",
-        reload: Reload::Ruled("restart"),
+        reload: Reload::Custom("restart"),
         about: "Handshakes of a second; 0 is no limit.",
         read: |key, value, t, f| match value.kind {
             Kind::Integer(n) => t.rate_limit = u64::try_from(n).unwrap_or(0),
@@ -252,7 +252,7 @@ const KEYS: &[Key<Tls>] = &[
         names: &["cert_store"],
         default: "",
         example: "WindowsCurrentUser",
-        reload: Reload::Later,
+        reload: Reload::Unsupported,
         about: "The certificate store of Windows.",
         read: |_, value, _, f| f.error(value, "cert_store not compatible with current operating system"),
     },
@@ -274,7 +274,7 @@ fn first(tls: &mut Tls) -> &mut KeyPair {
     &mut tls.certificates[0]
 }
 
-fn file(key: &str, value: &Value, f: &mut Findings) -> String {
+fn file(key: &str, value: &Value, f: &mut Diagnostics) -> String {
     if let Some(name) = value.as_text() {
         return name.to_owned();
     }
@@ -285,7 +285,7 @@ fn file(key: &str, value: &Value, f: &mut Findings) -> String {
     String::new()
 }
 
-fn flag(key: &str, value: &Value, f: &mut Findings) -> bool {
+fn flag(key: &str, value: &Value, f: &mut Diagnostics) -> bool {
     if let Kind::Bool(flag) = value.kind {
         return flag;
     }
@@ -296,7 +296,7 @@ fn flag(key: &str, value: &Value, f: &mut Findings) -> bool {
     false
 }
 
-fn pairs(value: &Value, f: &mut Findings) -> Vec<KeyPair> {
+fn pairs(value: &Value, f: &mut Diagnostics) -> Vec<KeyPair> {
     let unsupported = |kind: &str| format!("error parsing certificates config: unsupported type {kind}");
     let Some(items) = value.as_list() else {
         // nats-server names the type of the block.
@@ -338,7 +338,7 @@ fn pairs(value: &Value, f: &mut Findings) -> Vec<KeyPair> {
     pairs
 }
 
-fn pinned(value: &Value, f: &mut Findings) -> BTreeSet<String> {
+fn pinned(value: &Value, f: &mut Diagnostics) -> BTreeSet<String> {
     const KIND: &str = "hex-encoded sha256 of DER encoded SubjectPublicKeyInfo";
     let Some(items) = value.as_list() else {
         let text = format!("error parsing tls config, expected 'pinned_certs' to be a list of {KIND}");
@@ -360,7 +360,7 @@ fn pinned(value: &Value, f: &mut Findings) -> BTreeSet<String> {
     pinned
 }
 
-fn timeout(value: &Value, f: &mut Findings) -> u64 {
+fn timeout(value: &Value, f: &mut Diagnostics) -> u64 {
     let parsed = match &value.kind {
         Kind::Integer(_) | Kind::Float(_) => return f.timeout(value).unwrap_or(0),
         Kind::Text(text) => Nanos::parse(text),
@@ -372,7 +372,7 @@ fn timeout(value: &Value, f: &mut Findings) -> u64 {
     })
 }
 
-fn handshake(key: &str, value: &Value, f: &mut Findings) -> Handshake {
+fn handshake(key: &str, value: &Value, f: &mut Diagnostics) -> Handshake {
     let text = match &value.kind {
         Kind::Bool(true) => return Handshake::First,
         Kind::Bool(false) => return Handshake::AfterInfo,
@@ -402,7 +402,7 @@ fn handshake(key: &str, value: &Value, f: &mut Findings) -> Handshake {
 }
 
 /// Reads `min_version`, and returns whether it allows only TLS 1.3.
-fn min_version(key: &str, value: &Value, f: &mut Findings) -> bool {
+fn min_version(key: &str, value: &Value, f: &mut Diagnostics) -> bool {
     let text = match value.as_text() {
         Some("1.2") => return false,
         Some("1.3") => return true,

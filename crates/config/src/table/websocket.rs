@@ -19,7 +19,7 @@ pub(crate) static BLOCK: Section<WebSocket> = Section {
 };
 
 /// Reload class of all keys but `tls`.
-const RESTART: Reload<WebSocket> = Reload::Ruled("restart");
+const RESTART: Reload<WebSocket> = Reload::Custom("restart");
 
 const KEYS: &[Key<WebSocket>] = &[
     Key {

@@ -6,21 +6,21 @@ use natterjack_jsapi::consumer::AckPolicy;
 use super::Consumers;
 use super::delta::Change;
 use super::machine::{Consumer, wall_ns};
-use super::state::Pair;
+use super::state::SequencePair;
 use crate::clock::Now;
 use crate::command::push_range;
 use crate::effect::Effects;
 
 /// Effects of an acknowledgement on the stream, beyond the consumer's own state.
 #[derive(Debug, Default)]
-pub(crate) struct Acked {
+pub(crate) struct AckEffects {
     /// Messages that this consumer no longer needs, as inclusive sequence ranges.
-    pub(crate) let_go: Vec<(u64, u64)>,
+    pub(crate) released: Vec<(u64, u64)>,
     /// An acknowledged message that was not pending. Either it was delivered before a reset, or it was never delivered,
     /// and then this consumer must not cause its removal.
-    pub(crate) claimed: Option<u64>,
+    pub(crate) untracked: Option<u64>,
     /// Whether the client expects a reply once the ack is durable.
-    pub(crate) answer: bool,
+    pub(crate) wants_reply: bool,
 }
 
 /// Effects of an acknowledgement, for callers that use consumers without a [`StreamGroup`](crate::StreamGroup).
@@ -32,20 +32,20 @@ pub struct AckOutcome {
     pub answer: bool,
 }
 
-impl From<Acked> for AckOutcome {
-    fn from(acked: Acked) -> Self {
-        let mut let_go = acked.let_go;
-        let_go.extend(acked.claimed.map(|seq| (seq, seq)));
+impl From<AckEffects> for AckOutcome {
+    fn from(acked: AckEffects) -> Self {
+        let mut released = acked.released;
+        released.extend(acked.untracked.map(|seq| (seq, seq)));
         Self {
-            let_go,
-            answer: acked.answer,
+            let_go: released,
+            answer: acked.wants_reply,
         }
     }
 }
 
 /// Sequences of the delivery that an ack names.
-const fn sequences(ack: &AckSubject<'_>) -> Pair {
-    Pair {
+const fn sequences(ack: &AckSubject<'_>) -> SequencePair {
+    SequencePair {
         consumer: ack.consumer_seq,
         stream: ack.stream_seq,
     }
@@ -74,20 +74,20 @@ impl Consumer {
         body: &[u8],
         reply: Option<&[u8]>,
         fx: &mut dyn Effects,
-    ) -> Acked {
-        let mut outcome = Acked {
-            answer: reply.is_some(),
-            ..Acked::default()
+    ) -> AckEffects {
+        let mut outcome = AckEffects {
+            wants_reply: reply.is_some(),
+            ..AckEffects::default()
         };
         self.idle_since = Some(now.mono_ns).filter(|_| !self.is_push() || !self.active);
         match AckKind::parse(body) {
-            AckKind::Ack => self.acked(now, ack, true, &mut outcome, fx),
+            AckKind::Ack => self.apply_ack(now, ack, true, &mut outcome, fx),
             AckKind::Next(pull) => {
-                self.acked(now, ack, true, &mut outcome, fx);
+                self.apply_ack(now, ack, true, &mut outcome, fx);
                 if let Some(reply) = reply {
                     self.on_pull(now, reply, pull, fx);
                 }
-                outcome.answer = false;
+                outcome.wants_reply = false;
             }
             AckKind::Nak(delay) => self.nak(now, ack, delay.map(|d| d.as_u64()), fx),
             AckKind::Progress => self.progress(now, ack),
@@ -102,20 +102,20 @@ impl Consumer {
 
     /// Whether the consumer has delivered the message that an ack names, judged by its stream sequence.
     fn was_delivered(&self, ack: &AckSubject<'_>) -> bool {
-        ack.stream_seq < self.state.next_sseq.max(self.nothing_before)
+        ack.stream_seq < self.state.next_sseq.max(self.no_match_before)
     }
 
     /// Applies an acknowledgement. A termination counts as one but is not sampled.
-    fn acked(
+    fn apply_ack(
         &mut self,
         now: Now,
         ack: &AckSubject<'_>,
         sampled: bool,
-        outcome: &mut Acked,
+        outcome: &mut AckEffects,
         fx: &mut dyn Effects,
     ) {
         if !self.was_delivered(ack) {
-            outcome.answer = false;
+            outcome.wants_reply = false;
             return;
         }
         let sseq = ack.stream_seq;
@@ -127,7 +127,7 @@ impl Consumer {
                 // A message at `max_deliver` is no longer pending, but its ack still counts. A message delivered before
                 // a reset is unknown here, although the stream may still retain it for this consumer.
                 if !self.state.pending.contains(sseq) && !self.state.redelivered.contains_key(&sseq) {
-                    outcome.claimed = Some(sseq);
+                    outcome.untracked = Some(sseq);
                     return;
                 }
                 if let Some(sent) = self
@@ -140,8 +140,8 @@ impl Consumer {
                     self.sample_ack(now, sequences(ack), ack.delivered, sent, fx);
                 }
                 self.change(Change::Ack { sseq });
-                self.forget_redelivery(sseq);
-                outcome.let_go.push((sseq, sseq));
+                self.cancel_redelivery(sseq);
+                outcome.released.push((sseq, sseq));
             }
             AckPolicy::All | AckPolicy::FlowControl => {
                 if ack.consumer_seq <= self.state.floor.consumer || sseq <= self.state.floor.stream {
@@ -152,7 +152,7 @@ impl Consumer {
                     // Delivered before a reset and removed since, so nothing up to it is pending.
                     return;
                 }
-                self.done_up_to(sseq, outcome);
+                self.release_up_to(sseq, outcome);
                 // An ack from before a reset may have a higher consumer sequence than any since.
                 let mut cseq = ack.consumer_seq.min(self.state.next_cseq - 1);
                 // The sequence of a redelivery would lift the floor above later messages, whose acks would then be ignored.
@@ -171,7 +171,7 @@ impl Consumer {
 
     /// Releases the messages up to `sseq` that this consumer delivered. Other messages in that range stay: on a work
     /// queue they belong to another consumer, and a schedule stays until it is due.
-    fn done_up_to(&self, sseq: u64, outcome: &mut Acked) {
+    fn release_up_to(&self, sseq: u64, outcome: &mut AckEffects) {
         let pending = self
             .state
             .pending
@@ -179,12 +179,12 @@ impl Consumer {
             .map(|p| p.sseq)
             .take_while(|s| *s <= sseq);
         // Messages at `max_deliver` may lie below the ack floor.
-        let given_up = self.state.redelivered.range(..=sseq).map(|(s, _)| *s);
-        let mut delivered: Vec<u64> = pending.chain(given_up).collect();
+        let exhausted = self.state.redelivered.range(..=sseq).map(|(s, _)| *s);
+        let mut delivered: Vec<u64> = pending.chain(exhausted).collect();
         delivered.sort_unstable();
-        outcome.claimed = delivered.binary_search(&sseq).is_err().then_some(sseq);
+        outcome.untracked = delivered.binary_search(&sseq).is_err().then_some(sseq);
         for seq in delivered {
-            push_range(&mut outcome.let_go, seq);
+            push_range(&mut outcome.released, seq);
         }
     }
 
@@ -194,7 +194,7 @@ impl Consumer {
         max > 0 && self.acks() && self.state.pending.len() >= max
     }
 
-    pub(crate) fn forget_redelivery(&mut self, sseq: u64) {
+    pub(crate) fn cancel_redelivery(&mut self, sseq: u64) {
         if self.redeliver_set.remove(&sseq) {
             self.redeliver.retain(|s| *s != sseq);
         }
@@ -210,15 +210,15 @@ impl Consumer {
 
     fn nak(&mut self, now: Now, ack: &AckSubject<'_>, delay: Option<u64>, fx: &mut dyn Effects) {
         let sseq = ack.stream_seq;
-        let counted =
+        let is_in_range =
             self.state.floor.consumer < ack.consumer_seq && ack.consumer_seq <= self.state.next_cseq;
-        if !counted || !self.state.pending.contains(sseq) {
+        if !is_in_range || !self.state.pending.contains(sseq) {
             return;
         }
         self.advise_nak(now, sequences(ack), ack.delivered, fx);
         match delay {
             Some(delay) => {
-                self.forget_redelivery(sseq);
+                self.cancel_redelivery(sseq);
                 self.set_due(sseq, now.mono_ns.saturating_add(delay));
                 self.record_delay(sseq, wall_ns(now).saturating_add(delay));
             }
@@ -269,13 +269,13 @@ impl Consumer {
         now: Now,
         ack: &AckSubject<'_>,
         reason: &str,
-        outcome: &mut Acked,
+        outcome: &mut AckEffects,
         fx: &mut dyn Effects,
     ) {
         if !self.acks() {
             return;
         }
-        self.acked(now, ack, false, outcome, fx);
+        self.apply_ack(now, ack, false, outcome, fx);
         // nats-server sends the advisory whether or not the ack counted.
         self.advise_term(now, sequences(ack), ack.delivered, reason, fx);
     }
@@ -294,7 +294,7 @@ mod tests {
 
     use super::*;
     use crate::command::Command;
-    use crate::consumer::{Applied, Names};
+    use crate::consumer::{AppliedConsumers, Names};
     use crate::effect::Silent;
 
     const SECOND: u64 = 1_000_000_000;
@@ -313,10 +313,10 @@ mod tests {
             cseq: count,
             count,
         });
-        consumers.touch(ID, START);
+        consumers.reschedule(ID, START);
     }
 
-    fn answer(consumers: &mut Consumers, body: &str) {
+    fn send_ack(consumers: &mut Consumers, body: &str) {
         let ack = AckSubject::parse(b"$JS.ACK.S.c.1.1.1.0.0").unwrap();
         consumers.acknowledge(ID, START, &ack, body.as_bytes(), None, &mut Silent);
     }
@@ -346,7 +346,7 @@ mod tests {
         let mut consumers = leader(messages.as_mut());
         let mut bytes = Vec::new();
         consumers.encode(&mut bytes);
-        let mut follower = Applied::decode(&mut bytes.as_slice()).unwrap();
+        let mut follower = AppliedConsumers::decode(&mut bytes.as_slice()).unwrap();
 
         deliver(&mut consumers, 1);
         steps(&mut consumers);
@@ -359,7 +359,7 @@ mod tests {
         consumers.encode(&mut of_leader);
         follower.encode(&mut of_follower);
         assert_eq!(of_leader, of_follower, "the log carries the whole state");
-        Applied::decode(&mut of_leader.as_slice())
+        AppliedConsumers::decode(&mut of_leader.as_slice())
             .unwrap()
             .encode(&mut copied);
         assert_eq!(of_leader, copied, "a snapshot carries the whole state");
@@ -373,17 +373,21 @@ mod tests {
     #[test]
     fn a_new_leader_waits_for_the_rest_of_a_nak_delay() {
         for (body, rest) in [("-NAK 600s", 595), ("-NAK 12s", 7), ("-NAK 2s", 0)] {
-            assert_eq!(wait_of_next_leader(|c| answer(c, body)), rest, "{body}");
+            assert_eq!(wait_of_next_leader(|c| send_ack(c, body)), rest, "{body}");
         }
         assert_eq!(wait_of_next_leader(|_| {}), ACK_WAIT);
     }
 
     #[test]
     fn progress_a_plain_nak_and_a_redelivery_end_a_nak_delay() {
-        let ends: [fn(&mut Consumers); 3] = [|c| answer(c, "+WPI"), |c| answer(c, "-NAK"), |c| deliver(c, 2)];
+        let ends: [fn(&mut Consumers); 3] = [
+            |c| send_ack(c, "+WPI"),
+            |c| send_ack(c, "-NAK"),
+            |c| deliver(c, 2),
+        ];
         for end in ends {
             let wait = wait_of_next_leader(|c| {
-                answer(c, "-NAK 600s");
+                send_ack(c, "-NAK 600s");
                 end(c);
             });
             assert_eq!(wait, ACK_WAIT);

@@ -7,7 +7,7 @@ use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::{GoTime, versioning};
 use natterjack_store::{MsgStore, Seq};
 
-use super::start::LastList;
+use super::start::LastPerSubject;
 use super::{Consumers, delta};
 use crate::clock::Now;
 use crate::command::push_range;
@@ -24,11 +24,11 @@ pub(super) fn set_pause(config: &mut ConsumerConfig, until: Option<GoTime>) {
 
 /// Adjusts a consumer's explicit replica count to its stream: at most the stream's, and equal to it if acks remove
 /// messages.
-pub(crate) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
-    let all = stream.num_replicas.max(1);
+pub(crate) fn clamp_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
+    let stream_replicas = stream.num_replicas.max(1);
     let must_match = config.num_replicas > 0 && stream.retention != Retention::Limits;
-    if must_match || config.num_replicas > all {
-        config.num_replicas = all;
+    if must_match || config.num_replicas > stream_replicas {
+        config.num_replicas = stream_replicas;
     }
 }
 
@@ -43,19 +43,19 @@ pub(super) fn has_one_replica(config: &ConsumerConfig, retention: Retention) -> 
 /// Effective replica count of a consumer on a stream with `stream_replicas` replicas.
 #[doc(hidden)]
 #[must_use]
-pub fn replicas(config: &ConsumerConfig, retention: Retention, all: i64) -> i64 {
+pub fn replicas(config: &ConsumerConfig, retention: Retention, stream_replicas: i64) -> i64 {
     match config.num_replicas {
         _ if has_one_replica(config, retention) => 1,
-        ..=0 => all,
-        wanted => wanted.min(all),
+        ..=0 => stream_replicas,
+        wanted => wanted.min(stream_replicas),
     }
 }
 
 impl Consumers {
     /// Adjusts the consumers' replica counts to a new stream configuration.
-    pub(crate) fn fit_replicas(&mut self, stream: &StreamConfig) {
+    pub(crate) fn clamp_replicas(&mut self, stream: &StreamConfig) {
         for consumer in self.slots.iter_mut().flatten() {
-            fit_replicas(&mut consumer.config, stream);
+            clamp_replicas(&mut consumer.config, stream);
         }
     }
 
@@ -69,7 +69,7 @@ impl Consumers {
         consumer.paused_until = until.filter(|t| t.0 > now.wall_ns);
         consumer.runnable = true;
         consumer.advise_pause(now, fx);
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Publishes the pause advisory of a paused consumer.
@@ -81,10 +81,10 @@ impl Consumers {
 
     /// Unpins the pinned client of a consumer's priority group.
     pub fn unpin(&mut self, id: u32, now: Now, fx: &mut dyn Effects) {
-        if let Some(consumer) = self.here_mut(id) {
+        if let Some(consumer) = self.local_mut(id) {
             consumer.unpin(now, "admin", fx);
         }
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Acknowledges the messages up to `sseq` on behalf of a mirror or source, and returns them as ranges. Includes
@@ -102,8 +102,8 @@ impl Consumers {
         };
         let state = &consumer.state;
         // A sequence beyond the end of the stream refers to an earlier stream of the same name.
-        let is_news = state.floor.stream < sseq && sseq <= store.state().last_seq.0;
-        if consumer.config.ack_policy != AckPolicy::FlowControl || !is_news {
+        let is_in_range = state.floor.stream < sseq && sseq <= store.state().last_seq.0;
+        if consumer.config.ack_policy != AckPolicy::FlowControl || !is_in_range {
             return copied;
         }
         store.scan(&consumer.filters, Seq(state.floor.stream + 1), &mut |passing| {
@@ -121,7 +121,7 @@ impl Consumers {
         consumer.change(delta::Change::AckAll { sseq, cseq });
         consumer.urgent = true;
         consumer.recount(store);
-        self.touch(id, now);
+        self.reschedule(id, now);
         copied
     }
 
@@ -134,17 +134,17 @@ impl Consumers {
                 let filters = &consumer.filters;
                 let is_wanted = |seq: &u64| store.load(Seq(*seq)).is_ok_and(|m| filters.matches(m.subject()));
                 let copied = pending.take_while(|seq| *seq < next).filter(is_wanted);
-                consumer.taken.extend(copied);
-                consumer.taken.retain(|seq| *seq < next);
+                consumer.unconfirmed_copies.extend(copied);
+                consumer.unconfirmed_copies.retain(|seq| *seq < next);
             }
             consumer.change(delta::Change::Reset { next });
             consumer.urgent = true;
-            if consumer.away {
+            if consumer.is_remote {
                 // A new epoch makes the remote owner reload the state too.
-                consumer.change(consumer.state.lead.again());
+                consumer.change(consumer.state.owner.next_epoch());
             }
         }
-        self.start_over(id, store, now);
+        self.clear_after_reset(id, store, now);
     }
 
     /// Applies a committed reset to `next`.
@@ -155,20 +155,20 @@ impl Consumers {
             // Unlogged changes from before the reset are obsolete.
             consumer.deltas.clear();
         }
-        self.start_over(id, store, now);
+        self.clear_after_reset(id, store, now);
     }
 
-    fn start_over(&mut self, id: u32, store: &mut dyn MsgStore, now: Now) {
+    fn clear_after_reset(&mut self, id: u32, store: &mut dyn MsgStore, now: Now) {
         let Some(consumer) = self.get_mut(id) else { return };
         consumer.last_delivered_wall = None;
         consumer.last_acked_wall = None;
-        consumer.last_list = LastList::default();
+        consumer.last_list = LastPerSubject::default();
         consumer.held_pending = None;
         consumer.redeliver.clear();
         consumer.redeliver_set.clear();
         consumer.recount(store);
-        consumer.rearm(now);
+        consumer.restart_ack_waits(now);
         consumer.runnable = true;
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 }

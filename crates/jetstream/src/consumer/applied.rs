@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 
-use super::admin::{fit_replicas, set_pause};
-use super::checkpoint::{Kept, decode_list, decode_tail, put, take, take_created};
+use super::admin::{clamp_replicas, set_pause};
+use super::checkpoint::{CheckpointEntry, decode_list, decode_tail, put, take, take_created};
 use super::delta::Change;
-use super::start::LastList;
-use super::{Created, GroupChange, Lead, State, delta};
+use super::start::LastPerSubject;
+use super::{Created, GroupChange, Owner, State, delta};
 use crate::command::Command;
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct AppliedConsumer {
     config: ConsumerConfig,
     created: GoTime,
     state: State,
-    last_list: LastList,
+    last_list: LastPerSubject,
     replay_end: u64,
     activity: Activity,
 }
@@ -34,8 +34,8 @@ struct Activity {
 }
 
 impl AppliedConsumer {
-    fn kept(&self, id: u32) -> Kept<'_> {
-        Kept {
+    fn checkpoint_entry(&self, id: u32) -> CheckpointEntry<'_> {
+        CheckpointEntry {
             id,
             name: &self.name,
             config: &self.config,
@@ -49,25 +49,25 @@ impl AppliedConsumer {
 
 /// The committed state of all consumers of a stream.
 #[derive(Debug, Default)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedConsumers {
     next_id: u32,
     consumers: BTreeMap<u32, AppliedConsumer>,
     /// Consumers whose owner is a specific server rather than the stream's leader.
-    named: BTreeSet<u32>,
+    delegated: BTreeSet<u32>,
     /// Number of consumers that the API does not list.
     hidden: usize,
-    pub(crate) groups: groups::Groups,
+    pub(crate) groups: groups::AppliedGroups,
     /// Wall clock time at which the current command is applied.
     pub(crate) now: GoTime,
 }
 
-impl Applied {
+impl AppliedConsumers {
     pub(crate) fn is_empty(&self) -> bool {
         self.consumers.is_empty()
     }
 
     /// Number of consumers that the API lists.
-    pub(crate) fn shown(&self) -> usize {
+    pub(crate) fn listed_count(&self) -> usize {
         self.consumers.len() - self.hidden
     }
 
@@ -76,14 +76,17 @@ impl Applied {
     }
 
     /// The server that serves a consumer.
-    pub(crate) fn lead(&self, id: u32) -> Option<Lead> {
-        self.consumers.get(&id).map(|consumer| consumer.state.lead)
+    pub(crate) fn owner(&self, id: u32) -> Option<Owner> {
+        self.consumers.get(&id).map(|consumer| consumer.state.owner)
     }
 
     /// Consumers that were handed over to `server`.
-    pub(crate) fn led_by(&self, server: u64) -> impl Iterator<Item = (u32, Lead)> {
-        let named = self.named.iter().filter_map(|id| Some((*id, self.lead(*id)?)));
-        named.filter(move |(_, lead)| lead.server == server)
+    pub(crate) fn owned_by(&self, server: u64) -> impl Iterator<Item = (u32, Owner)> {
+        let delegated = self
+            .delegated
+            .iter()
+            .filter_map(|id| Some((*id, self.owner(*id)?)));
+        delegated.filter(move |(_, owner)| owner.server == server)
     }
 
     /// Completes `info` with the times of deliveries and acknowledgements that another server handled.
@@ -101,7 +104,7 @@ impl Applied {
     /// Returns the configuration and state that a server needs to start serving a consumer.
     pub(crate) fn created(&self, id: u32) -> Option<Created> {
         let mut bytes = Vec::new();
-        self.consumers.get(&id)?.kept(id).encode(&mut bytes);
+        self.consumers.get(&id)?.checkpoint_entry(id).encode(&mut bytes);
         take_created(&mut bytes.as_slice())
     }
 
@@ -111,7 +114,7 @@ impl Applied {
         match command {
             Command::Config(stream) => {
                 for consumer in self.consumers.values_mut() {
-                    fit_replicas(&mut consumer.config, stream);
+                    clamp_replicas(&mut consumer.config, stream);
                 }
             }
             Command::ConsumerCreate(created) => self.create(created),
@@ -123,11 +126,13 @@ impl Applied {
                 }
             }
             Command::ConsumerDelete { id } => {
-                let gone = self.consumers.remove(id);
+                let deleted = self.consumers.remove(id);
                 // The leader may have proposed a group for this consumer that is not committed yet.
-                self.groups.has_news |= gone.as_ref().is_some_and(|gone| gone.config.num_replicas > 1);
-                self.hidden -= usize::from(gone.is_some_and(|gone| gone.config.direct));
-                self.named.remove(id);
+                self.groups.has_changed |= deleted
+                    .as_ref()
+                    .is_some_and(|deleted| deleted.config.num_replicas > 1);
+                self.hidden -= usize::from(deleted.is_some_and(|deleted| deleted.config.direct));
+                self.delegated.remove(id);
                 self.end_group(*id);
             }
             Command::ConsumerPause { id, until } => {
@@ -137,7 +142,7 @@ impl Applied {
             }
             Command::Consumers { changes, .. } => {
                 for (id, changes) in changes {
-                    if self.change(*id, changes) {
+                    if self.apply_changes(*id, changes) {
                         moved.push(*id);
                     }
                 }
@@ -152,8 +157,8 @@ impl Applied {
         let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
         let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
         decode_tail(&mut bytes, &mut state);
-        if state.lead.server != 0 {
-            self.named.insert(created.id);
+        if state.owner.server != 0 {
+            self.delegated.insert(created.id);
         }
         let consumer = AppliedConsumer {
             name: created.name.clone(),
@@ -171,17 +176,17 @@ impl Applied {
     }
 
     /// Applies encoded changes to a consumer. Returns whether its owner changed.
-    fn change(&mut self, id: u32, changes: &[u8]) -> bool {
+    fn apply_changes(&mut self, id: u32, changes: &[u8]) -> bool {
         if let Some(change) = GroupChange::decode(changes) {
-            return self.change_group(id, change);
+            return self.apply_group_change(id, change);
         }
         let Some(consumer) = self.consumers.get_mut(&id) else {
             return false;
         };
-        let before = consumer.state.lead.epoch;
+        let before = consumer.state.owner.epoch;
         for change in delta::iterate(changes) {
             consumer.state.apply(consumer.config.ack_policy, change);
-            consumer.last_list.follow(change);
+            consumer.last_list.apply(change);
             match change {
                 Change::Deliver { .. } => consumer.activity.delivered = Some(self.now),
                 Change::Ack { .. } | Change::AckAll { .. } => consumer.activity.acked = Some(self.now),
@@ -189,16 +194,16 @@ impl Applied {
                 _ => {}
             }
         }
-        let lead = consumer.state.lead;
-        if lead.epoch == before {
+        let owner = consumer.state.owner;
+        if owner.epoch == before {
             return false;
         }
         // Only a leader of an earlier version hands over a consumer that has a group.
-        self.groups.has_news |= self.groups.by_consumer.remove(&id).is_some();
-        if lead.server == 0 {
-            self.named.remove(&id);
+        self.groups.has_changed |= self.groups.by_consumer.remove(&id).is_some();
+        if owner.server == 0 {
+            self.delegated.remove(&id);
         } else {
-            self.named.insert(id);
+            self.delegated.insert(id);
         }
         true
     }
@@ -208,7 +213,7 @@ impl Applied {
         put(out, u64::from(self.next_id.max(1)));
         put(out, self.consumers.len() as u64);
         for (id, consumer) in &self.consumers {
-            consumer.kept(*id).encode(out);
+            consumer.checkpoint_entry(*id).encode(out);
         }
     }
 

@@ -4,22 +4,22 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::{GoTime, json};
 use natterjack_store::MsgStore;
 
-use super::start::LastList;
-use super::{Consumers, Created, Lead, State};
+use super::start::LastPerSubject;
+use super::{Consumers, Created, Owner, State};
 use crate::clock::Now;
 
 /// One consumer in a checkpoint.
-pub(super) struct Kept<'a> {
+pub(super) struct CheckpointEntry<'a> {
     pub(super) id: u32,
     pub(super) name: &'a str,
     pub(super) config: &'a ConsumerConfig,
     pub(super) created: GoTime,
     pub(super) state: &'a State,
-    pub(super) last_list: &'a LastList,
+    pub(super) last_list: &'a LastPerSubject,
     pub(super) replay_end: u64,
 }
 
-impl Kept<'_> {
+impl CheckpointEntry<'_> {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put(out, u64::from(self.id));
         put_bytes(out, self.name.as_bytes());
@@ -38,8 +38,8 @@ impl Kept<'_> {
 /// stays as released versions wrote it.
 pub(super) fn encode_tail(state: &State, out: &mut Vec<u8>) {
     let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
-    if state.lead != Lead::default() || !delayed.is_empty() {
-        state.lead.encode(out);
+    if state.owner != Owner::default() || !delayed.is_empty() {
+        state.owner.encode(out);
     }
     if !delayed.is_empty() {
         put(out, delayed.len() as u64);
@@ -52,7 +52,7 @@ pub(super) fn encode_tail(state: &State, out: &mut Vec<u8>) {
 
 /// Reads what [`encode_tail`] wrote into `state`.
 pub(super) fn decode_tail(bytes: &mut &[u8], state: &mut State) {
-    state.lead = Lead::decode(bytes);
+    state.owner = Owner::decode(bytes);
     for _ in 0..take(bytes).unwrap_or(0) {
         let (Some(sseq), Some(until)) = (take(bytes), take(bytes)) else {
             return;
@@ -78,7 +78,7 @@ impl Consumers {
         put(out, u64::from(self.next_id));
         put(out, self.by_name.len() as u64);
         for consumer in self.ids().filter_map(|id| self.get(id)) {
-            let kept = Kept {
+            let entry = CheckpointEntry {
                 id: consumer.id,
                 name: &consumer.name,
                 config: &consumer.config,
@@ -87,7 +87,7 @@ impl Consumers {
                 last_list: &consumer.last_list,
                 replay_end: consumer.replay_end,
             };
-            kept.encode(out);
+            entry.encode(out);
         }
     }
 
@@ -125,7 +125,7 @@ pub(crate) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(head)
 }
 
-pub(super) fn encode_list(list: &LastList, replay_end: u64, out: &mut Vec<u8>) {
+pub(super) fn encode_list(list: &LastPerSubject, replay_end: u64, out: &mut Vec<u8>) {
     put(out, replay_end);
     put(out, list.resume);
     put(out, list.seqs.len() as u64);
@@ -134,11 +134,11 @@ pub(super) fn encode_list(list: &LastList, replay_end: u64, out: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn decode_list(bytes: &mut &[u8]) -> Option<(LastList, u64)> {
+pub(super) fn decode_list(bytes: &mut &[u8]) -> Option<(LastPerSubject, u64)> {
     let replay_end = take(bytes)?;
-    let mut list = LastList {
+    let mut list = LastPerSubject {
         resume: take(bytes)?,
-        ..LastList::default()
+        ..LastPerSubject::default()
     };
     for _ in 0..take(bytes)? {
         list.seqs.push_back(take(bytes)?);

@@ -8,12 +8,12 @@ use natterjack_store::{LoadError, Message, MsgStore, Seq};
 use super::delta::Change;
 use super::machine::Consumer;
 use crate::clock::Now;
-use crate::effect::{Delivery, Effects, Handed};
+use crate::effect::{Delivery, Effects, SendResult};
 
 /// Replay does not wait for gaps between messages that are shorter than this, nanoseconds.
 const REPLAY_GAP_NS: u64 = 1_000_000;
 /// Retry delay after a receiver applied backpressure, nanoseconds.
-const FULL_RECEIVER_NS: u64 = 2_000_000;
+const FULL_RECEIVER_RETRY_NS: u64 = 2_000_000;
 
 /// Longest wait for the repair of a damaged message, nanoseconds. Other replicas may have lost it too.
 const REPAIR_WAIT_NS: u64 = 60_000_000_000;
@@ -24,14 +24,14 @@ const REPAIR_POLL_NS: u64 = 250_000_000;
 const NO_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 
 /// The message to deliver next, with its delivery count.
-struct Next {
+struct NextMessage {
     message: Message,
     count: u64,
 }
 
 /// Why a consumer stops delivering for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stopped {
+pub(crate) enum StopReason {
     /// Nothing can be delivered until the next event.
     Idle,
     /// The consumer has used its share of this round.
@@ -54,14 +54,14 @@ impl Consumer {
         fx: &mut dyn Effects,
         scratch: &mut Scratch,
         budget: &mut usize,
-    ) -> (Stopped, Vec<(u64, u64)>) {
-        let mut let_go = Vec::new();
-        if self.away {
-            return (Stopped::Idle, let_go);
+    ) -> (StopReason, Vec<(u64, u64)>) {
+        let mut released = Vec::new();
+        if self.is_remote {
+            return (StopReason::Idle, released);
         }
         loop {
             if *budget == 0 {
-                return (Stopped::Budget, let_go);
+                return (StopReason::Budget, released);
             }
             let ready = if self.is_push() {
                 self.active && !self.flow.is_full()
@@ -74,11 +74,11 @@ impl Consumer {
                 self.end_requests(now, true, fx);
             }
             if self.hold_until > now.mono_ns {
-                return (Stopped::Idle, let_go);
+                return (StopReason::Idle, released);
             }
             if !ready || paused {
                 self.replaying &= self.state.next_sseq <= self.replay_end;
-                return (Stopped::Idle, let_go);
+                return (StopReason::Idle, released);
             }
             let Some(next) = self.next_message(now, store, fx) else {
                 let held = self.hold_until > now.mono_ns;
@@ -86,35 +86,35 @@ impl Consumer {
                     self.end_requests(now, true, fx);
                 }
                 self.replaying &= held || self.state.next_sseq <= self.replay_end;
-                return (Stopped::Idle, let_go);
+                return (StopReason::Idle, released);
             };
             let seq = next.message.seq().0;
-            if !self.hand_over(now, &next, fx, scratch) {
-                return (Stopped::Idle, let_go);
+            if !self.send_message(now, &next, fx, scratch) {
+                return (StopReason::Idle, released);
             }
             *budget -= 1;
             if !self.acks() {
-                let_go.push((seq, seq));
+                released.push((seq, seq));
             }
         }
     }
 
-    fn next_message(&mut self, now: Now, store: &dyn MsgStore, fx: &mut dyn Effects) -> Option<Next> {
+    fn next_message(&mut self, now: Now, store: &dyn MsgStore, fx: &mut dyn Effects) -> Option<NextMessage> {
         while let Some(sseq) = self.redeliver.front().copied() {
             let count = self.state.count(sseq).max(1) + 1;
             let max = u64::try_from(self.config.max_deliver).unwrap_or(u64::MAX);
             if count > max {
                 self.pop_redelivery();
-                self.exceeded(now, sseq, count - 1, fx);
+                self.on_max_deliver(now, sseq, count - 1, fx);
                 continue;
             }
             match store.load(Seq(sseq)) {
-                Ok(message) => return Some(Next { message, count }),
+                Ok(message) => return Some(NextMessage { message, count }),
                 Err(LoadError::Lost) if self.awaits_repair(now) => return None,
                 Err(_) => {}
             }
             self.pop_redelivery();
-            self.change(Change::Gone { sseq });
+            self.change(Change::Removed { sseq });
         }
         if self.is_at_limit() {
             return None;
@@ -138,25 +138,25 @@ impl Consumer {
         }
     }
 
-    pub(crate) fn exceeded(&mut self, now: Now, sseq: u64, count: u64, fx: &mut dyn Effects) {
+    pub(crate) fn on_max_deliver(&mut self, now: Now, sseq: u64, count: u64, fx: &mut dyn Effects) {
         if self.state.pending.contains(sseq) {
             self.advise_max_deliver(now, sseq, count, fx);
         }
-        self.change(Change::Exceeded { sseq, count });
+        self.change(Change::MaxDeliverReached { sseq, count });
         self.urgent = true;
     }
 
-    fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<Next> {
+    fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<NextMessage> {
         while let Some(sseq) = self.last_list.seqs.front().copied() {
             match store.load(Seq(sseq)) {
-                Ok(message) => return Some(Next { message, count: 1 }),
+                Ok(message) => return Some(NextMessage { message, count: 1 }),
                 Err(LoadError::Lost) if self.awaits_repair(now) => return None,
                 Err(_) => {}
             }
             self.last_list.seqs.pop_front();
             self.num_pending = self.num_pending.saturating_sub(1);
         }
-        let from = self.looked_to();
+        let from = self.scan_start();
         let found = store.next(&self.filters, Seq(from));
         // The search skips damaged messages, whose subjects may be unknown.
         let skipped = from..found.as_ref().map_or(u64::MAX, |message| message.seq().0);
@@ -169,11 +169,11 @@ impl Consumer {
         }
         let Some(message) = found else {
             let stream = store.state();
-            self.nothing_before = stream.last_seq.0 + 1;
+            self.no_match_before = stream.last_seq.0 + 1;
             // As on nats-server, only a replicated consumer records the sequences that it has skipped.
-            if self.is_replicated && self.state.next_sseq < self.nothing_before && stream.lost_msgs == 0 {
+            if self.is_replicated && self.state.next_sseq < self.no_match_before && stream.lost_msgs == 0 {
                 self.change(Change::Next {
-                    sseq: self.nothing_before,
+                    sseq: self.no_match_before,
                 });
             }
             self.num_pending = 0;
@@ -190,11 +190,11 @@ impl Consumer {
                 return None;
             }
         }
-        Some(Next { message, count: 1 })
+        Some(NextMessage { message, count: 1 })
     }
 
     /// Writes the ack subject of a delivery to `out`.
-    fn write_reply(&self, next: &Next, pending: u64, out: &mut Vec<u8>) {
+    fn write_reply(&self, next: &NextMessage, pending: u64, out: &mut Vec<u8>) {
         out.clear();
         let ack = AckSubject {
             domain: None,
@@ -211,12 +211,20 @@ impl Consumer {
     }
 
     /// Sends a message to the next pull request or to the deliver subject. Returns `false` if it was not sent.
-    fn hand_over(&mut self, now: Now, next: &Next, fx: &mut dyn Effects, scratch: &mut Scratch) -> bool {
+    fn send_message(
+        &mut self,
+        now: Now,
+        next: &NextMessage,
+        fx: &mut dyn Effects,
+        scratch: &mut Scratch,
+    ) -> bool {
         let message = &next.message;
-        let fresh = next.count == 1;
-        let pending = if fresh {
-            let behind = self.num_pending.saturating_sub(1);
-            self.held_pending.take().map_or(behind, |then| then.min(behind))
+        let is_first_delivery = next.count == 1;
+        let pending = if is_first_delivery {
+            let remaining = self.num_pending.saturating_sub(1);
+            self.held_pending
+                .take()
+                .map_or(remaining, |then| then.min(remaining))
         } else {
             self.num_pending
         };
@@ -237,7 +245,7 @@ impl Consumer {
         let request = if self.is_push() {
             if self.is_over_rate(now, size) {
                 // Freeze the pending count at the time the message starts to wait.
-                self.held_pending = Some(pending).filter(|_| fresh);
+                self.held_pending = Some(pending).filter(|_| is_first_delivery);
                 return false;
             }
             None
@@ -256,8 +264,8 @@ impl Consumer {
             &self.waiting[at].reply
         });
         if !fx.has_room(to) {
-            self.hold_until = now.mono_ns.saturating_add(FULL_RECEIVER_NS);
-            self.rate_paid = self.config.rate_limit_bps > 0;
+            self.hold_until = now.mono_ns.saturating_add(FULL_RECEIVER_RETRY_NS);
+            self.is_rate_charged = self.config.rate_limit_bps > 0;
             return false;
         }
         let group = Some(self.config.deliver_group.as_bytes()).filter(|g| !g.is_empty());
@@ -269,8 +277,8 @@ impl Consumer {
             extra_headers: &scratch.extra,
             headers_only,
         };
-        let handed = fx.deliver(&delivery);
-        if handed == Handed::NoInterest {
+        let result = fx.deliver(&delivery);
+        if result == SendResult::NoInterest {
             match request {
                 Some(at) => {
                     self.waiting.remove(at);
@@ -280,17 +288,17 @@ impl Consumer {
             }
             return false;
         }
-        if fresh {
+        if is_first_delivery {
             fx.sent_first(message.ts_ns());
         }
-        self.account_for(now, next, request, size, fx);
+        self.record_delivery(now, next, request, size, fx);
         true
     }
 
-    fn account_for(
+    fn record_delivery(
         &mut self,
         now: Now,
-        next: &Next,
+        next: &NextMessage,
         request: Option<usize>,
         size: u64,
         fx: &mut dyn Effects,
@@ -322,9 +330,9 @@ impl Consumer {
         match request {
             Some(at) => {
                 self.idle_since = Some(now.mono_ns);
-                self.served(now, at, size, fx);
+                self.charge_request(now, at, size, fx);
             }
-            None => self.pushed(now, size, fx),
+            None => self.record_pushed(now, size, fx),
         }
     }
 }

@@ -13,17 +13,17 @@ pub(crate) enum Change {
     /// Everything up to a message was acknowledged.
     AckAll { sseq: u64, cseq: u64 },
     /// A message reached `max_deliver` and is no longer pending.
-    Exceeded { sseq: u64, count: u64 },
+    MaxDeliverReached { sseq: u64, count: u64 },
     /// A pending message was removed from the stream.
-    Gone { sseq: u64 },
+    Removed { sseq: u64 },
     /// The consumer was reset to start at `next`.
     Reset { next: u64 },
     /// The stream has no messages before `first` any more.
     Purged { first: u64 },
     /// The consumer was handed over to `server`, or to the stream's leader if that is 0. `epoch` counts handovers.
-    Lead { server: u64, epoch: u64 },
+    Handover { server: u64, epoch: u64 },
     /// The stream's leader has accepted report `n` of the serving server.
-    Told { n: u64 },
+    ReportAccepted { n: u64 },
     /// A NAK delays the redelivery of a pending message to `until`: wall clock, nanoseconds since the Unix epoch. 0 ends
     /// the delay, as does the message's next delivery.
     Delay { sseq: u64, until: u64 },
@@ -57,12 +57,12 @@ impl Change {
             Self::Next { sseq } => (2, [sseq, 0, 0]),
             Self::Ack { sseq } => (3, [sseq, 0, 0]),
             Self::AckAll { sseq, cseq } => (4, [sseq, cseq, 0]),
-            Self::Exceeded { sseq, count } => (5, [sseq, count, 0]),
-            Self::Gone { sseq } => (6, [sseq, 0, 0]),
+            Self::MaxDeliverReached { sseq, count } => (5, [sseq, count, 0]),
+            Self::Removed { sseq } => (6, [sseq, 0, 0]),
             Self::Reset { next } => (7, [next, 0, 0]),
             Self::Purged { first } => (8, [first, 0, 0]),
-            Self::Lead { server, epoch } => (9, [server, epoch, 0]),
-            Self::Told { n } => (10, [n, 0, 0]),
+            Self::Handover { server, epoch } => (9, [server, epoch, 0]),
+            Self::ReportAccepted { n } => (10, [n, 0, 0]),
             Self::Delay { sseq, until } => (11, [sseq, until, 0]),
         };
         out.push(op);
@@ -99,12 +99,12 @@ pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change> {
             2 => Change::Next { sseq: a },
             3 => Change::Ack { sseq: a },
             4 => Change::AckAll { sseq: a, cseq: b },
-            5 => Change::Exceeded { sseq: a, count: b },
-            6 => Change::Gone { sseq: a },
+            5 => Change::MaxDeliverReached { sseq: a, count: b },
+            6 => Change::Removed { sseq: a },
             7 => Change::Reset { next: a },
             8 => Change::Purged { first: a },
-            9 => Change::Lead { server: a, epoch: b },
-            10 => Change::Told { n: a },
+            9 => Change::Handover { server: a, epoch: b },
+            10 => Change::ReportAccepted { n: a },
             11 => Change::Delay { sseq: a, until: b },
             _ => return None,
         })
@@ -119,7 +119,7 @@ pub(crate) fn reset(next: u64) -> Vec<u8> {
 }
 
 /// Reads the sequence of a reset that [`reset`] encoded.
-pub(crate) fn reset_in(bytes: &[u8]) -> Option<u64> {
+pub(crate) fn decode_reset(bytes: &[u8]) -> Option<u64> {
     match iterate(bytes).next()? {
         Change::Reset { next } => Some(next),
         _ => None,
@@ -139,12 +139,12 @@ mod tests {
             n().prop_map(|sseq| Change::Next { sseq }),
             n().prop_map(|sseq| Change::Ack { sseq }),
             (n(), n()).prop_map(|(sseq, cseq)| Change::AckAll { sseq, cseq }),
-            (n(), n()).prop_map(|(sseq, count)| Change::Exceeded { sseq, count }),
-            n().prop_map(|sseq| Change::Gone { sseq }),
+            (n(), n()).prop_map(|(sseq, count)| Change::MaxDeliverReached { sseq, count }),
+            n().prop_map(|sseq| Change::Removed { sseq }),
             n().prop_map(|next| Change::Reset { next }),
             n().prop_map(|first| Change::Purged { first }),
-            (n(), n()).prop_map(|(server, epoch)| Change::Lead { server, epoch }),
-            n().prop_map(|n| Change::Told { n }),
+            (n(), n()).prop_map(|(server, epoch)| Change::Handover { server, epoch }),
+            n().prop_map(|n| Change::ReportAccepted { n }),
             (n(), n()).prop_map(|(sseq, until)| Change::Delay { sseq, until }),
         ]
     }
@@ -160,7 +160,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             prop_assert!(iterate(&bytes).count() <= bytes.len());
         }
     }

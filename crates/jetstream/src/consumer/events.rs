@@ -5,7 +5,7 @@ use natterjack_store::{MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
 use super::Consumers;
-use super::ack::Acked;
+use super::ack::AckEffects;
 use crate::clock::Now;
 use crate::effect::Effects;
 
@@ -14,16 +14,16 @@ impl Consumers {
     pub fn on_stored(&mut self, seq: Seq, subject: &[u8]) {
         let (slots, runnable) = (&mut self.slots, &mut self.runnable);
         #[cfg(test)]
-        let looks = &mut self.looks;
+        let visits = &mut self.visits;
         let mut wake = |id: u32| {
             #[cfg(test)]
             {
-                *looks += 1;
+                *visits += 1;
             }
             let slot = slots.get_mut(id as usize).and_then(Option::as_deref_mut);
             let Some(consumer) = slot else { return };
             // A consumer that starts at a later sequence ignores this message.
-            if seq.0 < consumer.cursor() || consumer.away {
+            if seq.0 < consumer.cursor() || consumer.is_remote {
                 return;
             }
             consumer.num_pending += 1;
@@ -42,26 +42,26 @@ impl Consumers {
         if self.is_empty() {
             return;
         }
-        let mut concerned = self.unfiltered.clone();
-        self.filtered.for_each_match(subject, |id| concerned.push(id));
-        for id in std::mem::take(&mut self.strayed) {
+        let mut affected = self.unfiltered.clone();
+        self.filtered.for_each_match(subject, |id| affected.push(id));
+        for id in std::mem::take(&mut self.stale_pending) {
             let Some(consumer) = self.get(id) else { continue };
-            let waits = !consumer.state.pending.is_empty() || !consumer.state.redelivered.is_empty();
-            if waits && !consumer.filters.matches(subject) {
-                concerned.push(id);
+            let has_pending = !consumer.state.pending.is_empty() || !consumer.state.redelivered.is_empty();
+            if has_pending && !consumer.filters.matches(subject) {
+                affected.push(id);
             }
-            if waits {
-                self.strayed.insert(id);
+            if has_pending {
+                self.stale_pending.insert(id);
             }
         }
-        for id in concerned {
+        for id in affected {
             #[cfg(test)]
             {
-                self.looks += 1;
+                self.visits += 1;
             }
-            if let Some(consumer) = self.here_mut(id) {
+            if let Some(consumer) = self.local_mut(id) {
                 consumer.on_removed(now, seq.0, subject, quiet, fx);
-                self.touch(id, now);
+                self.reschedule(id, now);
             }
         }
     }
@@ -69,58 +69,59 @@ impl Consumers {
     /// Handles a purge of the subjects that match `purged`, or of the whole stream.
     pub fn on_purged(&mut self, purged: Option<&Filter>, store: &mut dyn MsgStore, now: Now) {
         let state = store.state();
-        let left = purged.map(|filter| {
+        let first_remaining = purged.map(|filter| {
             let only = FilterSet::new(vec![filter.clone()]);
             let next = store.next(&only, state.first_seq);
             next.map_or(state.last_seq.0 + 1, |m| m.seq().0)
         });
         let ids: Vec<u32> = self.ids().collect();
         for id in ids {
-            let Some(consumer) = self.here_mut(id) else {
+            let Some(consumer) = self.local_mut(id) else {
                 continue;
             };
-            match (purged, left) {
-                (Some(purged), Some(left)) if consumer.wants_only(purged) => {
-                    consumer.pass_over_own(left, now)
+            match (purged, first_remaining) {
+                (Some(purged), Some(first_remaining)) if consumer.filters_within(purged) => {
+                    consumer.skip_to_keeping_pending(first_remaining, now)
                 }
                 // A consumer whose filter only overlaps with the purged subjects keeps its position, as on nats-server.
-                (Some(purged), _) if !consumer.wants_all_of(purged) => {}
-                _ => consumer.pass_over(state.first_seq.0, now),
+                (Some(purged), _) if !consumer.filters_cover(purged) => {}
+                _ => consumer.skip_to(state.first_seq.0, now),
             }
             consumer.recount(store);
             consumer.runnable = true;
-            self.touch(id, now);
+            self.reschedule(id, now);
         }
     }
 
     /// Handles a rollup of `subject`, or of the whole stream, by message `seq`. `first` is the stream's new first
     /// sequence.
     pub fn on_rolled_up(&mut self, seq: Seq, subject: Option<&[u8]>, first: Seq, now: Now) {
-        let mut concerned = self.unfiltered.clone();
+        let mut affected = self.unfiltered.clone();
         match subject {
-            Some(subject) => self.filtered.for_each_match(subject, |id| concerned.push(id)),
-            None => concerned = self.ids().collect(),
+            Some(subject) => self.filtered.for_each_match(subject, |id| affected.push(id)),
+            None => affected = self.ids().collect(),
         }
-        for id in concerned {
-            let Some(consumer) = self.here_mut(id) else {
+        for id in affected {
+            let Some(consumer) = self.local_mut(id) else {
                 continue;
             };
-            let own = subject.is_some_and(|s| consumer.filters.filters().iter().all(|f| f.as_bytes() == s));
-            let whole = own && !consumer.filters.is_all();
-            let from = if whole { seq.0 } else { first.0 };
+            let is_only_filter =
+                subject.is_some_and(|s| consumer.filters.filters().iter().all(|f| f.as_bytes() == s));
+            let covers_all_filters = is_only_filter && !consumer.filters.is_all();
+            let from = if covers_all_filters { seq.0 } else { first.0 };
             if from > consumer.state.floor.stream + 1 {
-                consumer.pass_over_own(from, now);
-                self.touch(id, now);
+                consumer.skip_to_keeping_pending(from, now);
+                self.reschedule(id, now);
             }
         }
     }
 
     /// Handles a pull request.
     pub fn on_pull(&mut self, id: u32, now: Now, reply: &[u8], body: &[u8], fx: &mut dyn Effects) {
-        if let Some(consumer) = self.here_mut(id) {
+        if let Some(consumer) = self.local_mut(id) {
             consumer.on_pull(now, reply, body, fx);
         }
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Handles an acknowledgement, if the consumer is served here.
@@ -132,37 +133,37 @@ impl Consumers {
         body: &[u8],
         reply: Option<&[u8]>,
         fx: &mut dyn Effects,
-    ) -> Acked {
+    ) -> AckEffects {
         let outcome = self
-            .here_mut(id)
+            .local_mut(id)
             .map(|c| c.on_ack(now, ack, body, reply, fx))
             .unwrap_or_default();
-        self.touch(id, now);
+        self.reschedule(id, now);
         outcome
     }
 
     /// Handles a client's reply to a flow control request.
     pub fn on_flow_reply(&mut self, id: u32, subject: &[u8], now: Now) {
-        if let Some(consumer) = self.here_mut(id) {
+        if let Some(consumer) = self.local_mut(id) {
             consumer.on_flow_reply(subject);
         }
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Drops pull requests whose reply subject has no interest.
-    pub fn drop_deaf(&mut self, id: u32, now: Now, fx: &dyn Effects) {
-        if let Some(consumer) = self.here_mut(id) {
-            consumer.drop_deaf(now, fx);
+    pub fn drop_pulls_without_interest(&mut self, id: u32, now: Now, fx: &dyn Effects) {
+        if let Some(consumer) = self.local_mut(id) {
+            consumer.drop_pulls_without_interest(now, fx);
         }
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Handles a change of interest in a push consumer's deliver subject.
-    pub fn on_interest(&mut self, id: u32, now: Now, has: bool) {
-        if let Some(consumer) = self.here_mut(id) {
-            consumer.on_interest(now, has);
+    pub fn on_interest(&mut self, id: u32, now: Now, has_interest: bool) {
+        if let Some(consumer) = self.local_mut(id) {
+            consumer.on_interest(now, has_interest);
         }
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Whether any consumer wants messages on `subject`.
@@ -174,9 +175,9 @@ impl Consumers {
 
     /// Whether any consumer still needs message `seq` on `subject`.
     pub fn needed(&mut self, seq: u64, subject: &[u8]) -> bool {
-        let mut concerned = self.unfiltered.clone();
-        self.filtered.for_each_match(subject, |id| concerned.push(id));
-        concerned
+        let mut affected = self.unfiltered.clone();
+        self.filtered.for_each_match(subject, |id| affected.push(id));
+        affected
             .iter()
             .any(|id| self.get(*id).is_some_and(|c| c.needs(seq, subject)))
     }

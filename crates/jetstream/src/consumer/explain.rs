@@ -9,7 +9,7 @@ use super::machine::{Consumer, wall_ns};
 use crate::clock::Now;
 
 /// How long a rejected pull request is reported as a reason, nanoseconds.
-const REFUSED_NS: u64 = 60_000_000_000;
+const REFUSAL_SHOWN_NS: u64 = 60_000_000_000;
 
 /// A reason why a consumer delivers nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Reason {
 }
 
 /// Formats a count with its noun, such as "1 message" or "2 messages".
-fn number(count: usize, one: &str) -> String {
+fn pluralize(count: usize, one: &str) -> String {
     format!("{count} {one}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -63,8 +63,8 @@ impl Consumer {
         if let Some(message) = listed {
             return Some(message.ts_ns());
         }
-        let message = store.next(&self.filters, Seq(self.looked_to()))?;
-        self.nothing_before = message.seq().0;
+        let message = store.next(&self.filters, Seq(self.scan_start()))?;
+        self.no_match_before = message.seq().0;
         Some(message.ts_ns())
     }
 
@@ -84,7 +84,7 @@ impl Consumer {
             self.at_limit(),
             self.held_back(now),
             self.delayed(now),
-            self.given_up(),
+            self.max_deliver_reached(),
             self.without_message(),
         ];
         reasons.into_iter().flatten().collect()
@@ -119,8 +119,8 @@ impl Consumer {
             .filter(|request| !request.is_expired(now))
             .count();
         if waiting == 0
-            && let Some((line, at)) = &self.refused
-            && now.mono_ns.saturating_sub(*at) < REFUSED_NS
+            && let Some((line, at)) = &self.last_refusal
+            && now.mono_ns.saturating_sub(*at) < REFUSAL_SHOWN_NS
         {
             return Some(Reason {
                 name: "request_refused",
@@ -142,7 +142,7 @@ impl Consumer {
             text: format!(
                 "the pinned client {} is not pulling, while other clients have {} waiting",
                 self.pin.id(),
-                number(waiting, "request")
+                pluralize(waiting, "request")
             ),
             advice: "wait until the pin expires, or remove it with `consumer unpin`",
         })
@@ -185,14 +185,14 @@ impl Consumer {
             name: "delayed",
             text: format!(
                 "the redelivery of {} is delayed, the first by {first}",
-                number(left().count(), "message")
+                pluralize(left().count(), "message")
             ),
             advice: "wait, or use a shorter NAK delay in the client",
         })
     }
 
     /// Messages have reached `max_deliver`, and no others are left.
-    fn given_up(&self) -> Option<Reason> {
+    fn max_deliver_reached(&self) -> Option<Reason> {
         if !self.is_done() {
             return None;
         }
@@ -204,7 +204,7 @@ impl Consumer {
             name: "max_deliver",
             text: format!(
                 "{} reached max_deliver without an acknowledgement",
-                number(count, "message")
+                pluralize(count, "message")
             ),
             advice: "check why the client does not acknowledge; reset the consumer to deliver them again",
         })
@@ -216,7 +216,7 @@ impl Consumer {
             name: "max_ack_pending",
             text: format!(
                 "it waits for the acknowledgement of {}, as many as max_ack_pending allows",
-                number(self.state.pending.len(), "message")
+                pluralize(self.state.pending.len(), "message")
             ),
             advice: "acknowledge them, or raise the limit",
         })

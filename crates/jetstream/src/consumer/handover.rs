@@ -14,14 +14,14 @@
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 
 use super::checkpoint::{put, put_bytes, take, take_bytes};
-use super::pull::{Waiting, status};
-use super::{Consumers, MOVED};
+use super::pull::{WaitingPull, send_status};
+use super::{Consumers, LEADERSHIP_CHANGE};
 use crate::clock::Now;
 use crate::effect::Effects;
 
 /// The waiting pull requests of one consumer, detached from the server that received them.
 #[derive(Debug, Clone, Default)]
-pub struct WaitingPulls(pub(super) Vec<Waiting>);
+pub struct WaitingPulls(pub(super) Vec<WaitingPull>);
 
 impl WaitingPulls {
     /// Encodes the requests for another server. Times are relative to `now`, since monotonic clocks differ.
@@ -32,8 +32,8 @@ impl WaitingPulls {
             put_bytes(&mut out, &pull.reply);
             put_bytes(&mut out, pull.id.as_bytes());
             let numbers = [
-                pull.left,
-                pull.unnamed,
+                pull.remaining,
+                pull.implicit_batch,
                 pull.bytes,
                 u64::from(pull.bytes_limited),
                 pull.expires.map_or(0, |at| at.saturating_sub(now.mono_ns).max(1)),
@@ -59,11 +59,11 @@ impl WaitingPulls {
         let (bytes, mut pulls) = (&mut bytes, Vec::new());
         let after = |delay: u64| now.mono_ns.saturating_add(delay);
         while !bytes.is_empty() {
-            pulls.push(Waiting {
+            pulls.push(WaitingPull {
                 reply: take_bytes(bytes)?.to_vec(),
                 id: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
-                left: take(bytes).filter(|left| *left > 0)?,
-                unnamed: take(bytes)?,
+                remaining: take(bytes).filter(|left| *left > 0)?,
+                implicit_batch: take(bytes)?,
                 bytes: take(bytes)?,
                 bytes_limited: take(bytes)? != 0,
                 expires: Some(take(bytes)?).filter(|delay| *delay > 0).map(after),
@@ -94,21 +94,21 @@ impl WaitingPulls {
         self.end_with_timeouts(fx, |pull| pull.heartbeat > 0);
     }
 
-    fn end_with_timeouts(mut self, fx: &mut dyn Effects, gets_408: impl Fn(&Waiting) -> bool) {
+    fn end_with_timeouts(mut self, fx: &mut dyn Effects, gets_408: impl Fn(&WaitingPull) -> bool) {
         self.0.sort_by(|a, b| a.reply.cmp(&b.reply));
         self.0.dedup_by(|next, first| {
             let is_same = next.reply == first.reply;
             if is_same {
-                first.left = first.left.saturating_add(next.left);
+                first.remaining = first.remaining.saturating_add(next.remaining);
                 first.bytes = first.bytes.saturating_add(next.bytes);
             }
             is_same
         });
         for pull in self.0 {
-            status(fx, &pull.reply, MOVED, &pull.rest());
+            send_status(fx, &pull.reply, LEADERSHIP_CHANGE, &pull.pending_headers());
             if gets_408(&pull) {
                 let nothing = "Nats-Pending-Messages: 0\r\nNats-Pending-Bytes: 0\r\n";
-                status(fx, &pull.reply, "408 Request Timeout", nothing);
+                send_status(fx, &pull.reply, "408 Request Timeout", nothing);
             }
         }
     }
@@ -118,7 +118,7 @@ impl Consumers {
     /// Copies the waiting requests of a consumer; `None` unless it is served here.
     #[must_use]
     pub fn waiting_pulls(&self, id: u32) -> Option<WaitingPulls> {
-        let consumer = self.get(id).filter(|consumer| !consumer.away)?;
+        let consumer = self.get(id).filter(|consumer| !consumer.is_remote)?;
         Some(WaitingPulls(consumer.waiting.iter().cloned().collect()))
     }
 
@@ -147,18 +147,19 @@ impl Consumers {
     ///   So it gets a message instead of the 408, and pulls after that.
     #[doc(hidden)]
     pub fn recover_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now, fx: &mut dyn Effects) {
-        let is_single = |pull: &Waiting| pull.left == 1 && pull.delivered == 0 && pull.heartbeat == 0;
-        let continues = |pull: &Waiting| is_single(pull) && self.may_repeat_pull(id, &pull.reply);
+        let is_single =
+            |pull: &WaitingPull| pull.remaining == 1 && pull.delivered == 0 && pull.heartbeat == 0;
+        let continues = |pull: &WaitingPull| is_single(pull) && self.may_repeat_pull(id, &pull.reply);
         let (mut continued, ended): (Vec<_>, Vec<_>) = pulls.0.into_iter().partition(continues);
         let is_ordered = self.config(id).is_some_and(|config| {
             config.ack_policy == AckPolicy::None && config.durable_name.is_empty() && config.num_replicas == 1
         });
-        let gets_message = |pull: &Waiting| is_ordered && pull.heartbeat > 0;
+        let gets_message = |pull: &WaitingPull| is_ordered && pull.heartbeat > 0;
         // An ordered consumer has one client. `implicit_batch` keeps that message out of later statuses.
         let last = ended.iter().rfind(|pull| gets_message(pull)).cloned();
-        continued.extend(last.map(|pull| Waiting {
-            left: 1,
-            unnamed: 1,
+        continued.extend(last.map(|pull| WaitingPull {
+            remaining: 1,
+            implicit_batch: 1,
             bytes: 0,
             bytes_limited: false,
             ..pull
@@ -169,31 +170,33 @@ impl Consumers {
 
     /// Continues the requests of the consumer's previous server, ahead of newer ones of the same priority.
     pub fn adopt_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now) {
-        let Some(consumer) = self.here_mut(id) else { return };
+        let Some(consumer) = self.local_mut(id) else {
+            return;
+        };
         for pull in pulls.0.into_iter().rev() {
             consumer.waiting.push_front(pull);
         }
         consumer.sort_pulls();
         consumer.idle_since = Some(now.mono_ns);
         consumer.runnable = true;
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     /// Pauses a consumer's deliveries until `until_ns`, monotonic, and marks its unlogged changes as urgent.
     pub fn pause_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
-        if let Some(consumer) = self.here_mut(id) {
+        if let Some(consumer) = self.local_mut(id) {
             consumer.hold_until = consumer.hold_until.max(until_ns);
             consumer.urgent |= !consumer.deltas.is_empty();
-            self.touch(id, now);
+            self.reschedule(id, now);
         }
     }
 
     /// Ends the pause of a consumer that [`Self::pause_deliveries`] began with the same `until_ns`.
     pub fn resume_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
-        if let Some(consumer) = self.here_mut(id).filter(|c| c.hold_until == until_ns) {
+        if let Some(consumer) = self.local_mut(id).filter(|c| c.hold_until == until_ns) {
             consumer.hold_until = 0;
             consumer.runnable = true;
-            self.touch(id, now);
+            self.reschedule(id, now);
         }
     }
 }

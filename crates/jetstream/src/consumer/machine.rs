@@ -11,9 +11,9 @@ use natterjack_subject::{Filter, FilterSet};
 
 use super::config::{filters, sample_percent};
 use super::delta::Change;
-use super::pull::Waiting;
-use super::push::Flow;
-use super::start::LastList;
+use super::pull::WaitingPull;
+use super::push::FlowControl;
+use super::start::LastPerSubject;
 use super::state::State;
 use crate::clock::Now;
 use crate::stream::is_stored;
@@ -60,25 +60,25 @@ pub struct Consumer {
     pub(crate) created: GoTime,
     pub(crate) filters: FilterSet,
     pub(crate) state: State,
-    pub(crate) last_list: LastList,
+    pub(crate) last_list: LastPerSubject,
     /// Messages that a mirror or source skipped when it reconnected, without confirming that its copies are durable.
     /// They count as acknowledged at its next flow control reply.
-    pub(crate) taken: Vec<u64>,
+    pub(crate) unconfirmed_copies: Vec<u64>,
     pub(crate) names: Arc<Names>,
     /// Prefix of its ack subjects.
     pub(crate) ack_prefix: Vec<u8>,
     /// Offset of `<stream>.<consumer>` in `ack_prefix`.
-    pub(crate) path_at: usize,
+    pub(crate) subject_suffix_at: usize,
     pub(crate) num_pending: u64,
     /// Messages to redeliver, in the order they were queued.
     pub(crate) redeliver: VecDeque<u64>,
     pub(crate) redeliver_set: BTreeSet<u64>,
-    pub(crate) waiting: VecDeque<Waiting>,
-    pub(crate) flow: Flow,
+    pub(crate) waiting: VecDeque<WaitingPull>,
+    pub(crate) flow: FlowControl,
     /// When this server started to serve the consumer.
-    pub(crate) since: GoTime,
+    pub(crate) served_since: GoTime,
     /// Whether another server serves the consumer; this one only applies that server's reports.
-    pub(crate) away: bool,
+    pub(crate) is_remote: bool,
     /// Whether the consumer has several replicas, as of its last run.
     pub(crate) is_replicated: bool,
     /// Push: whether the deliver subject has interest.
@@ -94,11 +94,11 @@ pub struct Consumer {
     /// replicas.
     pub(crate) repair_until: Option<u64>,
     /// No message between the cursor and this sequence matches the filters. Avoids a rescan.
-    pub(crate) nothing_before: u64,
+    pub(crate) no_match_before: u64,
     /// Time at which the bytes sent so far would have left at exactly the rate limit, monotonic.
-    pub(crate) rate_mark: u64,
+    pub(crate) rate_limited_until: u64,
     /// Whether `rate_limited_until` already includes the message that waits for the rate limit.
-    pub(crate) rate_paid: bool,
+    pub(crate) is_rate_charged: bool,
     /// Replay at original speed: whether it is active, the timestamp of the last message, and the sequence where it
     /// ends.
     pub(crate) replaying: bool,
@@ -107,9 +107,9 @@ pub struct Consumer {
     /// The `num_pending` of a message that replay or the rate limit delays, frozen when it started to wait.
     pub(crate) held_pending: Option<u64>,
     /// When pull requests without interest were last dropped, monotonic.
-    pub(crate) looked_for_deaf: u64,
+    pub(crate) last_interest_check: u64,
     /// Status that ended the last pull request before it got a message, and when, monotonic.
-    pub(crate) refused: Option<(String, u64)>,
+    pub(crate) last_refusal: Option<(String, u64)>,
     pub(crate) sample: u8,
     pub(crate) pin: super::priority::Pin,
     pub(crate) deltas: Vec<u8>,
@@ -120,24 +120,24 @@ pub struct Consumer {
     /// Whether the consumer is in `Consumers::runnable`.
     pub(crate) queued: bool,
     /// Whether the consumer is in `Consumers::dirty`.
-    pub(crate) listed: bool,
+    pub(crate) is_dirty: bool,
     /// How much of `deltas` is included in `Consumers::changed_bytes`.
     pub(crate) counted_bytes: usize,
     /// Lower bound for the expiry of the next ack wait, monotonic.
     pub(crate) next_due: u64,
     /// Key of this consumer in the ordered set of deadlines.
-    pub(crate) registered: Option<u64>,
+    pub(crate) registered_deadline: Option<u64>,
 }
 
 /// Arguments for [`Consumer::new`].
 #[derive(Debug, Clone)]
-pub(crate) struct Parts {
+pub(crate) struct ConsumerParts {
     pub(crate) id: u32,
     pub(crate) name: String,
     pub(crate) config: ConsumerConfig,
     pub(crate) created: GoTime,
     pub(crate) state: State,
-    pub(crate) last_list: LastList,
+    pub(crate) last_list: LastPerSubject,
     pub(crate) replay_end: u64,
 }
 
@@ -168,29 +168,29 @@ pub(crate) fn filter_set(config: &ConsumerConfig) -> FilterSet {
 }
 
 impl Consumer {
-    pub(crate) fn new(parts: Parts, names: &Arc<Names>, store: &mut dyn MsgStore, now: Now) -> Self {
+    pub(crate) fn new(parts: ConsumerParts, names: &Arc<Names>, store: &mut dyn MsgStore, now: Now) -> Self {
         let config = parts.config;
-        let (ack_prefix, path_at) = names.ack_prefix(&parts.name);
+        let (ack_prefix, subject_suffix_at) = names.ack_prefix(&parts.name);
         let mut consumer = Self {
             id: parts.id,
             name: parts.name,
             filters: filter_set(&config),
             sample: sample_percent(&config.sample_freq).unwrap_or(0),
             paused_until: config.pause_until.filter(|t| t.0 > now.wall_ns),
-            flow: Flow::new(&config),
+            flow: FlowControl::new(&config),
             created: parts.created,
             state: parts.state,
             last_list: parts.last_list,
-            taken: Vec::new(),
+            unconfirmed_copies: Vec::new(),
             names: Arc::clone(names),
             ack_prefix,
-            path_at,
+            subject_suffix_at,
             num_pending: 0,
             redeliver: VecDeque::new(),
             redeliver_set: BTreeSet::new(),
             waiting: VecDeque::new(),
-            since: GoTime(now.wall_ns),
-            away: false,
+            served_since: GoTime(now.wall_ns),
+            is_remote: false,
             is_replicated: false,
             active: false,
             idle_since: Some(now.mono_ns),
@@ -198,28 +198,28 @@ impl Consumer {
             last_acked_wall: None,
             hold_until: 0,
             repair_until: None,
-            rate_mark: 0,
-            rate_paid: false,
-            nothing_before: 0,
+            rate_limited_until: 0,
+            is_rate_charged: false,
+            no_match_before: 0,
             replaying: config.replay_policy == ReplayPolicy::Original,
             replay_from: None,
             replay_end: parts.replay_end,
             held_pending: None,
-            looked_for_deaf: now.mono_ns,
-            refused: None,
+            last_interest_check: now.mono_ns,
+            last_refusal: None,
             pin: super::priority::Pin::default(),
             deltas: Vec::new(),
             urgent: false,
             runnable: false,
             queued: false,
-            listed: false,
+            is_dirty: false,
             counted_bytes: 0,
             next_due: 0,
-            registered: None,
+            registered_deadline: None,
             config,
         };
         consumer.recount(store);
-        consumer.rearm(now);
+        consumer.restart_ack_waits(now);
         consumer
     }
 
@@ -249,26 +249,26 @@ impl Consumer {
     }
 
     /// Sequence at which the next scan starts, after the messages that are known not to match.
-    pub(crate) fn looked_to(&self) -> u64 {
-        self.cursor().max(self.nothing_before)
+    pub(crate) fn scan_start(&self) -> u64 {
+        self.cursor().max(self.no_match_before)
     }
 
     /// Recounts the pending messages.
     pub(crate) fn recount(&mut self, store: &mut dyn MsgStore) {
-        self.nothing_before = 0;
+        self.no_match_before = 0;
         let from = Seq(self.cursor());
-        let behind = store.num_pending(&self.filters, from, false).count;
+        let after_cursor = store.num_pending(&self.filters, from, false).count;
         let listed = self
             .last_list
             .seqs
             .iter()
             .filter(|s| **s < from.0 && is_stored(store, Seq(**s)))
             .count();
-        self.num_pending = behind + listed as u64;
+        self.num_pending = after_cursor + listed as u64;
     }
 
     /// Applies new filters to the list of `last_per_subject`.
-    pub(crate) fn refiltered(&mut self, store: &mut dyn MsgStore) {
+    pub(crate) fn apply_new_filters(&mut self, store: &mut dyn MsgStore) {
         let filters = &self.filters;
         let wanted = |s: &u64| match store.load(Seq(*s)) {
             Ok(message) => filters.matches(message.subject()),
@@ -280,24 +280,24 @@ impl Consumer {
 
     /// After a restart, drops pending messages that were removed from the stream. Returns whether a remaining one no
     /// longer matches the filters.
-    pub(crate) fn forget_gone(&mut self, store: &dyn MsgStore) -> bool {
+    pub(crate) fn drop_removed_messages(&mut self, store: &dyn MsgStore) -> bool {
         let pending = self.state.pending.iter().map(|p| p.sseq);
         let known: BTreeSet<u64> = pending.chain(self.state.redelivered.keys().copied()).collect();
-        let mut strayed = false;
+        let mut has_stale_pending = false;
         for sseq in known {
             match store.load(Seq(sseq)) {
-                Ok(message) => strayed |= !self.filters.matches(message.subject()),
+                Ok(message) => has_stale_pending |= !self.filters.matches(message.subject()),
                 Err(LoadError::Lost) => {}
-                Err(_) => self.change(Change::Gone { sseq }),
+                Err(_) => self.change(Change::Removed { sseq }),
             }
         }
         self.last_list.seqs.retain(|s| is_stored(store, Seq(*s)));
-        strayed
+        has_stale_pending
     }
 
     /// After a restart or a change of leader, gives each pending message its full ack wait again, or the rest of its
     /// NAK's delay.
-    pub(crate) fn rearm(&mut self, now: Now) {
+    pub(crate) fn restart_ack_waits(&mut self, now: Now) {
         let wait = self.ack_wait_ns(1);
         self.next_due = u64::MAX;
         for pending in self.state.pending.iter_mut() {
@@ -321,10 +321,10 @@ impl Consumer {
         if !self.filters.matches(subject) {
             return false;
         }
-        let coming = seq >= self.cursor() || self.last_list.seqs.binary_search(&seq).is_ok();
+        let is_undelivered = seq >= self.cursor() || self.last_list.seqs.binary_search(&seq).is_ok();
         // A message at `max_deliver` is kept until it is acknowledged.
-        let held = self.state.pending.contains(seq) || self.state.redelivered.contains_key(&seq);
-        coming || (self.acks() && held)
+        let is_unacked = self.state.pending.contains(seq) || self.state.redelivered.contains_key(&seq);
+        is_undelivered || (self.acks() && is_unacked)
     }
 
     pub(crate) fn is_paused(&self, now: Now) -> bool {

@@ -3,7 +3,7 @@
 
 mod ack;
 mod admin;
-mod advise;
+mod advisories;
 mod applied;
 mod checkpoint;
 pub mod config;
@@ -11,38 +11,38 @@ mod deliver;
 mod delta;
 mod events;
 mod explain;
-mod grouped;
 mod handover;
-mod lead;
+mod import_export;
+mod info;
 mod machine;
+mod own_group;
+mod owner;
 mod pending;
 mod priority;
 mod pull;
 mod push;
-mod rounds;
-mod shown;
+mod scheduler;
 mod start;
 mod state;
-mod stored;
-mod tick;
+mod timers;
 
+pub(crate) use ack::AckEffects;
 pub use ack::AckOutcome;
-pub(crate) use ack::Acked;
-pub(crate) use admin::fit_replicas;
+pub(crate) use admin::clamp_replicas;
 pub use admin::replicas;
-pub(crate) use applied::Applied;
+pub(crate) use applied::AppliedConsumers;
 pub(crate) use checkpoint::{put, put_bytes, take, take_bytes};
-pub use config::{Limits, Surroundings, check_group_name};
-pub(crate) use delta::{reset as reset_change, reset_in};
+pub use config::{CheckContext, Limits, check_group_name};
+pub(crate) use delta::{decode_reset, reset as reset_change};
 pub use explain::Reason;
-pub use grouped::{ConsumerGroup, FOUNDED};
-pub(crate) use grouped::{GroupChange, OWN_GROUP, Progress, Step, Summary, own_replicas};
 pub use handover::WaitingPulls;
-pub(crate) use lead::{ConsumerReport, Lead, MOVED};
 pub(crate) use machine::filter_set;
 pub use machine::{Consumer, Names};
+pub use own_group::{ConsumerGroup, INITIAL_LOG_ID};
+pub(crate) use own_group::{GroupChange, GroupState, GroupStep, OWN_GROUP, Summary, own_group_size};
+pub(crate) use owner::{ConsumerReport, LEADERSHIP_CHANGE, Owner};
 pub(crate) use start::starting_point;
-pub use state::{Pair, State};
+pub use state::{SequencePair, State};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -57,7 +57,10 @@ use crate::clock::Now;
 use crate::effect::Effects;
 use checkpoint::{decode_list, decode_tail, encode_list};
 use deliver::Scratch;
-use machine::Parts;
+use machine::ConsumerParts;
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{FOUNDED, How, Pair, Surroundings};
 
 /// All consumers of one stream.
 #[derive(Debug, Default)]
@@ -72,7 +75,7 @@ pub struct Consumers {
     /// Consumers without filters.
     unfiltered: Vec<u32>,
     /// Consumers whose pending messages may no longer match their filters, after a filter update.
-    strayed: BTreeSet<u32>,
+    stale_pending: BTreeSet<u32>,
     deadlines: BTreeSet<(u64, u32)>,
     runnable: VecDeque<u32>,
     dirty: Vec<u32>,
@@ -92,7 +95,7 @@ pub struct Consumers {
     me: u64,
     /// Number of consumer visits, which tests use to bound the work per message.
     #[cfg(test)]
-    pub(crate) looks: u64,
+    pub(crate) visits: u64,
 }
 
 /// A consumer that was created, updated or deleted.
@@ -103,12 +106,12 @@ pub struct Changed {
     /// Consumer name.
     pub name: String,
     /// The kind of change.
-    pub how: How,
+    pub how: ChangeKind,
 }
 
 /// How a consumer changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum How {
+pub enum ChangeKind {
     /// The consumer was created.
     Created,
     /// The consumer was updated.
@@ -158,15 +161,15 @@ impl Consumers {
 
     /// Number of consumers that the API lists. Those of mirrors and sources are hidden.
     #[must_use]
-    pub fn shown(&self) -> usize {
+    pub fn listed_count(&self) -> usize {
         self.by_name.len() - self.hidden
     }
 
     /// Names and ids of listed consumers, by name.
     pub fn list(&self) -> impl Iterator<Item = (&str, u32)> {
-        let shown = |id: u32| self.config(id).is_some_and(|config| !config.direct);
+        let is_listed = |id: u32| self.config(id).is_some_and(|config| !config.direct);
         let all = self.by_name.iter().map(|(name, id)| (name.as_str(), *id));
-        all.filter(move |(_, id)| shown(*id))
+        all.filter(move |(_, id)| is_listed(*id))
     }
 
     /// Whether the stream has no consumers.
@@ -176,9 +179,9 @@ impl Consumers {
     }
 
     /// Ids of the consumers with `mem_storage`.
-    pub(crate) fn volatile(&self) -> Vec<u32> {
-        let is_volatile = |id: &u32| self.config(*id).is_some_and(|c| c.mem_storage);
-        self.ids().filter(is_volatile).collect()
+    pub(crate) fn memory_consumers(&self) -> Vec<u32> {
+        let is_in_memory = |id: &u32| self.config(*id).is_some_and(|c| c.mem_storage);
+        self.ids().filter(is_in_memory).collect()
     }
 
     /// Returns the id of the consumer called `name`.
@@ -204,8 +207,8 @@ impl Consumers {
     }
 
     /// Returns the consumer if this server serves it.
-    fn here_mut(&mut self, id: u32) -> Option<&mut Consumer> {
-        self.get_mut(id).filter(|consumer| !consumer.away)
+    fn local_mut(&mut self, id: u32) -> Option<&mut Consumer> {
+        self.get_mut(id).filter(|consumer| !consumer.is_remote)
     }
 
     pub(crate) fn get_mut(&mut self, id: u32) -> Option<&mut Consumer> {
@@ -260,7 +263,7 @@ impl Consumers {
         let mut state = State::decode(&mut bytes).unwrap_or_else(|| State::starting_at(1));
         let (last_list, replay_end) = decode_list(&mut bytes).unwrap_or_default();
         decode_tail(&mut bytes, &mut state);
-        let parts = Parts {
+        let parts = ConsumerParts {
             id: created.id,
             name: created.name.clone(),
             config: created.config.clone(),
@@ -270,13 +273,13 @@ impl Consumers {
             replay_end,
         };
         self.next_id = self.next_id.max(created.id + 1);
-        self.note(created.id, &created.name, How::Created);
+        self.record_changed(created.id, &created.name, ChangeKind::Created);
         let mut consumer = Consumer::new(parts, &self.names, store, now);
-        consumer.away = consumer.state.lead.is_elsewhere(self.me);
+        consumer.is_remote = consumer.state.owner.is_remote(self.me);
         self.add(consumer, now);
     }
 
-    fn note(&mut self, id: u32, name: &str, how: How) {
+    fn record_changed(&mut self, id: u32, name: &str, how: ChangeKind) {
         let name = name.to_owned();
         self.changed.push(Changed { id, name, how });
     }
@@ -296,7 +299,7 @@ impl Consumers {
         self.hidden += usize::from(consumer.config.direct);
         self.index(&consumer);
         self.slots[at] = Some(Box::new(consumer));
-        self.touch(id, now);
+        self.reschedule(id, now);
     }
 
     fn index(&mut self, consumer: &Consumer) {
@@ -353,38 +356,38 @@ impl Consumers {
                 .into_iter()
                 .for_each(|sseq| consumer.queue_redelivery(sseq));
         }
-        consumer.rewait(config);
+        consumer.replace_config(config);
         consumer.runnable = true;
         if refiltered {
-            consumer.refiltered(store);
-            self.strayed.insert(id);
+            consumer.apply_new_filters(store);
+            self.stale_pending.insert(id);
         }
         let at = usize::try_from(id).unwrap_or(usize::MAX);
         if let Some(consumer) = self.slots[at].take() {
             self.index(&consumer);
-            self.note(id, &consumer.name, How::Updated);
+            self.record_changed(id, &consumer.name, ChangeKind::Updated);
             self.slots[at] = Some(consumer);
         }
         self.advise_paused(id, now, fx);
-        self.touch(id, now);
+        self.reschedule(id, now);
         refiltered
     }
 
     /// Deletes a consumer and ends its pull requests with the status `line`.
     pub fn apply_delete(&mut self, id: u32, line: &str, fx: &mut dyn Effects) -> Option<String> {
         self.unindex(id);
-        self.strayed.remove(&id);
+        self.stale_pending.remove(&id);
         let at = usize::try_from(id).ok()?;
         let mut consumer = self.slots.get_mut(at)?.take()?;
         consumer.end_all(line, false, fx);
         self.by_name.remove(&consumer.name);
         self.hidden -= usize::from(consumer.config.direct);
-        if let Some(deadline) = consumer.registered {
+        if let Some(deadline) = consumer.registered_deadline {
             self.deadlines.remove(&(deadline, id));
         }
         self.runnable.retain(|r| *r != id);
         self.dirty.retain(|d| *d != id);
-        self.note(id, &consumer.name, How::Deleted);
+        self.record_changed(id, &consumer.name, ChangeKind::Deleted);
         Some(consumer.name)
     }
 

@@ -89,7 +89,7 @@ impl PendingMap {
             return None;
         }
         item.acked = true;
-        let gone = *item;
+        let removed = *item;
         self.live -= 1;
         while self.items.front().is_some_and(|p| p.acked) {
             self.items.pop_front();
@@ -97,7 +97,7 @@ impl PendingMap {
         if self.items.len() > 64 && self.live * 4 < self.items.len() {
             self.items.retain(|p| !p.acked);
         }
-        Some(gone)
+        Some(removed)
     }
 
     pub(crate) fn first(&self) -> Option<&Pending> {

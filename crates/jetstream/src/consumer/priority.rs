@@ -22,7 +22,7 @@ pub(crate) struct Pin {
 
 impl Pin {
     /// Pin id and start time for the API.
-    pub(crate) fn shown(&self) -> (String, GoTime) {
+    pub(crate) fn info(&self) -> (String, GoTime) {
         (self.id.clone(), self.since)
     }
 
@@ -31,7 +31,7 @@ impl Pin {
     }
 
     /// When the pin expires, monotonic.
-    pub(crate) fn ends(&self) -> Option<u64> {
+    pub(crate) fn expires_at(&self) -> Option<u64> {
         self.is_set().then_some(self.until)
     }
 
@@ -42,7 +42,7 @@ impl Pin {
 
 impl Consumer {
     /// Returns the error status for a request that does not match the consumer's priority policy or groups.
-    pub(crate) fn refuse_group(&self, pull: &Pull) -> Option<String> {
+    pub(crate) fn check_priority_group(&self, pull: &Pull) -> Option<String> {
         let policy = self.config.priority_policy;
         let bad = |text: &str| Some(format!("400 Bad Request - {text}"));
         let overflow = pull.min_pending != 0 || pull.min_ack_pending != 0;
@@ -69,7 +69,7 @@ impl Consumer {
     }
 
     /// Extends the pin when the pinned client pulls.
-    pub(crate) fn pin_on_pull(&mut self, now: Now, pull: &Pull) {
+    pub(crate) fn extend_pin(&mut self, now: Now, pull: &Pull) {
         if self.pin.is_set() && self.pin.id == pull.id {
             self.pin.until = now.mono_ns.saturating_add(self.config.priority_timeout.as_u64());
         }

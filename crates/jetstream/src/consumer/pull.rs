@@ -6,21 +6,21 @@ use natterjack_jsapi::consumer::PriorityPolicy;
 use natterjack_jsapi::request::Pull;
 
 use super::machine::Consumer;
-use super::{MOVED, WaitingPulls};
+use super::{LEADERSHIP_CHANGE, WaitingPulls};
 use crate::clock::Now;
 use crate::effect::Effects;
 
 /// A full queue is checked for requests without interest at most this often, nanoseconds.
-const DEAF_EVERY_NS: u64 = 1_000_000_000;
+const INTEREST_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
 
 /// A waiting pull request.
 #[derive(Debug, Clone)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingPull {
     pub(crate) reply: Vec<u8>,
     /// Messages still wanted.
-    pub(crate) left: u64,
+    pub(crate) remaining: u64,
     /// The part of `remaining` that the client did not ask for, such as the default batch of 1. Statuses omit it.
-    pub(super) unnamed: u64,
+    pub(super) implicit_batch: u64,
     /// Bytes still wanted; 0 if not limited.
     pub(crate) bytes: u64,
     pub(super) bytes_limited: bool,
@@ -38,23 +38,23 @@ pub(crate) struct Waiting {
     pub(crate) grouped: bool,
 }
 
-impl Waiting {
+impl WaitingPull {
     pub(crate) fn is_expired(&self, now: Now) -> bool {
         self.expires.is_some_and(|at| at <= now.mono_ns)
     }
 
     /// Formats the `Nats-Pending-*` headers of a status. As on nats-server, the count is negative for a request without
     /// a batch size that got a message.
-    pub(crate) fn rest(&self) -> String {
+    pub(crate) fn pending_headers(&self) -> String {
         format!(
             "Nats-Pending-Messages: {}\r\nNats-Pending-Bytes: {}\r\n",
-            i128::from(self.left) - i128::from(self.unnamed),
+            i128::from(self.remaining) - i128::from(self.implicit_batch),
             self.bytes
         )
     }
 }
 
-pub(crate) fn status(fx: &mut dyn Effects, to: &[u8], line: &str, fields: &str) {
+pub(crate) fn send_status(fx: &mut dyn Effects, to: &[u8], line: &str, fields: &str) {
     let block = format!("NATS/1.0 {line}\r\n{fields}\r\n");
     fx.send(to, None, block.as_bytes(), &[]);
 }
@@ -67,47 +67,47 @@ impl Consumer {
     /// Validates and queues a pull request.
     pub(crate) fn on_pull(&mut self, now: Now, reply: &[u8], body: &[u8], fx: &mut dyn Effects) {
         if self.is_push() {
-            status(fx, reply, "409 Consumer is push based", "");
+            send_status(fx, reply, "409 Consumer is push based", "");
             return;
         }
         self.idle_since = Some(now.mono_ns);
         let pull = match parse_pull(body) {
             Ok(pull) => pull,
             Err(error) => {
-                status(fx, reply, &format!("400 Bad Request - {error}"), "");
-                self.refused = Some(("400 Bad Request".to_owned(), now.mono_ns));
+                send_status(fx, reply, &format!("400 Bad Request - {error}"), "");
+                self.last_refusal = Some(("400 Bad Request".to_owned(), now.mono_ns));
                 return;
             }
         };
         // nats-server does not check the priority group of a bare number.
         let grouped = body.trim_ascii().starts_with(b"{");
         if let Some(line) = self.refuse_pull(&pull, grouped) {
-            status(fx, reply, &line, "");
-            self.refused = Some((line, now.mono_ns));
+            send_status(fx, reply, &line, "");
+            self.last_refusal = Some((line, now.mono_ns));
             return;
         }
-        self.refused = None;
+        self.last_refusal = None;
         self.end_requests(now, false, fx);
         if pull.no_wait && self.refuse_no_wait(&pull, reply, fx) {
             return;
         }
         let max = usize::try_from(self.config.max_waiting).unwrap_or(0);
-        let looked = now.mono_ns.saturating_sub(self.looked_for_deaf);
-        if self.waiting.len() >= max && looked > DEAF_EVERY_NS {
-            self.drop_deaf(now, fx);
+        let since_check = now.mono_ns.saturating_sub(self.last_interest_check);
+        if self.waiting.len() >= max && since_check > INTEREST_CHECK_INTERVAL_NS {
+            self.drop_pulls_without_interest(now, fx);
         }
         if self.waiting.len() >= max {
             // Clients with heartbeats notice the missing request themselves.
             if pull.idle_heartbeat.0 == 0 {
-                status(fx, reply, "409 Exceeded MaxWaiting", "");
+                send_status(fx, reply, "409 Exceeded MaxWaiting", "");
             }
             return;
         }
-        self.pin_on_pull(now, &pull);
-        self.waiting.push_back(Waiting {
+        self.extend_pin(now, &pull);
+        self.waiting.push_back(WaitingPull {
             reply: reply.to_vec(),
-            left: count(pull.batch).max(1),
-            unnamed: u64::from(pull.batch <= 0),
+            remaining: count(pull.batch).max(1),
+            implicit_batch: u64::from(pull.batch <= 0),
             bytes: count(pull.max_bytes),
             bytes_limited: pull.max_bytes > 0,
             // A negative expiry has already passed.
@@ -125,9 +125,9 @@ impl Consumer {
         });
         self.sort_pulls();
         // nats-server checks interest on every request, but that is observable only when the queue becomes full.
-        self.looked_for_deaf = now.mono_ns;
+        self.last_interest_check = now.mono_ns;
         if self.waiting.len() >= max {
-            self.drop_deaf(now, fx);
+            self.drop_pulls_without_interest(now, fx);
         }
         self.runnable = true;
     }
@@ -157,30 +157,34 @@ impl Consumer {
         if config.max_bytes > 0 && pull.max_bytes > config.max_bytes {
             return Some(format!("409 Exceeded MaxRequestMaxBytes of {}", config.max_bytes));
         }
-        if grouped { self.refuse_group(pull) } else { None }
+        if grouped {
+            self.check_priority_group(pull)
+        } else {
+            None
+        }
     }
 
     /// Answers a `no_wait` request for which there is no message; returns whether it did.
     fn refuse_no_wait(&self, pull: &Pull, reply: &[u8], fx: &mut dyn Effects) -> bool {
-        let there = self.num_pending + self.redeliver.len() as u64;
-        if there == 0 {
+        let available = self.num_pending + self.redeliver.len() as u64;
+        if available == 0 {
             if pull.expires == Nanos(0) {
-                status(fx, reply, "404 No Messages", "");
+                send_status(fx, reply, "404 No Messages", "");
                 return true;
             }
             return false;
         }
-        let asked: u64 = self.waiting.iter().map(|w| w.left).sum();
-        if there < asked {
-            status(fx, reply, "408 Requests Pending", "");
+        let requested: u64 = self.waiting.iter().map(|w| w.remaining).sum();
+        if available < requested {
+            send_status(fx, reply, "408 Requests Pending", "");
             return true;
         }
         false
     }
 
     /// Drops requests whose reply subject has no interest.
-    pub(crate) fn drop_deaf(&mut self, now: Now, fx: &dyn Effects) {
-        self.looked_for_deaf = now.mono_ns;
+    pub(crate) fn drop_pulls_without_interest(&mut self, now: Now, fx: &dyn Effects) {
+        self.last_interest_check = now.mono_ns;
         self.waiting.retain(|w| fx.has_interest(&w.reply, None));
     }
 
@@ -188,11 +192,11 @@ impl Consumer {
     pub(crate) fn end_requests(&mut self, now: Now, end_of_stream: bool, fx: &mut dyn Effects) {
         self.waiting.retain(|w| {
             if w.is_expired(now) {
-                status(fx, &w.reply, "408 Request Timeout", &w.rest());
+                send_status(fx, &w.reply, "408 Request Timeout", &w.pending_headers());
                 return false;
             }
             if end_of_stream && w.no_wait && (w.delivered > 0 || w.expires.is_none()) {
-                status(fx, &w.reply, "404 No Messages", "");
+                send_status(fx, &w.reply, "404 No Messages", "");
                 return false;
             }
             true
@@ -201,19 +205,23 @@ impl Consumer {
 
     /// Ends all requests with the status `line`. If the consumer moves, they are first offered to the driver for a
     /// handover.
-    pub(crate) fn end_all(&mut self, line: &str, with_rest: bool, fx: &mut dyn Effects) {
-        if line == MOVED && !self.waiting.is_empty() {
+    pub(crate) fn end_all(&mut self, line: &str, with_pending_headers: bool, fx: &mut dyn Effects) {
+        if line == LEADERSHIP_CHANGE && !self.waiting.is_empty() {
             let pulls = WaitingPulls(self.waiting.drain(..).collect());
             if let Some(pulls) = fx.hand_over_pulls(self.id, pulls) {
                 pulls.end(fx);
             }
         }
         for w in self.waiting.drain(..) {
-            status(
+            send_status(
                 fx,
                 &w.reply,
                 line,
-                &if with_rest { w.rest() } else { String::new() },
+                &if with_pending_headers {
+                    w.pending_headers()
+                } else {
+                    String::new()
+                },
             );
         }
     }
@@ -224,7 +232,7 @@ impl Consumer {
         while at < self.waiting.len() {
             if self.waiting[at].is_expired(now) {
                 let w = self.waiting.remove(at)?;
-                status(fx, &w.reply, "408 Request Timeout", &w.rest());
+                send_status(fx, &w.reply, "408 Request Timeout", &w.pending_headers());
                 continue;
             }
             if !fx.has_interest(&self.waiting[at].reply, None) {
@@ -233,7 +241,7 @@ impl Consumer {
             }
             if self.has_stale_pin(at) {
                 let w = self.waiting.remove(at)?;
-                status(fx, &w.reply, "423 Nats-Wrong-Pin-Id", &w.rest());
+                send_status(fx, &w.reply, "423 Nats-Wrong-Pin-Id", &w.pending_headers());
                 continue;
             }
             if !self.is_eligible(at) {
@@ -244,8 +252,8 @@ impl Consumer {
             if w.bytes_limited && size > w.bytes {
                 let w = self.waiting.remove(at)?;
                 let line = "409 Message Size Exceeds MaxBytes";
-                status(fx, &w.reply, line, &w.rest());
-                self.refused = (w.delivered == 0).then(|| (line.to_owned(), now.mono_ns));
+                send_status(fx, &w.reply, line, &w.pending_headers());
+                self.last_refusal = (w.delivered == 0).then(|| (line.to_owned(), now.mono_ns));
                 continue;
             }
             return Some(at);
@@ -254,19 +262,19 @@ impl Consumer {
     }
 
     /// Charges a delivered message of `size` bytes to request `at`, and completes or requeues the request.
-    pub(crate) fn served(&mut self, now: Now, at: usize, size: u64, fx: &mut dyn Effects) {
+    pub(crate) fn charge_request(&mut self, now: Now, at: usize, size: u64, fx: &mut dyn Effects) {
         let Some(mut w) = self.waiting.remove(at) else {
             return;
         };
-        w.left -= 1;
+        w.remaining -= 1;
         w.delivered += 1;
         w.next_heartbeat = now.mono_ns.saturating_add(w.heartbeat);
         if w.bytes_limited {
             w.bytes = w.bytes.saturating_sub(size);
         }
-        if w.left == 0 || (w.bytes_limited && w.bytes == 0) {
+        if w.remaining == 0 || (w.bytes_limited && w.bytes == 0) {
             if w.bytes_limited && w.bytes > 0 {
-                status(fx, &w.reply, "409 Batch Completed", &w.rest());
+                send_status(fx, &w.reply, "409 Batch Completed", &w.pending_headers());
             }
             return;
         }
@@ -289,7 +297,7 @@ impl Consumer {
                     "Nats-Last-Consumer: {}\r\nNats-Last-Stream: {}\r\n",
                     delivered.consumer, delivered.stream
                 );
-                status(fx, &w.reply, "100 Idle Heartbeat", &fields);
+                send_status(fx, &w.reply, "100 Idle Heartbeat", &fields);
                 w.next_heartbeat = now.mono_ns.saturating_add(w.heartbeat);
             }
             next = Some(next.map_or(w.next_heartbeat, |n: u64| n.min(w.next_heartbeat)));
@@ -300,11 +308,11 @@ impl Consumer {
     /// When the next request expires or needs a heartbeat.
     pub(crate) fn pull_deadline(&self) -> Option<u64> {
         let ends = self.waiting.iter().filter_map(|w| w.expires);
-        let beats = self
+        let heartbeats = self
             .waiting
             .iter()
             .filter(|w| w.heartbeat > 0)
             .map(|w| w.next_heartbeat);
-        ends.chain(beats).min()
+        ends.chain(heartbeats).min()
     }
 }

@@ -14,20 +14,20 @@ const WINDOW_START: u64 = WINDOW_MAX / 16;
 
 /// Flow control of a push consumer: bytes sent that the client has not confirmed.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Flow {
-    on: bool,
+pub(crate) struct FlowControl {
+    enabled: bool,
     window: u64,
     sent: u64,
     /// Subject of the open flow control request, and the bytes it covers.
-    asked: Option<(Vec<u8>, u64)>,
+    open_request: Option<(Vec<u8>, u64)>,
     heartbeat: u64,
     pub(crate) next_heartbeat: u64,
 }
 
-impl Flow {
+impl FlowControl {
     pub(crate) fn new(config: &ConsumerConfig) -> Self {
         Self {
-            on: config.flow_control,
+            enabled: config.flow_control,
             window: WINDOW_START,
             heartbeat: config.idle_heartbeat.as_u64(),
             ..Self::default()
@@ -36,24 +36,24 @@ impl Flow {
 
     /// Whether the window is full until the client answers.
     pub(crate) const fn is_full(&self) -> bool {
-        self.on && self.sent > self.window
+        self.enabled && self.sent > self.window
     }
 
-    fn must_ask(&self) -> bool {
-        self.on && self.asked.is_none() && self.sent > self.window / 2
+    fn needs_request(&self) -> bool {
+        self.enabled && self.open_request.is_none() && self.sent > self.window / 2
     }
 }
 
 impl Consumer {
     /// Handles a change of interest in the deliver subject.
-    pub(crate) fn on_interest(&mut self, now: Now, has: bool) {
-        if !self.is_push() || self.active == has {
+    pub(crate) fn on_interest(&mut self, now: Now, has_interest: bool) {
+        if !self.is_push() || self.active == has_interest {
             return;
         }
-        self.active = has;
-        self.idle_since = if has { None } else { Some(now.mono_ns) };
-        if has {
-            self.flow = Flow::new(&self.config);
+        self.active = has_interest;
+        self.idle_since = if has_interest { None } else { Some(now.mono_ns) };
+        if has_interest {
+            self.flow = FlowControl::new(&self.config);
             self.flow.next_heartbeat = now.mono_ns.saturating_add(self.flow.heartbeat);
             self.runnable = true;
         }
@@ -62,7 +62,7 @@ impl Consumer {
     /// Whether the rate limit delays the next message of `size` bytes; if so, sets `hold_until`. A message is charged
     /// only once.
     pub(crate) fn is_over_rate(&mut self, now: Now, size: u64) -> bool {
-        if self.config.rate_limit_bps == 0 || std::mem::take(&mut self.rate_paid) {
+        if self.config.rate_limit_bps == 0 || std::mem::take(&mut self.is_rate_charged) {
             return false;
         }
         let spent = |bytes: u64| {
@@ -70,34 +70,34 @@ impl Consumer {
             u64::try_from(nanos).unwrap_or(u64::MAX)
         };
         let oldest = now.mono_ns.saturating_sub(spent(RATE_BURST_BYTES));
-        self.rate_mark = self.rate_mark.max(oldest).saturating_add(spent(size));
-        self.rate_paid = self.rate_mark > now.mono_ns;
-        if self.rate_paid {
-            self.hold_until = self.rate_mark;
+        self.rate_limited_until = self.rate_limited_until.max(oldest).saturating_add(spent(size));
+        self.is_rate_charged = self.rate_limited_until > now.mono_ns;
+        if self.is_rate_charged {
+            self.hold_until = self.rate_limited_until;
         }
-        self.rate_paid
+        self.is_rate_charged
     }
 
     /// Counts `size` bytes as sent.
-    pub(crate) fn pushed(&mut self, now: Now, size: u64, fx: &mut dyn Effects) {
+    pub(crate) fn record_pushed(&mut self, now: Now, size: u64, fx: &mut dyn Effects) {
         self.flow.next_heartbeat = now.mono_ns.saturating_add(self.flow.heartbeat);
-        if !self.flow.on {
+        if !self.flow.enabled {
             return;
         }
         self.flow.sent += size;
-        if self.flow.must_ask() || self.is_at_limit() && self.wants_acks() {
-            self.ask_flow(fx);
+        if self.flow.needs_request() || self.is_at_limit() && self.wants_acks() {
+            self.send_flow_request(fx);
         }
     }
 
     /// Whether pending messages need a flow control request, whose answer acknowledges them.
     fn wants_acks(&self) -> bool {
         self.config.ack_policy == AckPolicy::FlowControl
-            && self.flow.asked.is_none()
-            && !(self.state.pending.is_empty() && self.taken.is_empty())
+            && self.flow.open_request.is_none()
+            && !(self.state.pending.is_empty() && self.unconfirmed_copies.is_empty())
     }
 
-    fn ask_flow(&mut self, fx: &mut dyn Effects) {
+    fn send_flow_request(&mut self, fx: &mut dyn Effects) {
         let mut suffix = String::new();
         natterjack_subject::names::random_name(4, &mut || fx.random(), &mut suffix);
         // `$JS.ACK.…<consumer>` becomes `$JS.FC.…<consumer>.<suffix>`, in either form.
@@ -111,12 +111,16 @@ impl Consumer {
             b"NATS/1.0 100 FlowControl Request\r\n\r\n",
             &[],
         );
-        self.flow.asked = Some((subject, self.flow.sent));
+        self.flow.open_request = Some((subject, self.flow.sent));
     }
 
     /// Handles the client's reply to a flow control request.
     pub(crate) fn on_flow_reply(&mut self, subject: &[u8]) {
-        let Some((_, covered)) = self.flow.asked.take_if(|(asked, _)| asked == subject) else {
+        let Some((_, covered)) = self
+            .flow
+            .open_request
+            .take_if(|(request_subject, _)| request_subject == subject)
+        else {
             return;
         };
         self.flow.window = (self.flow.window * 2).min(WINDOW_MAX);
@@ -136,15 +140,15 @@ impl Consumer {
                 delivered.consumer, delivered.stream
             )
             .into_bytes();
-            if let Some((asked, _)) = &self.flow.asked {
+            if let Some((request_subject, _)) = &self.flow.open_request {
                 block.extend_from_slice(b"Nats-Consumer-Stalled: ");
-                block.extend_from_slice(asked);
+                block.extend_from_slice(request_subject);
                 block.extend_from_slice(b"\r\n");
             }
             block.extend_from_slice(b"\r\n");
             fx.send(self.config.deliver_subject.as_bytes(), None, &block, &[]);
             if self.wants_acks() {
-                self.ask_flow(fx);
+                self.send_flow_request(fx);
             }
             self.flow.next_heartbeat = now.mono_ns.saturating_add(self.flow.heartbeat);
         }

@@ -13,14 +13,14 @@ use super::state::State;
 
 /// Initial backlog of a `last_per_subject` consumer: the listed sequences, then everything from `resume` on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct LastList {
+pub(crate) struct LastPerSubject {
     /// Sequences still to deliver, ascending.
     pub(crate) seqs: VecDeque<u64>,
     /// Sequence from which normal delivery continues.
     pub(crate) resume: u64,
 }
 
-impl LastList {
+impl LastPerSubject {
     /// Removes `sseq`, usually the first.
     pub(crate) fn remove(&mut self, sseq: u64) {
         if self.seqs.front() == Some(&sseq) {
@@ -31,7 +31,7 @@ impl LastList {
     }
 
     /// Applies a change that was replayed from the log.
-    pub(crate) fn follow(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Deliver { sseq, .. } => self.remove(sseq),
             Change::Reset { .. } => *self = Self::default(),
@@ -45,16 +45,16 @@ pub(crate) fn starting_point(
     config: &ConsumerConfig,
     stream: &StreamConfig,
     store: &mut dyn MsgStore,
-) -> (State, LastList) {
+) -> (State, LastPerSubject) {
     let state = store.state();
     let set = filter_set(config);
     let first = state.first_seq.0.max(1);
-    let behind = state.last_seq.0 + 1;
+    let after_last = state.last_seq.0 + 1;
     let empty = state.last_seq == Seq::ZERO;
-    let mut list = LastList::default();
+    let mut list = LastPerSubject::default();
     let next = match config.deliver_policy {
         DeliverPolicy::All => first,
-        DeliverPolicy::New => behind,
+        DeliverPolicy::New => after_last,
         DeliverPolicy::Last => store.last_passing(&set, state.last_seq).map_or(first, |s| s.0),
         DeliverPolicy::ByStartSequence => config.opt_start_seq.max(if empty { 0 } else { first }),
         DeliverPolicy::ByStartTime => {
@@ -72,9 +72,9 @@ pub(crate) fn starting_point(
             let lasts = store
                 .multi_last(&set, state.last_seq, usize::MAX)
                 .unwrap_or_default();
-            list = LastList {
+            list = LastPerSubject {
                 seqs: lasts.iter().map(|s| s.0).collect(),
-                resume: behind,
+                resume: after_last,
             };
             // Without a match, nats-server starts at the stream's last message.
             list.seqs

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use natterjack_jsapi::consumer::AckPolicy;
 
 use super::delta::Change;
-use super::lead::Lead;
+use super::owner::Owner;
 use super::pending::{Pending, PendingMap};
 
 /// A pair of consumer and stream sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Pair {
+pub struct SequencePair {
     /// Consumer sequence.
     pub consumer: u64,
     /// Stream sequence.
@@ -26,19 +26,19 @@ pub struct State {
     /// Stream sequence of the next message to consider.
     pub(crate) next_sseq: u64,
     /// Ack floor: everything up to here is acknowledged.
-    pub(crate) floor: Pair,
+    pub(crate) floor: SequencePair,
     pub(crate) pending: PendingMap,
     /// Delivery counts of messages that were delivered more than once.
     pub(crate) redelivered: BTreeMap<u64, u64>,
     /// The server that serves the consumer.
-    pub(crate) lead: Lead,
+    pub(crate) owner: Owner,
 }
 
 impl State {
     /// A consumer that starts at stream sequence `next`.
     #[must_use]
     pub fn starting_at(next: u64) -> Self {
-        let floor = Pair {
+        let floor = SequencePair {
             consumer: 0,
             stream: next.saturating_sub(1),
         };
@@ -52,8 +52,8 @@ impl State {
 
     /// Sequences of the last delivery.
     #[must_use]
-    pub const fn delivered(&self) -> Pair {
-        Pair {
+    pub const fn delivered(&self) -> SequencePair {
+        SequencePair {
             consumer: self.next_cseq.saturating_sub(1),
             stream: self.next_sseq.saturating_sub(1),
         }
@@ -74,25 +74,25 @@ impl State {
             Change::Next { sseq } => self.next_sseq = self.next_sseq.max(sseq),
             Change::Ack { sseq } => self.ack(sseq),
             Change::AckAll { sseq, cseq } => self.ack_all(sseq, cseq),
-            Change::Exceeded { sseq, count } => {
+            Change::MaxDeliverReached { sseq, count } => {
                 self.pending.remove(sseq);
                 self.redelivered.insert(sseq, count);
             }
-            Change::Gone { sseq } => self.ack(sseq),
+            Change::Removed { sseq } => self.ack(sseq),
             Change::Purged { first } => self.purged(first),
-            Change::Lead { server, epoch } => {
-                self.lead = Lead {
+            Change::Handover { server, epoch } => {
+                self.owner = Owner {
                     server,
                     epoch,
-                    told: 0,
+                    last_report: 0,
                 }
             }
-            Change::Told { n } => self.lead.told = n,
+            Change::ReportAccepted { n } => self.owner.last_report = n,
             Change::Delay { sseq, until } => self.delay(sseq, until),
             Change::Reset { next } => {
                 *self = Self {
                     next_cseq: 1,
-                    lead: self.lead,
+                    owner: self.owner,
                     ..Self::starting_at(next)
                 }
             }
@@ -108,7 +108,7 @@ impl State {
             self.redelivered.insert(sseq, count);
         }
         if policy == AckPolicy::None {
-            self.floor = Pair {
+            self.floor = SequencePair {
                 consumer: cseq,
                 stream: sseq,
             };
@@ -129,10 +129,10 @@ impl State {
     fn ack(&mut self, sseq: u64) {
         self.redelivered.remove(&sseq);
         // A message at `max_deliver` is no longer pending and does not move the floor.
-        if let Some(gone) = self.pending.remove(sseq) {
-            let acked = Pair {
-                consumer: gone.cseq,
-                stream: gone.sseq,
+        if let Some(removed) = self.pending.remove(sseq) {
+            let acked = SequencePair {
+                consumer: removed.cseq,
+                stream: removed.sseq,
             };
             self.move_floor(acked);
         }
@@ -140,7 +140,7 @@ impl State {
 
     /// Advances the ack floor if `acked` is the delivery right above it. The floor lies just before the first pending
     /// message.
-    fn move_floor(&mut self, acked: Pair) {
+    fn move_floor(&mut self, acked: SequencePair) {
         if self.pending.is_empty() {
             self.floor = self.delivered();
             return;
@@ -155,7 +155,7 @@ impl State {
         }
         self.floor = acked;
         if let Some(first) = first {
-            self.floor = Pair {
+            self.floor = SequencePair {
                 consumer: first.cseq.saturating_sub(1),
                 stream: first.sseq - 1,
             };
@@ -168,7 +168,7 @@ impl State {
             self.pending.remove(first);
         }
         self.redelivered = self.redelivered.split_off(&(sseq + 1));
-        self.floor = Pair {
+        self.floor = SequencePair {
             consumer: cseq.max(self.floor.consumer),
             stream: sseq.max(self.floor.stream),
         };
@@ -178,9 +178,9 @@ impl State {
         self.next_sseq = self.next_sseq.max(first);
         if self.floor.stream < first {
             self.floor.stream = first.saturating_sub(1);
-            while let Some(gone) = self.pending.first().copied().filter(|p| p.sseq < first) {
-                self.pending.remove(gone.sseq);
-                self.floor.consumer = self.floor.consumer.max(gone.cseq);
+            while let Some(removed) = self.pending.first().copied().filter(|p| p.sseq < first) {
+                self.pending.remove(removed.sseq);
+                self.floor.consumer = self.floor.consumer.max(removed.cseq);
             }
         }
         // Messages at `max_deliver` that are still stored can still be acknowledged.
@@ -225,7 +225,7 @@ impl State {
             next_sseq: take()?,
             ..Self::default()
         };
-        state.floor = Pair {
+        state.floor = SequencePair {
             consumer: take()?,
             stream: take()?,
         };

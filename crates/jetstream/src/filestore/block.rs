@@ -7,12 +7,12 @@
 //! The top bit of the length flags headers. The top two bits of the sequence flag a message that was erased in place,
 //! and a tombstone, which records the deletion of an earlier message.
 
+use super::checksum::{Checksums, LEN as SUM};
 use super::compression;
 use super::fields::Fields;
-use super::sum::{LEN as SUM, Sums};
 
 /// Size of the fixed fields before the subject, bytes.
-pub(super) const FIXED: usize = 22;
+pub(super) const RECORD_HEADER_BYTES: usize = 22;
 /// Marks a record with headers.
 pub(super) const HAS_HEADERS: u32 = 1 << 31;
 /// Marks an erased message.
@@ -22,7 +22,7 @@ pub(super) const TOMBSTONE: u64 = 1 << 62;
 /// Longest record, bytes.
 pub(super) const RECORD_MAX: usize = 32 * 1024 * 1024;
 /// When resynchronizing after damage, only values below this are taken for a sequence.
-const PLAUSIBLE_MAX: u64 = 1 << 40;
+const PLAUSIBLE_SEQ_MAX: u64 = 1 << 40;
 
 /// A stored message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub enum BadBlock {
 #[derive(Debug, Clone)]
 pub struct Block {
     bytes: Vec<u8>,
-    sums: Sums,
+    sums: Checksums,
 }
 
 impl Block {
@@ -92,7 +92,7 @@ impl Block {
         let bytes = compression::unpack(file)?;
         Ok(Self {
             bytes,
-            sums: Sums::of_block(stream, index),
+            sums: Checksums::of_block(stream, index),
         })
     }
 
@@ -109,9 +109,9 @@ impl Block {
     }
 
     /// Whether a record at `at` would have a plausible sequence. Avoids computing a checksum at every offset.
-    fn may_begin(&self, at: usize) -> bool {
+    fn may_start_record(&self, at: usize) -> bool {
         let seq = self.bytes.get(at + 4..).and_then(|rest| Fields(rest).u64());
-        seq.is_some_and(|seq| seq & !(ERASED | TOMBSTONE) < PLAUSIBLE_MAX)
+        seq.is_some_and(|seq| seq & !(ERASED | TOMBSTONE) < PLAUSIBLE_SEQ_MAX)
     }
 
     /// Parses the record at `at` and returns it with its length, if its checksum is valid.
@@ -119,14 +119,14 @@ impl Block {
         let mut fields = Fields(self.bytes.get(at..)?);
         let flagged = fields.u32()?;
         let len = usize::try_from(flagged & !HAS_HEADERS).ok()?;
-        if !(FIXED + SUM..=RECORD_MAX).contains(&len) {
+        if !(RECORD_HEADER_BYTES + SUM..=RECORD_MAX).contains(&len) {
             return None;
         }
         let record = self.bytes.get(at..at.checked_add(len)?)?;
         let (covered, sum) = record.split_last_chunk::<SUM>()?;
         let (seq, time) = (fields.u64()?, fields.u64()?.cast_signed());
         let subject_len = usize::from(fields.u16()?);
-        let mut body = Fields(covered.get(FIXED..)?);
+        let mut body = Fields(covered.get(RECORD_HEADER_BYTES..)?);
         let subject = body.bytes(subject_len)?;
         let headers_len = if flagged & HAS_HEADERS == 0 {
             0
@@ -183,7 +183,7 @@ impl<'a> Iterator for Records<'a> {
         // Resynchronize at the next valid checksum, since the length of the damaged record cannot be trusted.
         let from = self.at;
         let found = (from + 1..self.block.bytes.len())
-            .find(|at| self.block.may_begin(*at) && self.block.record(*at).is_some());
+            .find(|at| self.block.may_start_record(*at) && self.block.record(*at).is_some());
         self.at = found.unwrap_or(self.block.bytes.len());
         Some(Record::Damaged {
             bytes: self.at - from,

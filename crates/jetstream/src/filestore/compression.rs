@@ -2,8 +2,8 @@
 //! own records.
 
 use super::block::BadBlock;
+use super::checksum::LEN as SUM;
 use super::fields::Fields;
-use super::sum::LEN as SUM;
 
 const MAGIC: &[u8; 3] = b"cmp";
 /// S2, the only supported algorithm.

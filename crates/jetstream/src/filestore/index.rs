@@ -1,8 +1,8 @@
 //! `index.db`: a stream's state per block, as of the last time the file was written. It does not cover later messages.
 
+use super::checksum::{Checksums, LEN as SUM};
 use super::cipher::FileKey;
 use super::fields::Fields;
-use super::sum::{LEN as SUM, Sums};
 
 const MAGIC: u8 = 11;
 /// Versions that nats-server 2.15.1 reads.
@@ -95,7 +95,7 @@ impl Index {
     #[must_use]
     pub fn read(stream: &str, file: &[u8], key: Option<&FileKey>) -> Option<Self> {
         let (content, sum) = file.split_last_chunk::<SUM>()?;
-        if Sums::of_stream(stream).sum(&[content]) != *sum {
+        if Checksums::of_stream(stream).sum(&[content]) != *sum {
             return None;
         }
         match key {

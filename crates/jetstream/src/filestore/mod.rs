@@ -13,6 +13,7 @@
 //! [`FileKey`] decrypts the data. No input causes a panic: damage yields an error or a [`Record::Damaged`].
 
 mod block;
+mod checksum;
 mod cipher;
 mod compression;
 mod consumer;
@@ -20,19 +21,21 @@ mod fields;
 mod index;
 mod meta;
 mod sources;
-mod sum;
 mod walk;
 mod write;
 
 pub use block::{BadBlock, Block, Message, Record, Records};
+pub use checksum::Checksums;
 pub use cipher::{FileKey, Keys};
 pub use consumer::{ConsumerState, Delivery, Sequences};
 pub use index::{Index, IndexedBlock, Removed};
 pub use meta::{ConsumerMeta, StreamMeta};
 pub use sources::SourcesState;
-pub use sum::Sums;
 pub use walk::{Found, Layout, Walk};
 pub use write::BlockWriter;
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::Sums;
 
 #[cfg(test)]
 mod tests;

@@ -32,9 +32,9 @@ fn walk(layout: Layout, blocks: &[Block]) -> (Vec<u64>, Vec<(u64, u64)>, Layout)
     (messages, lost, layout)
 }
 
-fn surveyed(blocks: &[Block]) -> Layout {
+fn scanned_layout(blocks: &[Block]) -> Layout {
     let mut layout = Layout::new(None);
-    blocks.iter().for_each(|block| layout.look(block));
+    blocks.iter().for_each(|block| layout.scan_block(block));
     layout
 }
 
@@ -121,15 +121,15 @@ fn files_of_nats_server_are_read() {
     );
     assert_eq!(state.redelivered, [(4, 1), (5, 1)].into());
     assert_eq!(
-        Sums::of_consumer("P", "C").written(CONFIG.as_bytes()),
+        Checksums::of_consumer("P", "C").written(CONFIG.as_bytes()),
         "be82c63b5734cf08"
     );
 }
 
 #[test]
 fn written_blocks_are_read_back() {
-    let whole = Block::open("S", 3, block(1..=9)).unwrap();
-    let read: Vec<Record<'_>> = whole.records().collect();
+    let intact = Block::open("S", 3, block(1..=9)).unwrap();
+    let read: Vec<Record<'_>> = intact.records().collect();
     assert_eq!(read.len(), 9);
     let Record::Message(second) = read[1] else {
         panic!("{:?}", read[1])
@@ -148,15 +148,15 @@ fn written_blocks_are_read_back() {
 }
 
 #[test]
-fn damage_takes_only_its_own_message() {
-    let whole = block(1..=9);
-    let record = whole.len() / 9;
+fn damage_loses_only_the_affected_message() {
+    let intact = block(1..=9);
+    let record = intact.len() / 9;
     // In the payload of the fourth, and in the length of the sixth.
-    for (at, lost) in [(record * 3 + 50, 4), (whole.len() - block(6..=9).len(), 6)] {
-        let mut bytes = whole.clone();
+    for (at, lost) in [(record * 3 + 50, 4), (intact.len() - block(6..=9).len(), 6)] {
+        let mut bytes = intact.clone();
         bytes[at] ^= 0x10;
         let blocks = [Block::open("S", 3, bytes).unwrap()];
-        let (messages, missing, _) = walk(surveyed(&blocks), &blocks);
+        let (messages, missing, _) = walk(scanned_layout(&blocks), &blocks);
         assert_eq!(missing, [(lost, lost)]);
         assert_eq!(messages, (1..=9).filter(|seq| *seq != lost).collect::<Vec<_>>());
     }
@@ -170,13 +170,13 @@ fn tombstones_and_gaps_are_deletions() {
         Block::open("S", 3, block([3, 4, 8, 9])).unwrap(),
         Block::open("S", 4, writer.finish()).unwrap(),
     ];
-    let (messages, lost, layout) = walk(surveyed(&blocks), &blocks);
+    let (messages, lost, layout) = walk(scanned_layout(&blocks), &blocks);
     assert_eq!((messages, lost), (vec![3, 4, 8, 9], vec![]));
     assert_eq!((layout.last_seq(), layout.last_ts_ns()), (12, 77));
 }
 
 #[test]
-fn a_block_that_is_gone_is_missed_when_the_index_has_it() {
+fn a_missing_block_is_reported_lost_if_the_index_lists_it() {
     let index = Index {
         messages: 9,
         first_seq: 1,
@@ -248,7 +248,7 @@ proptest! {
         file.truncate(cut.index(file.len()) + 1);
         if let Ok(block) = Block::open("S", 3, file.clone()) {
             let blocks = [block];
-            let (messages, _, _) = walk(surveyed(&blocks), &blocks);
+            let (messages, _, _) = walk(scanned_layout(&blocks), &blocks);
             prop_assert!(messages.is_sorted() && messages.len() <= 20);
         }
         let _state = ConsumerState::read(&file);
@@ -263,7 +263,7 @@ proptest! {
         }
         // A valid checksum does not imply a valid index.
         bytes.splice(0..2, [11, 4]);
-        let sum = Sums::of_stream("S").sum(&[&bytes]);
+        let sum = Checksums::of_stream("S").sum(&[&bytes]);
         bytes.extend_from_slice(&sum);
         let _index = Index::read("S", &bytes, None);
     }
@@ -287,5 +287,8 @@ fn compressed_blocks_are_read() {
     let file = compressed(&block(1..=20));
     assert!(file.len() < block(1..=20).len());
     let blocks = [Block::open("S", 3, file).unwrap()];
-    assert_eq!(walk(surveyed(&blocks), &blocks).0, (1..=20).collect::<Vec<_>>());
+    assert_eq!(
+        walk(scanned_layout(&blocks), &blocks).0,
+        (1..=20).collect::<Vec<_>>()
+    );
 }

@@ -47,7 +47,7 @@ impl Layout {
     }
 
     /// First pass: collects a block's tombstones and its last sequence.
-    pub fn look(&mut self, block: &Block) {
+    pub fn scan_block(&mut self, block: &Block) {
         for record in block.records() {
             let (seq, ts_ns) = match record {
                 Record::Tombstone { seq, ts_ns } => {
@@ -78,7 +78,7 @@ impl Layout {
     }
 
     /// Whether `seq` is not known to be deleted. Without an index, any gap may be a deletion.
-    fn is_left(&self, seq: u64) -> bool {
+    fn is_live(&self, seq: u64) -> bool {
         if self.tombstones.contains(&seq) {
             return false;
         }
@@ -143,14 +143,14 @@ impl Walk {
         for record in block.records() {
             match record {
                 Record::Message(message) if message.seq > self.passed => {
-                    self.pass(message.seq - 1, found)?;
+                    self.skip_gap(message.seq - 1, found)?;
                     self.passed = message.seq;
-                    if self.layout.is_left(message.seq) {
+                    if self.layout.is_live(message.seq) {
                         found(Found::Message(message))?;
                     }
                 }
                 Record::Erased { seq, .. } if seq > self.passed => {
-                    self.pass(seq - 1, found)?;
+                    self.skip_gap(seq - 1, found)?;
                     self.passed = seq;
                 }
                 Record::Message(_) | Record::Erased { .. } | Record::Tombstone { .. } => {}
@@ -165,12 +165,12 @@ impl Walk {
     /// # Errors
     /// An error of `found` ends the walk.
     pub fn end<E>(mut self, found: &mut dyn FnMut(Found<'_>) -> Result<(), E>) -> Result<Layout, E> {
-        self.pass(self.layout.last_seq, found)?;
+        self.skip_gap(self.layout.last_seq, found)?;
         Ok(self.layout)
     }
 
     /// Skips the sequences up to `to`, which have no record, and reports those that are lost rather than deleted.
-    fn pass<E>(&mut self, to: u64, found: &mut dyn FnMut(Found<'_>) -> Result<(), E>) -> Result<(), E> {
+    fn skip_gap<E>(&mut self, to: u64, found: &mut dyn FnMut(Found<'_>) -> Result<(), E>) -> Result<(), E> {
         let damaged = std::mem::take(&mut self.damaged);
         let from = self.passed.saturating_add(1);
         if from > to {
@@ -184,15 +184,15 @@ impl Walk {
             let at = index.blocks.partition_point(|block| block.last < from);
             for block in index.blocks[at..].iter().take_while(|block| block.first <= to) {
                 let missing =
-                    (block.first.max(from)..=block.last.min(to)).filter(|seq| self.layout.is_left(*seq));
+                    (block.first.max(from)..=block.last.min(to)).filter(|seq| self.layout.is_live(*seq));
                 missing.for_each(|seq| lost.add(seq, seq));
             }
         }
         // Beyond the index, a gap counts as deleted unless it has damaged bytes. Then as many messages count as lost as
         // would fit into those bytes.
-        let most = damaged / RECORD_MIN;
-        if most > 0 {
-            unknown = unknown.max(to.saturating_sub(most - 1));
+        let max = damaged / RECORD_MIN;
+        if max > 0 {
+            unknown = unknown.max(to.saturating_sub(max - 1));
             for removed in self.layout.tombstones.range(unknown.min(to)..=to) {
                 lost.add(unknown, removed.saturating_sub(1));
                 unknown = removed.saturating_add(1);

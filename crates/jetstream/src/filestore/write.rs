@@ -1,13 +1,13 @@
 //! Writes blocks. Neither compresses nor encrypts them.
 
-use super::block::{ERASED, FIXED, HAS_HEADERS, Message, RECORD_MAX};
-use super::sum::{LEN as SUM, Sums};
+use super::block::{ERASED, HAS_HEADERS, Message, RECORD_HEADER_BYTES, RECORD_MAX};
+use super::checksum::{Checksums, LEN as SUM};
 
 /// A block that is being written.
 #[derive(Debug, Clone)]
 pub struct BlockWriter {
     bytes: Vec<u8>,
-    sums: Sums,
+    sums: Checksums,
 }
 
 impl BlockWriter {
@@ -16,7 +16,7 @@ impl BlockWriter {
     pub fn new(stream: &str, index: u32) -> Self {
         Self {
             bytes: Vec::new(),
-            sums: Sums::of_block(stream, index),
+            sums: Checksums::of_block(stream, index),
         }
     }
 
@@ -40,7 +40,7 @@ impl BlockWriter {
         } else {
             4 + message.headers.len()
         };
-        let len = FIXED + message.subject.len() + headers_len + message.payload.len() + SUM;
+        let len = RECORD_HEADER_BYTES + message.subject.len() + headers_len + message.payload.len() + SUM;
         let (Ok(subject_len), Ok(short)) = (u16::try_from(message.subject.len()), u32::try_from(len)) else {
             return false;
         };

@@ -10,7 +10,7 @@ use super::StreamGroup;
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::config::{check, check_update, filters};
-use crate::consumer::{Limits, Surroundings};
+use crate::consumer::{CheckContext, Limits};
 use crate::effect::Effects;
 
 /// Form of a create request, by its subject.
@@ -97,7 +97,7 @@ pub fn check_form(stream: &str, form: Form<'_>, request: &mut CreateRequest) -> 
     Ok(())
 }
 
-fn bare(config: &ConsumerConfig) -> ConsumerConfig {
+fn without_version_metadata(config: &ConsumerConfig) -> ConsumerConfig {
     let mut bare = config.clone();
     versioning::strip(&mut bare.metadata);
     bare
@@ -123,9 +123,9 @@ impl StreamGroup {
             pedantic,
             ..
         } = request;
-        let mut two_names = false;
+        let mut names_differ = false;
         if !config.durable_name.is_empty() {
-            two_names = !config.name.is_empty() && config.name != config.durable_name;
+            names_differ = !config.name.is_empty() && config.name != config.durable_name;
             config.name.clone_from(&config.durable_name);
         }
         let existing = self.consumers.lookup(&config.name);
@@ -136,20 +136,20 @@ impl StreamGroup {
             // A consumer that was durable stays without an inactive threshold.
             durable = !old.durable_name.is_empty() || old.inactive_threshold.0 == 0;
         }
-        let around = Surroundings {
+        let context = CheckContext {
             stream: self.stream.config(),
             limits,
             pedantic,
             durable,
         };
-        check(&mut config, &around)?;
-        let fits_names = || {
+        check(&mut config, &context)?;
+        let check_names_match = || {
             let error = errors::CONSUMER_CREATE_DURABLE_AND_NAME_MISMATCH;
-            if two_names { Err(error) } else { Ok(()) }
+            if names_differ { Err(error) } else { Ok(()) }
         };
         if let Some(id) = existing {
-            self.check_unique(&config, existing)?;
-            fits_names()?;
+            self.check_work_queue_overlap(&config, existing)?;
+            check_names_match()?;
             return self.admit_existing(id, config, action, fx);
         }
         if action == ConsumerAction::Update {
@@ -157,13 +157,13 @@ impl StreamGroup {
         }
         let own = self.stream.config().max_consumers;
         let is_reached =
-            |most| usize::try_from(most).is_ok_and(|most| most > 0 && self.consumers.counted() >= most);
+            |max| usize::try_from(max).is_ok_and(|max| max > 0 && self.consumers.counted() >= max);
         let counted = !config.direct && !config.sourcing;
         if counted && (is_reached(own) || is_reached(limits.max_consumers)) {
             return Err(errors::MAXIMUM_CONSUMERS_LIMIT);
         }
-        self.check_unique(&config, None)?;
-        fits_names()?;
+        self.check_work_queue_overlap(&config, None)?;
+        check_names_match()?;
         let named = if config.name.is_empty() {
             name()
         } else {
@@ -185,7 +185,7 @@ impl StreamGroup {
         // On a standalone nats-server, a create request never matches an existing ephemeral consumer.
         let fresh = action == ConsumerAction::Create && old.durable_name.is_empty() && self.replica.is_none();
         let same_metadata = action == ConsumerAction::Create || old.metadata == config.metadata;
-        if bare(old) == bare(&config) && !fresh && same_metadata {
+        if without_version_metadata(old) == without_version_metadata(&config) && !fresh && same_metadata {
             return Ok(Admitted::Existing(id));
         }
         if action == ConsumerAction::Create {
@@ -223,7 +223,7 @@ impl StreamGroup {
     }
 
     /// Checks that each message of a work queue matches at most one consumer.
-    fn check_unique(&self, config: &ConsumerConfig, except: Option<u32>) -> Result<(), ApiError> {
+    fn check_work_queue_overlap(&self, config: &ConsumerConfig, except: Option<u32>) -> Result<(), ApiError> {
         if self.stream.config().retention != Retention::WorkQueue || config.direct || config.sourcing {
             return Ok(());
         }

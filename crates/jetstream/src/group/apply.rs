@@ -15,39 +15,39 @@ use crate::effect::Effects;
 
 /// Collects the messages that the store removes while an entry is applied.
 #[derive(Default)]
-struct Gone {
+struct RemovedMessages {
     messages: Vec<(Seq, Vec<u8>)>,
     /// Whether to fill `messages`, for the consumers.
-    heard: bool,
+    records_subjects: bool,
     /// The last message stored.
     newest: Seq,
     /// Maps each evicted message to the message that evicted it. Only tracked for republishing.
-    causes: Option<HashMap<Seq, Seq>>,
+    evicted_by: Option<HashMap<Seq, Seq>>,
 }
 
-impl Gone {
-    fn heard(heard: bool) -> Self {
+impl RemovedMessages {
+    fn new(records_subjects: bool) -> Self {
         Self {
-            heard,
+            records_subjects,
             ..Self::default()
         }
     }
 
     /// Whether `seq` was already evicted when message `stored` was added.
-    fn left_before(&self, seq: Seq, came: Seq) -> bool {
-        let causes = self.causes.as_ref();
-        causes
+    fn was_removed_before(&self, seq: Seq, stored: Seq) -> bool {
+        let evicted_by = self.evicted_by.as_ref();
+        evicted_by
             .and_then(|c| c.get(&seq))
-            .is_some_and(|cause| *cause < came)
+            .is_some_and(|cause| *cause < stored)
     }
 }
 
-impl Removed for Gone {
+impl Removed for RemovedMessages {
     fn removed(&mut self, seq: Seq, subject: &[u8]) {
-        if let Some(causes) = &mut self.causes {
-            causes.insert(seq, self.newest);
+        if let Some(evicted_by) = &mut self.evicted_by {
+            evicted_by.insert(seq, self.newest);
         }
-        if self.heard {
+        if self.records_subjects {
             self.messages.push((seq, subject.to_vec()));
         }
     }
@@ -57,7 +57,7 @@ impl Removed for Gone {
     }
 
     fn listens(&self) -> bool {
-        self.heard || self.causes.is_some()
+        self.records_subjects || self.evicted_by.is_some()
     }
 }
 
@@ -104,17 +104,17 @@ impl StreamGroup {
         let EntryBody::Messages(batch) = &entry.body else {
             return;
         };
-        let mut gone = Gone::heard(!self.consumers.is_empty() && !self.is_deaf());
+        let mut removed = RemovedMessages::new(!self.consumers.is_empty() && !self.skips_consumer_events());
         let republishing = self.stream.republish.is_some() && !self.restoring;
         let previous = if republishing {
-            gone.causes = Some(HashMap::new());
+            removed.evicted_by = Some(HashMap::new());
             self.previous_of(batch)
         } else {
             Vec::new()
         };
-        self.stream.store.append(entry, &mut gone);
+        self.stream.store.append(entry, &mut removed);
         for (n, (_, record)) in batch.records().enumerate() {
-            self.note_stored(record);
+            self.after_store(record);
             if record.flags() & flags::SCHEDULE != 0 {
                 // Replicas use the record's time, since their clocks differ.
                 let wall_ns = if self.replica.is_some() {
@@ -122,7 +122,7 @@ impl StreamGroup {
                 } else {
                     now.wall_ns
                 };
-                self.note_schedule(record, Now { wall_ns, ..now }, fx);
+                self.apply_schedule(record, Now { wall_ns, ..now }, fx);
             } else if self.stream.schedules.len() > 0 && record.flags() & flags::SKIP == 0 {
                 // A client's message ends the schedule of its subject; one from another schedule does not.
                 self.stream.schedules.remove(record.subject());
@@ -130,24 +130,30 @@ impl StreamGroup {
             if let Some(previous) = previous.get(n)
                 && record.flags() & flags::SKIP == 0
             {
-                let is_gone = gone.left_before(*previous, record.seq());
-                let previous = if is_gone { Seq::ZERO } else { *previous };
+                let is_removed = removed.was_removed_before(*previous, record.seq());
+                let previous = if is_removed { Seq::ZERO } else { *previous };
                 self.stream.republish(record, previous, fx);
             }
         }
         let mut rollups: Vec<Rollup<'_>> = Vec::new();
-        if gone.heard {
+        if removed.records_subjects {
             rollups.extend(batch.records().filter_map(|(_, r)| rollup(r)));
         }
         // Consumers send no advisories for rolled-up or purged messages, unless a single message left.
-        let by = |(seq, subject): &(Seq, Vec<u8>)| {
-            let covers = |(by, only): &(Seq, Option<&[u8]>)| *seq < *by && only.is_none_or(|s| s == *subject);
+        let covering_rollup = |(seq, subject): &(Seq, Vec<u8>)| {
+            let covers = |(covering_rollup, only): &(Seq, Option<&[u8]>)| {
+                *seq < *covering_rollup && only.is_none_or(|s| s == *subject)
+            };
             rollups.iter().position(covers)
         };
-        let mut taken = vec![0u64; rollups.len()];
-        gone.messages.iter().filter_map(by).for_each(|at| taken[at] += 1);
-        for one in &gone.messages {
-            let quiet = by(one).is_some_and(|at| taken[at] > 1);
+        let mut removed_counts = vec![0u64; rollups.len()];
+        removed
+            .messages
+            .iter()
+            .filter_map(covering_rollup)
+            .for_each(|at| removed_counts[at] += 1);
+        for one in &removed.messages {
+            let quiet = covering_rollup(one).is_some_and(|at| removed_counts[at] > 1);
             self.consumers.on_removed(now, one.0, &one.1, quiet, fx);
         }
         let first = self.stream.store.state().first_seq;
@@ -159,19 +165,19 @@ impl StreamGroup {
     /// For each message, the previous sequence on its subject, which may be in the same entry.
     fn previous_of(&mut self, batch: &Batch) -> Vec<Seq> {
         let mut last: HashMap<&[u8], Seq> = HashMap::new();
-        let kept = batch.records().map(|(_, record)| {
+        let previous = batch.records().map(|(_, record)| {
             let known = match record.flags() & flags::SKIP {
                 0 => last.insert(record.subject(), record.seq()),
                 _ => None,
             };
             known.unwrap_or_else(|| self.stream.store.last_for(record.subject()).unwrap_or(Seq::ZERO))
         });
-        kept.collect()
+        previous.collect()
     }
 
     /// Updates the schedules for a stored message, and purges a schedule that it completes or cancels.
-    fn note_schedule(&mut self, record: RecordView<'_>, now: Now, fx: &mut dyn Effects) {
-        let Some(subject) = self.stream.note_schedule(record, now) else {
+    fn apply_schedule(&mut self, record: RecordView<'_>, now: Now, fx: &mut dyn Effects) {
+        let Some(subject) = self.stream.update_schedules(record, now) else {
             return;
         };
         let purge = Purge {
@@ -180,21 +186,22 @@ impl StreamGroup {
             keep: 0,
         };
         if purge.filter.is_some() {
-            let mut gone = Gone::heard(!self.is_deaf() && !self.consumers.is_empty());
-            self.stream.store.purge(&purge, &mut gone);
-            self.removed(gone, true, now, fx);
+            let mut removed =
+                RemovedMessages::new(!self.skips_consumer_events() && !self.consumers.is_empty());
+            self.stream.store.purge(&purge, &mut removed);
+            self.notify_removed(removed, true, now, fx);
         }
     }
 
     /// Updates source positions, TTLs, the duplicate window and consumers for a stored message.
-    fn note_stored(&mut self, record: RecordView<'_>) {
+    fn after_store(&mut self, record: RecordView<'_>) {
         let skipped = record.flags() & flags::SKIP != 0;
         if record.flags() & flags::SOURCED != 0 {
-            self.stream.note_sourced(record.headers());
+            self.stream.record_source_position(record.headers());
         }
         if self.stream.config.allow_msg_ttl && !self.stream.upstreams.is_empty() {
             // The copy may have been in flight when TTLs were allowed.
-            self.stream.late_ttls.note(record);
+            self.stream.late_ttls.record(record);
         }
         if (self.restoring || self.replica.is_some())
             && record.flags() & flags::MSG_ID != 0
@@ -202,9 +209,9 @@ impl StreamGroup {
             && let Some(id) = crate::stream::header(record.headers(), natterjack_jsapi::headers::MSG_ID)
         {
             // An id outside the duplicate window is free again.
-            self.stream.dedup.note(id, record.seq(), record.ts_ns());
+            self.stream.dedup.record_applied(id, record.seq(), record.ts_ns());
         }
-        if skipped || self.is_deaf() {
+        if skipped || self.skips_consumer_events() {
             return;
         }
         if self.restoring {
@@ -216,7 +223,7 @@ impl StreamGroup {
             record.headers().len(),
             record.payload().len(),
         );
-        self.stream.settle(record.subject(), record.seq(), size);
+        self.stream.remove_in_flight(record.subject(), record.seq(), size);
         if !self.consumers.is_empty() {
             self.consumers.on_stored(record.seq(), record.subject());
         }
@@ -237,9 +244,9 @@ impl StreamGroup {
                 self.apply_purge(&filter, up_to, keep, now, fx)
             }
             Command::Delete { seq, erase } => {
-                let mut gone = Gone::heard(!self.is_deaf());
-                self.stream.store.remove(Seq(seq), erase, &mut gone);
-                self.removed(gone, false, now, fx);
+                let mut removed = RemovedMessages::new(!self.skips_consumer_events());
+                self.stream.store.remove(Seq(seq), erase, &mut removed);
+                self.notify_removed(removed, false, now, fx);
                 Outcome::Done
             }
             Command::Expire { ranges } => {
@@ -267,9 +274,9 @@ impl StreamGroup {
             Command::ConsumerDelete { id } => {
                 // Unacknowledged messages of a memory consumer stay for the consumer that its client creates after a
                 // restart.
-                let is_volatile = self.consumers.config(id).is_some_and(|c| c.mem_storage);
+                let is_in_memory = self.consumers.config(id).is_some_and(|c| c.mem_storage);
                 let name = self.consumers.apply_delete(id, "409 Consumer Deleted", fx);
-                if name.is_some() && !(self.restoring && is_volatile) {
+                if name.is_some() && !(self.restoring && is_in_memory) {
                     self.release_after_change();
                 }
                 Outcome::ConsumerGone(name.unwrap_or_default())
@@ -296,44 +303,45 @@ impl StreamGroup {
         }
     }
 
-    fn removed(&mut self, gone: Gone, quiet: bool, now: Now, fx: &mut dyn Effects) {
-        for (seq, subject) in gone.messages {
+    fn notify_removed(&mut self, removed: RemovedMessages, quiet: bool, now: Now, fx: &mut dyn Effects) {
+        for (seq, subject) in removed.messages {
             self.consumers.on_removed(now, seq, &subject, quiet, fx);
         }
     }
 
     fn remove_ranges(&mut self, ranges: &[(u64, u64)], now: Now, fx: &mut dyn Effects) {
-        let mut gone = Gone::heard(!self.is_deaf() && !self.consumers.is_empty());
+        let mut removed = RemovedMessages::new(!self.skips_consumer_events() && !self.consumers.is_empty());
         for (first, last) in ranges {
             for seq in *first..=*last {
-                self.stream.store.remove(Seq(seq), false, &mut gone);
+                self.stream.store.remove(Seq(seq), false, &mut removed);
             }
         }
-        self.removed(gone, false, now, fx);
+        self.notify_removed(removed, false, now, fx);
     }
 
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {
         let before = self.stream.config.retention;
-        let mut gone = Gone::heard(!self.is_deaf());
-        self.consumers.fit_replicas(&config);
+        let mut removed = RemovedMessages::new(!self.skips_consumer_events());
+        self.consumers.clamp_replicas(&config);
         let allows_ttls = config.allow_msg_ttl && !self.stream.config.allow_msg_ttl;
-        self.stream.apply_config(config, &mut gone);
+        self.stream.apply_config(config, &mut removed);
         if allows_ttls {
             let store = self.stream.store.as_ref();
             self.stream.late_ttls.search(store, store.state().last_seq);
         }
-        self.removed(gone, false, now, fx);
+        self.notify_removed(removed, false, now, fx);
         // If retention changed to `interest`, remove the acknowledged messages, or all of them if there are no
         // consumers.
-        let turned = self.stream.config.retention == Retention::Interest && before != Retention::Interest;
-        if turned && !self.has_consumers() {
+        let became_interest =
+            self.stream.config.retention == Retention::Interest && before != Retention::Interest;
+        if became_interest && !self.has_consumers() {
             // Replicas may differ in the schedules they know, so the leader decides what is removed.
             if self.stream.schedules.len() == 0 && self.replica.is_none() {
                 self.apply_purge("", 0, 0, now, fx);
             } else {
                 self.release_after_change();
             }
-        } else if turned {
+        } else if became_interest {
             self.release(Release::Acknowledged);
         }
         Outcome::Done
@@ -358,12 +366,13 @@ impl StreamGroup {
             keep,
         };
         // As on nats-server, consumers send advisories for a purge that removes exactly one message.
-        let one_goes = keep > 0 && self.stream.store.state().msgs == keep + 1;
-        let mut gone = Gone::heard(!self.is_deaf() && (purge.filter.is_some() || one_goes));
-        let count = self.stream.store.purge(&purge, &mut gone);
-        if !self.is_deaf() {
-            let quiet = gone.messages.len() != 1;
-            self.removed(gone, quiet, now, fx);
+        let removes_one = keep > 0 && self.stream.store.state().msgs == keep + 1;
+        let mut removed =
+            RemovedMessages::new(!self.skips_consumer_events() && (purge.filter.is_some() || removes_one));
+        let count = self.stream.store.purge(&purge, &mut removed);
+        if !self.skips_consumer_events() {
+            let quiet = removed.messages.len() != 1;
+            self.notify_removed(removed, quiet, now, fx);
             self.consumers
                 .on_purged(purge.filter.as_ref(), self.stream.store.as_mut(), now);
         }
@@ -408,7 +417,7 @@ impl StreamGroup {
         stream.store.scan(&all, from, &mut |passing| {
             let record = passing.record();
             let (seq, subject) = (record.seq(), record.subject());
-            if !schedules.is_waiting(subject, seq)
+            if !schedules.is_active(subject, seq)
                 && is_chosen(consumers, subject)
                 && !consumers.needed(seq.0, subject)
             {

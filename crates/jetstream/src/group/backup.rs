@@ -14,7 +14,7 @@ use super::StreamGroup;
 use crate::archive::{CONSUMERS, Entry, Packer, STATE};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::fit_replicas;
+use crate::consumer::clamp_replicas;
 use crate::filestore::{ConsumerMeta, ConsumerState, SourcesState};
 
 /// Messages packed at a time.
@@ -26,7 +26,7 @@ const PACK_BYTES_MAX: usize = 1024 * 1024;
 /// more.
 pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) -> Option<Seq> {
     let (mut left, mut bytes) = (PACK_MESSAGES_MAX, 0);
-    let mut is_enough = false;
+    let mut is_full = false;
     snapshot.scan(from, &mut |seq, found| {
         from = seq.next();
         if let Ok(passing) = found {
@@ -36,14 +36,14 @@ pub fn pack_messages(snapshot: &Snapshot, packer: &mut Packer, mut from: Seq) ->
             bytes += record.stride();
         }
         left -= 1;
-        is_enough = left == 0 || bytes >= PACK_BYTES_MAX;
-        if is_enough {
+        is_full = left == 0 || bytes >= PACK_BYTES_MAX;
+        if is_full {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
         }
     });
-    is_enough.then_some(from)
+    is_full.then_some(from)
 }
 
 impl StreamGroup {
@@ -81,29 +81,29 @@ impl StreamGroup {
         }
         let seq = Seq(entry.seq);
         if seq != last.next() {
-            self.give_up(seq.previous(), entry.ts_ns);
+            self.skip_sequences(seq.previous(), entry.ts_ns);
         }
-        let (asked, ttl_s) = self.stream.restored_flags(&entry.headers);
+        let (record_flags, ttl_s) = self.stream.restored_flags(&entry.headers);
         let record = NewRecord {
             seq,
             ts_ns: entry.ts_ns,
             subject: &entry.name,
             headers: &entry.headers,
             payload: &entry.payload,
-            flags: asked,
+            flags: record_flags,
             ttl_s,
         };
         if !self.batch.push(&record) {
             return Err(bad());
         }
-        if asked & flags::MSG_ID != 0
+        if record_flags & flags::MSG_ID != 0
             && let Some(id) = crate::stream::value(&entry.headers, natterjack_jsapi::headers::MSG_ID)
         {
             self.stream.dedup.insert(id, seq, entry.ts_ns);
         }
-        self.stream.took(seq, entry.ts_ns);
+        self.stream.mark_assigned(seq, entry.ts_ns);
         self.stream
-            .note_in_flight(&entry.name, entry.headers.len(), entry.payload.len(), seq);
+            .add_in_flight(&entry.name, entry.headers.len(), entry.payload.len(), seq);
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl StreamGroup {
         now: Now,
     ) -> Result<(), ApiError> {
         if last > self.stream.overlay.last_seq.0 {
-            self.give_up(Seq(last), now.wall_ns);
+            self.skip_sequences(Seq(last), now.wall_ns);
         }
         self.stream.resume_upstreams();
         for (name, text) in consumers {
@@ -128,7 +128,7 @@ impl StreamGroup {
                 .from_stored(name, text, last, now)
                 .ok_or_else(|| errors::stream_restore(format_args!("consumer {name:?} is not valid")))?;
             // A restore may give the stream fewer replicas than it had.
-            fit_replicas(&mut created.config, self.stream.config());
+            clamp_replicas(&mut created.config, self.stream.config());
             self.propose_in_order(&Command::ConsumerCreate(Box::new(created)), None);
         }
         Ok(())
@@ -138,7 +138,7 @@ impl StreamGroup {
     /// message.
     pub fn take_files(&mut self, last: u64, last_ts_ns: i64, consumers: Vec<(ConsumerMeta, ConsumerState)>) {
         if last > self.stream.overlay.last_seq.0 {
-            self.give_up(Seq(last), last_ts_ns);
+            self.skip_sequences(Seq(last), last_ts_ns);
         }
         for (meta, state) in consumers {
             let created = self.consumers.from_files(meta, &state, last);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::clock::Now;
 use crate::command::{Command, push_range};
-use crate::consumer::{Acked, reset_change};
+use crate::consumer::{AckEffects, reset_change};
 use crate::effect::Effects;
 use crate::limits::UNLOGGED_BYTES_MAX;
 use crate::stream::value;
@@ -36,39 +36,42 @@ impl StreamGroup {
         fx: &mut dyn Effects,
     ) {
         let outcome = self.consumers.acknowledge(id, now, ack, body, reply, fx);
-        let Acked {
-            let_go,
-            claimed,
-            answer,
+        let AckEffects {
+            released,
+            untracked,
+            wants_reply,
         } = outcome;
-        for (first, last) in let_go {
-            self.let_go(first, last);
+        for (first, last) in released {
+            self.release_messages(first, last);
         }
-        if let Some(seq) = claimed.filter(|seq| self.may_claim(id, *seq)) {
-            self.let_go(seq, seq);
+        if let Some(seq) = untracked.filter(|seq| self.may_release_untracked(id, *seq)) {
+            self.release_messages(seq, seq);
         }
-        let reply = reply.filter(|_| answer);
+        let reply = reply.filter(|_| wants_reply);
         if let Some(reply) = reply.filter(|_| seeded::has("ack-told-early")) {
             fx.send(reply, None, &[], &[]);
         }
         match &mut self.replica {
-            Some(replica) if replica.groups.serves(id) => replica.groups.acked(id, reply),
-            Some(replica) if !replica.leads => replica.served.acked(id, reply),
-            _ => self.answers.extend(reply.map(<[u8]>::to_vec)),
+            Some(replica) if replica.groups.serves(id) => replica.groups.queue_ack_reply(id, reply),
+            Some(replica) if !replica.leads => replica.served.record_ack(id, reply),
+            _ => self.ack_replies.extend(reply.map(<[u8]>::to_vec)),
         }
     }
 
     /// Handles a client's flow control reply, whose headers may acknowledge messages.
     pub fn on_flow_reply(&mut self, id: u32, now: Now, subject: &[u8], block: &[u8], fx: &mut dyn Effects) {
         self.consumers.on_flow_reply(id, subject, now);
-        let taken = self.consumers.get_mut(id).map(|c| std::mem::take(&mut c.taken));
-        for seq in taken.into_iter().flatten() {
-            self.let_go(seq, seq);
+        let copies = self
+            .consumers
+            .get_mut(id)
+            .map(|c| std::mem::take(&mut c.unconfirmed_copies));
+        for seq in copies.into_iter().flatten() {
+            self.release_messages(seq, seq);
         }
         let number = |name| std::str::from_utf8(value(block, name)?).ok()?.parse::<u64>().ok();
-        let told = (number(headers::LAST_CONSUMER), number(headers::LAST_STREAM));
+        let last_seqs = (number(headers::LAST_CONSUMER), number(headers::LAST_STREAM));
         let policy = self.consumers.config(id).map(|c| c.ack_policy);
-        if let (Some(AckPolicy::FlowControl), (Some(consumer_seq), Some(stream_seq))) = (policy, told) {
+        if let (Some(AckPolicy::FlowControl), (Some(consumer_seq), Some(stream_seq))) = (policy, last_seqs) {
             let ack = AckSubject {
                 domain: None,
                 account: None,
@@ -85,7 +88,7 @@ impl StreamGroup {
     }
 
     /// Whether the consumer's filters match message `seq`, so that its client may acknowledge it.
-    fn may_claim(&self, id: u32, seq: u64) -> bool {
+    fn may_release_untracked(&self, id: u32, seq: u64) -> bool {
         let message = self.stream.store.load(Seq(seq));
         let consumer = self.consumers.get(id);
         message.is_ok_and(|m| consumer.is_some_and(|c| c.filters.matches(m.subject())))
@@ -93,10 +96,10 @@ impl StreamGroup {
 
     /// Queues acknowledged messages for removal, if retention removes them and no other consumer needs them. A follower
     /// reports them to the leader instead.
-    pub(super) fn let_go(&mut self, first: u64, last: u64) {
+    pub(super) fn release_messages(&mut self, first: u64, last: u64) {
         if let Some(replica) = self.replica.as_mut().filter(|r| !r.leads) {
             if self.stream.config.retention != Retention::Limits {
-                replica.served.let_go(first, last);
+                replica.served.release(first, last);
             }
             return;
         }
@@ -112,7 +115,7 @@ impl StreamGroup {
                     }
                     if seeded::has("removed-unlogged") {
                         let store = self.stream.store.as_mut();
-                        store.remove(Seq(seq), false, &mut natterjack_store::Unheard);
+                        store.remove(Seq(seq), false, &mut natterjack_store::IgnoreRemoved);
                     }
                     push_range(&mut self.remove, seq);
                     self.removals += 1;
@@ -123,23 +126,23 @@ impl StreamGroup {
 
     /// Delivers at most `budget` messages. Returns whether there is more to deliver.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
-        if self.is_following() && (self.consumers.is_empty() || !self.is_heard(now)) {
+        if self.is_following() && (self.consumers.is_empty() || !self.follower_may_deliver(now)) {
             return false;
         }
         // Backpressure: each delivery adds a change. The commit that unblocks these changes triggers another run.
-        let of_groups = self.replica.as_ref().map_or(0, |r| r.groups.unlogged().0);
-        if self.consumers.changed_bytes() + of_groups > UNLOGGED_BYTES_MAX {
+        let group_bytes = self.replica.as_ref().map_or(0, |r| r.groups.unlogged().0);
+        if self.consumers.changed_bytes() + group_bytes > UNLOGGED_BYTES_MAX {
             return false;
         }
         self.consumers.has_replicas = self.stream.config.num_replicas > 1;
         self.consumers.retention = self.stream.config.retention;
-        let mut let_go = Vec::new();
+        let mut released = Vec::new();
         let more = self
             .consumers
-            .run(now, self.stream.store.as_ref(), fx, budget, &mut let_go);
-        if self.removes_finished() {
-            for (first, last) in let_go {
-                self.let_go(first, last);
+            .run(now, self.stream.store.as_ref(), fx, budget, &mut released);
+        if self.removes_on_ack() {
+            for (first, last) in released {
+                self.release_messages(first, last);
             }
         }
         more
@@ -182,10 +185,10 @@ impl StreamGroup {
         if due.is_empty() {
             return;
         }
-        let marks = self.stream.config.subject_delete_marker_ttl.0 > 0;
+        let has_markers = self.stream.config.subject_delete_marker_ttl.0 > 0;
         let mut ranges = Vec::new();
         for item in due {
-            if marks {
+            if has_markers {
                 // Messages that do not fit into this batch stay due.
                 if self.batch_is_full() {
                     break;
@@ -194,8 +197,8 @@ impl StreamGroup {
                     .stream
                     .store
                     .load(item.seq)
-                    .is_ok_and(|m| self.wanted(m.subject()));
-                if keeps && self.stream.mark(now, &item, &mut self.batch) {
+                    .is_ok_and(|m| self.has_interest(m.subject()));
+                if keeps && self.stream.add_delete_marker(now, &item, &mut self.batch) {
                     continue;
                 }
             }
@@ -224,16 +227,22 @@ impl StreamGroup {
         // Changes that become due while an entry is in flight go into the next entry.
         let is_idle = self.in_flight.is_empty();
         let changes = self.changes_due.filter(|_| is_idle);
-        let again = self.remove_again_due.filter(|_| is_idle);
-        let batches = self.stream.batches.next_deadline_ns(&self.stream.batch_limits);
-        let flows = self.stream.flows.next_deadline_ns(&self.stream.batch_limits);
+        let removal_retry = self.removal_retry_due.filter(|_| is_idle);
+        let batches = self
+            .stream
+            .atomic_batches
+            .next_deadline_ns(&self.stream.batch_limits);
+        let fast_batches = self
+            .stream
+            .fast_batches
+            .next_deadline_ns(&self.stream.batch_limits);
         [
             self.consumers.next_deadline_ns(),
             changes,
-            again,
+            removal_retry,
             expiry,
             batches,
-            flows,
+            fast_batches,
         ]
         .into_iter()
         .flatten()
@@ -242,7 +251,7 @@ impl StreamGroup {
 
     /// Queues a command. Its outcome is reported with `ticket`.
     pub fn propose(&mut self, command: Command, ticket: Option<Ticket>) {
-        if let Some(last) = self.jump_of(&command) {
+        if let Some(last) = self.skip_target(&command) {
             self.propose_in_order(&command, ticket);
             self.stream.overlay.last_seq = last;
             return;
@@ -252,7 +261,7 @@ impl StreamGroup {
 
     /// The sequence that `command` skips to, if that is beyond the last assigned one. Later messages must be numbered
     /// after it.
-    fn jump_of(&self, command: &Command) -> Option<Seq> {
+    fn skip_target(&self, command: &Command) -> Option<Seq> {
         let last = match command {
             Command::Purge { filter, up_to, .. } if filter.is_empty() => up_to.checked_sub(1)?,
             Command::Skip { last, .. } => *last,
@@ -273,14 +282,14 @@ impl StreamGroup {
             return Err(errors::stream_msg_delete_failed("message delete not permitted"));
         }
         if self.stream.store.load(Seq(seq)).is_err() {
-            return Err(self.not_there(seq));
+            return Err(self.missing_message_error(seq));
         }
         Ok(())
     }
 
     /// Error for deleting a missing message. With file storage nats-server distinguishes sequences before, in and after
     /// the stream.
-    fn not_there(&self, seq: u64) -> ApiError {
+    fn missing_message_error(&self, seq: u64) -> ApiError {
         let state = self.stream.store.state();
         if self.stream.config.storage == Storage::Memory {
             errors::sequence_not_found(seq)
@@ -334,7 +343,7 @@ impl StreamGroup {
     /// Proposes a consumer reset, which takes effect when it is committed. `ticket` gets the outcome.
     pub fn propose_reset(&mut self, id: u32, next: u64, ticket: Option<Ticket>) {
         let mut change = reset_change(next);
-        self.consumers.put_again(id, &mut change);
+        self.consumers.append_next_epoch(id, &mut change);
         let command = Command::Consumers {
             changes: vec![(id, change)],
             remove: Vec::new(),
@@ -342,7 +351,7 @@ impl StreamGroup {
         self.commands.push_back((command, ticket));
     }
 
-    pub(super) fn start_over(&mut self, id: u32, next: u64, now: Now) {
+    pub(super) fn apply_reset(&mut self, id: u32, next: u64, now: Now) {
         let store = self.stream.store.as_mut();
         self.consumers.apply_reset(id, next, store, now);
         // As on nats-server, a reset releases the messages that only this consumer needed.
@@ -350,8 +359,8 @@ impl StreamGroup {
     }
 
     /// Resolves `ticket` when all changes of consumers so far are durable.
-    pub fn tell_when_written(&mut self, ticket: Ticket) {
-        self.held.push((ticket, Outcome::Done));
+    pub fn notify_when_durable(&mut self, ticket: Ticket) {
+        self.deferred.push((ticket, Outcome::Done));
     }
 
     /// Ends all pull requests with `line`, because the stream is deleted.

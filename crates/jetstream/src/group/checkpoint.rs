@@ -19,7 +19,7 @@ use natterjack_store::{LogIndex, MsgStore, Seq};
 
 use super::StreamGroup;
 use crate::clock::Now;
-use crate::consumer::{Applied, Names, put, put_bytes, take, take_bytes};
+use crate::consumer::{AppliedConsumers, Names, put, put_bytes, take, take_bytes};
 use crate::source::Position;
 
 /// Reserved key among the source positions, which stores `LateTtls::last`. No source has this key, and earlier
@@ -39,7 +39,7 @@ impl StreamGroup {
         now: Now,
     ) -> Self {
         let group = Self::without_limits(config, created, store, names);
-        group.begun_from(checkpoint, now)
+        group.load_checkpoint(checkpoint, now)
     }
 
     /// Restores a [replica](Self::replicate). Loads only the committed consumer state: live consumers would skip
@@ -55,26 +55,26 @@ impl StreamGroup {
     ) -> Self {
         let mut group = Self::without_limits(config, created, store, names);
         group.replica = Some(Box::default());
-        let mut group = group.begun_from(checkpoint, now);
-        group.stream.dedup.set_apart();
-        group.settle_groups(&mut crate::effect::Silent);
+        let mut group = group.load_checkpoint(checkpoint, now);
+        group.stream.dedup.track_in_flight_separately();
+        group.reconcile_groups(&mut crate::effect::Silent);
         group
     }
 
     /// Loads `checkpoint`, then applies its limits rather than those of the original configuration, which may be lower.
-    fn begun_from(mut self, checkpoint: Option<(LogIndex, &[u8])>, now: Now) -> Self {
+    fn load_checkpoint(mut self, checkpoint: Option<(LogIndex, &[u8])>, now: Now) -> Self {
         self.restoring = true;
         if let Some((applied, mut bytes)) = checkpoint {
             self.applied = applied;
             let _partial = self.decode(&mut bytes, now);
         }
-        self.limit();
+        self.apply_limits();
         self
     }
 
     /// Reads the configuration and creation time from a checkpoint, for streams that have no catalog entry.
     #[must_use]
-    pub fn kept_config(state: &[u8]) -> Option<(StreamConfig, GoTime)> {
+    pub fn checkpoint_config(state: &[u8]) -> Option<(StreamConfig, GoTime)> {
         let mut bytes = state;
         let config = natterjack_jsapi::json::from_slice(take_bytes(&mut bytes)?).ok()?;
         Some((config, GoTime(take(&mut bytes)?.cast_signed())))
@@ -83,14 +83,15 @@ impl StreamGroup {
     pub(super) fn decode(&mut self, bytes: &mut &[u8], now: Now) -> Option<()> {
         let config: StreamConfig = natterjack_jsapi::json::from_slice(take_bytes(bytes)?).ok()?;
         self.stream.created = GoTime(take(bytes)?.cast_signed());
-        self.stream.apply_config(config, &mut natterjack_store::Unheard);
+        self.stream
+            .apply_config(config, &mut natterjack_store::IgnoreRemoved);
         for _ in 0..take(bytes)? {
             let (ts, seq) = (take(bytes)?.cast_signed(), Seq(take(bytes)?));
             let id = take_bytes(bytes)?.to_vec();
             self.stream.dedup.insert(&id, seq, ts);
         }
         match &mut self.replica {
-            Some(replica) => replica.consumers = Applied::decode(bytes)?,
+            Some(replica) => replica.consumers = AppliedConsumers::decode(bytes)?,
             None => self.consumers.decode(bytes, self.stream.store.as_mut(), now)?,
         }
         for _ in 0..take(bytes)? {
@@ -151,10 +152,10 @@ impl StreamGroup {
             put_bytes(&mut out, at.identity.as_bytes());
         }
         // Leaders drop schedules of removed messages when they are due; followers never do.
-        let is_there =
+        let is_stored =
             |seq| self.replica.is_none() || crate::stream::is_stored(self.stream.store.as_ref(), seq);
         let schedules = self.stream.schedules.entries();
-        let schedules: Vec<_> = schedules.filter(|(_, seq, _)| is_there(*seq)).collect();
+        let schedules: Vec<_> = schedules.filter(|(_, seq, _)| is_stored(*seq)).collect();
         put(&mut out, schedules.len() as u64);
         for (subject, seq, at_ns) in schedules {
             put_bytes(&mut out, subject);

@@ -4,11 +4,11 @@
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_store::Seq;
 
-use super::{Extra, StreamGroup};
+use super::{AckDetail, StreamGroup};
 use crate::clock::Now;
 use crate::consumer::{put, take};
 use crate::effect::Effects;
-use crate::stream::fast::{FastReply, Flowing, Op, Step};
+use crate::stream::fast::{FastBatch, FastReply, Op, Step};
 use crate::stream::{Incoming, Verdict, has_api_level, without_api_level};
 
 /// The `err_code` for a mismatch of `Nats-Expected-Last-Msg-Id`.
@@ -19,12 +19,12 @@ impl StreamGroup {
     /// none.
     #[must_use]
     pub fn fast_batches(&self) -> Option<Vec<u8>> {
-        if self.stream.flows.is_empty() || !self.is_drained() {
+        if self.stream.fast_batches.is_empty() || !self.is_drained() {
             return None;
         }
         let mut bytes = Vec::new();
         put(&mut bytes, self.stream.store.state().last_seq.0);
-        self.stream.flows.encode(&mut bytes);
+        self.stream.fast_batches.encode(&mut bytes);
         Some(bytes)
     }
 
@@ -35,12 +35,12 @@ impl StreamGroup {
         if take(&mut bytes) != Some(self.stream.store.state().last_seq.0) {
             return;
         }
-        while let Some(at) = self
+        while let Some(position) = self
             .stream
-            .flows
+            .fast_batches
             .adopt(&mut bytes, now, &self.stream.batch_limits)
         {
-            self.ack_flow(&at, at.subject, fx);
+            self.ack_flow(&position, position.subject, fx);
         }
     }
 
@@ -68,52 +68,60 @@ impl StreamGroup {
         if !self.stream.config.allow_batched {
             return Err(errors::BATCH_PUBLISH_DISABLED);
         }
-        let at = FastReply::parse(reply).ok_or(errors::BATCH_PUBLISH_INVALID_PATTERN)?;
-        let known = at.seq == 1 || self.stream.flows.get(at.id).is_some();
+        let position = FastReply::parse(reply).ok_or(errors::BATCH_PUBLISH_INVALID_PATTERN)?;
+        let known = position.seq == 1 || self.stream.fast_batches.get(position.id).is_some();
         if known && !has_api_level(message.headers) {
-            self.stream.flows.end(at.id);
+            self.stream.fast_batches.end(position.id);
             return Err(errors::REQUIRED_API_LEVEL);
         }
-        match self.stream.flows.step(now, &at, &self.stream.batch_limits) {
+        match self
+            .stream
+            .fast_batches
+            .step(now, &position, &self.stream.batch_limits)
+        {
             Step::Refused(error) => return Err(error),
-            Step::Here => self.ack_flow(&at, reply, fx),
+            Step::ReportProgress => self.ack_flow(&position, reply, fx),
             Step::First => {
-                if at.op == Op::Start {
-                    let every = self.stream.flows.get(at.id).map_or(1, |flow| flow.every);
+                if position.op == Op::Start {
+                    let every = self
+                        .stream
+                        .fast_batches
+                        .get(position.id)
+                        .map_or(1, |batch| batch.ack_interval);
                     fx.send(reply, None, &[], &flow_ack(0, every));
                 }
-                self.take_fast(now, message, &at, reply, fx)?;
+                self.store_fast(now, message, &position, reply, fx)?;
             }
-            Step::Next => self.take_fast(now, message, &at, reply, fx)?,
+            Step::Next => self.store_fast(now, message, &position, reply, fx)?,
             Step::Gap { expected, got, ends } => {
                 let json = format!(r#"{{"type":"gap","last_seq":{expected},"seq":{got}}}"#);
                 fx.send(reply, None, &[], json.as_bytes());
                 if ends {
-                    self.end_fast(&at, reply, fx);
-                } else if at.op == Op::Ping {
+                    self.end_fast(&position, reply, fx);
+                } else if position.op == Op::Ping {
                     // Missing messages count towards the next acknowledgement.
-                    if let Some(flow) = self.stream.flows.get(at.id) {
-                        flow.ack_due();
+                    if let Some(batch) = self.stream.fast_batches.get(position.id) {
+                        batch.ack_due();
                     }
-                    self.ack_flow(&at, reply, fx);
+                    self.ack_flow(&position, reply, fx);
                 } else {
-                    self.take_fast(now, message, &at, reply, fx)?;
+                    self.store_fast(now, message, &position, reply, fx)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn take_fast(
+    fn store_fast(
         &mut self,
         now: Now,
         message: &Incoming<'_>,
-        at: &FastReply<'_>,
+        position: &FastReply<'_>,
         reply: &[u8],
         fx: &mut dyn Effects,
     ) -> Result<(), ApiError> {
-        if at.op == Op::End {
-            self.end_fast(at, reply, fx);
+        if position.op == Op::End {
+            self.end_fast(position, reply, fx);
             return Ok(());
         }
         // The header with the required API level was checked and is not stored.
@@ -123,100 +131,115 @@ impl StreamGroup {
             ..*message
         };
         let verdict = self.decide(now, message);
-        let Some(flow) = self.stream.flows.get(at.id) else {
+        let Some(batch) = self.stream.fast_batches.get(position.id) else {
             return Ok(());
         };
         match verdict {
             Verdict::Stored(seq) | Verdict::Skipped(seq) | Verdict::Counted(seq, _) => {
-                flow.stored = seq;
-                flow.last = at.seq;
+                batch.stored = seq;
+                batch.last = position.seq;
             }
             Verdict::Duplicate(seq) => {
-                flow.last = at.seq;
-                self.take_duplicate(seq, at, reply, fx);
+                batch.last = position.seq;
+                self.on_fast_duplicate(seq, position, reply, fx);
                 return Ok(());
             }
-            Verdict::Refused(error) => return self.fail_fast(at, reply, error, fx),
+            Verdict::Refused(error) => return self.fail_fast(position, reply, error, fx),
         }
-        if at.op == Op::Commit {
-            self.end_fast(at, reply, fx);
-        } else if flow.ack_due() {
-            self.ack_flow(at, reply, fx);
+        if position.op == Op::Commit {
+            self.end_fast(position, reply, fx);
+        } else if batch.ack_due() {
+            self.ack_flow(position, reply, fx);
         }
         Ok(())
     }
 
     /// Counts a duplicate as received. A batch of duplicates only answers with the original sequence.
-    fn take_duplicate(&mut self, seen: Seq, at: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
-        self.ack_if_due(at, reply, fx);
-        if at.op != Op::Commit {
+    fn on_fast_duplicate(
+        &mut self,
+        original: Seq,
+        position: &FastReply<'_>,
+        reply: &[u8],
+        fx: &mut dyn Effects,
+    ) {
+        self.ack_if_due(position, reply, fx);
+        if position.op != Op::Commit {
             return;
         }
-        if at.seq > 1 {
-            self.end_fast(at, reply, fx);
-        } else if self.stream.flows.end(at.id).is_some() {
-            let id = String::from_utf8_lossy(at.id).into_owned();
-            self.ack_after_all(reply, seen, Extra::SeenBatch(id.into()), fx);
+        if position.seq > 1 {
+            self.end_fast(position, reply, fx);
+        } else if self.stream.fast_batches.end(position.id).is_some() {
+            let id = String::from_utf8_lossy(position.id).into_owned();
+            self.ack_after_all(reply, original, AckDetail::DuplicateBatch(id.into()), fx);
         }
     }
 
     /// Handles a refused message: the batch continues without it, or ends with the messages before.
     fn fail_fast(
         &mut self,
-        at: &FastReply<'_>,
+        position: &FastReply<'_>,
         reply: &[u8],
         error: ApiError,
         fx: &mut dyn Effects,
     ) -> Result<(), ApiError> {
         if error.err_code == WRONG_LAST_MSG_ID {
-            return self.pass_over(at, error);
+            return self.reject_and_continue(position, error);
         }
-        let ends = self.stream.flows.get(at.id).is_none_or(|flow| flow.gap_fails);
-        if ends && at.seq == 1 {
-            self.stream.flows.end(at.id);
+        let ends = self
+            .stream
+            .fast_batches
+            .get(position.id)
+            .is_none_or(|batch| batch.gap_fails);
+        if ends && position.seq == 1 {
+            self.stream.fast_batches.end(position.id);
             return Err(error);
         }
-        let mut json = format!(r#"{{"type":"err","seq":{},"error":"#, at.seq).into_bytes();
+        let mut json = format!(r#"{{"type":"err","seq":{},"error":"#, position.seq).into_bytes();
         error.encode(&mut json);
         json.push(b'}');
         fx.send(reply, None, &[], &json);
-        if ends || at.op == Op::Commit {
-            self.end_fast(at, reply, fx);
-        } else if let Some(flow) = self.stream.flows.get(at.id) {
-            flow.last = at.seq;
+        if ends || position.op == Op::Commit {
+            self.end_fast(position, reply, fx);
+        } else if let Some(batch) = self.stream.fast_batches.get(position.id) {
+            batch.last = position.seq;
         }
         Ok(())
     }
 
     /// Rejects a message with a wrong expected last id, but counts it as received. As on nats-server, the batch
     /// continues regardless of its gap mode.
-    fn pass_over(&mut self, at: &FastReply<'_>, error: ApiError) -> Result<(), ApiError> {
-        if at.op == Op::Commit {
-            self.stream.flows.end(at.id);
-        } else if let Some(flow) = self.stream.flows.get(at.id) {
-            flow.last = at.seq;
+    fn reject_and_continue(&mut self, position: &FastReply<'_>, error: ApiError) -> Result<(), ApiError> {
+        if position.op == Op::Commit {
+            self.stream.fast_batches.end(position.id);
+        } else if let Some(batch) = self.stream.fast_batches.get(position.id) {
+            batch.last = position.seq;
         }
         Err(error)
     }
 
     /// Acknowledges received messages if that is due.
-    fn ack_if_due(&mut self, at: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
-        if self.stream.flows.get(at.id).is_some_and(Flowing::ack_due) {
-            self.ack_flow(at, reply, fx);
+    fn ack_if_due(&mut self, position: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
+        if self
+            .stream
+            .fast_batches
+            .get(position.id)
+            .is_some_and(FastBatch::ack_due)
+        {
+            self.ack_flow(position, reply, fx);
         }
     }
 
-    fn ack_flow(&mut self, at: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
-        if let Some(flow) = self.stream.flows.get(at.id) {
-            let (acked, every) = (flow.acked, flow.every);
-            self.ack_after_all(reply, Seq(acked), Extra::Flow(every), fx);
+    fn ack_flow(&mut self, position: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
+        if let Some(batch) = self.stream.fast_batches.get(position.id) {
+            let (acked, every) = (batch.acked, batch.ack_interval);
+            self.ack_after_all(reply, Seq(acked), AckDetail::Flow(every), fx);
         }
     }
 
-    fn end_fast(&mut self, at: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
-        if let Some(flow) = self.stream.flows.end(at.id) {
-            let id = String::from_utf8_lossy(at.id).into_owned();
-            self.ack_after_all(reply, flow.stored, Extra::Batch(id.into(), flow.last), fx);
+    fn end_fast(&mut self, position: &FastReply<'_>, reply: &[u8], fx: &mut dyn Effects) {
+        if let Some(batch) = self.stream.fast_batches.end(position.id) {
+            let id = String::from_utf8_lossy(position.id).into_owned();
+            self.ack_after_all(reply, batch.stored, AckDetail::Batch(id.into(), batch.last), fx);
         }
     }
 }

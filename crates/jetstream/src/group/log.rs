@@ -4,10 +4,10 @@
 use natterjack_jsapi::stream::PersistMode;
 use natterjack_store::{Committed, EntryBody, LogIndex, Seq, seeded};
 
-use super::{Outcome, Proposal, StreamGroup, Ticket, Waits};
+use super::{Outcome, Proposal, StreamGroup, Ticket, Waiters};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::reset_in;
+use crate::consumer::decode_reset;
 use crate::effect::Effects;
 use crate::limits::{ENTRY_BYTES, ENTRY_MESSAGES_MAX, IN_FLIGHT_ENTRIES_MAX};
 
@@ -16,19 +16,19 @@ const CHANGES_DELAY_NS: u64 = 10_000_000;
 /// `CHANGES_DELAY_NS` for replicated streams, where each entry is written to several disks.
 pub(super) const REPLICA_CHANGES_DELAY_NS: u64 = 50_000_000;
 /// Time until a removal that the log refused is proposed again, nanoseconds.
-const AGAIN_DELAY_NS: u64 = 1_000_000_000;
+const REMOVAL_RETRY_DELAY_NS: u64 = 1_000_000_000;
 /// Estimated memory of an entry besides its body, bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 /// Memory assumed for an ack that waits for its confirmation, bytes.
-const ANSWER_BYTES: usize = 256;
+const ACK_REPLY_BYTES: usize = 256;
 
 /// Returns the consumer id and start sequence if `command` is a reset.
-pub(super) fn started_over(command: &Command) -> Option<(u32, u64)> {
+pub(super) fn reset_of(command: &Command) -> Option<(u32, u64)> {
     let Command::Consumers { changes, .. } = command else {
         return None;
     };
     let (id, change) = changes.first()?;
-    Some((*id, reset_in(change)?))
+    Some((*id, decode_reset(change)?))
 }
 
 impl StreamGroup {
@@ -42,17 +42,17 @@ impl StreamGroup {
     /// exceeds [`UNAPPLIED_BYTES_MAX`](crate::limits::UNAPPLIED_BYTES_MAX).
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
-        let flying = self.in_flight.iter().map(|(_, body, waits)| (body, waits));
-        let closed = self.closed.iter().map(|(body, waits)| (body, waits));
-        let acks = |waits: &Waits| waits.replies.len() + size_of_val(waits.acks.as_slice());
-        let size = |(body, waits): (&EntryBody, &Waits)| {
+        let in_flight = self.in_flight.iter().map(|(_, body, waiters)| (body, waiters));
+        let closed = self.closed.iter().map(|(body, waiters)| (body, waiters));
+        let acks = |waiters: &Waiters| waiters.replies.len() + size_of_val(waiters.acks.as_slice());
+        let size = |(body, waiters): (&EntryBody, &Waiters)| {
             let content = match body {
                 EntryBody::Messages(batch) => batch.body.len(),
                 EntryBody::Command(bytes) => bytes.len(),
             };
-            ENTRY_OVERHEAD_BYTES + content + acks(waits)
+            ENTRY_OVERHEAD_BYTES + content + acks(waiters)
         };
-        self.batch.bytes() + acks(&self.open) + flying.chain(closed).map(size).sum::<usize>()
+        self.batch.bytes() + acks(&self.open_waiters) + in_flight.chain(closed).map(size).sum::<usize>()
     }
 
     /// Memory of consumers' changes and confirmations that wait for the next entry, bytes. Clients that acknowledge should
@@ -60,8 +60,10 @@ impl StreamGroup {
     #[must_use]
     pub fn unlogged_bytes(&self) -> usize {
         let served = self.replica.as_ref().map_or(0, |r| r.served.unconfirmed());
-        let (changes, answers) = self.replica.as_ref().map_or((0, 0), |r| r.groups.unlogged());
-        self.consumers.changed_bytes() + changes + (self.answers.len() + served + answers) * ANSWER_BYTES
+        let (changes, ack_replies) = self.replica.as_ref().map_or((0, 0), |r| r.groups.unlogged());
+        self.consumers.changed_bytes()
+            + changes
+            + (self.ack_replies.len() + served + ack_replies) * ACK_REPLY_BYTES
     }
 
     /// Takes the next entry to propose, if any.
@@ -71,21 +73,21 @@ impl StreamGroup {
         }
         // An ordered command depends on the messages before it. Wait for those, since the log might reject them and
         // accept the command.
-        let is_command = |entry: &(EntryBody, Waits)| matches!(entry.0, EntryBody::Command(_));
+        let is_command = |entry: &(EntryBody, Waiters)| matches!(entry.0, EntryBody::Command(_));
         let may_overtake = self.in_flight.is_empty() || seeded::has("commands-early");
         if self.closed.front().is_some_and(is_command) && !may_overtake {
             return None;
         }
         let relaxed = self.stream.config().persist_mode == PersistMode::Async;
-        if let Some((mut body, mut waits)) = self.closed.pop_front() {
-            waits.proposed_ns = now.mono_ns;
+        if let Some((mut body, mut waiters)) = self.closed.pop_front() {
+            waiters.proposed_ns = now.mono_ns;
             if let (EntryBody::Command(bytes), Some(_)) = (&mut body, &self.replica) {
-                *bytes = Command::counting_on(self.stream.store.state().last_seq, bytes);
+                *bytes = Command::with_expected_last_seq(self.stream.store.state().last_seq, bytes);
             }
             return Some(Proposal {
                 relaxed: relaxed && matches!(body, EntryBody::Messages(_)),
                 body,
-                waits,
+                waiters,
             });
         }
         if !self.batch.is_empty() {
@@ -93,47 +95,56 @@ impl StreamGroup {
             return Some(Proposal {
                 body,
                 relaxed,
-                waits: Waits {
+                waiters: Waiters {
                     proposed_ns: now.mono_ns,
-                    ..std::mem::take(&mut self.open)
+                    ..std::mem::take(&mut self.open_waiters)
                 },
             });
         }
         // A reset waits for earlier consumer changes, since the log might reject those and accept the reset.
-        let starts_over = |(command, _): &(Command, _)| started_over(command).is_some();
-        let is_early = self.replica.is_some() && self.commands.front().is_some_and(starts_over);
-        if is_early && self.in_flight.iter().any(|(.., waits)| waits.of_consumers) {
+        let reset = |(command, _): &(Command, _)| reset_of(command).is_some();
+        let is_early = self.replica.is_some() && self.commands.front().is_some_and(reset);
+        if is_early
+            && self
+                .in_flight
+                .iter()
+                .any(|(.., waiters)| waiters.has_consumer_changes)
+        {
             return None;
         }
         if let Some((command, ticket)) = self.commands.pop_front() {
-            let starts_over = started_over(&command);
-            let waits = Waits {
+            let reset = reset_of(&command);
+            let waiters = Waiters {
                 ticket,
-                of_consumers: starts_over.is_some(),
-                starts_over,
-                ..Waits::default()
+                has_consumer_changes: reset.is_some(),
+                reset,
+                ..Waiters::default()
             };
             return Some(Proposal {
                 body: EntryBody::Command(command.encode()),
                 relaxed: false,
-                waits,
+                waiters,
             });
         }
         self.take_changes(now)
     }
 
     fn take_changes(&mut self, now: Now) -> Option<Proposal> {
-        if self.in_flight.iter().any(|(.., waits)| waits.of_consumers) {
+        if self
+            .in_flight
+            .iter()
+            .any(|(.., waiters)| waiters.has_consumer_changes)
+        {
             return None;
         }
-        self.take_again(now);
-        self.divert_changes();
+        self.retry_removals(now);
+        self.route_changes_to_groups();
         let has_records = self.replica.as_ref().is_some_and(|r| r.groups.has_records());
-        let is_awaited = !self.answers.is_empty() || !self.held.is_empty() || has_records;
+        let is_awaited = !self.ack_replies.is_empty() || !self.deferred.is_empty() || has_records;
         let urgent = is_awaited || self.consumers.has_urgent_changes() || !self.remove.is_empty();
         if !urgent {
-            let is_again = self.replica.as_ref().is_some_and(|r| !r.changes_again.is_empty());
-            if !self.consumers.has_changes() && !is_again {
+            let has_retries = self.replica.as_ref().is_some_and(|r| !r.retry_changes.is_empty());
+            if !self.consumers.has_changes() && !has_retries {
                 self.changes_due = None;
                 return None;
             }
@@ -152,45 +163,45 @@ impl StreamGroup {
         self.changes_due = None;
         let mut changes = self.consumers.take_changes();
         if let Some(replica) = &mut self.replica {
-            let again = std::mem::take(&mut replica.changes_again);
-            changes.splice(0..0, again.into_iter().chain(replica.groups.take_records()));
+            let retries = std::mem::take(&mut replica.retry_changes);
+            changes.splice(0..0, retries.into_iter().chain(replica.groups.take_records()));
         }
         let mut remove = std::mem::take(&mut self.remove);
-        remove.append(&mut self.remove_again);
-        self.remove_again_due = None;
-        let waits = Waits {
-            answers: std::mem::take(&mut self.answers),
-            held: std::mem::take(&mut self.held),
-            of_consumers: true,
+        remove.append(&mut self.retry_removals);
+        self.removal_retry_due = None;
+        let waiters = Waiters {
+            ack_replies: std::mem::take(&mut self.ack_replies),
+            deferred: std::mem::take(&mut self.deferred),
+            has_consumer_changes: true,
             removals: self.removals,
-            ..Waits::default()
+            ..Waiters::default()
         };
         let command = Command::Consumers { changes, remove };
         Some(Proposal {
             body: EntryBody::Command(command.encode()),
             relaxed: !urgent,
-            waits,
+            waiters,
         })
     }
 
     /// Proposes refused removals again when their delay is over.
-    fn take_again(&mut self, now: Now) {
-        if self.remove_again.is_empty() {
+    fn retry_removals(&mut self, now: Now) {
+        if self.retry_removals.is_empty() {
             return;
         }
         let due = *self
-            .remove_again_due
-            .get_or_insert_with(|| now.mono_ns.saturating_add(AGAIN_DELAY_NS));
+            .removal_retry_due
+            .get_or_insert_with(|| now.mono_ns.saturating_add(REMOVAL_RETRY_DELAY_NS));
         if due <= now.mono_ns {
-            self.remove.append(&mut self.remove_again);
-            self.remove_again_due = None;
+            self.remove.append(&mut self.retry_removals);
+            self.removal_retry_due = None;
         }
     }
 
     /// Records that the log accepted `proposal` as `index`. A replica passes a proposal id instead, see
     /// [`Self::committed_as`].
     pub fn proposed(&mut self, index: LogIndex, proposal: Proposal) {
-        self.in_flight.push_back((index, proposal.body, proposal.waits));
+        self.in_flight.push_back((index, proposal.body, proposal.waiters));
     }
 
     /// Applies the durable entry `index` and answers its clients.
@@ -206,54 +217,58 @@ impl StreamGroup {
     /// Applies the oldest entry in flight as `index`, if it is `proposal_id`.
     pub(super) fn apply_in_flight(
         &mut self,
-        flight: LogIndex,
+        proposal_id: LogIndex,
         index: LogIndex,
         now: Now,
         fx: &mut dyn Effects,
     ) -> Option<(Ticket, Outcome)> {
         // Entries become durable in order; a failed one was removed.
-        if self.in_flight.front().is_none_or(|(first, ..)| *first != flight) {
+        if self
+            .in_flight
+            .front()
+            .is_none_or(|(first, ..)| *first != proposal_id)
+        {
             return None;
         }
-        let (_, body, mut waits) = self.in_flight.pop_front()?;
+        let (_, body, mut waiters) = self.in_flight.pop_front()?;
         let entry = Committed { index, body };
-        let is_early = self.may_tell_early(&entry.body);
+        let is_early = self.may_ack_before_apply(&entry.body);
         if is_early {
-            self.tell(&waits, fx);
+            self.send_acks(&waiters, fx);
             fx.flush();
-            fx.stored(&waits.timing());
+            fx.stored(&waiters.timing());
         }
         let is_stored = matches!(entry.body, EntryBody::Messages(_));
         let mut outcome = self.apply_entry(&entry, now, fx);
-        if let Some((id, next)) = waits.starts_over {
-            self.start_over(id, next, now);
+        if let Some((id, next)) = waiters.reset {
+            self.apply_reset(id, next, now);
             outcome = Outcome::Consumer(id);
         }
-        self.removals_done = self.removals_done.max(waits.removals);
+        self.removals_done = self.removals_done.max(waiters.removals);
         if !is_early {
-            self.tell(&waits, fx);
+            self.send_acks(&waiters, fx);
             if is_stored {
-                fx.stored(&waits.timing());
+                fx.stored(&waiters.timing());
             }
         }
-        self.take_back(fx);
+        self.roll_back(fx);
         if self.is_idle() {
             self.stream.overlay.subjects.clear();
             self.stream.overlay.counters.clear();
             (self.stream.overlay.msgs, self.stream.overlay.bytes) = (0, 0);
         }
-        if self.awaited().is_none() {
+        if self.awaited_message().is_none() {
             self.last_unacked = Seq::ZERO;
         }
-        self.stream.recharge();
-        self.completed.append(&mut waits.held);
-        let told = waits.ticket.map(|t| (t, outcome));
-        let lets_go = matches!(told, Some((_, Outcome::Consumer(_) | Outcome::ConsumerGone(_))));
-        if lets_go && !self.remove.is_empty() {
-            self.held.extend(told);
+        self.stream.update_usage();
+        self.completed.append(&mut waiters.deferred);
+        let result = waiters.ticket.map(|t| (t, outcome));
+        let may_release = matches!(result, Some((_, Outcome::Consumer(_) | Outcome::ConsumerGone(_))));
+        if may_release && !self.remove.is_empty() {
+            self.deferred.extend(result);
             return None;
         }
-        told
+        result
     }
 
     /// Takes the outcomes of commands whose effect is complete.
@@ -270,7 +285,7 @@ impl StreamGroup {
     /// Whether pub acks may be sent before the messages are applied; the publishers' next requests are handled after
     /// the apply anyway. Not with republishing, which must come first, nor near a limit, where a client could miss
     /// messages that these evict.
-    fn may_tell_early(&self, body: &EntryBody) -> bool {
+    fn may_ack_before_apply(&self, body: &EntryBody) -> bool {
         let EntryBody::Messages(batch) = body else {
             return false;
         };

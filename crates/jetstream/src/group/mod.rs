@@ -24,19 +24,19 @@ mod backup;
 mod calls;
 mod checkpoint;
 mod fast;
+mod follower;
 mod groups;
 mod log;
 mod publish;
-mod refusal;
 mod replica;
-mod seen;
-mod served;
+mod rollback;
 mod upstream;
+mod views;
 
 pub use admit::{Admitted, Form, check_form};
 pub use backup::pack_messages;
-pub use groups::{GroupAct, GroupEvent, GroupKey, GroupServers, Grouped};
-pub use seen::SeenConsumer;
+pub use groups::{GroupAction, GroupEvent, GroupKey, GroupServers, GroupedConsumer};
+pub use views::ConsumerView;
 
 use std::collections::VecDeque;
 
@@ -78,25 +78,25 @@ pub struct Proposal {
     pub body: EntryBody,
     /// Whether the entry may stay unsynced for a while: nobody waits for it, or the stream persists asynchronously.
     pub relaxed: bool,
-    waits: Waits,
+    waiters: Waiters,
 }
 
 /// Clients that wait for an entry.
 #[derive(Debug, Default)]
-struct Waits {
+struct Waiters {
     /// Reply subjects of publishers, concatenated; `acks` has the pub ack for each.
     replies: Vec<u8>,
-    acks: Vec<Ack>,
+    acks: Vec<PendingAck>,
     /// Reply subjects of clients that want their acks confirmed.
-    answers: Vec<Vec<u8>>,
+    ack_replies: Vec<Vec<u8>>,
     ticket: Option<Ticket>,
     /// Outcomes of commands, reported once the messages that they release are removed.
-    held: Vec<(Ticket, Outcome)>,
+    deferred: Vec<(Ticket, Outcome)>,
     /// Whether the entry has consumer changes. Only one such entry is in flight at a time; later changes go into the
     /// next.
-    of_consumers: bool,
+    has_consumer_changes: bool,
     /// Consumer and sequence of a reset in this entry.
-    starts_over: Option<(u32, u64)>,
+    reset: Option<(u32, u64)>,
     /// Value of the removal counter that this entry completes, see [`StreamGroup::awaited_removal`].
     removals: u64,
     /// For messages: time the first was received, and time of the proposal.
@@ -105,15 +105,15 @@ struct Waits {
 }
 
 #[derive(Debug)]
-struct Ack {
+struct PendingAck {
     reply_end: usize,
     seq: Seq,
-    extra: Extra,
+    detail: AckDetail,
 }
 
 /// Content of a pub ack besides the sequence.
 #[derive(Debug)]
-enum Extra {
+enum AckDetail {
     None,
     /// The message is a duplicate.
     Duplicate,
@@ -122,7 +122,7 @@ enum Extra {
     /// Id and size of the batch that was stored.
     Batch(Box<str>, u64),
     /// Fast batch whose only message is a duplicate.
-    SeenBatch(Box<str>),
+    DuplicateBatch(Box<str>),
     /// Progress of a fast batch, with the number of messages until the next ack.
     Flow(u64),
 }
@@ -134,24 +134,24 @@ pub struct StreamGroup {
     consumers: Consumers,
     names: Names,
     batch: BatchBuilder,
-    open: Waits,
+    open_waiters: Waiters,
     /// Entries to be proposed before the open batch.
-    closed: VecDeque<(EntryBody, Waits)>,
+    closed: VecDeque<(EntryBody, Waiters)>,
     commands: VecDeque<(Command, Option<Ticket>)>,
-    in_flight: VecDeque<(LogIndex, EntryBody, Waits)>,
+    in_flight: VecDeque<(LogIndex, EntryBody, Waiters)>,
     /// Reply subjects of clients whose acks are confirmed with the next changes.
-    answers: Vec<Vec<u8>>,
+    ack_replies: Vec<Vec<u8>>,
     /// Released messages, to be removed by the next entry.
     remove: Vec<(u64, u64)>,
     /// Outcomes of commands that release messages. They are reported after the removal, since the client may check for
     /// it.
-    held: Vec<(Ticket, Outcome)>,
+    deferred: Vec<(Ticket, Outcome)>,
     /// Outcomes ready for the caller.
     completed: Vec<(Ticket, Outcome)>,
     /// Removals that the log rejected, for example on a full disk. They are proposed again with the next entry or at
     /// `removal_retry_due`.
-    remove_again: Vec<(u64, u64)>,
-    remove_again_due: Option<u64>,
+    retry_removals: Vec<(u64, u64)>,
+    removal_retry_due: Option<u64>,
     /// Number of removals requested so far, and completed so far.
     removals: u64,
     removals_done: u64,
@@ -166,7 +166,7 @@ pub struct StreamGroup {
     json: Vec<u8>,
     restoring: bool,
     /// Replication state, if the stream has other replicas.
-    replica: Option<Box<replica::Replica>>,
+    replica: Option<Box<replica::ReplicationState>>,
 }
 
 impl StreamGroup {
@@ -174,16 +174,18 @@ impl StreamGroup {
     #[must_use]
     pub fn new(config: StreamConfig, created: GoTime, store: Box<dyn MsgStore>, names: Names) -> Self {
         let mut group = Self::without_limits(config, created, store, names);
-        group.limit();
+        group.apply_limits();
         group
     }
 
     /// Applies the configuration's limits and first sequence to the store.
-    fn limit(&mut self) {
+    fn apply_limits(&mut self) {
         let stream = &mut self.stream;
         let limits = Stream::limits(stream.config());
         let first_seq = stream.config().first_seq;
-        stream.store.set_limits(limits, &mut natterjack_store::Unheard);
+        stream
+            .store
+            .set_limits(limits, &mut natterjack_store::IgnoreRemoved);
         if first_seq > 1 && stream.store.state().last_seq == Seq::ZERO {
             stream.store.skip_to(Seq(first_seq - 1), 0);
             stream.reset_overlay();
@@ -196,16 +198,16 @@ impl StreamGroup {
             consumers: Consumers::new(names.clone()),
             names,
             batch: BatchBuilder::default(),
-            open: Waits::default(),
+            open_waiters: Waiters::default(),
             closed: VecDeque::new(),
             commands: VecDeque::new(),
             in_flight: VecDeque::new(),
-            answers: Vec::new(),
+            ack_replies: Vec::new(),
             remove: Vec::new(),
-            held: Vec::new(),
+            deferred: Vec::new(),
             completed: Vec::new(),
-            remove_again: Vec::new(),
-            remove_again_due: None,
+            retry_removals: Vec::new(),
+            removal_retry_due: None,
             removals: 0,
             removals_done: 0,
             deferred_release: None,
@@ -227,13 +229,13 @@ impl StreamGroup {
     /// Sets the account's and server's limits that the stream counts against.
     pub fn set_charge(&mut self, charge: Charge) {
         self.stream.charge = charge;
-        self.stream.recharge();
+        self.stream.update_usage();
     }
 
     /// Applies an entry read back from the log.
     pub fn replay(&mut self, entry: &Committed, now: Now, fx: &mut dyn Effects) {
         self.apply_entry(entry, now, fx);
-        self.stream.recharge();
+        self.stream.update_usage();
     }
 
     /// Ends the replay.
@@ -247,14 +249,14 @@ impl StreamGroup {
         }
         // Consumers in memory survive a change of leaders, since other servers have them.
         if self.replica.is_none() {
-            self.forget_volatile();
+            self.delete_memory_consumers();
         }
     }
 
     /// Deletes memory consumers, as nats-server does at a restart. Clients recreate them and then get the
     /// unacknowledged messages.
-    fn forget_volatile(&mut self) {
-        for id in self.consumers.volatile() {
+    fn delete_memory_consumers(&mut self) {
+        for id in self.consumers.memory_consumers() {
             self.consumers.apply_delete(id, "", &mut crate::effect::Silent);
             self.commands.push_back((Command::ConsumerDelete { id }, None));
         }
@@ -275,9 +277,9 @@ impl StreamGroup {
     /// The last message in flight that a read must wait for, because its publisher expects no ack. A publisher that
     /// waits for an ack does not read its message earlier; other readers may, for example after a republish.
     #[must_use]
-    pub fn awaited(&self) -> Option<Seq> {
-        let waits = self.last_unacked != Seq::ZERO && !self.is_there(self.last_unacked);
-        waits.then_some(self.last_unacked)
+    pub fn awaited_message(&self) -> Option<Seq> {
+        let must_wait = self.last_unacked != Seq::ZERO && !self.is_applied_up_to(self.last_unacked);
+        must_wait.then_some(self.last_unacked)
     }
 
     /// Returns a token for [`Self::is_removed`] if released messages are still stored. A client that acknowledged them
@@ -297,15 +299,16 @@ impl StreamGroup {
     #[must_use]
     pub fn is_next_long(&self) -> bool {
         let next = self.in_flight.front();
-        let is_command = next.is_some_and(|(_, body, waits)| {
-            matches!(body, EntryBody::Command(_)) && (!waits.of_consumers || waits.starts_over.is_some())
+        let is_command = next.is_some_and(|(_, body, waiters)| {
+            matches!(body, EntryBody::Command(_))
+                && (!waiters.has_consumer_changes || waiters.reset.is_some())
         });
         is_command && self.stream.store.state().msgs >= crate::limits::LONG_MESSAGES_MIN
     }
 
     /// Whether all messages up to `seq` are applied.
     #[must_use]
-    pub fn is_there(&self, seq: Seq) -> bool {
+    pub fn is_applied_up_to(&self, seq: Seq) -> bool {
         self.is_idle() || self.stream.store.state().last_seq >= seq
     }
 
@@ -347,8 +350,8 @@ impl StreamGroup {
     #[must_use]
     pub fn state(&self) -> StreamState {
         let consumers = match &self.replica {
-            Some(replica) if !replica.leads => replica.consumers.shown(),
-            _ => self.consumers.shown(),
+            Some(replica) if !replica.leads => replica.consumers.listed_count(),
+            _ => self.consumers.listed_count(),
         };
         self.stream.state(consumers as u64)
     }
@@ -357,7 +360,7 @@ impl StreamGroup {
     #[must_use]
     pub fn info(&self, now: Now) -> StreamInfo {
         let mut config = self.stream.config().clone();
-        versioning::set_shown(&mut config.metadata);
+        versioning::add_server_keys(&mut config.metadata);
         let upstreams = self.stream.upstreams.iter();
         StreamInfo {
             config,

@@ -8,11 +8,13 @@ use natterjack_store::Seq;
 use natterjack_subject::names::nuid;
 
 use super::fast::flow_ack;
-use super::{Ack, Extra, StreamGroup, Waits};
+use super::{AckDetail, PendingAck, StreamGroup, Waiters};
 use crate::clock::Now;
 use crate::consumer::Consumers;
 use crate::effect::{Effects, Stored};
-use crate::stream::{Abandoned, Gathered, Held, Incoming, Verdict, fast, value, without_request_info};
+use crate::stream::{
+    AbandonReason, BatchOutcome, BufferedMessage, Incoming, Verdict, fast, value, without_request_info,
+};
 
 /// Returns a predicate for whether retention keeps messages on a subject.
 pub(super) fn interest_in(
@@ -25,8 +27,8 @@ pub(super) fn interest_in(
 impl StreamGroup {
     /// Size of the open atomic batches, which the next published message may commit.
     #[must_use]
-    pub const fn gathered_bytes(&self) -> usize {
-        self.stream.batches.bytes()
+    pub const fn open_batch_bytes(&self) -> usize {
+        self.stream.atomic_batches.bytes()
     }
 
     /// Handles a published message. Rejections are answered at once, everything else when it is durable. Returns the
@@ -36,7 +38,7 @@ impl StreamGroup {
             self.close_batch();
         }
         if self.batch.is_empty() {
-            self.open.received_ns = fx.received_ns();
+            self.open_waiters.received_ns = fx.received_ns();
         }
         let cleaned = match message.headers {
             [] => None,
@@ -46,7 +48,7 @@ impl StreamGroup {
             headers: cleaned.as_deref().unwrap_or(message.headers),
             ..*message
         };
-        if fast::is_of_batch(message)
+        if fast::is_fast_batch(message)
             && let Some(reply) = message.reply
         {
             self.publish_fast(now, message, reply, fx);
@@ -69,9 +71,14 @@ impl StreamGroup {
             return Some(verdict);
         };
         match &verdict {
-            Verdict::Stored(seq) | Verdict::Skipped(seq) => self.open.ack(reply, *seq, Extra::None),
-            Verdict::Counted(seq, value) => self.open.ack(reply, *seq, Extra::Value(value.as_str().into())),
-            Verdict::Duplicate(seq) => self.ack_after_all(reply, *seq, Extra::Duplicate, fx),
+            Verdict::Stored(seq) | Verdict::Skipped(seq) => {
+                self.open_waiters.ack(reply, *seq, AckDetail::None)
+            }
+            Verdict::Counted(seq, value) => {
+                self.open_waiters
+                    .ack(reply, *seq, AckDetail::Value(value.as_str().into()))
+            }
+            Verdict::Duplicate(seq) => self.ack_after_all(reply, *seq, AckDetail::Duplicate, fx),
             Verdict::Refused(error) => self.refuse_publish(reply, error, fx),
         }
         Some(verdict)
@@ -90,7 +97,9 @@ impl StreamGroup {
             .admit(now, &transformed, &mut |_| has_interest)
             .err()?;
         match (&verdict, message.reply.filter(|_| !self.stream.config.no_ack)) {
-            (Verdict::Duplicate(seq), Some(reply)) => self.ack_after_all(reply, *seq, Extra::Duplicate, fx),
+            (Verdict::Duplicate(seq), Some(reply)) => {
+                self.ack_after_all(reply, *seq, AckDetail::Duplicate, fx)
+            }
             (Verdict::Refused(error), Some(reply)) => self.refuse_publish(reply, error, fx),
             _ => {}
         }
@@ -107,12 +116,12 @@ impl StreamGroup {
     pub fn destination(&mut self, now: Now, subject: &[u8]) -> (Vec<u8>, bool) {
         let stored = self.stream.stored_subject(now, subject);
         let stored = stored.unwrap_or_else(|| subject.to_vec());
-        let interest = self.wanted(&stored);
+        let interest = self.has_interest(&stored);
         (stored, interest)
     }
 
     /// Whether retention keeps messages on `subject`.
-    pub(super) fn wanted(&mut self, subject: &[u8]) -> bool {
+    pub(super) fn has_interest(&mut self, subject: &[u8]) -> bool {
         interest_in(self.stream.config.retention, &mut self.consumers)(subject)
     }
 
@@ -123,33 +132,33 @@ impl StreamGroup {
     }
 
     fn publish_batched(&mut self, now: Now, id: &[u8], message: &Incoming<'_>, fx: &mut dyn Effects) {
-        let gathered = if self.stream.config.sealed {
-            Gathered::Refused(errors::STREAM_SEALED, None)
+        let outcome = if self.stream.config.sealed {
+            BatchOutcome::Refused(errors::STREAM_SEALED, None)
         } else {
             match self.stream.check_size(message) {
                 Ok(()) if !self.stream.config.allow_atomic => {
-                    Gathered::Refused(errors::ATOMIC_PUBLISH_DISABLED, None)
+                    BatchOutcome::Refused(errors::ATOMIC_PUBLISH_DISABLED, None)
                 }
                 Ok(()) => {
                     let renamed = self.stream.stored_subject(now, message.subject);
                     let subject = renamed.as_deref().unwrap_or(message.subject);
-                    let held = Held::new(subject, message.headers, message.payload);
+                    let buffered = BufferedMessage::new(subject, message.headers, message.payload);
                     self.stream
-                        .batches
-                        .gather(now, id, held, &self.stream.batch_limits)
+                        .atomic_batches
+                        .push(now, id, buffered, &self.stream.batch_limits)
                 }
-                Err(error) => Gathered::Refused(error, None),
+                Err(error) => BatchOutcome::Refused(error, None),
             }
         };
         let reply = message.reply.filter(|_| !self.stream.config.no_ack);
-        match gathered {
-            Gathered::Waits => {
+        match outcome {
+            BatchOutcome::Buffered => {
                 if let Some(reply) = reply {
                     fx.send(reply, None, &[], &[]);
                 }
             }
-            Gathered::Commit(messages) => self.commit_batch(now, id, &messages, reply, fx),
-            Gathered::Refused(error, abandoned) => {
+            BatchOutcome::Commit(messages) => self.commit_batch(now, id, &messages, reply, fx),
+            BatchOutcome::Refused(error, abandoned) => {
                 if let Some(why) = abandoned {
                     self.advise_abandoned(now, id, why, fx);
                 }
@@ -164,7 +173,7 @@ impl StreamGroup {
         &mut self,
         now: Now,
         id: &[u8],
-        messages: &[Held],
+        messages: &[BufferedMessage],
         reply: Option<&[u8]>,
         fx: &mut dyn Effects,
     ) {
@@ -182,15 +191,15 @@ impl StreamGroup {
         match done {
             Ok(seq) => {
                 let id = String::from_utf8_lossy(id).into_owned();
-                let extra = Extra::Batch(id.into(), messages.len() as u64);
-                self.open.ack(reply, seq, extra);
+                let detail = AckDetail::Batch(id.into(), messages.len() as u64);
+                self.open_waiters.ack(reply, seq, detail);
             }
             Err(error) => self.refuse_publish(reply, &error, fx),
         }
     }
 
     /// Publishes the advisory for an abandoned batch, in the stream's account and in the system account.
-    fn advise_abandoned(&self, now: Now, id: &[u8], why: Abandoned, fx: &mut dyn Effects) {
+    fn advise_abandoned(&self, now: Now, id: &[u8], why: AbandonReason, fx: &mut dyn Effects) {
         let names = &self.names;
         let subject = format!("{ADVISORY_PREFIX}STREAM.BATCH_ABANDONED.{}", names.stream);
         let (own, system) = (
@@ -201,7 +210,7 @@ impl StreamGroup {
             return;
         }
         let event_id = nuid(&mut || fx.random());
-        let told = |account: Option<&str>| {
+        let encode_event = |account: Option<&str>| {
             advisory::event("stream_batch_abandoned", &event_id, GoTime(now.wall_ns), |o| {
                 if let Some(account) = account {
                     o.text("account", account);
@@ -214,37 +223,37 @@ impl StreamGroup {
         };
         if own {
             // nats-server sends this one with an empty reply subject.
-            fx.send(subject.as_bytes(), Some(b""), &[], &told(None));
+            fx.send(subject.as_bytes(), Some(b""), &[], &encode_event(None));
         }
         if system {
-            fx.system_advisory(subject.as_bytes(), &told(Some(&names.account)));
+            fx.system_advisory(subject.as_bytes(), &encode_event(Some(&names.account)));
         }
     }
 
     /// Abandons batches that have timed out.
     pub(super) fn expire_batches(&mut self, now: Now, fx: &mut dyn Effects) {
-        for id in self.stream.batches.expire(now, &self.stream.batch_limits) {
-            self.advise_abandoned(now, &id, Abandoned::Timeout, fx);
+        for id in self.stream.atomic_batches.expire(now, &self.stream.batch_limits) {
+            self.advise_abandoned(now, &id, AbandonReason::Timeout, fx);
         }
-        self.stream.flows.expire(now, &self.stream.batch_limits);
+        self.stream.fast_batches.expire(now, &self.stream.batch_limits);
     }
 
     /// Sends an ack to `reply` once all messages accepted so far are durable. That covers the original of a duplicate,
     /// and all messages of a batch.
-    pub(super) fn ack_after_all(&mut self, reply: &[u8], seq: Seq, extra: Extra, fx: &mut dyn Effects) {
+    pub(super) fn ack_after_all(&mut self, reply: &[u8], seq: Seq, detail: AckDetail, fx: &mut dyn Effects) {
         if !self.batch.is_empty() {
-            self.open.ack(reply, seq, extra);
-        } else if let Some((_, waits)) = self.closed.back_mut() {
-            waits.ack(reply, seq, extra);
-        } else if let Some((_, _, waits)) = self.in_flight.back_mut() {
-            waits.ack(reply, seq, extra);
+            self.open_waiters.ack(reply, seq, detail);
+        } else if let Some((_, waiters)) = self.closed.back_mut() {
+            waiters.ack(reply, seq, detail);
+        } else if let Some((_, _, waiters)) = self.in_flight.back_mut() {
+            waiters.ack(reply, seq, detail);
         } else {
-            self.send_ack(reply, seq, &extra, fx);
+            self.send_ack(reply, seq, &detail, fx);
         }
     }
 
-    fn send_ack(&mut self, reply: &[u8], seq: Seq, extra: &Extra, fx: &mut dyn Effects) {
-        if let Extra::Flow(every) = extra {
+    fn send_ack(&mut self, reply: &[u8], seq: Seq, detail: &AckDetail, fx: &mut dyn Effects) {
+        if let AckDetail::Flow(every) = detail {
             fx.send(reply, None, &[], &flow_ack(seq.0, *every));
             return;
         }
@@ -255,12 +264,12 @@ impl StreamGroup {
             seq: seq.0,
             ..PubAck::default()
         };
-        match extra {
-            Extra::None | Extra::Flow(_) => {}
-            Extra::Duplicate => ack.duplicate = true,
-            Extra::Value(value) => ack.value = Some(value),
-            Extra::Batch(id, count) => ack.batch = Some((id, *count)),
-            Extra::SeenBatch(id) => {
+        match detail {
+            AckDetail::None | AckDetail::Flow(_) => {}
+            AckDetail::Duplicate => ack.duplicate = true,
+            AckDetail::Value(value) => ack.value = Some(value),
+            AckDetail::Batch(id, count) => ack.batch = Some((id, *count)),
+            AckDetail::DuplicateBatch(id) => {
                 ack.duplicate = true;
                 ack.batch = Some((id, 1));
             }
@@ -270,19 +279,19 @@ impl StreamGroup {
     }
 
     /// Sends the pub acks and ack replies of a committed entry.
-    pub(super) fn tell(&mut self, waits: &Waits, fx: &mut dyn Effects) {
+    pub(super) fn send_acks(&mut self, waiters: &Waiters, fx: &mut dyn Effects) {
         let mut start = 0;
-        for ack in &waits.acks {
-            self.send_ack(&waits.replies[start..ack.reply_end], ack.seq, &ack.extra, fx);
+        for ack in &waiters.acks {
+            self.send_ack(&waiters.replies[start..ack.reply_end], ack.seq, &ack.detail, fx);
             start = ack.reply_end;
         }
-        for reply in &waits.answers {
+        for reply in &waiters.ack_replies {
             fx.send(reply, None, &[], &[]);
         }
     }
 }
 
-impl Waits {
+impl Waiters {
     pub(super) const fn timing(&self) -> Stored {
         Stored {
             told: self.acks.len() as u64,
@@ -291,12 +300,12 @@ impl Waits {
         }
     }
 
-    pub(super) fn ack(&mut self, reply: &[u8], seq: Seq, extra: Extra) {
+    pub(super) fn ack(&mut self, reply: &[u8], seq: Seq, detail: AckDetail) {
         self.replies.extend_from_slice(reply);
-        self.acks.push(Ack {
+        self.acks.push(PendingAck {
             reply_end: self.replies.len(),
             seq,
-            extra,
+            detail,
         });
     }
 }

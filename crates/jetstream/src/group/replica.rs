@@ -18,24 +18,24 @@
 use natterjack_jsapi::GoTime;
 use natterjack_store::{EntryBody, LogIndex, seeded};
 
+use super::follower::{self, FollowerConsumers};
 use super::groups::Groups;
-use super::served::{self, Served};
-use super::{Outcome, StreamGroup, Ticket, Waits};
+use super::{Outcome, StreamGroup, Ticket, Waiters};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::{Applied, Consumers, MOVED, own_replicas};
+use crate::consumer::{AppliedConsumers, Consumers, LEADERSHIP_CHANGE, own_group_size};
 use crate::effect::Effects;
 
 /// State that only a replicated stream has.
 #[derive(Debug, Default)]
-pub(super) struct Replica {
+pub(super) struct ReplicationState {
     pub(super) leads: bool,
     /// Committed state of the consumers.
-    pub(super) consumers: Applied,
+    pub(super) consumers: AppliedConsumers,
     /// Consumer changes that the log rejected, to be proposed again before later ones.
-    pub(super) changes_again: Vec<(u32, Vec<u8>)>,
+    pub(super) retry_changes: Vec<(u32, Vec<u8>)>,
     /// Consumers that this server serves as a follower.
-    pub(super) served: Served,
+    pub(super) served: FollowerConsumers,
     /// The consumers' own raft groups.
     pub(super) groups: Groups,
     /// Last index of the initial run of entries without a body.
@@ -51,30 +51,30 @@ impl StreamGroup {
         }
         let mut bytes = Vec::new();
         self.consumers.encode(&mut bytes);
-        self.replica = Some(Box::new(Replica {
-            consumers: Applied::decode(&mut bytes.as_slice()).unwrap_or_default(),
-            ..Replica::default()
+        self.replica = Some(Box::new(ReplicationState {
+            consumers: AppliedConsumers::decode(&mut bytes.as_slice()).unwrap_or_default(),
+            ..ReplicationState::default()
         }));
         self.consumers = Consumers::new(self.names.clone());
-        self.stream.dedup.set_apart();
+        self.stream.dedup.track_in_flight_separately();
         self.restoring = true;
     }
 
     /// Installs another replica's checkpoint `state` at index `applied`. The store must already have its messages.
     /// Returns `false` if the state cannot be decoded.
-    pub fn take_over(&mut self, applied: LogIndex, mut state: &[u8], now: Now) -> bool {
-        self.stream.forget_followed();
+    pub fn install_snapshot(&mut self, applied: LogIndex, mut state: &[u8], now: Now) -> bool {
+        self.stream.clear_derived_state();
         (self.applied, self.stream.applied) = (applied, applied);
         if seeded::has("copied-ids-ahead") {
-            self.stream.dedup.set_apart();
+            self.stream.dedup.track_in_flight_separately();
         }
-        let is_whole = self.decode(&mut state, now).is_some();
+        let is_intact = self.decode(&mut state, now).is_some();
         // Enable this only after decoding, since the ids in the checkpoint are applied rather than in flight.
-        self.stream.dedup.set_apart();
-        self.limit();
+        self.stream.dedup.track_in_flight_separately();
+        self.apply_limits();
         self.stream.rewind();
-        self.settle_groups(&mut crate::effect::Silent);
-        is_whole
+        self.reconcile_groups(&mut crate::effect::Silent);
+        is_intact
     }
 
     /// Applies entry `index`, which has no body: the start of a term or a membership change. Snapshots and checkpoints
@@ -99,16 +99,16 @@ impl StreamGroup {
         self.pause_groups(&mut crate::effect::Silent);
         let Some(replica) = &mut self.replica else { return };
         replica.leads = true;
-        replica.consumers.groups.may_lack = !replica.consumers.is_empty();
+        replica.consumers.groups.may_need_groups = !replica.consumers.is_empty();
         replica.served.clear();
         let mut bytes = Vec::new();
         replica.consumers.encode(&mut bytes);
         let store = self.stream.store.as_mut();
-        self.consumers = served::none(self.names.clone(), replica.served.me);
+        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
         if !seeded::has("consumers-forgotten") {
-            let _whole = self.consumers.decode(&mut bytes.as_slice(), store, now);
+            let _intact = self.consumers.decode(&mut bytes.as_slice(), store, now);
         }
-        self.consumers.forget_unwanted(store);
+        self.consumers.refilter_last_lists(store);
         // Open proposals of the previous leader will never be applied.
         self.stream.expiring = false;
         self.stream.rewind();
@@ -139,38 +139,38 @@ impl StreamGroup {
         };
         replica.leads = false;
         replica.groups.drop_plans();
-        replica.changes_again.clear();
-        self.consumers.end_requests(MOVED, fx);
-        self.consumers = served::none(self.names.clone(), replica.served.me);
-        let mut waits: Vec<Waits> = vec![std::mem::take(&mut self.open)];
-        waits.extend(self.in_flight.drain(..).map(|(_, _, waits)| waits));
-        waits.extend(self.closed.drain(..).map(|(_, waits)| waits));
+        replica.retry_changes.clear();
+        self.consumers.end_requests(LEADERSHIP_CHANGE, fx);
+        self.consumers = follower::empty_consumers(self.names.clone(), replica.served.me);
+        let mut waiters: Vec<Waiters> = vec![std::mem::take(&mut self.open_waiters)];
+        waiters.extend(self.in_flight.drain(..).map(|(_, _, waiters)| waiters));
+        waiters.extend(self.closed.drain(..).map(|(_, waiters)| waiters));
         let commands = self.commands.drain(..).filter_map(|(_, ticket)| ticket);
         let mut tickets: Vec<Ticket> = commands.collect();
-        tickets.extend(waits.iter().filter_map(|waits| waits.ticket));
-        let held = waits.into_iter().flat_map(|waits| waits.held);
-        tickets.extend(held.chain(self.held.drain(..)).map(|(ticket, _)| ticket));
+        tickets.extend(waiters.iter().filter_map(|waiters| waiters.ticket));
+        let deferred = waiters.into_iter().flat_map(|waiters| waiters.deferred);
+        tickets.extend(deferred.chain(self.deferred.drain(..)).map(|(ticket, _)| ticket));
         if !self.batch.is_empty() {
             drop(self.batch.finish());
         }
-        self.answers.clear();
+        self.ack_replies.clear();
         self.remove.clear();
-        self.remove_again.clear();
-        (self.remove_again_due, self.changes_due) = (None, None);
+        self.retry_removals.clear();
+        (self.removal_retry_due, self.changes_due) = (None, None);
         self.removals_done = self.removals;
         self.refusal = None;
         self.last_unacked = natterjack_store::Seq::ZERO;
-        self.stream.batches.clear();
+        self.stream.atomic_batches.clear();
         if !seeded::has("lost-ids-kept") {
-            self.stream.dedup.forget_ahead();
+            self.stream.dedup.clear_in_flight();
         }
         self.stream.rewind();
         self.restoring = true;
         // These outcomes are known and still reported.
-        let mut told = std::mem::take(&mut self.completed);
+        let mut outcomes = std::mem::take(&mut self.completed);
         let failed = |ticket| (ticket, Outcome::Failed("leadership lost".into()));
-        told.extend(tickets.into_iter().map(failed));
-        told
+        outcomes.extend(tickets.into_iter().map(failed));
+        outcomes
     }
 
     /// Whether a committed entry is void on all replicas, because its sequences follow messages that the log refused.
@@ -181,7 +181,7 @@ impl StreamGroup {
         let last = self.stream.store.state().last_seq;
         match body {
             EntryBody::Messages(batch) => batch.base_seq != last.next(),
-            EntryBody::Command(bytes) => Command::counted_on(bytes).is_some_and(|seq| seq != last),
+            EntryBody::Command(bytes) => Command::expected_last_seq(bytes).is_some_and(|seq| seq != last),
         }
     }
 
@@ -196,23 +196,25 @@ impl StreamGroup {
         }
         replica.consumers.now = GoTime(now.wall_ns);
         let moved = replica.consumers.apply(command);
-        replica.consumers.groups.may_lack |= match command {
+        replica.consumers.groups.may_need_groups |= match command {
             Command::Config(_) => !replica.consumers.is_empty(),
-            Command::ConsumerCreate(created) => own_replicas(&created.config, self.stream.config()).is_some(),
-            Command::ConsumerUpdate { config, .. } => own_replicas(config, self.stream.config()).is_some(),
+            Command::ConsumerCreate(created) => {
+                own_group_size(&created.config, self.stream.config()).is_some()
+            }
+            Command::ConsumerUpdate { config, .. } => own_group_size(config, self.stream.config()).is_some(),
             _ => false,
         };
         let leads = replica.leads;
-        let is_consumers = matches!(
+        let is_consumer_command = matches!(
             command,
             Command::ConsumerCreate(_)
                 | Command::ConsumerUpdate { .. }
                 | Command::ConsumerDelete { .. }
                 | Command::ConsumerPause { .. }
         );
-        let has_ended = self.settle_groups(fx);
+        let has_ended = self.reconcile_groups(fx);
         if leads {
-            self.follow_leads(moved, now);
+            self.apply_handovers(moved, now);
             if has_ended {
                 // The stream's retention may have changed while acks went only to the group.
                 self.release_all();
@@ -220,11 +222,11 @@ impl StreamGroup {
             return true;
         }
         match command {
-            Command::Consumers { .. } => self.settle_served(MOVED, now, fx),
-            Command::ConsumerDelete { .. } => self.settle_served("409 Consumer Deleted", now, fx),
-            _ => self.administer_served(command, now),
+            Command::Consumers { .. } => self.reconcile_served(LEADERSHIP_CHANGE, now, fx),
+            Command::ConsumerDelete { .. } => self.reconcile_served("409 Consumer Deleted", now, fx),
+            _ => self.apply_to_served(command, now),
         }
-        !is_consumers
+        !is_consumer_command
     }
 
     /// Whether the stream has consumers, served here or not.
@@ -259,24 +261,26 @@ impl StreamGroup {
 
     /// Whether `proposal_id` is the oldest proposal in flight.
     #[must_use]
-    pub fn awaits(&self, flight: LogIndex) -> bool {
-        self.in_flight.front().is_some_and(|(first, ..)| *first == flight)
+    pub fn awaits(&self, proposal_id: LogIndex) -> bool {
+        self.in_flight
+            .front()
+            .is_some_and(|(first, ..)| *first == proposal_id)
     }
 
     /// Applies proposal `proposal_id`, which was committed as entry `index`, and answers its clients.
     pub fn committed_as(
         &mut self,
-        flight: LogIndex,
+        proposal_id: LogIndex,
         index: LogIndex,
         now: Now,
         fx: &mut dyn Effects,
     ) -> Option<(Ticket, Outcome)> {
         let is_void =
-            |(first, body, _): &(LogIndex, EntryBody, Waits)| *first == flight && self.is_void(body);
+            |(first, body, _): &(LogIndex, EntryBody, Waiters)| *first == proposal_id && self.is_void(body);
         if self.in_flight.front().is_some_and(is_void) {
             (self.applied, self.stream.applied) = (index, index);
-            return self.failed(flight, "an earlier message was rejected", fx);
+            return self.failed(proposal_id, "an earlier message was rejected", fx);
         }
-        self.apply_in_flight(flight, index, now, fx)
+        self.apply_in_flight(proposal_id, index, now, fx)
     }
 }

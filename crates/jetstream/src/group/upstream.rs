@@ -8,19 +8,19 @@ use natterjack_store::{EntryBody, Message, Seq};
 use natterjack_subject::names::name_hash;
 
 use super::publish::interest_in;
-use super::{StreamGroup, Ticket, Waits};
+use super::{StreamGroup, Ticket, Waiters};
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::starting_point;
-use crate::source::{Ask, Next, Page, Start, Upstream, consumer_start};
-use crate::stream::Sourced;
+use crate::source::{Next, Page, PageRequest, Start, Upstream, consumer_start};
+use crate::stream::CopyResult;
 
 /// Maximum number of messages in a page.
 const PAGE_MESSAGES_MAX: usize = 256;
 /// Size at which a page is closed, bytes.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Retry delay while the open batch is full or the stream is sealed, nanoseconds.
-const BUSY_NS: u64 = 5_000_000;
+const BUSY_RETRY_DELAY_NS: u64 = 5_000_000;
 
 impl StreamGroup {
     /// Keys of the origins that this stream copies.
@@ -30,14 +30,14 @@ impl StreamGroup {
 
     /// Returns the next step for copying from the origin `key`.
     #[must_use]
-    pub fn ask_upstream(&self, key: &str, now: Now) -> Next {
+    pub fn next_upstream_step(&self, key: &str, now: Now) -> Next {
         let Some(upstream) = self.stream.upstreams.iter().find(|u| u.key == key) else {
             return Next::Gone;
         };
         if self.batch_is_full() || self.stream.config.sealed {
-            return Next::Wait(BUSY_NS);
+            return Next::Wait(BUSY_RETRY_DELAY_NS);
         }
-        upstream.ask(now)
+        upstream.next_step(now)
     }
 
     /// Records that the origin `key` does not exist.
@@ -76,18 +76,18 @@ impl StreamGroup {
         let mut upstream = self.stream.upstreams.swap_remove(n);
         if upstream.on_page(now, page) {
             if upstream.is_mirror {
-                self.skip_what_is_gone(&mut upstream, page);
+                self.skip_removed_prefix(&mut upstream, page);
             }
             for message in &page.messages {
-                if message.seq().0 <= upstream.at.seq {
+                if message.seq().0 <= upstream.position.seq {
                     continue;
                 }
-                match self.take_one(now, &upstream, message) {
-                    Sourced::Full(error) => {
+                match self.copy_message(now, &upstream, message) {
+                    CopyResult::Blocked(error) => {
                         upstream.fail(now, error);
                         break;
                     }
-                    done => upstream.took(message.seq().0, done == Sourced::Done),
+                    done => upstream.advance(message.seq().0, done == CopyResult::Done),
                 }
             }
         }
@@ -97,66 +97,68 @@ impl StreamGroup {
     }
 
     /// Skips sequences that the origin of a mirror no longer has.
-    fn skip_what_is_gone(&mut self, upstream: &mut Upstream, page: &Page) {
-        if let Some(behind) = page
+    fn skip_removed_prefix(&mut self, upstream: &mut Upstream, page: &Page) {
+        if let Some(before_start) = page
             .behind
-            .filter(|behind| *behind > self.stream.overlay.last_seq)
+            .filter(|before_start| *before_start > self.stream.overlay.last_seq)
         {
-            self.give_up(behind, self.stream.overlay.last_ts_ns);
-            upstream.at.seq = behind.0;
+            self.skip_sequences(before_start, self.stream.overlay.last_ts_ns);
+            upstream.position.seq = before_start.0;
         }
     }
 
-    fn take_one(&mut self, now: Now, upstream: &Upstream, message: &Message) -> Sourced {
-        let renamed = upstream.rename(message.subject(), now.mono_ns);
-        let done = self.try_one(now, upstream, message, renamed.as_deref());
-        let Sourced::Gap(last) = done else {
+    fn copy_message(&mut self, now: Now, upstream: &Upstream, message: &Message) -> CopyResult {
+        let transformed = upstream.transform_subject(message.subject(), now.mono_ns);
+        let done = self.try_copy_message(now, upstream, message, transformed.as_deref());
+        let CopyResult::Gap(last) = done else {
             return done;
         };
-        self.give_up(last, message.ts_ns());
-        self.try_one(now, upstream, message, renamed.as_deref())
+        self.skip_sequences(last, message.ts_ns());
+        self.try_copy_message(now, upstream, message, transformed.as_deref())
     }
 
-    fn try_one(
+    fn try_copy_message(
         &mut self,
         now: Now,
         upstream: &Upstream,
         message: &Message,
-        renamed: Option<&[u8]>,
-    ) -> Sourced {
+        transformed: Option<&[u8]>,
+    ) -> CopyResult {
         let interest = &mut interest_in(self.stream.config.retention, &mut self.consumers);
         let batch = &mut self.batch;
         if upstream.is_mirror {
-            self.stream.mirror(now, message, renamed, interest, batch)
+            self.stream
+                .store_mirrored(now, message, transformed, interest, batch)
         } else {
             self.stream
-                .take_in(now, upstream, message, renamed, interest, batch)
+                .store_sourced(now, upstream, message, transformed, interest, batch)
         }
     }
 
     /// Proposes to skip the sequences up to `last`, after the open batch.
-    pub(super) fn give_up(&mut self, last: Seq, ts_ns: i64) {
+    pub(super) fn skip_sequences(&mut self, last: Seq, ts_ns: i64) {
         let command = Command::Skip { last: last.0, ts_ns };
         self.propose_in_order(&command, None);
-        self.stream.took(last, ts_ns);
+        self.stream.mark_assigned(last, ts_ns);
     }
 
     /// Proposes `command` after all messages decided so far and before all later ones.
     pub(super) fn propose_in_order(&mut self, command: &Command, ticket: Option<Ticket>) {
         self.close_batch();
-        let waits = Waits {
+        let waiters = Waiters {
             ticket,
-            ..Waits::default()
+            ..Waiters::default()
         };
         self.closed
-            .push_back((EntryBody::Command(command.encode()), waits));
+            .push_back((EntryBody::Command(command.encode()), waiters));
     }
 
     /// Closes the open batch, so that the next message starts a new entry.
     pub(super) fn close_batch(&mut self) {
         if !self.batch.is_empty() {
             let body = EntryBody::Messages(self.batch.finish());
-            self.closed.push_back((body, std::mem::take(&mut self.open)));
+            self.closed
+                .push_back((body, std::mem::take(&mut self.open_waiters)));
         }
     }
 
@@ -182,18 +184,18 @@ impl StreamGroup {
     /// Returns the last sequence copied from the origin `key`, and the last whose copy is durable. `None` if `key` is
     /// no longer an origin, or on a follower.
     #[must_use]
-    pub fn followed(&self, key: &str) -> Option<(u64, u64)> {
+    pub fn upstream_progress(&self, key: &str) -> Option<(u64, u64)> {
         if self.is_following() {
             return None;
         }
         let upstream = self.stream.upstreams.iter().find(|u| u.key == key)?;
         // Skipped messages leave no position in the store, but with nothing in flight all copies are durable.
-        let safe = if self.is_settled() {
-            upstream.at.seq
+        let durable = if self.is_settled() {
+            upstream.position.seq
         } else {
-            self.stream.safe_up_to(upstream)
+            self.stream.durable_origin_seq(upstream)
         };
-        Some((upstream.at.seq, safe))
+        Some((upstream.position.seq, durable))
     }
 
     /// Acknowledges the messages up to `seq` for the consumer `id` of a mirror or source that has stored them. Call
@@ -204,7 +206,7 @@ impl StreamGroup {
             .consumers
             .ack_copied(id, seq, self.stream.store.as_mut(), now)
         {
-            self.let_go(first, last);
+            self.release_messages(first, last);
         }
     }
 
@@ -216,28 +218,28 @@ impl StreamGroup {
     }
 
     /// Reads a page of messages for a stream that copies this one.
-    pub fn read_page(&mut self, ask: &Ask) -> Page {
-        let identity = self.identity_for(&ask.identity);
-        let mut from = match ask.start {
-            _ if !ask.identity.is_empty() && ask.identity != identity => Seq(u64::MAX),
+    pub fn read_page(&mut self, request: &PageRequest) -> Page {
+        let identity = self.identity_for(&request.identity);
+        let mut from = match request.start {
+            _ if !request.identity.is_empty() && request.identity != identity => Seq(u64::MAX),
             Start::Seq(seq) => Seq(seq),
             Start::Time(ts) => self.stream.store.seq_at_time(ts),
         };
-        let behind = ask.begins.then(|| {
+        let before_start = request.begins.then(|| {
             let stream = &mut self.stream;
-            let (state, _) = starting_point(&consumer_start(ask), &stream.config, stream.store.as_mut());
+            let (state, _) = starting_point(&consumer_start(request), &stream.config, stream.store.as_mut());
             Seq(state.delivered().stream)
         });
         let mut page = Page {
-            start: Some(ask.start),
+            start: Some(request.start),
             identity,
-            behind,
+            behind: before_start,
             ..Page::default()
         };
         let last = self.stream.store.state().last_seq;
         let mut bytes = 0;
         let mut is_full = false;
-        self.stream.store.scan(&ask.filters, from, &mut |passing| {
+        self.stream.store.scan(&request.filters, from, &mut |passing| {
             let message = passing.message();
             from = message.seq().next();
             bytes += message.body().len();
@@ -250,7 +252,7 @@ impl StreamGroup {
             }
         });
         if is_full && from <= last {
-            page.pending = self.stream.store.num_pending(&ask.filters, from, false).count;
+            page.pending = self.stream.store.num_pending(&request.filters, from, false).count;
         }
         page
     }

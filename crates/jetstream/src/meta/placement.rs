@@ -9,6 +9,9 @@ use natterjack_jsapi::{ApiError, errors};
 
 use super::registry::Load;
 
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::Wanted;
+
 /// Tag that excludes a server from placement.
 const EXCLUDED: &str = "!jetstream";
 
@@ -36,7 +39,7 @@ pub struct Candidate {
 
 /// Requirements of a stream for the servers it is placed on.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct Requirements<'a> {
     /// The stream's configuration.
     pub config: &'a StreamConfig,
     /// The requester's cluster, if the configuration names none.
@@ -74,7 +77,7 @@ impl Exclusion {
 /// Why servers were excluded from a placement.
 #[derive(Debug, Default)]
 pub struct Reasons {
-    excuses: BTreeSet<Exclusion>,
+    exclusions: BTreeSet<Exclusion>,
     missing: BTreeSet<String>,
     unwanted: BTreeSet<String>,
 }
@@ -83,13 +86,13 @@ impl Reasons {
     /// Whether a suitable server was excluded only because it is offline.
     #[must_use]
     pub fn has_offline(&self) -> bool {
-        self.excuses.contains(&Exclusion::Offline)
+        self.exclusions.contains(&Exclusion::Offline)
     }
 
     /// Adds the reasons of another cluster.
     #[doc(hidden)]
     pub fn merge(&mut self, other: Self) {
-        self.excuses.extend(other.excuses);
+        self.exclusions.extend(other.exclusions);
         self.missing.extend(other.missing);
         self.unwanted.extend(other.unwanted);
     }
@@ -98,14 +101,14 @@ impl Reasons {
     #[must_use]
     pub fn error(&self) -> ApiError {
         let mut text = "no suitable peers for placement".to_owned();
-        for excuse in &self.excuses {
+        for exclusion in &self.exclusions {
             text.push_str(", ");
-            text.push_str(excuse.as_str());
+            text.push_str(exclusion.as_str());
         }
         for (tags, what) in [(&self.missing, "not matched"), (&self.unwanted, "excluded")] {
             if !tags.is_empty() {
                 let tags: Vec<String> = tags.iter().map(|tag| format!("'{tag}'")).collect();
-                let _fits = write!(text, ", tags {what} [{}]", tags.join(", "));
+                let _infallible = write!(text, ", tags {what} [{}]", tags.join(", "));
             }
         }
         errors::cluster_no_peers(text)
@@ -113,20 +116,20 @@ impl Reasons {
 }
 
 /// Whether `tags` contains `tag`, ignoring case like nats-server.
-fn has(tags: &[String], tag: &str) -> bool {
+fn has_tag(tags: &[String], tag: &str) -> bool {
     tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
 }
 
 /// Whether `server` has the tags that `placement` asks for, and none that it rules out.
-fn tags_fit(server: &Candidate, placement: &Placement, reasons: &mut Reasons) -> bool {
+fn tags_match(server: &Candidate, placement: &Placement, reasons: &mut Reasons) -> bool {
     let mut fits = true;
     for tag in &placement.tags {
         match tag.strip_prefix('!') {
-            Some(unwanted) if has(&server.tags, unwanted) => {
+            Some(unwanted) if has_tag(&server.tags, unwanted) => {
                 reasons.unwanted.insert(unwanted.to_owned());
                 fits = false;
             }
-            None if !has(&server.tags, tag) => {
+            None if !has_tag(&server.tags, tag) => {
                 reasons.missing.insert(tag.clone());
                 fits = false;
             }
@@ -136,29 +139,34 @@ fn tags_fit(server: &Candidate, placement: &Placement, reasons: &mut Reasons) ->
     fits
 }
 
-fn suits(server: &Candidate, wanted: &Wanted<'_>, placement: &Placement, reasons: &mut Reasons) -> bool {
-    let excuse = if !server.has_jetstream {
+fn is_suitable(
+    server: &Candidate,
+    required: &Requirements<'_>,
+    placement: &Placement,
+    reasons: &mut Reasons,
+) -> bool {
+    let exclusion = if !server.has_jetstream {
         Exclusion::WithoutJetStream
-    } else if has(&server.tags, EXCLUDED) {
+    } else if has_tag(&server.tags, EXCLUDED) {
         Exclusion::Excluded
-    } else if !tags_fit(server, placement, reasons) {
+    } else if !tags_match(server, placement, reasons) {
         return false;
     } else if server
         .free
-        .is_some_and(|free| u64::try_from(wanted.config.max_bytes).is_ok_and(|most| most > free))
+        .is_some_and(|free| u64::try_from(required.config.max_bytes).is_ok_and(|max| max > free))
     {
         Exclusion::Full
-    } else if wanted.replicated_max > 0 && server.load.replicated >= wanted.replicated_max {
+    } else if required.replicated_max > 0 && server.load.replicated >= required.replicated_max {
         Exclusion::Loaded
     } else {
         return true;
     };
-    reasons.excuses.insert(excuse);
+    reasons.exclusions.insert(exclusion);
     false
 }
 
 /// Returns the server's tag that starts with `prefix`.
-fn unique<'a>(server: &'a Candidate, prefix: &str) -> Option<&'a str> {
+fn unique_tag_of<'a>(server: &'a Candidate, prefix: &str) -> Option<&'a str> {
     let of_kind = |tag: &&String| tag.to_lowercase().starts_with(&prefix.to_lowercase());
     server.tags.iter().find(of_kind).map(String::as_str)
 }
@@ -167,27 +175,27 @@ fn unique<'a>(server: &'a Candidate, prefix: &str) -> Option<&'a str> {
 ///
 /// # Errors
 /// The reasons for exclusion, if too few servers are suitable.
-pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result<Vec<u64>, Reasons> {
-    let copies = usize::try_from(wanted.config.num_replicas.max(1)).unwrap_or(usize::MAX);
-    let placement = wanted.config.placement.clone().unwrap_or_default();
+pub fn place(required: &Requirements<'_>, keep: &[u64], servers: &[Candidate]) -> Result<Vec<u64>, Reasons> {
+    let replicas = usize::try_from(required.config.num_replicas.max(1)).unwrap_or(usize::MAX);
+    let placement = required.config.placement.clone().unwrap_or_default();
     let cluster = match placement.cluster.as_str() {
-        "" => wanted.cluster,
+        "" => required.cluster,
         named => named,
     };
     let mut reasons = Reasons::default();
     let in_cluster = servers.iter().filter(|server| server.cluster == cluster);
     let (mut chosen, others): (Vec<&Candidate>, Vec<&Candidate>) =
         in_cluster.partition(|server| keep.contains(&server.id));
-    let mut fit: Vec<&Candidate> = others
+    let mut suitable: Vec<&Candidate> = others
         .into_iter()
-        .filter(|server| suits(server, wanted, &placement, &mut reasons))
+        .filter(|server| is_suitable(server, required, &placement, &mut reasons))
         .collect();
-    fit.sort_by_key(|server| {
-        let (load, is_away) = (server.load, !server.is_online);
-        let replicated = if copies > 1 { load.replicated } else { 0 };
+    suitable.sort_by_key(|server| {
+        let (load, is_offline) = (server.load, !server.is_online);
+        let replicated = if replicas > 1 { load.replicated } else { 0 };
         let free = std::cmp::Reverse(server.free);
         (
-            is_away,
+            is_offline,
             replicated,
             load.streams,
             free,
@@ -196,29 +204,32 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
             server.id,
         )
     });
-    let asks_for_it = |tag: &String| tag.to_lowercase().starts_with(&wanted.unique_tag.to_lowercase());
-    let must_differ = !wanted.unique_tag.is_empty() && !placement.tags.iter().any(asks_for_it);
-    for server in fit {
-        if chosen.len() >= copies {
+    let has_unique_prefix = |tag: &String| {
+        tag.to_lowercase()
+            .starts_with(&required.unique_tag.to_lowercase())
+    };
+    let must_differ = !required.unique_tag.is_empty() && !placement.tags.iter().any(has_unique_prefix);
+    for server in suitable {
+        if chosen.len() >= replicas {
             break;
         }
         // An offline server is acceptable once the online ones form a quorum.
         let online = chosen.iter().filter(|server| server.is_online).count();
-        if !server.is_online && online <= copies / 2 {
-            reasons.excuses.insert(Exclusion::Offline);
+        if !server.is_online && online <= replicas / 2 {
+            reasons.exclusions.insert(Exclusion::Offline);
             continue;
         }
         if must_differ {
-            let own = unique(server, wanted.unique_tag);
-            let is_taken = |other: &&Candidate| unique(other, wanted.unique_tag) == own;
+            let own = unique_tag_of(server, required.unique_tag);
+            let is_taken = |other: &&Candidate| unique_tag_of(other, required.unique_tag) == own;
             if own.is_none() || chosen.iter().any(is_taken) {
-                reasons.excuses.insert(Exclusion::NotUnique);
+                reasons.exclusions.insert(Exclusion::NotUnique);
                 continue;
             }
         }
         chosen.push(server);
     }
-    if chosen.len() < copies {
+    if chosen.len() < replicas {
         return Err(reasons);
     }
     // Spread leaders like replicas, but prefer a server that already has the stream.
@@ -232,7 +243,7 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
             server.id,
         )
     });
-    Ok(chosen.iter().take(copies).map(|server| server.id).collect())
+    Ok(chosen.iter().take(replicas).map(|server| server.id).collect())
 }
 
 #[cfg(test)]
@@ -271,8 +282,8 @@ mod tests {
         }
     }
 
-    const fn wanted(config: &StreamConfig) -> Wanted<'_> {
-        Wanted {
+    const fn requirements(config: &StreamConfig) -> Requirements<'_> {
+        Requirements {
             config,
             cluster: "C1",
             unique_tag: "",
@@ -284,8 +295,9 @@ mod tests {
     fn the_requesters_server_goes_first_only_among_equals() {
         let mut servers = servers();
         servers[2].has_requester = true;
-        let placed =
-            |servers: &[Candidate], copies| place(&wanted(&config(copies, &[])), &[], servers).unwrap();
+        let placed = |servers: &[Candidate], replicas| {
+            place(&requirements(&config(replicas, &[])), &[], servers).unwrap()
+        };
         assert_eq!(
             (placed(&servers, 1), placed(&servers, 3)),
             (vec![3], vec![3, 1, 2])
@@ -298,11 +310,11 @@ mod tests {
     }
 
     fn refusal(config: &StreamConfig, unique_tag: &str) -> String {
-        let wanted = Wanted {
+        let required = Requirements {
             unique_tag,
-            ..wanted(config)
+            ..requirements(config)
         };
-        let reasons = place(&wanted, &[], &servers()).unwrap_err();
+        let reasons = place(&required, &[], &servers()).unwrap_err();
         assert!(!reasons.has_offline());
         let error = reasons.error();
         assert_eq!((error.code, error.err_code), (400, 10005));
@@ -310,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_nats_servers() {
+    fn errors_match_nats_server() {
         let text = |more: &str| format!("no suitable peers for placement{more}");
         assert_eq!(refusal(&config(5, &[]), ""), text(""));
         let mut elsewhere = config(1, &[]);
@@ -334,7 +346,8 @@ mod tests {
     fn offline_servers_are_chosen_if_a_quorum_is_online() {
         let mut servers = servers();
         servers[0].is_online = false;
-        let place = |copies, servers: &[Candidate]| place(&wanted(&config(copies, &[])), &[], servers);
+        let place =
+            |replicas, servers: &[Candidate]| place(&requirements(&config(replicas, &[])), &[], servers);
         assert_eq!(place(3, &servers).unwrap(), [2, 3, 1]);
         assert_eq!(place(1, &servers).unwrap(), [2]);
         servers[1].is_online = false;
@@ -345,19 +358,22 @@ mod tests {
             "no suitable peers for placement, peer offline"
         );
         let mistaken = config(1, &["peer offline"]);
-        let refused = super::place(&wanted(&mistaken), &[], &servers).unwrap_err();
-        assert!(!refused.has_offline(), "a tag with that text is not an offline server");
+        let refused = super::place(&requirements(&mistaken), &[], &servers).unwrap_err();
+        assert!(
+            !refused.has_offline(),
+            "a tag with that text is not an offline server"
+        );
     }
 
     #[test]
-    fn copies_go_where_tags_differ() {
+    fn replicas_get_distinct_unique_tags() {
         let config = config(2, &[]);
-        let wanted = Wanted {
+        let required = Requirements {
             unique_tag: "az:",
-            ..wanted(&config)
+            ..requirements(&config)
         };
-        assert_eq!(place(&wanted, &[], &servers()).unwrap(), [1, 2]);
-        assert_eq!(place(&wanted, &[3], &servers()).unwrap(), [3, 1]);
+        assert_eq!(place(&required, &[], &servers()).unwrap(), [1, 2]);
+        assert_eq!(place(&required, &[3], &servers()).unwrap(), [3, 1]);
     }
 
     #[test]
@@ -372,7 +388,7 @@ mod tests {
                 server.load = loads.get(&server.id).copied().unwrap_or_default();
             }
             let config = if index % 2 == 0 { &one } else { &three };
-            let members = place(&wanted(config), &[], &servers).unwrap();
+            let members = place(&requirements(config), &[], &servers).unwrap();
             leaders.push(members[0]);
             let config = StreamConfig {
                 name: index.to_string(),
@@ -388,7 +404,7 @@ mod tests {
     proptest! {
         #[test]
         fn chosen_servers_differ_and_existing_ones_stay(
-            copies in 1i64..4,
+            replicas in 1i64..4,
             keep in 1u64..4,
             away in proptest::collection::btree_set(1u64..4, 0..3),
         ) {
@@ -396,15 +412,15 @@ mod tests {
             for server in &mut servers {
                 server.is_online = !away.contains(&server.id);
             }
-            let config = config(copies, &[]);
-            match place(&wanted(&config), &[keep], &servers) {
+            let config = config(replicas, &[]);
+            match place(&requirements(&config), &[keep], &servers) {
                 Ok(chosen) => {
                     let different: BTreeSet<u64> = chosen.iter().copied().collect();
-                    prop_assert_eq!(different.len(), usize::try_from(copies).unwrap());
+                    prop_assert_eq!(different.len(), usize::try_from(replicas).unwrap());
                     prop_assert!(different.contains(&keep));
                 }
                 Err(reasons) => {
-                    prop_assert!(3 - away.len() <= usize::try_from(copies).unwrap() / 2 + 1);
+                    prop_assert!(3 - away.len() <= usize::try_from(replicas).unwrap() / 2 + 1);
                     prop_assert!(reasons.error().description.ends_with("peer offline"));
                 }
             }

@@ -22,7 +22,7 @@ const VERSION: u8 = 64;
 /// Local group id of the meta group's log, which is stored next to the local catalog's.
 pub const CLUSTER_GROUP: GroupId = GroupId(0);
 /// Maximum number of deleted streams that are remembered.
-const GONE_MAX: usize = 10_000;
+const DELETED_MAX: usize = 10_000;
 /// Length of the hash in a raft group name.
 const NAME_CHARS: usize = 8;
 
@@ -69,7 +69,7 @@ impl Assigned {
 
     /// Whether `server` bootstraps the stream's raft group: it is the preferred leader of the original placement.
     #[must_use]
-    pub const fn is_made_by(&self, server: u64) -> bool {
+    pub const fn is_bootstrapped_by(&self, server: u64) -> bool {
         self.placed == self.group && self.preferred == server
     }
 
@@ -90,9 +90,9 @@ impl Assigned {
             natterjack_jsapi::stream::Storage::File => 'F',
             natterjack_jsapi::stream::Storage::Memory => 'M',
         };
-        let copies = self.members.len();
-        let which = name_hash(&format!("{}.{copies}", self.group), NAME_CHARS);
-        format!("S-R{copies}{storage}-{which}")
+        let replicas = self.members.len();
+        let hash = name_hash(&format!("{}.{replicas}", self.group), NAME_CHARS);
+        format!("S-R{replicas}{storage}-{hash}")
     }
 
     fn put(&self, out: &mut Vec<u8>) {
@@ -190,12 +190,12 @@ pub struct Registry {
     templates: BTreeMap<(String, String), TemplateOf>,
     /// Group id and creation time of deleted streams, oldest first, so that servers that were offline can remove their
     /// replicas.
-    gone: VecDeque<(u64, GoTime)>,
+    deleted: VecDeque<(u64, GoTime)>,
     /// Previous servers of moved streams, by group, so that a move can be cancelled.
     origins: BTreeMap<u64, Origin>,
     /// Tombstones of deleted consumers that their streams still have: the index of the deleting entry, by group and
     /// name.
-    doomed: BTreeMap<u64, BTreeMap<String, u64>>,
+    tombstones: BTreeMap<u64, BTreeMap<String, u64>>,
     durables: BTreeMap<u64, durables::Recorded>,
 }
 
@@ -243,14 +243,14 @@ impl Registry {
     /// Whether the stream of `group`, created at `created`, was deleted. False for a stream that was never assigned.
     #[must_use]
     pub fn is_gone(&self, group: u64, created: GoTime) -> bool {
-        self.gone.contains(&(group, created))
+        self.deleted.contains(&(group, created))
     }
 
     /// Whether a stream that was created at `created` is known to have been deleted.
     #[doc(hidden)]
     #[must_use]
     pub fn was_deleted(&self, created: GoTime) -> bool {
-        self.gone.iter().any(|(_, gone)| *gone == created)
+        self.deleted.iter().any(|(_, removed)| *removed == created)
     }
 
     /// Previous servers of a group's stream.
@@ -262,8 +262,8 @@ impl Registry {
     /// Tombstones of the deleted consumers that a stream may still have, each with the index of its entry; `None` if
     /// there are none.
     #[must_use]
-    pub fn doomed(&self, group: u64) -> Option<&BTreeMap<String, u64>> {
-        self.doomed.get(&group)
+    pub fn tombstones(&self, group: u64) -> Option<&BTreeMap<String, u64>> {
+        self.tombstones.get(&group)
     }
 
     /// Load of each server.
@@ -321,12 +321,12 @@ impl Registry {
                 })
             }
             Entry::Delete { group } => {
-                let Some(gone) = self.remove(group) else {
+                let Some(removed) = self.remove(group) else {
                     return Applied::Void;
                 };
-                self.gone.push_back((group, gone.created));
-                if self.gone.len() > GONE_MAX {
-                    self.gone.pop_front();
+                self.deleted.push_back((group, removed.created));
+                if self.deleted.len() > DELETED_MAX {
+                    self.deleted.pop_front();
                 }
                 Applied::Done
             }
@@ -337,8 +337,8 @@ impl Registry {
                 preferred,
             } => self.recreate(index, group, placed, members, preferred),
             Entry::Durables { group, changes } => self.record_durables(index, group, changes),
-            Entry::Doom { group, consumer } => self.doom(index, group, consumer),
-            Entry::Bury { group, upto } => self.bury(group, upto),
+            Entry::Doom { group, consumer } => self.add_tombstone(index, group, consumer),
+            Entry::Bury { group, upto } => self.clear_tombstones(group, upto),
             Entry::CreateTemplate(of) => {
                 let key = (of.account.clone(), of.template.name.clone());
                 self.templates.insert(key, *of);
@@ -362,13 +362,13 @@ impl Registry {
     }
 
     fn remove(&mut self, group: u64) -> Option<Arc<Assigned>> {
-        let gone = self.streams.remove(&group)?;
+        let removed = self.streams.remove(&group)?;
         self.names
-            .remove(&(gone.account.clone(), gone.config.name.clone()));
+            .remove(&(removed.account.clone(), removed.config.name.clone()));
         self.origins.remove(&group);
-        self.doomed.remove(&group);
+        self.tombstones.remove(&group);
         self.durables.remove(&group);
-        Some(gone)
+        Some(removed)
     }
 
     fn recreate(
@@ -389,7 +389,7 @@ impl Registry {
         };
         let mut durables = self.durables.remove(&group).unwrap_or_default();
         durables.retain(|name, _| {
-            self.doomed(group)
+            self.tombstones(group)
                 .is_none_or(|deleted| !deleted.contains_key(name))
         });
         if !durables.is_empty() {
@@ -399,22 +399,22 @@ impl Registry {
         self.create(index, next)
     }
 
-    fn doom(&mut self, index: u64, group: u64, consumer: String) -> Applied {
-        let is_doomed = self
-            .doomed(group)
-            .is_some_and(|doomed| doomed.contains_key(&consumer));
-        if is_doomed || !self.streams.contains_key(&group) {
+    fn add_tombstone(&mut self, index: u64, group: u64, consumer: String) -> Applied {
+        let has_tombstone = self
+            .tombstones(group)
+            .is_some_and(|tombstones| tombstones.contains_key(&consumer));
+        if has_tombstone || !self.streams.contains_key(&group) {
             return Applied::Void;
         }
-        self.doomed.entry(group).or_default().insert(consumer, index);
+        self.tombstones.entry(group).or_default().insert(consumer, index);
         Applied::Done
     }
 
-    fn bury(&mut self, group: u64, upto: u64) -> Applied {
-        let mut doomed = self.doomed.remove(&group).unwrap_or_default();
-        doomed.retain(|_, index| *index > upto);
-        if !doomed.is_empty() {
-            self.doomed.insert(group, doomed);
+    fn clear_tombstones(&mut self, group: u64, upto: u64) -> Applied {
+        let mut tombstones = self.tombstones.remove(&group).unwrap_or_default();
+        tombstones.retain(|_, index| *index > upto);
+        if !tombstones.is_empty() {
+            self.tombstones.insert(group, tombstones);
         }
         Applied::Done
     }
@@ -445,8 +445,8 @@ impl Registry {
         for of in self.templates.values() {
             put_template(&mut out, of);
         }
-        put(&mut out, self.gone.len() as u64);
-        for (group, created) in &self.gone {
+        put(&mut out, self.deleted.len() as u64);
+        for (group, created) in &self.deleted {
             put(&mut out, *group);
             put(&mut out, created.0.cast_unsigned());
         }
@@ -456,8 +456,8 @@ impl Registry {
             put_bytes(&mut out, &json::to_vec(&origin.config));
             put_members(&mut out, &origin.members, origin.preferred);
         }
-        for (group, doomed) in &self.doomed {
-            for (consumer, index) in doomed {
+        for (group, tombstones) in &self.tombstones {
+            for (consumer, index) in tombstones {
                 put(&mut out, *group);
                 put(&mut out, *index);
                 put_bytes(&mut out, consumer.as_bytes());
@@ -473,7 +473,7 @@ impl Registry {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&version, mut rest) = bytes.split_first()?;
         if version != VERSION {
-            return Meta::decode(bytes).map(|meta| Self::of_single(&meta));
+            return Meta::decode(bytes).map(|meta| Self::from_standalone(&meta));
         }
         let mut registry = Self::default();
         for _ in 0..take(&mut rest)? {
@@ -485,8 +485,8 @@ impl Registry {
         }
         // Earlier versions end here.
         for _ in 0..take(&mut rest).unwrap_or(0) {
-            let gone = (take(&mut rest)?, GoTime(take(&mut rest)?.cast_signed()));
-            registry.gone.push_back(gone);
+            let removed = (take(&mut rest)?, GoTime(take(&mut rest)?.cast_signed()));
+            registry.deleted.push_back(removed);
         }
         for _ in 0..take(&mut rest).unwrap_or(0) {
             let group = take(&mut rest)?;
@@ -507,7 +507,7 @@ impl Registry {
     }
 
     /// Converts the catalog of a standalone server, keeping its group ids.
-    fn of_single(meta: &Meta) -> Self {
+    fn from_standalone(meta: &Meta) -> Self {
         let mut registry = Self::default();
         for old in meta.streams() {
             let mut assigned = Assigned::new(&old.account, old.created, old.config.clone(), &[]);
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_has_the_number_of_the_entry_that_made_it() {
+    fn the_group_id_is_the_index_of_the_create_entry() {
         let mut registry = Registry::default();
         assert_eq!(registry.apply(4, create("S", &[3, 1, 2])), Applied::Done);
         assert_eq!(
@@ -583,23 +583,28 @@ mod tests {
     }
 
     #[test]
-    fn a_burial_leaves_later_deletions_of_consumers() {
+    fn clearing_tombstones_keeps_later_ones() {
         let mut registry = Registry::default();
         registry.apply(1, create("S", &[1]));
-        let doom = |group, name: &str| Entry::Doom {
+        let tombstone = |group, name: &str| Entry::Doom {
             group,
             consumer: name.into(),
         };
-        let entries = (2..).zip([doom(1, "a"), doom(1, "a"), doom(9, "a"), doom(1, "b")]);
+        let entries = (2..).zip([
+            tombstone(1, "a"),
+            tombstone(1, "a"),
+            tombstone(9, "a"),
+            tombstone(1, "b"),
+        ]);
         let outcomes: Vec<Applied> = entries.map(|(at, entry)| registry.apply(at, entry)).collect();
         assert_eq!(
             outcomes,
             [Applied::Done, Applied::Void, Applied::Void, Applied::Done]
         );
         registry.apply(6, Entry::Bury { group: 1, upto: 2 });
-        assert_eq!(registry.doomed(1), Some(&[("b".to_owned(), 5)].into()));
+        assert_eq!(registry.tombstones(1), Some(&[("b".to_owned(), 5)].into()));
         registry.apply(7, Entry::Delete { group: 1 });
-        assert_eq!(registry.doomed(1), None);
+        assert_eq!(registry.tombstones(1), None);
     }
 
     #[test]
@@ -619,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_a_single_server_is_read() {
+    fn a_standalone_catalog_is_decoded() {
         let mut meta = Meta::default();
         let old = Assignment {
             account: "A".into(),
@@ -686,8 +691,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _kept = (Entry::decode(&bytes), Registry::decode(&bytes));
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            let _decoded = (Entry::decode(&bytes), Registry::decode(&bytes));
         }
 
         #[test]

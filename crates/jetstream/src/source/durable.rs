@@ -8,7 +8,7 @@ use natterjack_jsapi::stream::{Retention, StreamSource};
 use natterjack_jsapi::{ApiError, Nanos, errors};
 use natterjack_subject::names::name_hash;
 
-use super::{Ask, Start, index_name};
+use super::{PageRequest, Start, index_name};
 use crate::clock::Now;
 use crate::group::StreamGroup;
 
@@ -19,7 +19,7 @@ const MAX_ACK_PENDING: i64 = 1_000;
 
 /// The stream that has the mirror or sources.
 #[derive(Debug, Clone, Copy)]
-pub struct Copier<'a> {
+pub struct SourcingStream<'a> {
     /// Stream name.
     pub stream: &'a str,
     /// Account name.
@@ -30,7 +30,7 @@ pub struct Copier<'a> {
     pub sources: &'a [StreamSource],
 }
 
-impl Copier<'_> {
+impl SourcingStream<'_> {
     /// Name of its consumer at `origin`. Filters are part of the name only if several sources have the same origin, so
     /// that an update of filters finds the existing consumer.
     #[must_use]
@@ -63,16 +63,16 @@ impl Copier<'_> {
 }
 
 /// Start and filters of a new consumer.
-pub(crate) fn consumer_start(ask: &Ask) -> ConsumerConfig {
+pub(crate) fn consumer_start(request: &PageRequest) -> ConsumerConfig {
     let mut config = ConsumerConfig {
-        filter_subject: ask.source.filter_subject.clone(),
+        filter_subject: request.source.filter_subject.clone(),
         ..ConsumerConfig::default()
     };
-    match ask.source.subject_transforms.as_slice() {
+    match request.source.subject_transforms.as_slice() {
         [only] => config.filter_subject.clone_from(&only.src),
         several => config.filter_subjects = several.iter().map(|t| t.src.clone()).collect(),
     }
-    match ask.start {
+    match request.start {
         Start::Seq(seq) if seq > 1 => {
             config.deliver_policy = DeliverPolicy::ByStartSequence;
             config.opt_start_seq = seq;
@@ -80,7 +80,7 @@ pub(crate) fn consumer_start(ask: &Ask) -> ConsumerConfig {
         Start::Seq(_) => {}
         Start::Time(_) => {
             config.deliver_policy = DeliverPolicy::ByStartTime;
-            config.opt_start_time = ask.source.opt_start_time;
+            config.opt_start_time = request.source.opt_start_time;
         }
     }
     config
@@ -90,7 +90,7 @@ impl StreamGroup {
     /// Adapts the consumer `config` of a mirror or source to this origin. With limits retention it stays ephemeral, and
     /// `suffix` is appended to its name. Otherwise it becomes a durable consumer with acks, or the existing one with
     /// the new deliver subject and filters. Returns the requested start sequence for a durable consumer.
-    pub fn fit_copier(&mut self, config: &mut ConsumerConfig, suffix: &str) -> Option<u64> {
+    pub fn adapt_source_consumer(&mut self, config: &mut ConsumerConfig, suffix: &str) -> Option<u64> {
         if !config.direct || !config.sourcing {
             return None;
         }
@@ -99,8 +99,8 @@ impl StreamGroup {
             return None;
         }
         let wanted = std::mem::take(config);
-        let there = self.consumers().lookup(&wanted.name);
-        let old = there.and_then(|id| self.consumers().config(id).cloned());
+        let existing = self.consumers().lookup(&wanted.name);
+        let old = existing.and_then(|id| self.consumers().config(id).cloned());
         let start = wanted.opt_start_seq;
         *config = match old {
             // The source's filters may have been updated.
@@ -129,7 +129,7 @@ impl StreamGroup {
 
     /// Resets the durable consumer `id` of a mirror or source to `start`, or to just after its ack floor if `start` is
     /// not allowed.
-    pub fn lend(&mut self, id: u32, start: u64, now: Now) {
+    pub fn reset_for_source(&mut self, id: u32, start: u64, now: Now) {
         let start = start.max(self.stream().store.state().first_seq.0);
         let next = self.check_reset(id, start).or_else(|_| self.check_reset(id, 0));
         if let Ok(next) = next {
@@ -155,35 +155,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_mirrors_consumer_is_nats_servers() {
-        let copier = Copier {
+    fn mirror_consumer_name_matches_nats_server() {
+        let sourcing = SourcingStream {
             stream: "A8",
             account: "$G",
             domain: "",
             sources: &[],
         };
-        let name = copier.consumer_name(&StreamSource::default(), true);
+        let name = sourcing.consumer_name(&StreamSource::default(), true);
         assert_eq!(name, "JS_MIRROR_tHtCvrVE");
-        let metadata = copier.metadata(true);
+        let metadata = sourcing.metadata(true);
         assert_eq!(metadata.get("_nats.mirror.acc").map(String::as_str), Some("$G"));
         assert_eq!(metadata.len(), 2);
     }
 
     #[test]
-    fn the_name_of_a_sources_consumer_is_nats_servers() {
+    fn source_consumer_name_matches_nats_server() {
         let of = |name: &str, filter: &str| StreamSource {
             name: name.into(),
             filter_subject: filter.into(),
             ..StreamSource::default()
         };
         let named = |sources: &[StreamSource]| {
-            let copier = Copier {
+            let sourcing = SourcingStream {
                 stream: "S",
                 account: "$G",
                 domain: "",
                 sources,
             };
-            copier.consumer_name(&sources[0], false)
+            sourcing.consumer_name(&sources[0], false)
         };
         assert_eq!(named(&[of("A", "")]), "JS_SRC_N6lXlrSF");
         assert_eq!(named(&[of("A", "A.1"), of("B", "")]), "JS_SRC_N6lXlrSF");

@@ -12,15 +12,15 @@ use natterjack_store::{Message, NewRecord, Seq};
 use natterjack_subject::names::random_name;
 
 use super::durable::HEARTBEAT_NS;
-use super::{Ask, Copier, Start};
+use super::{PageRequest, SourcingStream, Start};
 use crate::stream::{open_headers, push_header, value};
 
 /// Time after which the origin deletes a consumer without subscriber, nanoseconds.
-const INACTIVE_NS: i64 = 10_000_000_000;
+const INACTIVE_THRESHOLD_NS: i64 = 10_000_000_000;
 /// Ack wait longer than any copy takes, nanoseconds, since messages without acks must not be redelivered.
 const ACK_WAIT_NS: i64 = 22 * 3600 * 1_000_000_000;
 /// API prefix of an origin in the same account.
-const OWN_API: &str = "$JS.API";
+const DEFAULT_API_PREFIX: &str = "$JS.API";
 /// Error text for an answer that has neither an error nor a consumer.
 const NO_CONSUMER: &str = "invalid consumer create response";
 /// Header with the last origin sequence whose copy is durable. nats-server ignores it.
@@ -29,7 +29,7 @@ pub const COPIED: &str = "Natterjack-Copied";
 
 /// The API level that a request requires of the origin's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum ApiLevel {
     /// None: the consumer is ephemeral, and has no acks.
     Any,
     /// API level 4, nats-server 2.14: the origin adapts the consumer to its retention.
@@ -51,7 +51,7 @@ pub struct Request {
 
 /// Kind of a message on the deliver subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Arrived {
+pub enum SourceEvent {
     /// A message of the origin.
     Message {
         /// The message as the origin stores it.
@@ -73,7 +73,7 @@ pub enum Arrived {
 #[derive(Debug, Clone)]
 pub struct RemoteSource {
     request: Request,
-    level: Level,
+    level: ApiLevel,
     /// The requested consumer; `None` if it is preconfigured.
     config: Option<Box<ConsumerConfig>>,
     deliver_subject: String,
@@ -86,13 +86,13 @@ pub struct RemoteSource {
     /// Whether the origin waits for acks.
     acks: bool,
     /// The sequence before the consumer's start, until `take_behind` returns it.
-    behind: Option<Seq>,
+    before_start: Option<Seq>,
     /// Consumer sequence of the last delivery; `None` before the first of a consumer that may have delivered before.
-    last: Option<u64>,
+    last_consumer_seq: Option<u64>,
 }
 
 /// Joins `prefix` and `rest` without an empty token.
-fn under(prefix: &str, rest: &str) -> String {
+fn join_subject(prefix: &str, rest: &str) -> String {
     format!("{prefix}.{rest}").replace("..", ".")
 }
 
@@ -100,30 +100,30 @@ fn api(external: Option<&External>) -> &str {
     external
         .map(|e| e.api.as_str())
         .filter(|api| !api.is_empty())
-        .unwrap_or(OWN_API)
+        .unwrap_or(DEFAULT_API_PREFIX)
 }
 
 /// Headers of the request, with the required API level and the origin's identity.
-fn heading(level: Level, identity: &str) -> Vec<u8> {
+fn request_headers(level: ApiLevel, identity: &str) -> Vec<u8> {
     let (required, name) = (headers::REQUIRED_API_LEVEL, headers::STREAM_IDENTITY);
     let lines = match level {
-        Level::Any => String::new(),
-        Level::Sourcing => format!("NATS/1.0\r\n{required}: 4\r\n\r\n"),
-        Level::Identity => format!("NATS/1.0\r\n{required}: 5\r\n{name}: {identity}\r\n\r\n"),
+        ApiLevel::Any => String::new(),
+        ApiLevel::Sourcing => format!("NATS/1.0\r\n{required}: 4\r\n\r\n"),
+        ApiLevel::Identity => format!("NATS/1.0\r\n{required}: 5\r\n{name}: {identity}\r\n\r\n"),
     };
     lines.into_bytes()
 }
 
 /// Builds the request that deletes the consumer of a source; `None` for a preconfigured one.
 #[must_use]
-pub fn removal(source: &StreamSource, is_mirror: bool, copier: Copier<'_>) -> Option<Request> {
+pub fn removal(source: &StreamSource, is_mirror: bool, sourcing: SourcingStream<'_>) -> Option<Request> {
     if source.consumer.is_some() {
         return None;
     }
-    let name = copier.consumer_name(source, is_mirror);
+    let name = sourcing.consumer_name(source, is_mirror);
     let call = format!("CONSUMER.DELETE.{}.{name}", source.name);
     Some(Request {
-        subject: under(api(source.external.as_ref()), &call),
+        subject: join_subject(api(source.external.as_ref()), &call),
         headers: Vec::new(),
         body: Vec::new(),
     })
@@ -132,31 +132,35 @@ pub fn removal(source: &StreamSource, is_mirror: bool, copier: Copier<'_>) -> Op
 impl RemoteSource {
     /// Prepares the request that creates the consumer, or resets a preconfigured one.
     #[must_use]
-    pub fn new(ask: &Ask, copier: Copier<'_>, random: &mut dyn FnMut() -> u64) -> Self {
-        let (source, is_mirror) = (&ask.source, ask.is_mirror);
+    pub fn new(
+        page_request: &PageRequest,
+        sourcing: SourcingStream<'_>,
+        random: &mut dyn FnMut() -> u64,
+    ) -> Self {
+        let (source, is_mirror) = (&page_request.source, page_request.is_mirror);
         let external = source.external.as_ref();
         let level = match (is_mirror, &source.consumer) {
-            (true, Some(_)) => Level::Any,
-            (true, None) => Level::Sourcing,
-            (false, _) => Level::Identity,
+            (true, Some(_)) => ApiLevel::Any,
+            (true, None) => ApiLevel::Sourcing,
+            (false, _) => ApiLevel::Identity,
         };
-        let (mut request, deliver_subject, config) = if let Some(given) = &source.consumer {
-            let call = format!("CONSUMER.RESET.{}.{}", source.name, given.name);
+        let (mut request, deliver_subject, config) = if let Some(configured) = &source.consumer {
+            let call = format!("CONSUMER.RESET.{}.{}", source.name, configured.name);
             let request = Request {
-                subject: under(api(external), &call),
+                subject: join_subject(api(external), &call),
                 headers: Vec::new(),
-                body: match ask.start {
-                    Start::Seq(seq) if ask.resumes => json::to_vec(&Reset { seq }),
+                body: match page_request.start {
+                    Start::Seq(seq) if page_request.resumes => json::to_vec(&Reset { seq }),
                     _ => Vec::new(),
                 },
             };
-            (request, given.deliver_subject.clone(), None)
+            (request, configured.deliver_subject.clone(), None)
         } else {
             let deliver = deliver_subject(external, is_mirror, random);
-            let config = wanted(ask, copier, &deliver);
-            (creation(source, &config), deliver, Some(Box::new(config)))
+            let config = consumer_config(page_request, sourcing, &deliver);
+            (create_request(source, &config), deliver, Some(Box::new(config)))
         };
-        request.headers = heading(level, &ask.identity);
+        request.headers = request_headers(level, &page_request.identity);
         let name = config.as_ref().map(|config| config.name.clone());
         Self {
             request,
@@ -166,10 +170,10 @@ impl RemoteSource {
             source: source.clone(),
             is_mirror,
             name,
-            identity: ask.identity.clone(),
+            identity: page_request.identity.clone(),
             acks: false,
-            behind: None,
-            last: None,
+            before_start: None,
+            last_consumer_seq: None,
         }
     }
 
@@ -177,17 +181,22 @@ impl RemoteSource {
     /// the messages before the start, so copies that are still in flight are requested again.
     #[doc(hidden)]
     #[must_use]
-    pub fn resuming(ask: &Ask, stored: u64, copier: Copier<'_>, random: &mut dyn FnMut() -> u64) -> Self {
-        if !ask.resumes {
-            return Self::new(ask, copier, random);
+    pub fn resuming(
+        page_request: &PageRequest,
+        stored: u64,
+        sourcing: SourcingStream<'_>,
+        random: &mut dyn FnMut() -> u64,
+    ) -> Self {
+        if !page_request.resumes {
+            return Self::new(page_request, sourcing, random);
         }
-        let ask = Ask {
-            start: Start::after(stored, &ask.source),
+        let page_request = PageRequest {
+            start: Start::after(stored, &page_request.source),
             resumes: stored > 0,
-            ..ask.clone()
+            ..page_request.clone()
         };
-        let mut source = Self::new(&ask, copier, random);
-        if ask.resumes {
+        let mut source = Self::new(&page_request, sourcing, random);
+        if page_request.resumes {
             let mut block = Vec::new();
             open_headers(&mut block, &source.request.headers);
             push_header(&mut block, COPIED, stored.to_string().as_bytes());
@@ -217,15 +226,15 @@ impl RemoteSource {
 
     /// Whether the source's configuration names an existing consumer, which is reset rather than created.
     #[must_use]
-    pub const fn is_given(&self) -> bool {
+    pub const fn is_preconfigured(&self) -> bool {
         self.name.is_none()
     }
 
     /// Whether an update of other sources has renamed the consumer.
     #[must_use]
-    pub fn is_renamed(&self, copier: Copier<'_>) -> bool {
+    pub fn is_renamed(&self, sourcing: SourcingStream<'_>) -> bool {
         let name = self.name.as_deref();
-        name.is_some_and(|name| name != copier.consumer_name(&self.source, self.is_mirror))
+        name.is_some_and(|name| name != sourcing.consumer_name(&self.source, self.is_mirror))
     }
 
     /// Whether the origin expects acks for durable messages.
@@ -248,18 +257,18 @@ impl RemoteSource {
             return false;
         }
         match (self.level, &mut self.config) {
-            (Level::Identity, _) => self.level = Level::Sourcing,
-            (Level::Sourcing, Some(config)) => {
-                self.level = Level::Any;
+            (ApiLevel::Identity, _) => self.level = ApiLevel::Sourcing,
+            (ApiLevel::Sourcing, Some(config)) => {
+                self.level = ApiLevel::Any;
                 config.sourcing = false;
                 // An older server would reject the name while the previous consumer exists.
                 config.name.push('_');
                 random_name(8, random, &mut config.name);
-                self.request = creation(&self.source, config);
+                self.request = create_request(&self.source, config);
             }
             _ => return false,
         }
-        self.request.headers = heading(self.level, "");
+        self.request.headers = request_headers(self.level, "");
         true
     }
 
@@ -287,7 +296,7 @@ impl RemoteSource {
         let info = info.filter(|info| info.config != ConsumerConfig::default());
         let info = info.ok_or(invalid)?;
         self.acks = info.config.ack_policy == AckPolicy::FlowControl;
-        if self.is_given() && !self.acks {
+        if self.is_preconfigured() && !self.acks {
             return Err(if self.is_mirror {
                 errors::MIRROR_CONSUMER_REQUIRES_ACK_FC
             } else {
@@ -295,10 +304,10 @@ impl RemoteSource {
             });
         }
         // After a delivery, `delivered` is no longer the consumer's start: skipping up to it would lose messages.
-        self.behind = (info.delivered.consumer_seq == 0).then_some(Seq(info.delivered.stream_seq));
+        self.before_start = (info.delivered.consumer_seq == 0).then_some(Seq(info.delivered.stream_seq));
         // A new consumer starts with delivery 1.
-        if !self.acks && self.last.is_none() {
-            self.last = Some(0);
+        if !self.acks && self.last_consumer_seq.is_none() {
+            self.last_consumer_seq = Some(0);
         }
         if let Some(identity) = value(block, headers::STREAM_IDENTITY) {
             self.identity = String::from_utf8_lossy(identity).into_owned();
@@ -308,35 +317,44 @@ impl RemoteSource {
 
     /// Takes the sequence before the consumer's start.
     pub const fn take_behind(&mut self) -> Option<Seq> {
-        self.behind.take()
+        self.before_start.take()
     }
 
     /// Parses a message on the deliver subject.
-    pub fn on_delivery(&mut self, subject: &[u8], reply: &[u8], block: &[u8], payload: &[u8]) -> Arrived {
+    pub fn on_delivery(&mut self, subject: &[u8], reply: &[u8], block: &[u8], payload: &[u8]) -> SourceEvent {
         if reply.starts_with(ACK_PREFIX)
             && let Some(ack) = AckSubject::parse(reply)
         {
             return self.on_message(&ack, subject, block, payload);
         }
         if !reply.is_empty() {
-            return Arrived::Flow(reply.to_vec());
+            return SourceEvent::Flow(reply.to_vec());
         }
         if let Some(stalled) = value(block, headers::CONSUMER_STALLED) {
-            return Arrived::Flow(stalled.to_vec());
+            return SourceEvent::Flow(stalled.to_vec());
         }
         let number = |name| std::str::from_utf8(value(block, name)?).ok()?.parse::<u64>().ok();
-        let told = number(headers::LAST_CONSUMER);
-        match (told, self.last) {
-            (Some(told), Some(last)) if told > last => Arrived::Lost,
-            _ => Arrived::Beat,
+        let last_consumer = number(headers::LAST_CONSUMER);
+        match (last_consumer, self.last_consumer_seq) {
+            (Some(last_consumer), Some(last)) if last_consumer > last => SourceEvent::Lost,
+            _ => SourceEvent::Beat,
         }
     }
 
-    fn on_message(&mut self, ack: &AckSubject<'_>, subject: &[u8], block: &[u8], payload: &[u8]) -> Arrived {
-        if self.last.is_some_and(|last| ack.consumer_seq != last + 1) {
-            return Arrived::Lost;
+    fn on_message(
+        &mut self,
+        ack: &AckSubject<'_>,
+        subject: &[u8],
+        block: &[u8],
+        payload: &[u8],
+    ) -> SourceEvent {
+        if self
+            .last_consumer_seq
+            .is_some_and(|last| ack.consumer_seq != last + 1)
+        {
+            return SourceEvent::Lost;
         }
-        self.last = Some(ack.consumer_seq);
+        self.last_consumer_seq = Some(ack.consumer_seq);
         let record = NewRecord {
             seq: Seq(ack.stream_seq),
             ts_ns: ack.timestamp_ns,
@@ -348,7 +366,7 @@ impl RemoteSource {
         let mut bytes = Vec::new();
         let written = encode(&record, &mut bytes);
         let message = written.and_then(|_| Message::check(Bytes::from(bytes)));
-        message.map_or(Arrived::Beat, |message| Arrived::Message {
+        message.map_or(SourceEvent::Beat, |message| SourceEvent::Message {
             message,
             consumer_seq: ack.consumer_seq,
             pending: ack.pending,
@@ -359,30 +377,34 @@ impl RemoteSource {
 fn deliver_subject(external: Option<&External>, is_mirror: bool, random: &mut dyn FnMut() -> u64) -> String {
     let prefix = external.map(|e| e.deliver.as_str()).filter(|d| !d.is_empty());
     let kind = if is_mirror { "M." } else { "S." };
-    let mut subject = under(prefix.unwrap_or("$JS"), kind);
+    let mut subject = join_subject(prefix.unwrap_or("$JS"), kind);
     random_name(8, random, &mut subject);
     subject
 }
 
 /// Builds the configuration of a consumer without acks. An origin that needs acks adapts it.
-fn wanted(ask: &Ask, copier: Copier<'_>, deliver_subject: &str) -> ConsumerConfig {
-    let mut config = super::durable::consumer_start(ask);
-    config.name = copier.consumer_name(&ask.source, ask.is_mirror);
-    config.metadata = copier.metadata(ask.is_mirror);
+fn consumer_config(
+    page_request: &PageRequest,
+    sourcing: SourcingStream<'_>,
+    deliver_subject: &str,
+) -> ConsumerConfig {
+    let mut config = super::durable::consumer_start(page_request);
+    config.name = sourcing.consumer_name(&page_request.source, page_request.is_mirror);
+    config.metadata = sourcing.metadata(page_request.is_mirror);
     deliver_subject.clone_into(&mut config.deliver_subject);
     config.ack_policy = AckPolicy::None;
     config.ack_wait = Nanos(ACK_WAIT_NS);
     config.max_deliver = 1;
     config.flow_control = true;
     config.idle_heartbeat = Nanos(HEARTBEAT_NS);
-    config.inactive_threshold = Nanos(INACTIVE_NS);
+    config.inactive_threshold = Nanos(INACTIVE_THRESHOLD_NS);
     config.direct = true;
     config.sourcing = true;
     config
 }
 
 /// Request that creates the consumer. A single filter is part of the subject, where permissions can check it.
-fn creation(source: &StreamSource, config: &ConsumerConfig) -> Request {
+fn create_request(source: &StreamSource, config: &ConsumerConfig) -> Request {
     let (stream, name, filter) = (&source.name, &config.name, &config.filter_subject);
     let call = if filter.is_empty() {
         format!("CONSUMER.CREATE.{stream}")
@@ -390,7 +412,7 @@ fn creation(source: &StreamSource, config: &ConsumerConfig) -> Request {
         format!("CONSUMER.CREATE.{stream}.{name}.{filter}")
     };
     Request {
-        subject: under(api(source.external.as_ref()), &call),
+        subject: join_subject(api(source.external.as_ref()), &call),
         headers: Vec::new(),
         body: json::to_vec(&CreateRequest {
             stream_name: stream.clone(),

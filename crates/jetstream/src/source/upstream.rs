@@ -10,9 +10,9 @@ use super::index_name;
 use crate::clock::Now;
 
 /// First delay before a missing origin is tried again, nanoseconds.
-const RETRY_NS: u64 = 1_000_000_000;
+const RETRY_DELAY_NS: u64 = 1_000_000_000;
 /// Longest such delay, nanoseconds.
-const RETRY_NS_MAX: u64 = 10_000_000_000;
+const RETRY_DELAY_MAX_NS: u64 = 10_000_000_000;
 
 /// Start of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Start {
 
 /// A request for a page of messages from an origin.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub struct PageRequest {
     /// The origin as the configuration names it.
     pub source: StreamSource,
     /// Whether the requester is a mirror.
@@ -58,7 +58,7 @@ pub struct Ask {
 #[derive(Debug, Clone)]
 pub enum Next {
     /// Send this request.
-    Read(Box<Ask>),
+    Read(Box<PageRequest>),
     /// Wait this many nanoseconds.
     Wait(u64),
     /// The origin was removed from the configuration.
@@ -97,17 +97,17 @@ pub(crate) struct Upstream {
     pub(crate) is_mirror: bool,
     filters: FilterSet,
     transforms: Vec<(Filter, Option<Transform>)>,
-    pub(crate) at: Position,
+    pub(crate) position: Position,
     /// Sequence before the start of reading. Later messages are wanted, whatever their time stamp.
-    began: Option<Seq>,
+    before_start: Option<Seq>,
     /// Last origin sequence that was stored; messages without interest are not.
-    kept: u64,
+    last_stored: u64,
     /// Durable origin sequence after which copying resumed.
     pub(crate) resumed: u64,
     lag: u64,
-    heard_ns: Option<u64>,
+    last_seen_ns: Option<u64>,
     error: Option<ApiError>,
-    fails: u32,
+    failures: u32,
     retry_at: u64,
 }
 
@@ -140,37 +140,37 @@ impl Upstream {
             is_mirror,
             filters,
             transforms,
-            at,
-            began: None,
-            kept: 0,
+            position: at,
+            before_start: None,
+            last_stored: 0,
             resumed: 0,
             lag: 0,
-            heard_ns: None,
+            last_seen_ns: None,
             error: None,
-            fails: 0,
+            failures: 0,
             retry_at: 0,
         }
     }
 
     /// Returns the next request, or how long to wait before a retry.
-    pub(crate) fn ask(&self, now: Now) -> Next {
+    pub(crate) fn next_step(&self, now: Now) -> Next {
         if self.retry_at > now.mono_ns {
             return Next::Wait(self.retry_at - now.mono_ns);
         }
-        Next::Read(Box::new(Ask {
+        Next::Read(Box::new(PageRequest {
             source: self.config.clone(),
             is_mirror: self.is_mirror,
             start: self.start(),
             filters: self.filters.clone(),
-            resumes: self.at.seq > 0,
-            begins: self.heard_ns.is_none() || self.error.is_some(),
-            identity: self.at.identity.clone(),
+            resumes: self.position.seq > 0,
+            begins: self.last_seen_ns.is_none() || self.error.is_some(),
+            identity: self.position.identity.clone(),
         }))
     }
 
     fn start(&self) -> Start {
-        match (Start::after(self.at.seq, &self.config), self.began) {
-            (Start::Time(_), Some(began)) => Start::Seq(began.next().0),
+        match (Start::after(self.position.seq, &self.config), self.before_start) {
+            (Start::Time(_), Some(before_start)) => Start::Seq(before_start.next().0),
             (start, _) => start,
         }
     }
@@ -183,9 +183,11 @@ impl Upstream {
     /// Records an error, and schedules a retry with linear backoff.
     pub(crate) fn fail(&mut self, now: Now, error: ApiError) {
         self.error = Some(error);
-        self.began = None;
-        self.fails = self.fails.saturating_add(1);
-        let wait = RETRY_NS.saturating_mul(u64::from(self.fails)).min(RETRY_NS_MAX);
+        self.before_start = None;
+        self.failures = self.failures.saturating_add(1);
+        let wait = RETRY_DELAY_NS
+            .saturating_mul(u64::from(self.failures))
+            .min(RETRY_DELAY_MAX_NS);
         self.retry_at = now.mono_ns.saturating_add(wait);
     }
 
@@ -195,47 +197,48 @@ impl Upstream {
         if page.start.is_some_and(|start| start != self.start()) {
             return false;
         }
-        self.heard_ns = Some(now.mono_ns);
+        self.last_seen_ns = Some(now.mono_ns);
         self.error = None;
-        self.fails = 0;
+        self.failures = 0;
         self.lag = page.pending + page.messages.len() as u64;
-        let follows = self.is_mirror || self.at.identity == page.identity || self.at.identity.is_empty();
+        let follows =
+            self.is_mirror || self.position.identity == page.identity || self.position.identity.is_empty();
         if !follows {
-            self.at.seq = 0;
+            self.position.seq = 0;
             self.resumed = 0;
-            self.began = None;
+            self.before_start = None;
         } else if page.behind.is_some() {
-            self.began = page.behind;
+            self.before_start = page.behind;
         }
-        if self.at.identity != page.identity {
-            self.at.identity.clone_from(&page.identity);
+        if self.position.identity != page.identity {
+            self.position.identity.clone_from(&page.identity);
         }
         follows
     }
 
     /// Resumes after the durable position `at`.
     pub(crate) fn resume(&mut self, at: Position) {
-        self.kept = at.seq;
+        self.last_stored = at.seq;
         self.resumed = at.seq;
-        self.at = at;
+        self.position = at;
     }
 
     /// Advances past message `seq` of the origin. `is_stored` is whether it was stored.
-    pub(crate) fn took(&mut self, seq: u64, is_kept: bool) {
-        self.at.seq = seq;
-        if is_kept {
-            self.kept = seq;
+    pub(crate) fn advance(&mut self, seq: u64, is_stored: bool) {
+        self.position.seq = seq;
+        if is_stored {
+            self.last_stored = seq;
         }
         self.lag = self.lag.saturating_sub(1);
     }
 
     /// Whether the copy has caught up with the origin.
     pub(crate) fn is_caught_up(&self) -> bool {
-        self.heard_ns.is_some() && self.lag < 10
+        self.last_seen_ns.is_some() && self.lag < 10
     }
 
     /// Transforms `subject` as the source configures it.
-    pub(crate) fn rename(&self, subject: &[u8], random: u64) -> Option<Vec<u8>> {
+    pub(crate) fn transform_subject(&self, subject: &[u8], random: u64) -> Option<Vec<u8>> {
         // Filters are in the order of their transforms, unless one matches everything.
         let at = if self.filters.is_all() {
             self.transforms.iter().position(|(f, _)| f.matches(subject))?
@@ -252,9 +255,9 @@ impl Upstream {
         let subject = String::from_utf8_lossy(subject);
         let mut header = format!("{name} {seq} {lists} {subject}");
         // Older servers do not send an identity.
-        if !self.at.identity.is_empty() {
+        if !self.position.identity.is_empty() {
             header.push(' ');
-            header.push_str(&self.at.identity);
+            header.push_str(&self.position.identity);
         }
         header
     }
@@ -266,11 +269,11 @@ impl Upstream {
             name: self.config.name.clone(),
             external: self.config.external.clone(),
             lag: self.lag,
-            seq: if self.is_mirror { 0 } else { self.kept },
-            active: Nanos(self.heard_ns.map_or(-1, since)),
+            seq: if self.is_mirror { 0 } else { self.last_stored },
+            active: Nanos(self.last_seen_ns.map_or(-1, since)),
             error: self.error.as_ref().map(ApiErrorJson::from),
             // nats-server shows a mirror's filter only after the first request.
-            filter_subject: if self.is_mirror && self.heard_ns.is_none() && self.error.is_none() {
+            filter_subject: if self.is_mirror && self.last_seen_ns.is_none() && self.error.is_none() {
                 String::new()
             } else {
                 self.config.filter_subject.clone()
@@ -310,14 +313,14 @@ mod tests {
     }
 
     fn start(upstream: &Upstream, now: Now) -> Option<Start> {
-        match upstream.ask(now) {
-            Next::Read(ask) => Some(ask.start),
+        match upstream.next_step(now) {
+            Next::Read(request) => Some(request.start),
             _ => None,
         }
     }
 
     #[test]
-    fn reading_resumes_behind_copied_messages() {
+    fn reading_resumes_after_copied_messages() {
         let mut upstream = Upstream::new(source("o.1"), false, Position::default());
         assert_eq!(start(&upstream, Now::at(1)), Some(Start::Seq(1)));
         let page = Page {
@@ -326,12 +329,12 @@ mod tests {
             ..Page::default()
         };
         assert!(upstream.on_page(Now::at(1), &page));
-        upstream.took(4, true);
+        upstream.advance(4, true);
         assert_eq!(start(&upstream, Now::at(2)), Some(Start::Seq(5)));
         let header = upstream.source_header(4, b"o.1");
         assert_eq!(header, "O 4 o.1 > o.1 one");
         let read = parse_source_header(header.as_bytes()).unwrap();
-        assert_eq!(read, (upstream.key.clone(), upstream.at.clone()));
+        assert_eq!(read, (upstream.key.clone(), upstream.position.clone()));
         // The origin was recreated, so it is read from its beginning.
         let page = Page {
             identity: "two".into(),
@@ -356,15 +359,21 @@ mod tests {
         assert!(upstream.on_page(Now::at(1), &page));
         assert_eq!(start(&upstream, Now::at(2)), Some(Start::Seq(7)));
         upstream.on_missing(Now::at(2));
-        assert_eq!(start(&upstream, Now::at(2 + RETRY_NS)), Some(Start::Time(1_000)));
+        assert_eq!(
+            start(&upstream, Now::at(2 + RETRY_DELAY_NS)),
+            Some(Start::Time(1_000))
+        );
     }
 
     #[test]
-    fn an_origin_that_is_not_there_is_tried_again_later() {
+    fn a_missing_origin_is_retried_later() {
         let mut upstream = Upstream::new(source(""), false, Position::default());
         upstream.on_missing(Now::at(0));
-        assert!(matches!(upstream.ask(Now::at(0)), Next::Wait(RETRY_NS)));
-        assert_eq!(start(&upstream, Now::at(RETRY_NS)), Some(Start::Seq(1)));
+        assert!(matches!(
+            upstream.next_step(Now::at(0)),
+            Next::Wait(RETRY_DELAY_NS)
+        ));
+        assert_eq!(start(&upstream, Now::at(RETRY_DELAY_NS)), Some(Start::Seq(1)));
         let info = upstream.info(Now::at(0));
         assert_eq!((info.active.0, info.error.map(|e| e.err_code)), (-1, Some(10059)));
     }

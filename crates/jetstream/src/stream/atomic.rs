@@ -8,10 +8,10 @@ use natterjack_store::{BatchBuilder, Seq, flags};
 use super::check::{check_source, expected_of_subject, with_wildcards};
 use super::counter;
 use super::dedup::LastId;
-use super::gather::Held;
-use super::publish::{Asked, Incoming, Verdict};
-use super::text::{parse_ttl, value};
-use super::{Counted, InFlight, Stream};
+use super::header_block::{parse_ttl, value};
+use super::open_batches::BufferedMessage;
+use super::publish::{Incoming, ParsedHeaders, Verdict};
+use super::{CounterState, InFlight, Stream};
 use crate::clock::Now;
 use crate::limits::{HEADER_BYTES_MAX, SUBJECT_BYTES_MAX};
 
@@ -32,7 +32,7 @@ struct Undo {
 struct SubjectBefore {
     subject: Vec<u8>,
     last: Option<InFlight>,
-    counted: Option<Counted>,
+    counted: Option<CounterState>,
 }
 
 /// Progress of a commit.
@@ -50,25 +50,25 @@ impl Stream {
     pub(crate) fn commit_batch(
         &mut self,
         now: Now,
-        messages: &[Held],
+        messages: &[BufferedMessage],
         batch: &mut BatchBuilder,
         interest: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Seq, ApiError> {
         self.dedup.expire(now.wall_ns);
         let mut progress = Progress {
-            undo: self.remember(),
+            undo: self.save_undo(),
             ..Progress::default()
         };
         // Uses a separate builder, so that a refusal leaves nothing behind.
-        let mut whole = BatchBuilder::default();
+        let mut staged = BatchBuilder::default();
         for message in messages {
             let message = message.as_incoming();
-            if let Err(error) = self.commit_one(now, &message, &mut progress, &mut whole, interest) {
-                self.put_back(progress.undo);
+            if let Err(error) = self.commit_one(now, &message, &mut progress, &mut staged, interest) {
+                self.roll_back(progress.undo);
                 return Err(error);
             }
         }
-        batch.append(&mut whole);
+        batch.append(&mut staged);
         Ok(self.overlay.last_seq)
     }
 
@@ -77,34 +77,34 @@ impl Stream {
         now: Now,
         message: &Incoming<'_>,
         progress: &mut Progress,
-        whole: &mut BatchBuilder,
+        staged: &mut BatchBuilder,
         interest: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<(), ApiError> {
-        let mut asked = self.check_batched(now, message, progress)?;
-        asked.flags |= flags::BATCH;
-        let wanted = interest(message.subject) || Self::is_schedule(message, &asked);
+        let mut parsed = self.check_batched(now, message, progress)?;
+        parsed.flags |= flags::BATCH;
+        let wanted = interest(message.subject) || Self::is_schedule(message, &parsed);
         if wanted {
             self.check_usage(message)?;
-            self.check_room(message, asked.flags)?;
+            self.check_room(message, parsed.flags)?;
         }
-        self.raise_ttl(message.headers, &mut asked);
+        self.raise_ttl(message.headers, &mut parsed);
         progress.undo.subjects.push(SubjectBefore {
             subject: message.subject.to_vec(),
             last: self.overlay.subjects.get(message.subject).copied(),
             counted: self.overlay.counters.get(message.subject).cloned(),
         });
-        let verdict = self.store(now, message, &asked, whole, wanted);
+        let verdict = self.store(now, message, &parsed, staged, wanted);
         if let Verdict::Refused(error) = verdict {
             return Err(error);
         }
-        if let Some(id) = asked.id {
+        if let Some(id) = parsed.id {
             progress.undo.ids.push((id.to_vec(), self.overlay.last_seq));
         }
         progress.written.insert(message.subject.to_vec());
         Ok(())
     }
 
-    fn remember(&self) -> Undo {
+    fn save_undo(&self) -> Undo {
         Undo {
             last_seq: self.overlay.last_seq,
             last_ts_ns: self.overlay.last_ts_ns,
@@ -115,7 +115,7 @@ impl Stream {
         }
     }
 
-    fn put_back(&mut self, undo: Undo) {
+    fn roll_back(&mut self, undo: Undo) {
         self.overlay.last_seq = undo.last_seq;
         self.overlay.last_ts_ns = undo.last_ts_ns;
         self.overlay.msgs = undo.msgs;
@@ -135,7 +135,7 @@ impl Stream {
             self.dedup.remove(&id, seq);
         }
         self.dedup.set_last(undo.last_id);
-        self.recharge();
+        self.update_usage();
     }
 
     /// Checks one message of a batch, in the order of a replicated publish.
@@ -144,9 +144,9 @@ impl Stream {
         now: Now,
         message: &Incoming<'a>,
         progress: &Progress,
-    ) -> Result<Asked<'a>, ApiError> {
+    ) -> Result<ParsedHeaders<'a>, ApiError> {
         let block = message.headers;
-        let mut asked = Asked::default();
+        let mut parsed = ParsedHeaders::default();
         if block.len() > HEADER_BYTES_MAX {
             return Err(errors::STREAM_HEADER_EXCEEDS_MAXIMUM);
         }
@@ -167,28 +167,28 @@ impl Stream {
             if !self.config.allow_msg_ttl {
                 return Err(errors::MESSAGE_TTL_DISABLED);
             }
-            asked.ttl_s = parse_ttl(ttl).ok_or(errors::MESSAGE_TTL_INVALID)?;
+            parsed.ttl_s = parse_ttl(ttl).ok_or(errors::MESSAGE_TTL_INVALID)?;
         }
         if let Some(id) = value(block, headers::MSG_ID) {
             self.dedup.expire(now.wall_ns);
             if self.dedup.get(id).is_some() {
                 return Err(errors::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE);
             }
-            asked.id = Some(id);
-            asked.flags |= flags::MSG_ID;
+            parsed.id = Some(id);
+            parsed.flags |= flags::MSG_ID;
         }
         check_source(block)?;
         if self.config.allow_msg_counter {
             let increment = increment.ok_or(errors::MESSAGE_INCR_MISSING)?;
             let mut counted = self.counter_of(message.subject)?;
-            asked.headers = Self::add(&mut counted, message, &increment, None)?;
-            asked.counted = Some(counted);
-            asked.flags |= flags::COUNTER;
+            parsed.headers = Self::add_increment(&mut counted, message, &increment, None)?;
+            parsed.counted = Some(counted);
+            parsed.flags |= flags::COUNTER;
         }
         self.check_expectations(message, progress)?;
-        self.check_schedule(now, message, &mut asked)?;
-        asked.flags |= self.check_batched_rollup(message, asked.flags, progress)?;
-        Ok(asked)
+        self.check_schedule(now, message, &mut parsed)?;
+        parsed.flags |= self.check_batched_rollup(message, parsed.flags, progress)?;
+        Ok(parsed)
     }
 
     fn check_expectations(&mut self, message: &Incoming<'_>, progress: &Progress) -> Result<(), ApiError> {
@@ -217,7 +217,7 @@ impl Stream {
         let before = |seq: &Seq| *seq <= undo.last_seq;
         let replaced = undo.subjects.iter().filter(|b| filter.matches(&b.subject));
         let replaced = replaced.filter_map(|b| b.last).map(|last| last.last_seq);
-        let others = self.last_passing(&filter, undo.last_seq);
+        let others = self.last_matching(&filter, undo.last_seq);
         replaced.filter(before).fold(others, Seq::max)
     }
 
@@ -225,10 +225,10 @@ impl Stream {
     fn check_batched_rollup(
         &self,
         message: &Incoming<'_>,
-        asked: u16,
+        record_flags: u16,
         progress: &Progress,
     ) -> Result<u16, ApiError> {
-        let rollup = self.check_rollup(message.headers)? | asked & flags::ROLLUP_SUBJECT;
+        let rollup = self.check_rollup(message.headers)? | record_flags & flags::ROLLUP_SUBJECT;
         if rollup == flags::ROLLUP_SUBJECT && progress.written.contains(message.subject) {
             return Err(errors::stream_rollup_failed("batch rollup sub invalid"));
         }

@@ -6,8 +6,8 @@ use natterjack_store::{Seq, accounted, flags, seeded};
 use natterjack_subject::{Filter, FilterSet, is_valid_literal};
 
 use super::counter;
-use super::publish::{Asked, Incoming, Verdict};
-use super::text::{number, parse_ttl, value};
+use super::header_block::{number, parse_ttl, value};
+use super::publish::{Incoming, ParsedHeaders, Verdict};
 use super::{Overlay, Stream, fast};
 use crate::clock::Now;
 use crate::limits::HEADER_BYTES_MAX;
@@ -28,10 +28,10 @@ impl Stream {
         &mut self,
         now: Now,
         message: &Incoming<'a>,
-    ) -> Result<Asked<'a>, Verdict> {
+    ) -> Result<ParsedHeaders<'a>, Verdict> {
         let block = message.headers;
         let refuse = |error: ApiError| Err(Verdict::Refused(error));
-        let mut asked = Asked::default();
+        let mut parsed = ParsedHeaders::default();
         let increment = counter::increment(block).map_err(Verdict::Refused)?;
         if increment.is_some() {
             counter::check_increment(block, message.payload, self.config.allow_msg_counter)
@@ -44,43 +44,49 @@ impl Stream {
             return refuse(errors::MESSAGE_TTL_DISABLED);
         }
         // nats-server checks fast batches in another order.
-        let is_fast = fast::is_of_batch(message);
+        let is_fast = fast::is_fast_batch(message);
         if is_fast {
             if ttl == Some(None) {
                 return refuse(errors::MESSAGE_TTL_INVALID);
             }
-            self.check_seen(now, block, &mut asked)?;
+            self.check_duplicate(now, block, &mut parsed)?;
             check_source(block).map_err(Verdict::Refused)?;
         }
         self.check_expected_subject(message).map_err(Verdict::Refused)?;
         self.check_expected_last(block).map_err(Verdict::Refused)?;
-        self.check_schedule(now, message, &mut asked)
+        self.check_schedule(now, message, &mut parsed)
             .map_err(Verdict::Refused)?;
         if is_fast {
-            asked.flags |= self.check_rollup(block).map_err(Verdict::Refused)?;
+            parsed.flags |= self.check_rollup(block).map_err(Verdict::Refused)?;
             self.check_last_id(block).map_err(Verdict::Refused)?;
         } else {
             check_source(block).map_err(Verdict::Refused)?;
-            self.check_seen(now, block, &mut asked)?;
+            self.check_duplicate(now, block, &mut parsed)?;
             self.check_last_id(block).map_err(Verdict::Refused)?;
-            asked.flags |= self.check_rollup(block).map_err(Verdict::Refused)?;
+            parsed.flags |= self.check_rollup(block).map_err(Verdict::Refused)?;
         }
         if self.config.allow_msg_counter && increment.is_none() {
             return refuse(errors::MESSAGE_INCR_MISSING);
         }
-        asked.bad_ttl = ttl == Some(None);
-        asked.ttl_s = ttl.flatten().unwrap_or(0);
+        parsed.bad_ttl = ttl == Some(None);
+        parsed.ttl_s = ttl.flatten().unwrap_or(0);
         if let Some(increment) = increment.filter(|_| self.config.allow_msg_counter) {
             let mut counted = self.counter_of(message.subject).map_err(Verdict::Refused)?;
-            asked.headers = Self::add(&mut counted, message, &increment, None).map_err(Verdict::Refused)?;
-            asked.counted = Some(counted);
-            asked.flags |= flags::COUNTER;
+            parsed.headers =
+                Self::add_increment(&mut counted, message, &increment, None).map_err(Verdict::Refused)?;
+            parsed.counted = Some(counted);
+            parsed.flags |= flags::COUNTER;
         }
-        Ok(asked)
+        Ok(parsed)
     }
 
     /// Checks for a duplicate, and records the message id in `parsed`.
-    fn check_seen<'a>(&mut self, now: Now, block: &'a [u8], asked: &mut Asked<'a>) -> Result<(), Verdict> {
+    fn check_duplicate<'a>(
+        &mut self,
+        now: Now,
+        block: &'a [u8],
+        parsed: &mut ParsedHeaders<'a>,
+    ) -> Result<(), Verdict> {
         let Some(id) = value(block, headers::MSG_ID) else {
             return Ok(());
         };
@@ -89,8 +95,8 @@ impl Stream {
         if let Some(seq) = known.filter(|_| !seeded::has("duplicates-stored")) {
             return Err(Verdict::Duplicate(seq));
         }
-        asked.id = Some(id);
-        asked.flags |= flags::MSG_ID;
+        parsed.id = Some(id);
+        parsed.flags |= flags::MSG_ID;
         Ok(())
     }
 
@@ -137,13 +143,13 @@ impl Stream {
             }
             return self.store.last_for(subject).unwrap_or(Seq::ZERO);
         }
-        with_wildcards(subject).map_or(Seq::ZERO, |filter| self.last_passing(&filter, Seq(u64::MAX)))
+        with_wildcards(subject).map_or(Seq::ZERO, |filter| self.last_matching(&filter, Seq(u64::MAX)))
     }
 
     /// Last sequence up to `up_to` that matches `filter`, in flight or stored.
-    pub(super) fn last_passing(&self, filter: &Filter, up_to: Seq) -> Seq {
-        let on_its_way = self.overlay.subjects.iter();
-        let matching = on_its_way
+    pub(super) fn last_matching(&self, filter: &Filter, up_to: Seq) -> Seq {
+        let subjects_in_flight = self.overlay.subjects.iter();
+        let matching = subjects_in_flight
             .filter(|(s, _)| filter.matches(s))
             .map(|(_, in_flight)| in_flight.last_seq);
         let last = matching.filter(|seq| *seq <= up_to).max();
@@ -199,18 +205,18 @@ impl Stream {
     }
 
     /// With `discard: new`, checks that the stream has room, including messages in flight.
-    pub(super) fn check_room(&self, message: &Incoming<'_>, asked: u16) -> Result<(), ApiError> {
+    pub(super) fn check_room(&self, message: &Incoming<'_>, record_flags: u16) -> Result<(), ApiError> {
         if self.config.discard != Discard::New {
             return Ok(());
         }
-        self.check_discard_new(message, asked, &self.overlay)
+        self.check_discard_new(message, record_flags, &self.overlay)
     }
 
     /// Checks the `discard: new` limits against the store plus the messages in flight in `overlay`.
     pub(super) fn check_discard_new(
         &self,
         message: &Incoming<'_>,
-        asked: u16,
+        record_flags: u16,
         overlay: &Overlay,
     ) -> Result<(), ApiError> {
         let max_msgs = u64::try_from(self.config.max_msgs).ok();
@@ -233,9 +239,9 @@ impl Stream {
             .filter(|n| *n > 0);
         let at_limit = per_subject.is_some_and(|max| stored + in_flight >= max);
         // A rollup never exceeds the limit of its subject.
-        let rolls_up = asked & (flags::ROLLUP_SUBJECT | flags::ROLLUP_ALL) != 0;
+        let rolls_up = record_flags & (flags::ROLLUP_SUBJECT | flags::ROLLUP_ALL) != 0;
         let full = at_limit && self.config.discard_new_per_subject && !rolls_up;
-        let batched = asked & flags::BATCH != 0;
+        let batched = record_flags & flags::BATCH != 0;
         if full && !batched {
             return fail(SUBJECT_FULL);
         }

@@ -7,23 +7,23 @@ use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json};
 use natterjack_jsapi::{ApiError, errors, headers};
 
-use super::text::value;
+use super::header_block::value;
 
 /// Counts by stream and subject of origin.
 pub(crate) type Sources = BTreeMap<String, BTreeMap<String, String>>;
 
 /// A counter: its value, and the parts from other streams.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Counted {
+pub(crate) struct CounterState {
     pub(crate) total: Decimal,
     pub(crate) sources: Sources,
 }
 
 /// [`Sources`] in JSON.
 #[derive(Debug, Default)]
-struct Wire(Sources);
+struct SourcesJson(Sources);
 
-impl GoFields for Wire {
+impl GoFields for SourcesJson {
     fn encode_fields(&self, object: &mut ObjectWriter<'_>) {
         for (stream, sums) in &self.0 {
             object.keep(stream, sums);
@@ -87,8 +87,8 @@ impl Decimal {
     }
 
     pub(crate) fn minus(&self, other: &Self) -> Self {
-        let turned = Self::of(!other.negative, other.digits.clone());
-        self.plus(&turned)
+        let negated = Self::of(!other.negative, other.digits.clone());
+        self.plus(&negated)
     }
 }
 
@@ -189,13 +189,13 @@ pub(crate) fn sources(block: &[u8]) -> Result<Sources, ApiError> {
     let Some(text) = value(block, headers::COUNTER_SOURCES) else {
         return Ok(Sources::new());
     };
-    let wire: Wire = json::from_slice(text).map_err(|_| errors::MESSAGE_COUNTER_BROKEN)?;
-    Ok(wire.0)
+    let parsed: SourcesJson = json::from_slice(text).map_err(|_| errors::MESSAGE_COUNTER_BROKEN)?;
+    Ok(parsed.0)
 }
 
 /// Encodes the counts by source.
 pub(crate) fn encode_sources(sources: &Sources) -> Vec<u8> {
-    json::to_vec(&Wire(sources.clone()))
+    json::to_vec(&SourcesJson(sources.clone()))
 }
 
 #[cfg(test)]

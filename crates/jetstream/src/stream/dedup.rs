@@ -19,13 +19,13 @@ pub(crate) struct Dedup {
     window_ns: i64,
     ids: IdRing,
     last: LastId,
-    ahead: Option<Ahead>,
+    in_flight: Option<InFlightIds>,
 }
 
 /// Ids of messages in flight on the leader of a replicated stream. `Dedup::ids` then holds only applied ids, which
 /// expire by record timestamps, so that all replicas agree.
 #[derive(Debug, Default)]
-struct Ahead {
+struct InFlightIds {
     ids: hashbrown::HashMap<Box<[u8]>, Seq, foldhash::fast::RandomState>,
     now_ns: i64,
 }
@@ -35,60 +35,60 @@ impl Dedup {
         self.window_ns = window_ns;
     }
 
-    pub(crate) const fn is_on(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.window_ns > 0
     }
 
     /// Sequence of the message with `id`, if it is within the window.
     pub(crate) fn get(&self, id: &[u8]) -> Option<Seq> {
-        let Some(ahead) = &self.ahead else {
+        let Some(in_flight) = &self.in_flight else {
             return self.ids.get(id);
         };
-        if let Some(seq) = ahead.ids.get(id) {
+        if let Some(seq) = in_flight.ids.get(id) {
             return Some(*seq);
         }
-        let oldest = ahead.now_ns.saturating_sub(self.window_ns);
+        let oldest = in_flight.now_ns.saturating_sub(self.window_ns);
         let (seq, ts_ns) = self.ids.get_with_time(id)?;
         (ts_ns >= oldest).then_some(seq)
     }
 
     /// Keeps ids in flight separately from now on, for replicas.
-    pub(crate) fn set_apart(&mut self) {
-        self.ahead.get_or_insert_default();
+    pub(crate) fn track_in_flight_separately(&mut self) {
+        self.in_flight.get_or_insert_default();
     }
 
     /// Drops ids in flight.
-    pub(crate) fn forget_ahead(&mut self) {
-        if let Some(ahead) = &mut self.ahead {
-            ahead.ids.clear();
+    pub(crate) fn clear_in_flight(&mut self) {
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.ids.clear();
         }
     }
 
     /// Records the applied message with `id`. An id may come again after the window.
-    pub(crate) fn note(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
+    pub(crate) fn record_applied(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
         self.expire_before(ts_ns);
-        if let Some(ahead) = &mut self.ahead
-            && ahead.ids.get(id) == Some(&seq)
+        if let Some(in_flight) = &mut self.in_flight
+            && in_flight.ids.get(id) == Some(&seq)
         {
-            ahead.ids.remove(id);
+            in_flight.ids.remove(id);
         }
         if self.last.as_ref().is_none_or(|(_, last)| *last < seq) {
-            self.note_last(id, seq);
+            self.update_last(id, seq);
         }
-        self.keep(id, seq, ts_ns);
+        self.push(id, seq, ts_ns);
     }
 
     /// Remembers `id`.
     pub(crate) fn insert(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
-        self.note_last(id, seq);
-        match &mut self.ahead {
-            Some(ahead) if self.window_ns > 0 => drop(ahead.ids.insert(id.into(), seq)),
+        self.update_last(id, seq);
+        match &mut self.in_flight {
+            Some(in_flight) if self.window_ns > 0 => drop(in_flight.ids.insert(id.into(), seq)),
             Some(_) => {}
-            None => self.keep(id, seq, ts_ns),
+            None => self.push(id, seq, ts_ns),
         }
     }
 
-    fn note_last(&mut self, id: &[u8], seq: Seq) {
+    fn update_last(&mut self, id: &[u8], seq: Seq) {
         match &mut self.last {
             // Usually as long as the previous id, so its memory is reused.
             Some((last, of)) if last.len() == id.len() => {
@@ -99,8 +99,8 @@ impl Dedup {
         }
     }
 
-    fn keep(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
-        if !self.is_on() || self.ids.get(id).is_some() {
+    fn push(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
+        if !self.is_enabled() || self.ids.get(id).is_some() {
             return;
         }
         self.ids.push(id, seq, ts_ns);
@@ -111,9 +111,9 @@ impl Dedup {
 
     /// Drops `id`, whose message the log refused.
     pub(crate) fn remove(&mut self, id: &[u8], seq: Seq) {
-        if let Some(ahead) = &mut self.ahead {
-            if ahead.ids.get(id) == Some(&seq) {
-                ahead.ids.remove(id);
+        if let Some(in_flight) = &mut self.in_flight {
+            if in_flight.ids.get(id) == Some(&seq) {
+                in_flight.ids.remove(id);
             }
             return;
         }
@@ -124,8 +124,8 @@ impl Dedup {
 
     /// Drops ids older than the window.
     pub(crate) fn expire(&mut self, now_ns: i64) {
-        match &mut self.ahead {
-            Some(ahead) => ahead.now_ns = now_ns,
+        match &mut self.in_flight {
+            Some(in_flight) => in_flight.now_ns = now_ns,
             None => self.expire_before(now_ns),
         }
     }

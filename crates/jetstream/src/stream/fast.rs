@@ -7,7 +7,7 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_store::Seq;
 
 use super::Incoming;
-use super::text::number;
+use super::header_block::number;
 use crate::batching::{self, BatchLimits};
 use crate::clock::Now;
 use crate::consumer::{put, put_bytes, take, take_bytes};
@@ -41,7 +41,7 @@ pub(crate) struct FastReply<'a> {
 }
 
 /// Whether `message` belongs to a fast batch.
-pub(crate) fn is_of_batch(message: &Incoming<'_>) -> bool {
+pub(crate) fn is_fast_batch(message: &Incoming<'_>) -> bool {
     message.reply.is_some_and(|reply| reply.ends_with(SUFFIX))
 }
 
@@ -84,7 +84,7 @@ impl<'a> FastReply<'a> {
 
 /// An open batch.
 #[derive(Debug)]
-pub(crate) struct Flowing {
+pub(crate) struct FastBatch {
     /// Batch sequence of the last received message.
     pub(crate) last: u64,
     /// Last stream sequence of its messages.
@@ -94,8 +94,8 @@ pub(crate) struct Flowing {
     /// Message at which the next ack is due.
     ack_at: u64,
     /// Messages between acknowledgements.
-    pub(crate) every: u64,
-    most: u64,
+    pub(crate) ack_interval: u64,
+    max_ack_interval: u64,
     /// Whether a gap ends the batch, as set by its first message.
     pub(crate) gap_fails: bool,
     /// Reply subject of its first message, at which a new leader reaches the publisher.
@@ -104,16 +104,16 @@ pub(crate) struct Flowing {
     _permit: batching::Permit,
 }
 
-impl Flowing {
+impl FastBatch {
     /// Whether an ack is due after the last message; the interval then grows.
     pub(crate) fn ack_due(&mut self) -> bool {
         if self.last < self.ack_at {
             return false;
         }
         // Advance by whole intervals, even if messages are missing or were rejected.
-        self.acked = self.last - (self.last - self.ack_at) % self.every;
-        self.every = self.every.saturating_mul(2).min(self.most);
-        self.ack_at = self.acked + self.every;
+        self.acked = self.last - (self.last - self.ack_at) % self.ack_interval;
+        self.ack_interval = self.ack_interval.saturating_mul(2).min(self.max_ack_interval);
+        self.ack_at = self.acked + self.ack_interval;
         true
     }
 }
@@ -132,22 +132,22 @@ pub(crate) enum Step {
         ends: bool,
     },
     /// Only the progress was requested.
-    Here,
+    ReportProgress,
     Refused(ApiError),
 }
 
 /// Open fast batches of a stream.
 #[derive(Debug, Default)]
-pub(crate) struct Flows {
-    open: HashMap<Vec<u8>, Flowing>,
+pub(crate) struct FastBatches {
+    open: HashMap<Vec<u8>, FastBatch>,
 }
 
-impl Flows {
-    pub(crate) fn get(&mut self, id: &[u8]) -> Option<&mut Flowing> {
+impl FastBatches {
+    pub(crate) fn get(&mut self, id: &[u8]) -> Option<&mut FastBatch> {
         self.open.get_mut(id)
     }
 
-    pub(crate) fn end(&mut self, id: &[u8]) -> Option<Flowing> {
+    pub(crate) fn end(&mut self, id: &[u8]) -> Option<FastBatch> {
         self.open.remove(id)
     }
 
@@ -163,7 +163,7 @@ impl Flows {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         for flow in self.open.values() {
             put_bytes(out, &flow.reply);
-            for number in [flow.last, flow.stored.0, flow.every] {
+            for number in [flow.last, flow.stored.0, flow.ack_interval] {
                 put(out, number);
             }
         }
@@ -177,14 +177,18 @@ impl Flows {
         now: Now,
         limits: &BatchLimits,
     ) -> Option<FastReply<'a>> {
-        let at = FastReply::parse(take_bytes(bytes)?)?;
-        let (last, stored, every) = (take(bytes)?, Seq(take(bytes)?), take(bytes)?.clamp(1, at.flow));
+        let position = FastReply::parse(take_bytes(bytes)?)?;
+        let (last, stored, every) = (
+            take(bytes)?,
+            Seq(take(bytes)?),
+            take(bytes)?.clamp(1, position.flow),
+        );
         let ack_at = last.checked_add(every)?;
-        let is_open = self.begin(now, &at, self.open.len(), limits) == Step::First;
-        let flow = self.open.get_mut(at.id).filter(|_| is_open)?;
+        let is_open = self.begin(now, &position, self.open.len(), limits) == Step::First;
+        let flow = self.open.get_mut(position.id).filter(|_| is_open)?;
         (flow.last, flow.acked, flow.stored) = (last, last, stored);
-        (flow.every, flow.ack_at) = (every, ack_at);
-        Some(at)
+        (flow.ack_interval, flow.ack_at) = (every, ack_at);
+        Some(position)
     }
 
     /// When the next batch times out, monotonic.
@@ -200,27 +204,27 @@ impl Flows {
     }
 
     /// Checks a message's batch sequence, and returns how to handle it.
-    pub(crate) fn step(&mut self, now: Now, at: &FastReply<'_>, limits: &BatchLimits) -> Step {
-        if at.id.len() > BATCH_ID_BYTES_MAX {
+    pub(crate) fn step(&mut self, now: Now, position: &FastReply<'_>, limits: &BatchLimits) -> Step {
+        if position.id.len() > BATCH_ID_BYTES_MAX {
             return Step::Refused(errors::BATCH_PUBLISH_INVALID_BATCH_ID);
         }
         let others = self.open.len();
-        let Some(flow) = self.open.get_mut(at.id) else {
-            return self.begin(now, at, others, limits);
+        let Some(flow) = self.open.get_mut(position.id) else {
+            return self.begin(now, position, others, limits);
         };
         flow.touched_ns = now.mono_ns;
-        let (expected, got) = match at.op {
+        let (expected, got) = match position.op {
             // A ping about an earlier message ignores later ones.
-            Op::Ping if at.seq <= flow.last => return Step::Here,
-            Op::Ping => (flow.last, at.seq),
-            _ => (flow.last + 1, at.seq),
+            Op::Ping if position.seq <= flow.last => return Step::ReportProgress,
+            Op::Ping => (flow.last, position.seq),
+            _ => (flow.last + 1, position.seq),
         };
         if expected == got {
             return Step::Next;
         }
         // A repeated message always ends the batch; a missing one may be allowed.
         let ends = flow.gap_fails || got < expected;
-        let shift = u64::from(at.op == Op::Ping);
+        let shift = u64::from(position.op == Op::Ping);
         if !ends {
             flow.last = got - 1 + shift;
         }
@@ -231,30 +235,30 @@ impl Flows {
         }
     }
 
-    fn begin(&mut self, now: Now, at: &FastReply<'_>, others: usize, limits: &BatchLimits) -> Step {
-        let first = matches!(at.op, Op::Start | Op::Commit) && at.seq == 1;
+    fn begin(&mut self, now: Now, position: &FastReply<'_>, others: usize, limits: &BatchLimits) -> Step {
+        let first = matches!(position.op, Op::Start | Op::Commit) && position.seq == 1;
         if !first {
             return Step::Refused(errors::BATCH_PUBLISH_UNKNOWN_BATCH_ID);
         }
         let has_room = others < limits.fast.per_stream;
-        let Some(taken) = limits.fast.total.take().filter(|_| has_room) else {
+        let Some(permit) = limits.fast.total.try_acquire().filter(|_| has_room) else {
             return Step::Refused(errors::BATCH_PUBLISH_TOO_MANY_INFLIGHT);
         };
         // The only open batch gets its requested ack interval at once; otherwise the interval starts at 1 and doubles.
-        let every = if others == 0 { at.flow } else { 1 };
-        let flow = Flowing {
+        let every = if others == 0 { position.flow } else { 1 };
+        let flow = FastBatch {
             last: 0,
             stored: Seq::ZERO,
             acked: 0,
             ack_at: every,
-            every,
-            most: at.flow,
-            gap_fails: at.gap_fails,
-            reply: at.subject.to_vec(),
+            ack_interval: every,
+            max_ack_interval: position.flow,
+            gap_fails: position.gap_fails,
+            reply: position.subject.to_vec(),
             touched_ns: now.mono_ns,
-            _permit: taken,
+            _permit: permit,
         };
-        self.open.insert(at.id.to_vec(), flow);
+        self.open.insert(position.id.to_vec(), flow);
         Step::First
     }
 }
@@ -266,10 +270,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read() {
-        let at = FastReply::parse(b"_INBOX.a.id.+3.ok.7.1.$FI").unwrap();
-        assert_eq!((at.id, at.flow, at.seq), (&b"id"[..], FAST_FLOW, 7));
-        assert!(!at.gap_fails);
+    fn reply_subjects_are_parsed() {
+        let position = FastReply::parse(b"_INBOX.a.id.+3.ok.7.1.$FI").unwrap();
+        assert_eq!(
+            (position.id, position.flow, position.seq),
+            (&b"id"[..], FAST_FLOW, 7)
+        );
+        assert!(!position.gap_fails);
         for reply in [
             "id.1.ok.1.0.$FI",
             "r.id.1.ok.0.0.$FI",
@@ -289,7 +296,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_reply_is_read(reply in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn parsing_arbitrary_replies_does_not_panic(reply in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _at = FastReply::parse(&reply);
         }
     }

@@ -16,7 +16,7 @@ struct Entry {
     seq: Seq,
     /// End of its text in the chunk; it starts at the end of the previous one.
     text_end: u32,
-    gone: bool,
+    is_removed: bool,
 }
 
 /// Consecutive entries; all chunks but the last are full.
@@ -40,7 +40,7 @@ impl Chunk {
 pub(super) struct IdRing {
     chunks: VecDeque<Chunk>,
     /// Number of expired entries in the first chunk.
-    forgotten: usize,
+    expired: usize,
     /// Number of expired chunks, modulo 2³². Entry numbers are offset by these.
     chunks_before: u32,
     /// Numbers of entries, modulo 2³².
@@ -58,13 +58,13 @@ fn number(chunks_before: u32, chunk: usize, at: usize) -> u32 {
 }
 
 /// Existing chunk and position of the entry with this number.
-fn place(chunks_before: u32, n: u32) -> (usize, usize) {
-    let behind = n.wrapping_sub(number(chunks_before, 0, 0)) as usize;
-    (behind / CHUNK, behind % CHUNK)
+fn locate(chunks_before: u32, n: u32) -> (usize, usize) {
+    let offset = n.wrapping_sub(number(chunks_before, 0, 0)) as usize;
+    (offset / CHUNK, offset % CHUNK)
 }
 
 fn text_of(chunks: &VecDeque<Chunk>, chunks_before: u32, n: u32) -> &[u8] {
-    let (chunk, at) = place(chunks_before, n);
+    let (chunk, at) = locate(chunks_before, n);
     chunks.get(chunk).map_or(&[], |chunk| chunk.text(at))
 }
 
@@ -79,8 +79,8 @@ impl IdRing {
     }
 
     fn find(&self, id: &[u8]) -> Option<u32> {
-        let is_it = |n: &u32| text_of(&self.chunks, self.chunks_before, *n) == id;
-        self.table.find(self.hasher.hash_one(id), is_it).copied()
+        let is_match = |n: &u32| text_of(&self.chunks, self.chunks_before, *n) == id;
+        self.table.find(self.hasher.hash_one(id), is_match).copied()
     }
 
     pub(super) fn get(&self, id: &[u8]) -> Option<Seq> {
@@ -89,7 +89,7 @@ impl IdRing {
 
     /// Sequence and time stamp of an id.
     pub(super) fn get_with_time(&self, id: &[u8]) -> Option<(Seq, i64)> {
-        let (chunk, at) = place(self.chunks_before, self.find(id)?);
+        let (chunk, at) = locate(self.chunks_before, self.find(id)?);
         let entry = self.chunks.get(chunk)?.entries.get(at)?;
         Some((entry.seq, entry.ts_ns))
     }
@@ -106,7 +106,7 @@ impl IdRing {
             ts_ns,
             seq,
             text_end: u32::try_from(chunk.texts.len()).unwrap_or(u32::MAX),
-            gone: false,
+            is_removed: false,
         });
         let n = number(self.chunks_before, last, chunk.entries.len() - 1);
         if chunk.entries.len() == CHUNK {
@@ -122,39 +122,39 @@ impl IdRing {
     /// Removes an id.
     pub(super) fn remove(&mut self, id: &[u8]) {
         let (chunks, before) = (&self.chunks, self.chunks_before);
-        let is_it = |n: &u32| text_of(chunks, before, *n) == id;
-        let Ok(found) = self.table.find_entry(self.hasher.hash_one(id), is_it) else {
+        let is_match = |n: &u32| text_of(chunks, before, *n) == id;
+        let Ok(found) = self.table.find_entry(self.hasher.hash_one(id), is_match) else {
             return;
         };
         let (n, _) = found.remove();
-        let (chunk, at) = place(before, n);
+        let (chunk, at) = locate(before, n);
         if let Some(entry) = self.chunks.get_mut(chunk).and_then(|c| c.entries.get_mut(at)) {
-            entry.gone = true;
+            entry.is_removed = true;
             self.id_bytes -= id.len();
         }
         if self.table.is_empty() {
             // If all entries were removed, their memory is freed.
             self.chunks.clear();
-            (self.forgotten, self.chunks_before) = (0, 0);
+            (self.expired, self.chunks_before) = (0, 0);
         }
     }
 
     /// Time stamp of the oldest id.
     pub(super) fn first_ts_ns(&self) -> Option<i64> {
-        let first = self.chunks.front()?.entries.get(self.forgotten)?;
+        let first = self.chunks.front()?.entries.get(self.expired)?;
         Some(first.ts_ns)
     }
 
     /// Removes the oldest id.
     pub(super) fn pop(&mut self) {
         let Some(first) = self.chunks.front() else { return };
-        let Some(entry) = first.entries.get(self.forgotten) else {
+        let Some(entry) = first.entries.get(self.expired) else {
             return;
         };
-        if !entry.gone {
-            let text = first.text(self.forgotten);
+        if !entry.is_removed {
+            let text = first.text(self.expired);
             self.id_bytes -= text.len();
-            let n = number(self.chunks_before, 0, self.forgotten);
+            let n = number(self.chunks_before, 0, self.expired);
             if let Ok(found) = self
                 .table
                 .find_entry(self.hasher.hash_one(text), |known| *known == n)
@@ -162,17 +162,17 @@ impl IdRing {
                 found.remove();
             }
         }
-        self.forgotten += 1;
-        if self.forgotten == first.entries.len() {
+        self.expired += 1;
+        if self.expired == first.entries.len() {
             self.chunks.pop_front();
-            self.forgotten = 0;
+            self.expired = 0;
             self.chunks_before = self.chunks_before.wrapping_add(1);
-            self.give_back();
+            self.shrink();
         }
     }
 
     /// Shrinks a table that is mostly empty.
-    fn give_back(&mut self) {
+    fn shrink(&mut self) {
         if self.table.len() * 8 < self.table.capacity() {
             let (chunks, before, hasher) = (&self.chunks, self.chunks_before, &self.hasher);
             self.table.shrink_to(self.table.len() * 2, |n| {
@@ -184,12 +184,12 @@ impl IdRing {
     /// All ids, in order of arrival.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Seq, i64)> {
         let places = self.chunks.iter().enumerate().flat_map(move |(n, chunk)| {
-            let start = if n == 0 { self.forgotten } else { 0 };
+            let start = if n == 0 { self.expired } else { 0 };
             (start..chunk.entries.len()).map(move |at| (chunk, at))
         });
         places.filter_map(|(chunk, at)| {
             let entry = &chunk.entries[at];
-            (!entry.gone).then(|| (chunk.text(at), entry.seq, entry.ts_ns))
+            (!entry.is_removed).then(|| (chunk.text(at), entry.seq, entry.ts_ns))
         })
     }
 

@@ -8,7 +8,7 @@ use natterjack_store::record::TTL_NEVER;
 use natterjack_store::{Due, MsgStore, RecordView, Seq};
 use natterjack_subject::FilterSet;
 
-use super::text::{parse_ttl, value};
+use super::header_block::{parse_ttl, value};
 use super::{Stream, is_stored};
 
 /// Messages with a TTL header that their records do not reflect.
@@ -22,7 +22,7 @@ pub(crate) struct LateTtls {
 
 impl LateTtls {
     /// Tracks `record` if its TTL header is not reflected in the record.
-    pub(crate) fn note(&mut self, record: RecordView<'_>) {
+    pub(crate) fn record(&mut self, record: RecordView<'_>) {
         if record.ttl_s() > 0 {
             return;
         }
@@ -41,7 +41,7 @@ impl LateTtls {
             if record.seq() > last {
                 return ControlFlow::Break(());
             }
-            self.note(record);
+            self.record(record);
             ControlFlow::Continue(())
         });
     }

@@ -4,11 +4,11 @@ use natterjack_jsapi::{Nanos, headers};
 use natterjack_store::{BatchBuilder, Due, Message, NewRecord, Seq, flags};
 
 use super::Stream;
-use super::text::{header, push_header};
+use super::header_block::{header, push_header};
 use crate::clock::Now;
 
 /// Whether `message` is a delete marker itself.
-fn is_farewell(message: &Message) -> bool {
+fn is_delete_marker(message: &Message) -> bool {
     header(message.headers(), headers::MARKER_REASON).is_some()
         || header(message.headers(), headers::KV_OPERATION) == Some(b"PURGE")
 }
@@ -16,7 +16,7 @@ fn is_farewell(message: &Message) -> bool {
 impl Stream {
     /// Adds a delete marker for an expired message to `batch`; its rollup removes the message. Returns `false` if the
     /// message gets no marker.
-    pub(crate) fn mark(&mut self, now: Now, due: &Due, batch: &mut BatchBuilder) -> bool {
+    pub(crate) fn add_delete_marker(&mut self, now: Now, due: &Due, batch: &mut BatchBuilder) -> bool {
         let ttl = self.config.subject_delete_marker_ttl;
         if ttl.0 <= 0 {
             return false;
@@ -25,7 +25,7 @@ impl Stream {
             return false;
         };
         let subject = message.subject();
-        if is_farewell(&message) || self.last_of(subject) != due.seq {
+        if is_delete_marker(&message) || self.last_of(subject) != due.seq {
             return false;
         }
         let seconds = u32::try_from(ttl.0 / 1_000_000_000).unwrap_or(u32::MAX - 1);
@@ -48,13 +48,13 @@ impl Stream {
         if !batch.push(&record) {
             return false;
         }
-        self.took(seq, ts_ns);
-        self.note_in_flight(subject, block.len(), 0, seq);
+        self.mark_assigned(seq, ts_ns);
+        self.add_in_flight(subject, block.len(), 0, seq);
         true
     }
 
     /// Marks the sequence and time stamp as assigned.
-    pub(crate) fn took(&mut self, seq: Seq, ts_ns: i64) {
+    pub(crate) fn mark_assigned(&mut self, seq: Seq, ts_ns: i64) {
         self.overlay.last_seq = seq;
         self.overlay.last_ts_ns = ts_ns;
     }

@@ -6,16 +6,16 @@ pub mod config;
 mod counter;
 mod dedup;
 pub(crate) mod fast;
-mod gather;
+mod header_block;
 mod id_ring;
 mod late_ttl;
 mod marker;
+mod open_batches;
 mod publish;
 mod republish;
 mod schedule;
 mod sourced;
 pub mod template;
-mod text;
 
 use std::collections::BTreeMap;
 
@@ -29,14 +29,19 @@ use crate::batching::BatchLimits;
 use crate::source::{Position, Upstream};
 use crate::usage::Charge;
 
-pub use config::{Alone, Context, Create, Streams, check_create, check_restore, check_update};
-pub(crate) use counter::Counted;
+pub use config::{Context, Create, NoStreams, Streams, check_create, check_restore, check_update};
+pub(crate) use counter::CounterState;
 pub(crate) use dedup::Dedup;
-pub(crate) use gather::{Abandoned, Batches, Gathered, Held};
+pub use header_block::has_api_level;
+pub(crate) use header_block::{
+    header, open_headers, push_header, value, without_api_level, without_request_info,
+};
+pub(crate) use open_batches::{AbandonReason, AtomicBatches, BatchOutcome, BufferedMessage};
 pub use publish::{Incoming, Verdict};
-pub(crate) use sourced::Sourced;
-pub use text::has_api_level;
-pub(crate) use text::{header, open_headers, push_header, value, without_api_level, without_request_info};
+pub(crate) use sourced::CopyResult;
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::Alone;
 
 /// State of messages in flight, which are not applied yet.
 #[derive(Debug, Default)]
@@ -52,7 +57,7 @@ pub(crate) struct Overlay {
     /// Their subjects.
     pub(crate) subjects: hashbrown::HashMap<Box<[u8]>, InFlight, foldhash::fast::RandomState>,
     /// Counters among them, with their new values.
-    pub(crate) counters: hashbrown::HashMap<Box<[u8]>, Counted, foldhash::fast::RandomState>,
+    pub(crate) counters: hashbrown::HashMap<Box<[u8]>, CounterState, foldhash::fast::RandomState>,
 }
 
 /// The messages of one subject that are in flight.
@@ -75,12 +80,12 @@ pub struct Stream {
     pub(crate) overlay: Overlay,
     pub(crate) dedup: Dedup,
     /// Open atomic batches.
-    pub(crate) batches: Batches,
+    pub(crate) atomic_batches: AtomicBatches,
     /// Whether the stream was created or purged to start at sequence 1, which affects `first_seq` while it is empty.
     pub(crate) starts_at_one: bool,
     pub(crate) batch_limits: BatchLimits,
     /// Open fast batches.
-    pub(crate) flows: fast::Flows,
+    pub(crate) fast_batches: fast::FastBatches,
     pub(crate) schedules: schedule::Schedules,
     /// The stream's usage against the account's and server's storage limits.
     pub(crate) charge: Charge,
@@ -118,10 +123,10 @@ impl Stream {
             republish: None,
             overlay: Overlay::default(),
             dedup: Dedup::default(),
-            batches: Batches::default(),
+            atomic_batches: AtomicBatches::default(),
             starts_at_one: config.first_seq == 1,
             batch_limits: BatchLimits::default(),
-            flows: fast::Flows::default(),
+            fast_batches: fast::FastBatches::default(),
             schedules: schedule::Schedules::default(),
             charge: Charge::default(),
             upstreams: Vec::new(),
@@ -144,10 +149,10 @@ impl Stream {
         self.republish = config.republish.as_ref().and_then(|r| transform(&r.src, &r.dest));
         self.dedup.set_window(config.duplicate_window.0);
         if !config.allow_atomic {
-            self.batches.clear();
+            self.atomic_batches.clear();
         }
         if !config.allow_batched {
-            self.flows.clear();
+            self.fast_batches.clear();
         }
         self.store.set_compression(config.compression == Compression::S2);
         self.config = config;
@@ -194,7 +199,7 @@ impl Stream {
     /// their durable positions, and schedules become due again.
     pub(crate) fn rewind(&mut self) {
         self.reset_overlay();
-        self.flows.clear();
+        self.fast_batches.clear();
         self.schedules.rewind();
         let last = self.overlay.last_seq;
         let id = self.store.load(last).ok().and_then(|message| {
@@ -203,14 +208,14 @@ impl Stream {
         });
         self.dedup.set_last(id);
         for upstream in &mut self.upstreams {
-            upstream.at.seq = 0;
+            upstream.position.seq = 0;
         }
         self.resume_upstreams();
-        self.recharge();
+        self.update_usage();
     }
 
     /// Clears state derived from messages: ids, origins, schedules.
-    pub(crate) fn forget_followed(&mut self) {
+    pub(crate) fn clear_derived_state(&mut self) {
         self.dedup = Dedup::default();
         self.origins.clear();
         self.late_ttls = late_ttl::LateTtls::default();
@@ -219,7 +224,7 @@ impl Stream {
     }
 
     /// Updates the storage usage, including messages in flight.
-    pub(crate) fn recharge(&mut self) {
+    pub(crate) fn update_usage(&mut self) {
         self.charge.set(self.store.state().bytes + self.overlay.bytes);
     }
 

@@ -6,8 +6,8 @@ use natterjack_jsapi::{ApiError, errors, headers};
 use natterjack_store::{BatchBuilder, NewRecord, Seq, Storage, TTL_NEVER, accounted, flags};
 
 use super::counter::{self, Decimal};
-use super::text::{replace_header, set_header};
-use super::{Counted, InFlight, Stream};
+use super::header_block::{replace_header, set_header};
+use super::{CounterState, InFlight, Stream};
 use crate::clock::Now;
 
 /// A message as it arrives.
@@ -40,7 +40,7 @@ pub enum Verdict {
 
 /// Parsed headers, and their effect on the stored message.
 #[derive(Debug, Default)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct ParsedHeaders<'a> {
     pub(crate) id: Option<&'a [u8]>,
     pub(crate) flags: u16,
     pub(crate) ttl_s: u32,
@@ -49,13 +49,13 @@ pub(crate) struct Asked<'a> {
     /// Changed headers, if the message is not stored with the original ones.
     pub(crate) headers: Option<Vec<u8>>,
     /// The new value of a counter.
-    pub(crate) counted: Option<Counted>,
+    pub(crate) counted: Option<CounterState>,
 }
 
-impl Asked<'_> {
+impl ParsedHeaders<'_> {
     /// Headers as stored.
-    pub(crate) fn block<'b>(&'b self, came: &'b [u8]) -> &'b [u8] {
-        self.headers.as_deref().unwrap_or(came)
+    pub(crate) fn stored_headers<'b>(&'b self, original: &'b [u8]) -> &'b [u8] {
+        self.headers.as_deref().unwrap_or(original)
     }
 }
 
@@ -82,9 +82,9 @@ impl Stream {
             ..*message
         };
         match self.admit(now, &message, interest) {
-            Ok((mut asked, is_wanted)) => {
-                self.raise_ttl(message.headers, &mut asked);
-                self.store(now, &message, &asked, batch, is_wanted)
+            Ok((mut parsed, is_wanted)) => {
+                self.raise_ttl(message.headers, &mut parsed);
+                self.store(now, &message, &parsed, batch, is_wanted)
             }
             Err(verdict) => verdict,
         }
@@ -98,29 +98,29 @@ impl Stream {
         now: Now,
         message: &Incoming<'a>,
         interest: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<(Asked<'a>, bool), Verdict> {
+    ) -> Result<(ParsedHeaders<'a>, bool), Verdict> {
         if self.config.sealed {
             return Err(Verdict::Refused(errors::STREAM_SEALED));
         }
         self.check_size(message).map_err(Verdict::Refused)?;
-        let asked = if message.headers.is_empty() {
+        let parsed = if message.headers.is_empty() {
             if self.config.allow_msg_counter {
                 return Err(Verdict::Refused(errors::MESSAGE_INCR_MISSING));
             }
-            Asked::default()
+            ParsedHeaders::default()
         } else {
             self.check_headers(now, message)?
         };
-        let is_wanted = interest(message.subject) || Self::is_schedule(message, &asked);
+        let is_wanted = interest(message.subject) || Self::is_schedule(message, &parsed);
         // An invalid TTL is ignored on a message without interest.
-        if asked.bad_ttl && is_wanted {
+        if parsed.bad_ttl && is_wanted {
             return Err(Verdict::Refused(errors::MESSAGE_TTL_INVALID));
         }
         if is_wanted {
             self.check_usage(message).map_err(Verdict::Refused)?;
-            self.check_room(message, asked.flags).map_err(Verdict::Refused)?;
+            self.check_room(message, parsed.flags).map_err(Verdict::Refused)?;
         }
-        Ok((asked, is_wanted))
+        Ok((parsed, is_wanted))
     }
 
     /// Appends the record of a message that passed all checks.
@@ -128,48 +128,48 @@ impl Stream {
         &mut self,
         now: Now,
         message: &Incoming<'_>,
-        asked: &Asked<'_>,
+        parsed: &ParsedHeaders<'_>,
         batch: &mut BatchBuilder,
         interest: bool,
     ) -> Verdict {
         let seq = self.overlay.last_seq.next();
         // Time stamps never go back, whatever the clock does.
         let ts_ns = now.wall_ns.max(self.overlay.last_ts_ns);
-        let value = asked.counted.as_ref().map(|c| counter::payload(&c.total));
+        let value = parsed.counted.as_ref().map(|c| counter::payload(&c.total));
         let payload = value.as_deref().unwrap_or(message.payload);
-        let block = asked.block(message.headers);
+        let block = parsed.stored_headers(message.headers);
         let record = NewRecord {
             seq,
             ts_ns,
             subject: message.subject,
             // A message from a schedule has the schedule's next time, and is logged even without interest.
-            headers: if interest || asked.flags & flags::SCHEDULE != 0 {
+            headers: if interest || parsed.flags & flags::SCHEDULE != 0 {
                 block
             } else {
                 &[]
             },
             payload: if interest { payload } else { &[] },
-            flags: asked.flags | if interest { 0 } else { flags::SKIP },
-            ttl_s: asked.ttl_s,
+            flags: parsed.flags | if interest { 0 } else { flags::SKIP },
+            ttl_s: parsed.ttl_s,
         };
         if !batch.push(&record) {
             return Verdict::Refused(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
         }
-        self.took(seq, ts_ns);
+        self.mark_assigned(seq, ts_ns);
         // Ids of messages without interest enter the duplicate window too.
-        if let Some(id) = asked.id {
+        if let Some(id) = parsed.id {
             self.dedup.insert(id, seq, ts_ns);
         }
         if !interest {
             return Verdict::Skipped(seq);
         }
-        self.note_in_flight(message.subject, block.len(), payload.len(), seq);
-        if Self::is_schedule(message, asked)
+        self.add_in_flight(message.subject, block.len(), payload.len(), seq);
+        if Self::is_schedule(message, parsed)
             && let Some(entry) = self.overlay.subjects.get_mut(message.subject)
         {
             entry.is_schedule = true;
         }
-        match &asked.counted {
+        match &parsed.counted {
             None => Verdict::Stored(seq),
             Some(counted) => {
                 let value = counted.total.to_string();
@@ -182,18 +182,22 @@ impl Stream {
     }
 
     /// With delete markers, a message lives at least as long as its marker would.
-    pub(crate) fn raise_ttl(&self, came: &[u8], asked: &mut Asked<'_>) {
+    pub(crate) fn raise_ttl(&self, original: &[u8], parsed: &mut ParsedHeaders<'_>) {
         let marker = u32::try_from(self.config.subject_delete_marker_ttl.0 / 1_000_000_000).unwrap_or(0);
-        let mortal = asked.ttl_s > 0 && asked.ttl_s != TTL_NEVER;
-        if mortal && asked.ttl_s < marker && self.config.max_msgs_per_subject != 1 {
-            asked.ttl_s = marker;
+        let expires = parsed.ttl_s > 0 && parsed.ttl_s != TTL_NEVER;
+        if expires && parsed.ttl_s < marker && self.config.max_msgs_per_subject != 1 {
+            parsed.ttl_s = marker;
             let text = marker.to_string();
-            asked.headers = Some(set_header(asked.block(came), headers::TTL, text.as_bytes()));
+            parsed.headers = Some(set_header(
+                parsed.stored_headers(original),
+                headers::TTL,
+                text.as_bytes(),
+            ));
         }
     }
 
     /// Current value of the counter `subject`, in flight or stored.
-    pub(crate) fn counter_of(&mut self, subject: &[u8]) -> Result<Counted, ApiError> {
+    pub(crate) fn counter_of(&mut self, subject: &[u8]) -> Result<CounterState, ApiError> {
         if let Some(counted) = self.overlay.counters.get(subject) {
             return Ok(counted.clone());
         }
@@ -203,9 +207,9 @@ impl Stream {
             Some(Err(natterjack_store::LoadError::Lost)) => {
                 return Err(errors::MESSAGE_COUNTER_BROKEN);
             }
-            _ => return Ok(Counted::default()),
+            _ => return Ok(CounterState::default()),
         };
-        Ok(Counted {
+        Ok(CounterState {
             total: counter::stored(message.payload())?,
             sources: counter::sources(message.headers())?,
         })
@@ -213,8 +217,8 @@ impl Stream {
 
     /// Adds a message's increment to `counted`. A message from a source has that stream's total: only its difference to
     /// the last one is added.
-    pub(crate) fn add(
-        counted: &mut Counted,
+    pub(crate) fn add_increment(
+        counted: &mut CounterState,
         message: &Incoming<'_>,
         increment: &Decimal,
         origin: Option<(&str, &str)>,
@@ -239,8 +243,8 @@ impl Stream {
         counted.total = counted.total.plus(&increment);
         if !counted.sources.is_empty() {
             let json = counter::encode_sources(&counted.sources);
-            let came = block.as_deref().unwrap_or(message.headers);
-            block = Some(set_header(came, headers::COUNTER_SOURCES, &json));
+            let original = block.as_deref().unwrap_or(message.headers);
+            block = Some(set_header(original, headers::COUNTER_SOURCES, &json));
         }
         Ok(block)
     }
@@ -252,7 +256,7 @@ impl Stream {
         }
     }
 
-    pub(crate) fn note_in_flight(&mut self, subject: &[u8], headers: usize, payload: usize, seq: Seq) {
+    pub(crate) fn add_in_flight(&mut self, subject: &[u8], headers: usize, payload: usize, seq: Seq) {
         let size = accounted(self.storage(), subject.len(), headers, payload);
         self.overlay.msgs += 1;
         self.overlay.bytes += size;
@@ -271,7 +275,7 @@ impl Stream {
     }
 
     /// Removes an applied message from those in flight.
-    pub(crate) fn settle(&mut self, subject: &[u8], seq: Seq, size: u64) {
+    pub(crate) fn remove_in_flight(&mut self, subject: &[u8], seq: Seq, size: u64) {
         self.overlay.msgs = self.overlay.msgs.saturating_sub(1);
         self.overlay.bytes = self.overlay.bytes.saturating_sub(size);
         let Some(entry) = self.overlay.subjects.get_mut(subject) else {

@@ -7,7 +7,7 @@ use natterjack_store::{RecordView, Seq};
 use natterjack_subject::is_valid_publish;
 
 use super::Stream;
-use super::text::{open_headers, push_header};
+use super::header_block::{open_headers, push_header};
 use crate::effect::Effects;
 
 impl Stream {

@@ -8,8 +8,8 @@ use natterjack_store::{BatchBuilder, LoadError, Message, RecordView, Seq, flags}
 use natterjack_subject::{is_valid_literal, matches};
 
 use super::Stream;
-use super::publish::{Asked, Incoming};
-use super::text::{header, open_headers, parse_ttl, push_header, remove_where, set_header, value};
+use super::header_block::{header, open_headers, parse_ttl, push_header, remove_where, set_header, value};
+use super::publish::{Incoming, ParsedHeaders};
 use crate::clock::Now;
 use crate::cron::{self, BadSchedule};
 
@@ -60,7 +60,7 @@ impl Schedules {
     }
 
     /// Whether message `seq` on `subject` is an active schedule.
-    pub(crate) fn is_waiting(&self, subject: &[u8], seq: Seq) -> bool {
+    pub(crate) fn is_active(&self, subject: &[u8], seq: Seq) -> bool {
         !self.by_subject.is_empty() && self.by_subject.get(subject).is_some_and(|(own, _)| *own == seq)
     }
 
@@ -98,7 +98,7 @@ impl Stream {
         &mut self,
         now: Now,
         message: &Incoming<'_>,
-        asked: &mut Asked<'_>,
+        parsed: &mut ParsedHeaders<'_>,
     ) -> Result<(), ApiError> {
         let block = message.headers;
         let zone = header(block, headers::SCHEDULE_TIME_ZONE);
@@ -118,18 +118,18 @@ impl Stream {
             match value(block, headers::ROLLUP) {
                 None => {
                     // The added header counts towards the size.
-                    let block = set_header(asked.block(block), headers::ROLLUP, b"sub");
+                    let block = set_header(parsed.stored_headers(block), headers::ROLLUP, b"sub");
                     let headers = block.as_slice();
                     self.check_size(&Incoming { headers, ..*message })?;
-                    asked.headers = Some(block);
+                    parsed.headers = Some(block);
                 }
                 Some(rollup) if rollup.eq_ignore_ascii_case(b"sub") => {}
                 Some(_) => return Err(errors::MESSAGE_SCHEDULES_ROLLUP_INVALID),
             }
             // A subject has one schedule, which the next replaces.
-            asked.flags |= flags::SCHEDULE | flags::ROLLUP_SUBJECT;
+            parsed.flags |= flags::SCHEDULE | flags::ROLLUP_SUBJECT;
         }
-        self.check_scheduler(message, asked)
+        self.check_scheduler(message, parsed)
     }
 
     fn check_schedule_fields(&self, message: &Incoming<'_>) -> Result<(), ApiError> {
@@ -143,7 +143,7 @@ impl Stream {
         if value(block, headers::SCHEDULE_ROLLUP).is_some_and(|rollup| rollup != b"sub") {
             return Err(errors::MESSAGE_SCHEDULES_ROLLUP_INVALID);
         }
-        let kept = |subject: &[u8]| {
+        let is_captured = |subject: &[u8]| {
             self.config
                 .subjects
                 .iter()
@@ -156,9 +156,9 @@ impl Stream {
             Err(errors::MESSAGE_SCHEDULES_TARGET_INVALID)
         } else if source.is_some_and(|source| !other(source) || source == target) {
             Err(errors::MESSAGE_SCHEDULES_SOURCE_INVALID)
-        } else if !kept(target) {
+        } else if !is_captured(target) {
             Err(errors::MESSAGE_SCHEDULES_TARGET_INVALID)
-        } else if source.is_some_and(|source| !kept(source)) {
+        } else if source.is_some_and(|source| !is_captured(source)) {
             Err(errors::MESSAGE_SCHEDULES_SOURCE_INVALID)
         } else {
             Ok(())
@@ -166,12 +166,16 @@ impl Stream {
     }
 
     /// Whether `message` is a schedule, which is kept until it is completed, with or without interest in its subject.
-    pub(super) fn is_schedule(message: &Incoming<'_>, asked: &Asked<'_>) -> bool {
-        asked.flags & flags::SCHEDULE != 0 && value(message.headers, headers::SCHEDULE).is_some()
+    pub(super) fn is_schedule(message: &Incoming<'_>, parsed: &ParsedHeaders<'_>) -> bool {
+        parsed.flags & flags::SCHEDULE != 0 && value(message.headers, headers::SCHEDULE).is_some()
     }
 
     /// Refuses the scheduler's own headers from clients, except those that cancel a schedule on another subject.
-    fn check_scheduler(&mut self, message: &Incoming<'_>, asked: &mut Asked<'_>) -> Result<(), ApiError> {
+    fn check_scheduler(
+        &mut self,
+        message: &Incoming<'_>,
+        parsed: &mut ParsedHeaders<'_>,
+    ) -> Result<(), ApiError> {
         let scheduler = value(message.headers, headers::SCHEDULER);
         let next = value(message.headers, headers::SCHEDULE_NEXT);
         match (scheduler, next) {
@@ -183,7 +187,7 @@ impl Stream {
                 if !self.may_cancel(scheduler) {
                     return Err(errors::MESSAGE_SCHEDULES_SCHEDULER_INVALID);
                 }
-                asked.flags |= flags::SCHEDULE;
+                parsed.flags |= flags::SCHEDULE;
                 Ok(())
             }
             _ => Err(errors::MESSAGE_SCHEDULES_SCHEDULER_INVALID),
@@ -202,7 +206,7 @@ impl Stream {
     }
 
     /// Updates schedules from a stored message. Returns the subject of a completed or cancelled one.
-    pub(crate) fn note_schedule(&mut self, record: RecordView<'_>, now: Now) -> Option<Vec<u8>> {
+    pub(crate) fn update_schedules(&mut self, record: RecordView<'_>, now: Now) -> Option<Vec<u8>> {
         let block = record.headers();
         let is_schedule = value(block, headers::SCHEDULE).is_some();
         if is_schedule && let Ok(due) = due(block, record.ts_ns(), now.wall_ns) {
@@ -278,7 +282,7 @@ impl Stream {
         let Ok(next) = due(schedule.headers(), at, now.wall_ns) else {
             return true;
         };
-        let block = generated(&schedule, source.as_ref(), next);
+        let block = generated_headers(&schedule, source.as_ref(), next);
         let content = source.as_ref().unwrap_or(&schedule);
         let target = value(schedule.headers(), headers::SCHEDULE_TARGET).unwrap_or_default();
         if !is_valid_literal(target) || self.config.sealed {
@@ -300,25 +304,25 @@ impl Stream {
             self.schedules.set(&subject, seq, next.at_ns.max(retry_ns));
             return true;
         }
-        let mut asked = Asked {
+        let mut parsed = ParsedHeaders {
             flags: flags::SCHEDULE | self.check_rollup(&block).unwrap_or(0),
             ttl_s: value(&block, headers::TTL).and_then(parse_ttl).unwrap_or(0),
-            ..Asked::default()
+            ..ParsedHeaders::default()
         };
-        self.raise_ttl(&block, &mut asked);
-        self.store(now, &message, &asked, batch, wanted);
+        self.raise_ttl(&block, &mut parsed);
+        self.store(now, &message, &parsed, batch, wanted);
         true
     }
 }
 
 /// Headers of the message that a schedule publishes.
-fn generated(schedule: &Message, source: Option<&Message>, next: cron::Due) -> Vec<u8> {
+fn generated_headers(schedule: &Message, source: Option<&Message>, next: cron::Due) -> Vec<u8> {
     let kept = remove_where(source.unwrap_or(schedule).headers(), |name| {
         name.starts_with(headers::SCHEDULE.as_bytes())
             || name.starts_with(headers::EXPECTED_PREFIX.as_bytes())
             || [headers::MSG_ID, headers::TTL, headers::ROLLUP, headers::SCHEDULER]
                 .iter()
-                .any(|goes| goes.as_bytes() == name)
+                .any(|removed| removed.as_bytes() == name)
     });
     let mut block = Vec::new();
     open_headers(&mut block, &kept);
@@ -327,7 +331,7 @@ fn generated(schedule: &Message, source: Option<&Message>, next: cron::Due) -> V
         push_header(
             &mut block,
             headers::SCHEDULE_NEXT,
-            cron::shown(next.at_ns).as_bytes(),
+            cron::format_time(next.at_ns).as_bytes(),
         );
     } else {
         push_header(&mut block, headers::SCHEDULE_NEXT, PURGE);

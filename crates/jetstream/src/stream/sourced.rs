@@ -8,8 +8,8 @@ use natterjack_store::{BatchBuilder, Message, NewRecord, Seq, flags};
 
 use super::Stream;
 use super::counter;
-use super::publish::{Asked, Incoming, Verdict};
-use super::text::{has_field, open_headers, parse_ttl, push_header, remove_where, value};
+use super::header_block::{has_field, open_headers, parse_ttl, push_header, remove_where, value};
+use super::publish::{Incoming, ParsedHeaders, Verdict};
 use crate::clock::Now;
 use crate::source::{Position, Upstream, consumer_name, parse_source_header};
 
@@ -18,15 +18,15 @@ const GAP_RECORDS_MAX: u64 = 16;
 
 /// Result of copying a message from an origin.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Sourced {
+pub(crate) enum CopyResult {
     /// The message is stored, or was already.
     Done,
     /// The message has no interest.
-    Unwanted,
+    NoInterest,
     /// Sequences up to this one must be skipped first.
     Gap(Seq),
     /// The message cannot be stored now, and blocks later ones.
-    Full(ApiError),
+    Blocked(ApiError),
 }
 
 impl Stream {
@@ -52,8 +52,8 @@ impl Stream {
     pub(crate) fn resume_upstreams(&mut self) {
         for upstream in &mut self.upstreams {
             if upstream.is_mirror {
-                upstream.at.seq = self.overlay.last_seq.0.max(self.store.state().last_seq.0);
-            } else if upstream.at.seq == 0
+                upstream.position.seq = self.overlay.last_seq.0.max(self.store.state().last_seq.0);
+            } else if upstream.position.seq == 0
                 && let Some(at) = (self.origins.get(&upstream.key))
                     // Headers from before nats-server 2.10 name no filters.
                     .or_else(|| self.origins.get(&consumer_name(&upstream.config)))
@@ -64,7 +64,7 @@ impl Stream {
     }
 
     /// Records the position in an origin from a stored message's header.
-    pub(crate) fn note_sourced(&mut self, block: &[u8]) {
+    pub(crate) fn record_source_position(&mut self, block: &[u8]) {
         let origin = value(block, headers::STREAM_SOURCE).and_then(parse_source_header);
         if let Some((key, at)) = origin {
             self.origins.insert(key, at);
@@ -72,12 +72,12 @@ impl Stream {
     }
 
     /// Last durable sequence of an origin.
-    pub(crate) fn safe_up_to(&self, upstream: &Upstream) -> u64 {
+    pub(crate) fn durable_origin_seq(&self, upstream: &Upstream) -> u64 {
         if upstream.is_mirror {
             return self.store.state().last_seq.0;
         }
         let at = self.origins.get(&upstream.key);
-        at.filter(|at| at.identity == upstream.at.identity)
+        at.filter(|at| at.identity == upstream.position.identity)
             .map_or(upstream.resumed, |at| at.seq)
     }
 
@@ -93,11 +93,11 @@ impl Stream {
                 self.config.allow_msg_schedules,
             ),
         ];
-        let asked = marks
+        let record_flags = marks
             .iter()
             .filter(|(name, _, counts)| *counts && value(block, name).is_some())
             .fold(0, |all, (_, flag, _)| all | flag);
-        (asked, self.origin_flags(block).1)
+        (record_flags, self.origin_flags(block).1)
     }
 
     fn origin_flags(&self, block: &[u8]) -> (u16, u32) {
@@ -110,24 +110,24 @@ impl Stream {
 
     /// Stores `message` in a mirror unchanged, except for headers that were only for its original publish. `interest`
     /// says whether a subject has interest.
-    pub(crate) fn mirror(
+    pub(crate) fn store_mirrored(
         &mut self,
         now: Now,
         message: &Message,
-        renamed: Option<&[u8]>,
+        transformed: Option<&[u8]>,
         interest: &mut dyn FnMut(&[u8]) -> bool,
         batch: &mut BatchBuilder,
-    ) -> Sourced {
+    ) -> CopyResult {
         let seq = message.seq();
         let last = self.overlay.last_seq;
         if seq <= last {
-            return Sourced::Done;
+            return CopyResult::Done;
         }
         let gap = seq.0 - last.0 - 1;
         if gap > GAP_RECORDS_MAX || (gap > 0 && last == Seq::ZERO) {
-            return Sourced::Gap(seq.previous());
+            return CopyResult::Gap(seq.previous());
         }
-        let subject = renamed.unwrap_or_else(|| message.subject());
+        let subject = transformed.unwrap_or_else(|| message.subject());
         let stored = self.stored_subject(now, subject);
         let block = mirrored_block(message.headers());
         let incoming = Incoming {
@@ -143,7 +143,7 @@ impl Stream {
             .and_then(|()| self.check_usage(&incoming))
             .and_then(|()| self.check_room(&incoming, rollup));
         if let Some(error) = fits.err().filter(|_| is_wanted) {
-            return Sourced::Full(error);
+            return CopyResult::Blocked(error);
         }
         let hole = |seq| NewRecord {
             seq,
@@ -156,8 +156,8 @@ impl Stream {
         }
         if !is_wanted {
             batch.push(&hole(seq));
-            self.took(seq, message.ts_ns());
-            return Sourced::Unwanted;
+            self.mark_assigned(seq, message.ts_ns());
+            return CopyResult::NoInterest;
         }
         let record = NewRecord {
             seq,
@@ -169,32 +169,32 @@ impl Stream {
             ttl_s,
         };
         if !batch.push(&record) {
-            return Sourced::Full(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
+            return CopyResult::Blocked(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
         }
-        self.took(seq, message.ts_ns());
-        self.note_in_flight(
+        self.mark_assigned(seq, message.ts_ns());
+        self.add_in_flight(
             incoming.subject,
             incoming.headers.len(),
             incoming.payload.len(),
             seq,
         );
-        Sourced::Done
+        CopyResult::Done
     }
 
     /// Stores `message` from the source `upstream`, unless it is a duplicate. As on nats-server, a message that cannot
     /// be stored blocks all later ones, so that none is missing once the configuration allows it. `transformed` is its
     /// subject after the source's transform.
-    pub(crate) fn take_in(
+    pub(crate) fn store_sourced(
         &mut self,
         now: Now,
         upstream: &Upstream,
         message: &Message,
-        renamed: Option<&[u8]>,
+        transformed: Option<&[u8]>,
         interest: &mut dyn FnMut(&[u8]) -> bool,
         batch: &mut BatchBuilder,
-    ) -> Sourced {
+    ) -> CopyResult {
         let block = source_block(upstream, message);
-        let subject = renamed.unwrap_or_else(|| message.subject());
+        let subject = transformed.unwrap_or_else(|| message.subject());
         let stored = self.stored_subject(now, subject);
         let incoming = Incoming {
             subject: stored.as_deref().unwrap_or(subject),
@@ -203,21 +203,21 @@ impl Stream {
             payload: message.payload(),
         };
         match self.check_sourced(now, upstream, message, &incoming) {
-            Ok(Some(asked)) => {
+            Ok(Some(parsed)) => {
                 let is_wanted = interest(incoming.subject);
                 let room = self.check_usage(&incoming);
-                let room = room.and_then(|()| self.check_room(&incoming, asked.flags));
+                let room = room.and_then(|()| self.check_room(&incoming, parsed.flags));
                 if let Some(error) = room.err().filter(|_| is_wanted) {
-                    return Sourced::Full(error);
+                    return CopyResult::Blocked(error);
                 }
-                match self.store(now, &incoming, &asked, batch, is_wanted) {
-                    Verdict::Refused(error) => Sourced::Full(error),
-                    Verdict::Skipped(_) => Sourced::Unwanted,
-                    _ => Sourced::Done,
+                match self.store(now, &incoming, &parsed, batch, is_wanted) {
+                    Verdict::Refused(error) => CopyResult::Blocked(error),
+                    Verdict::Skipped(_) => CopyResult::NoInterest,
+                    _ => CopyResult::Done,
                 }
             }
-            Ok(None) => Sourced::Done,
-            Err(error) => Sourced::Full(error),
+            Ok(None) => CopyResult::Done,
+            Err(error) => CopyResult::Blocked(error),
         }
     }
 
@@ -227,21 +227,21 @@ impl Stream {
         upstream: &Upstream,
         message: &Message,
         incoming: &Incoming<'a>,
-    ) -> Result<Option<Asked<'a>>, ApiError> {
+    ) -> Result<Option<ParsedHeaders<'a>>, ApiError> {
         self.check_size(incoming)?;
         let (rollup, ttl_s) = self.origin_flags(incoming.headers);
-        let mut asked = Asked {
+        let mut parsed = ParsedHeaders {
             flags: rollup | flags::SOURCED,
             ttl_s,
-            ..Asked::default()
+            ..ParsedHeaders::default()
         };
         if let Some(id) = value(incoming.headers, headers::MSG_ID) {
             self.dedup.expire(now.wall_ns);
             if self.dedup.get(id).is_some() {
                 return Ok(None);
             }
-            asked.id = Some(id);
-            asked.flags |= flags::MSG_ID;
+            parsed.id = Some(id);
+            parsed.flags |= flags::MSG_ID;
         }
         if self.config.allow_msg_counter {
             let increment = counter::increment(incoming.headers)?.ok_or(errors::MESSAGE_INCR_MISSING)?;
@@ -249,24 +249,24 @@ impl Stream {
             let name = upstream.key.split(' ').next().unwrap_or_default();
             let subject = String::from_utf8_lossy(message.subject());
             let origin = Some((name, &*subject));
-            asked.headers = Self::add(&mut counted, incoming, &increment, origin)?;
-            asked.counted = Some(counted);
-            asked.flags |= flags::COUNTER;
+            parsed.headers = Self::add_increment(&mut counted, incoming, &increment, origin)?;
+            parsed.counted = Some(counted);
+            parsed.flags |= flags::COUNTER;
         }
-        Ok(Some(asked))
+        Ok(Some(parsed))
     }
 }
 
 /// Whether the header `name` was only for the original publish.
-fn is_of_the_publish(name: &[u8]) -> bool {
+fn is_publish_only_header(name: &[u8]) -> bool {
     name.starts_with(headers::EXPECTED_PREFIX.as_bytes())
         || name.starts_with(headers::BATCH_PREFIX.as_bytes())
 }
 
 /// Headers of a message in a mirror.
 fn mirrored_block(block: &[u8]) -> Cow<'_, [u8]> {
-    if has_field(block, is_of_the_publish) {
-        Cow::Owned(remove_where(block, is_of_the_publish))
+    if has_field(block, is_publish_only_header) {
+        Cow::Owned(remove_where(block, is_publish_only_header))
     } else {
         Cow::Borrowed(block)
     }
@@ -275,7 +275,7 @@ fn mirrored_block(block: &[u8]) -> Cow<'_, [u8]> {
 /// Headers of a message from a source.
 fn source_block(upstream: &Upstream, message: &Message) -> Vec<u8> {
     let kept = remove_where(message.headers(), |name| {
-        name == headers::STREAM_SOURCE.as_bytes() || is_of_the_publish(name)
+        name == headers::STREAM_SOURCE.as_bytes() || is_publish_only_header(name)
     });
     let origin = upstream.source_header(message.seq().0, message.subject());
     let mut block = Vec::with_capacity(kept.len() + origin.len() + 32);

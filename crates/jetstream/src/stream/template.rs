@@ -7,7 +7,7 @@ use natterjack_jsapi::{ApiError, errors};
 use super::config::{Context, check};
 
 /// Placeholder for the stream name while a template is checked.
-const NAMELESS: &str = "_";
+const PLACEHOLDER_NAME: &str = "_";
 /// Longest name of a template, bytes.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -36,7 +36,7 @@ pub fn check_template(
         return Err(refused(text.to_string().as_str()));
     }
     let named = StreamConfig {
-        name: NAMELESS.to_owned(),
+        name: PLACEHOLDER_NAME.to_owned(),
         ..config.clone()
     };
     let checked = check(&named, context)?;
@@ -73,13 +73,13 @@ pub fn stream_of(template: &Template, subject: &str) -> StreamConfig {
 mod tests {
     use super::*;
     use crate::environment::Environment;
-    use crate::stream::Alone;
+    use crate::stream::NoStreams;
 
     fn checked(name: &str, config: Option<StreamConfig>, exists: bool) -> Result<Template, String> {
         let environment = Environment::new("$G");
         let context = Context {
             environment: &environment,
-            streams: &Alone,
+            streams: &NoStreams,
             pedantic: false,
         };
         let wanted = Template {

@@ -56,16 +56,16 @@ pub trait GoFields {
 pub struct Decoding {
     root: &'static str,
     strict: bool,
-    error: Option<Wrong>,
+    error: Option<DecodeError>,
     /// Unknown fields that were ignored.
     pub unknown: Vec<String>,
 }
 
 /// A decoding error.
 #[derive(Debug)]
-enum Wrong {
-    Text(String),
-    Kind(Mismatch),
+enum DecodeError {
+    Message(String),
+    Mismatch(Mismatch),
 }
 
 /// A value whose JSON type does not match its field.
@@ -91,8 +91,8 @@ impl Mismatch {
 }
 
 impl Decoding {
-    fn fail(&mut self, wrong: Wrong) {
-        self.error.get_or_insert(wrong);
+    fn fail(&mut self, error: DecodeError) {
+        self.error.get_or_insert(error);
     }
 
     /// Records that `json` cannot be decoded as a `go_type`.
@@ -106,7 +106,7 @@ impl Decoding {
     }
 
     fn mismatch_as(&mut self, found: String, go_type: &'static str) {
-        self.fail(Wrong::Kind(Mismatch {
+        self.fail(DecodeError::Mismatch(Mismatch {
             found,
             go_type,
             path: Vec::new(),
@@ -116,7 +116,7 @@ impl Decoding {
 
     /// Records a type-specific error message.
     pub fn custom(&mut self, text: String) {
-        self.fail(Wrong::Text(text));
+        self.fail(DecodeError::Message(text));
     }
 
     fn unknown_field(&mut self, name: &str) {
@@ -135,10 +135,10 @@ impl Decoding {
         in_list: bool,
         read: impl FnOnce(&mut Self),
     ) -> Option<&mut Mismatch> {
-        let is_known = self.error.is_some();
+        let had_error = self.error.is_some();
         read(self);
         match &mut self.error {
-            Some(Wrong::Kind(found)) if !is_known => {
+            Some(DecodeError::Mismatch(found)) if !had_error => {
                 found.in_list |= in_list && found.path.is_empty();
                 found.path.insert(0, place.to_string());
                 Some(found)
@@ -152,13 +152,13 @@ impl Decoding {
 /// `k`.
 #[must_use]
 pub fn is_name(written: &str, name: &str) -> bool {
-    let plain = |c| match c {
+    let fold = |c| match c {
         '\u{17f}' => 's',
         '\u{212a}' => 'k',
         c => c.to_ascii_lowercase(),
     };
     written.eq_ignore_ascii_case(name)
-        || !written.is_ascii() && written.chars().map(plain).eq(name.chars().map(plain))
+        || !written.is_ascii() && written.chars().map(fold).eq(name.chars().map(fold))
 }
 
 /// Decodes the object `json` into `value`.
@@ -224,8 +224,8 @@ fn decode_into<T: GoFields>(
     decode_object(value, json, &mut cx, root);
     match cx.error {
         None => Ok(()),
-        Some(Wrong::Text(text)) => Err(JsonError(text)),
-        Some(Wrong::Kind(found)) => Err(JsonError(found.text(cx.root))),
+        Some(DecodeError::Message(text)) => Err(JsonError(text)),
+        Some(DecodeError::Mismatch(found)) => Err(JsonError(found.text(cx.root))),
     }
 }
 

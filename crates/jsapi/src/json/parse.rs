@@ -61,7 +61,7 @@ impl Json<'_> {
 }
 
 /// nats-server's error for a value that matches no variant of an enum.
-pub(crate) fn cannot(json: &Json<'_>) -> String {
+pub(crate) fn cannot_unmarshal(json: &Json<'_>) -> String {
     format!("can not unmarshal {}", quoted(json.raw()))
 }
 
@@ -85,7 +85,7 @@ pub fn parse(text: &[u8]) -> Result<Json<'_>, JsonError> {
 pub fn values(text: &[u8]) -> Result<impl Iterator<Item = Result<Json<'_>, JsonError>>, JsonError> {
     let mut reader = Reader::new(text)?;
     Ok(std::iter::from_fn(move || {
-        reader.blanks();
+        reader.skip_whitespace();
         if reader.at == text.len() {
             return None;
         }
@@ -104,7 +104,7 @@ pub fn values(text: &[u8]) -> Result<impl Iterator<Item = Result<Json<'_>, JsonE
 pub fn parse_whole(text: &[u8]) -> Result<Json<'_>, JsonError> {
     let mut reader = Reader::new(text)?;
     let value = reader.value().and_then(|value| {
-        reader.blanks();
+        reader.skip_whitespace();
         match reader.text.get(reader.at) {
             Some(_) => Err(reader.unexpected("after top-level value")),
             None => Ok(value),
@@ -118,37 +118,37 @@ pub fn parse_whole(text: &[u8]) -> Result<Json<'_>, JsonError> {
 }
 
 /// An array or object that is not closed yet.
-struct Open<'a> {
+struct OpenContainer<'a> {
     begin: usize,
     /// The key of the next value.
     name: Cow<'a, str>,
-    inside: Inside<'a>,
+    contents: Contents<'a>,
 }
 
-enum Inside<'a> {
+enum Contents<'a> {
     List(Vec<Json<'a>>),
     Object(Vec<(Cow<'a, str>, Json<'a>)>),
 }
 
-impl<'a> Open<'a> {
+impl<'a> OpenContainer<'a> {
     const fn closing(&self) -> u8 {
-        match self.inside {
-            Inside::List(_) => b']',
-            Inside::Object(_) => b'}',
+        match self.contents {
+            Contents::List(_) => b']',
+            Contents::Object(_) => b'}',
         }
     }
 
-    fn take(&mut self, value: Json<'a>) {
-        match &mut self.inside {
-            Inside::List(items) => items.push(value),
-            Inside::Object(fields) => fields.push((std::mem::take(&mut self.name), value)),
+    fn push(&mut self, value: Json<'a>) {
+        match &mut self.contents {
+            Contents::List(items) => items.push(value),
+            Contents::Object(fields) => fields.push((std::mem::take(&mut self.name), value)),
         }
     }
 
     fn close(self, raw: &'a [u8]) -> Json<'a> {
-        match self.inside {
-            Inside::List(items) => Json::List(items, raw),
-            Inside::Object(fields) => Json::Object(fields, raw),
+        match self.contents {
+            Contents::List(items) => Json::List(items, raw),
+            Contents::Object(fields) => Json::Object(fields, raw),
         }
     }
 }
@@ -164,72 +164,76 @@ impl<'a> Reader<'a> {
             } else {
                 Some(self.scalar(first)?)
             };
-            if let Some(whole) = self.go_on(&mut open, value)? {
-                return Ok(whole);
+            if let Some(complete) = self.advance(&mut open, value)? {
+                return Ok(complete);
             }
         }
     }
 
     /// Consumes the opening bracket of an array or object that is nested in `depth` others.
-    fn open(&mut self, bracket: u8, depth: usize) -> Result<Open<'a>, JsonError> {
+    fn open(&mut self, bracket: u8, depth: usize) -> Result<OpenContainer<'a>, JsonError> {
         let begin = self.at;
         self.at += 1;
         if depth == NESTING_MAX {
             return Err(JsonError(format!("exceeded max depth at offset {}", self.at)));
         }
-        let inside = if bracket == b'{' {
-            Inside::Object(Vec::new())
+        let contents = if bracket == b'{' {
+            Contents::Object(Vec::new())
         } else {
-            Inside::List(Vec::new())
+            Contents::List(Vec::new())
         };
         let name = Cow::Borrowed("");
-        Ok(Open { begin, name, inside })
+        Ok(OpenContainer {
+            begin,
+            name,
+            contents,
+        })
     }
 
     /// Adds `value` to the innermost open container (`None` right after an opening bracket), and advances to the next
     /// value. Returns the outermost value once it is complete.
-    fn go_on(
+    fn advance(
         &mut self,
-        open: &mut Vec<Open<'a>>,
+        open: &mut Vec<OpenContainer<'a>>,
         mut value: Option<Json<'a>>,
     ) -> Result<Option<Json<'a>>, JsonError> {
         loop {
             let depth = open.len();
-            let Some(around) = open.last_mut() else {
+            let Some(container) = open.last_mut() else {
                 return Ok(value);
             };
             let is_first = value.is_none();
             if let Some(value) = value.filter(|_| depth <= DEPTH_MAX) {
-                around.take(value);
+                container.push(value);
             }
             match self.next()? {
-                byte if byte == around.closing() => self.at += 1,
+                byte if byte == container.closing() => self.at += 1,
                 b',' if !is_first => {
                     self.at += 1;
-                    return self.name(around).map(|()| None);
+                    return self.name(container).map(|()| None);
                 }
-                _ if is_first => return self.name(around).map(|()| None),
+                _ if is_first => return self.name(container).map(|()| None),
                 _ => {
-                    return Err(self.unexpected(match around.inside {
-                        Inside::List(_) => "after array element",
-                        Inside::Object(_) => "after object key:value pair",
+                    return Err(self.unexpected(match container.contents {
+                        Contents::List(_) => "after array element",
+                        Contents::Object(_) => "after object key:value pair",
                     }));
                 }
             }
-            let raw = &self.text[around.begin..self.at];
+            let raw = &self.text[container.begin..self.at];
             value = open.pop().map(|closed| closed.close(raw));
         }
     }
 
     /// In an object, parses the next key and its colon.
-    fn name(&mut self, around: &mut Open<'a>) -> Result<(), JsonError> {
-        if matches!(around.inside, Inside::List(_)) {
+    fn name(&mut self, container: &mut OpenContainer<'a>) -> Result<(), JsonError> {
+        if matches!(container.contents, Contents::List(_)) {
             return Ok(());
         }
         if self.next()? != b'"' {
             return Err(self.unexpected("looking for beginning of object key string"));
         }
-        around.name = self.string()?;
+        container.name = self.string()?;
         if self.next()? != b':' {
             return Err(self.unexpected("after object key"));
         }

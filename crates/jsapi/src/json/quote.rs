@@ -82,7 +82,7 @@ mod tests {
     /// The expected strings are Go's output.
     #[test]
     fn texts_are_quoted_as_go_does() {
-        for (text, shown) in [
+        for (text, expected) in [
             (&b"a\"b\\c'"[..], r#""a\"b\\c'""#),
             (b"\n\t\r\x07\x08\x0b\x0c", r#""\n\t\r\a\b\v\f""#),
             (b"\x00\x1b\x7f", r#""\x00\x1b\x7f""#),
@@ -92,19 +92,19 @@ mod tests {
                 "\"é e\u{301} \\u2028 \\ufeff \\U000e0001\"",
             ),
         ] {
-            assert_eq!(quoted(text), shown);
+            assert_eq!(quoted(text), expected);
         }
     }
 
     #[test]
     fn the_first_character_is_quoted_with_its_length() {
-        for (text, shown) in [
+        for (text, expected) in [
             ("'", ("'\\''", 1)),
             ("\"x", ("'\"'", 1)),
             ("\u{feff}x", ("'\\ufeff'", 3)),
             ("éx", ("'é'", 2)),
         ] {
-            assert_eq!(quoted_first(text.as_bytes()), (shown.0.to_owned(), shown.1));
+            assert_eq!(quoted_first(text.as_bytes()), (expected.0.to_owned(), expected.1));
         }
         assert_eq!(quoted_first(b"\xff"), ("'\\xff'".to_owned(), 1));
     }

@@ -20,14 +20,14 @@ impl<'a> Reader<'a> {
         Ok(Self { text, at: 0 })
     }
 
-    pub(super) fn blanks(&mut self) {
+    pub(super) fn skip_whitespace(&mut self) {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
     }
 
     pub(super) fn next(&mut self) -> Result<u8, JsonError> {
-        self.blanks();
+        self.skip_whitespace();
         self.text.get(self.at).copied().ok_or_else(eof)
     }
 
@@ -36,9 +36,9 @@ impl<'a> Reader<'a> {
         if rest.is_empty() {
             return eof();
         }
-        let (shown, length) = quoted_first(rest);
+        let (excerpt, length) = quoted_first(rest);
         let offset = self.at + length;
-        JsonError(format!("invalid character {shown} {place} at offset {offset}"))
+        JsonError(format!("invalid character {excerpt} {place} at offset {offset}"))
     }
 
     /// Parses a scalar value.
@@ -145,9 +145,9 @@ impl<'a> Reader<'a> {
 fn escape(text: &[u8], at: &mut usize) -> Result<char, JsonError> {
     let start = *at;
     let bad = |end: usize| {
-        let shown = String::from_utf8_lossy(&text[start..end.min(text.len())]).into_owned();
+        let excerpt = String::from_utf8_lossy(&text[start..end.min(text.len())]).into_owned();
         JsonError(format!(
-            "invalid escape sequence `{shown}` in string at offset {}",
+            "invalid escape sequence `{excerpt}` in string at offset {}",
             end.min(text.len())
         ))
     };

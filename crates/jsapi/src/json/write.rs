@@ -32,7 +32,7 @@ pub struct ObjectWriter<'a> {
     out: &'a mut Vec<u8>,
     first: bool,
     /// A field whose value is replaced by this JSON.
-    instead: Option<(&'a str, &'a [u8])>,
+    replacement: Option<(&'a str, &'a [u8])>,
 }
 
 impl<'a> ObjectWriter<'a> {
@@ -42,7 +42,7 @@ impl<'a> ObjectWriter<'a> {
         Self {
             out,
             first: true,
-            instead: None,
+            replacement: None,
         }
     }
 
@@ -58,7 +58,7 @@ impl<'a> ObjectWriter<'a> {
     /// Writes a field, even if it is empty.
     pub fn field<T: GoJson + ?Sized>(&mut self, name: &str, value: &T) {
         self.name(name);
-        match self.instead {
+        match self.replacement {
             Some((other, json)) if other == name => self.out.extend_from_slice(json),
             _ => value.encode(self.out),
         }
@@ -104,7 +104,7 @@ impl<'a> ObjectWriter<'a> {
         let mut object = ObjectWriter {
             out: &mut *self.out,
             first: self.first,
-            instead: Some((name, json)),
+            replacement: Some((name, json)),
         };
         value.encode_fields(&mut object);
         self.first = object.first;

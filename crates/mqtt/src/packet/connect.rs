@@ -1,6 +1,6 @@
 //! Parses CONNECT. Fields are validated in the same order as in nats-server.
 
-use super::fields::{Fields, check_text};
+use super::fields::{Fields, check_string};
 use crate::error::{PacketError, Quoted};
 use crate::{QoS, topic};
 
@@ -119,7 +119,7 @@ fn check_id(id: &[u8], clean: bool) -> Result<&str, PacketError> {
     if id.is_empty() {
         return if clean { Ok("") } else { Err(PacketError::EmptyId) };
     }
-    let name = check_text(id, "client ID")?;
+    let name = check_string(id, "client ID")?;
     if name.contains([' ', '\t', '\r', '\n', '\x0c', '.', '*', '>']) {
         return Err(PacketError::IdCharacter(Quoted::new(id)));
     }
@@ -127,7 +127,7 @@ fn check_id(id: &[u8], clean: bool) -> Result<&str, PacketError> {
 }
 
 fn will<'a>(flags: u8, fields: &mut Fields<'a>) -> Result<Will<'a>, PacketError> {
-    let name = fields.text("Will topic")?;
+    let name = fields.string("Will topic")?;
     if name.is_empty() {
         return Err(PacketError::EmptyWillTopic);
     }
@@ -145,5 +145,5 @@ fn user<'a>(fields: &mut Fields<'a>) -> Result<&'a str, PacketError> {
     if bytes.is_empty() {
         return Err(PacketError::EmptyUser);
     }
-    check_text(bytes, "user name")
+    check_string(bytes, "user name")
 }

@@ -28,7 +28,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads a packet identifier, which must not be 0.
-    pub(super) fn id(&mut self) -> Result<u16, PacketError> {
+    pub(super) fn packet_id(&mut self) -> Result<u16, PacketError> {
         match self.number("packet identifier")? {
             0 => Err(PacketError::ZeroId),
             id => Ok(id),
@@ -41,13 +41,13 @@ impl<'a> Fields<'a> {
         self.take(usize::from(len), Missing { field, is_byte })
     }
 
-    pub(super) fn text(&mut self, field: &'static str) -> Result<&'a str, PacketError> {
-        check_text(self.bytes(field)?, field)
+    pub(super) fn string(&mut self, field: &'static str) -> Result<&'a str, PacketError> {
+        check_string(self.bytes(field)?, field)
     }
 }
 
 /// Checks that `bytes` are UTF-8 without null characters.
-pub(super) fn check_text<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, PacketError> {
+pub(super) fn check_string<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, PacketError> {
     let text = || Quoted::new(bytes);
     let valid = str::from_utf8(bytes).map_err(|_| PacketError::Utf8 { field, text: text() })?;
     if valid.contains('\0') {

@@ -119,26 +119,29 @@ impl Parser {
         let Some(first) = bytes.first() else {
             return Ok(Step::Incomplete { needed: None });
         };
-        let Some((len, start)) = remaining(&bytes[1..])? else {
+        let Some((len, start)) = remaining_length(&bytes[1..])? else {
             return Ok(Step::Incomplete { needed: None });
         };
         if len > self.max_payload.saturating_add(OVERHEAD_MAX) {
             let max = self.max_payload;
             return Err(PacketError::TooLarge { size: len, max }.into());
         }
-        let whole = 1 + start + len;
-        check_head(*first, len)?;
-        let Some(body) = bytes.get(1 + start..whole) else {
-            let needed = Some(whole);
+        let packet_len = 1 + start + len;
+        check_fixed_header(*first, len)?;
+        let Some(body) = bytes.get(1 + start..packet_len) else {
+            let needed = Some(packet_len);
             return Ok(Step::Incomplete { needed });
         };
         let packet = parse_body(*first, body)?;
-        Ok(Step::Packet { packet, len: whole })
+        Ok(Step::Packet {
+            packet,
+            len: packet_len,
+        })
     }
 }
 
 /// Decodes the Remaining Length field. Returns its value and its own size in bytes.
-fn remaining(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError> {
+fn remaining_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError> {
     let mut len = 0;
     for (n, byte) in bytes.iter().take(4).enumerate() {
         len |= usize::from(byte & 0x7f) << (7 * n);
@@ -154,7 +157,7 @@ fn remaining(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError> {
 }
 
 /// Validates the flags and the Remaining Length against the packet type.
-fn check_head(first: u8, len: usize) -> Result<(), PacketError> {
+fn check_fixed_header(first: u8, len: usize) -> Result<(), PacketError> {
     let (kind, flags) = (first & 0xf0, first & 0x0f);
     let expected = match kind {
         0x30 => return Ok(()),
@@ -181,10 +184,10 @@ fn parse_body(first: u8, body: &[u8]) -> Result<Packet<'_>, Refused<'_>> {
     Ok(match first & 0xf0 {
         0x10 => Packet::Connect(Box::new(connect::parse(body)?)),
         0x30 => Packet::Publish(publish(first, &mut fields)?),
-        0x40 => Packet::PubAck(fields.id()?),
-        0x50 => Packet::PubRec(fields.id()?),
-        0x60 => Packet::PubRel(fields.id()?),
-        0x70 => Packet::PubComp(fields.id()?),
+        0x40 => Packet::PubAck(fields.packet_id()?),
+        0x50 => Packet::PubRec(fields.packet_id()?),
+        0x60 => Packet::PubRel(fields.packet_id()?),
+        0x70 => Packet::PubComp(fields.packet_id()?),
         0x80 => subscribe(&mut fields)?,
         0xa0 => unsubscribe(&mut fields)?,
         0xc0 => Packet::Ping,
@@ -195,7 +198,7 @@ fn parse_body(first: u8, body: &[u8]) -> Result<Packet<'_>, Refused<'_>> {
 fn publish<'a>(first: u8, fields: &mut Fields<'a>) -> Result<Publish<'a>, PacketError> {
     let level = first >> 1 & 3;
     let qos = QoS::from_number(level).ok_or(PacketError::QoS(level))?;
-    let topic = fields.text("topic")?;
+    let topic = fields.string("topic")?;
     if topic.is_empty() {
         return Err(PacketError::EmptyTopic);
     }
@@ -219,7 +222,7 @@ fn publish<'a>(first: u8, fields: &mut Fields<'a>) -> Result<Publish<'a>, Packet
 }
 
 fn subscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
-    let id = fields.id()?;
+    let id = fields.packet_id()?;
     let mut filters = Vec::new();
     while !fields.0.is_empty() {
         let topic = filter(fields)?;
@@ -234,7 +237,7 @@ fn subscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
 }
 
 fn unsubscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
-    let id = fields.id()?;
+    let id = fields.packet_id()?;
     let mut filters = Vec::new();
     while !fields.0.is_empty() {
         filters.push(filter(fields)?);
@@ -246,7 +249,7 @@ fn unsubscribe<'a>(fields: &mut Fields<'a>) -> Result<Packet<'a>, PacketError> {
 }
 
 fn filter<'a>(fields: &mut Fields<'a>) -> Result<&'a str, PacketError> {
-    let topic = fields.text("topic filter")?;
+    let topic = fields.string("topic filter")?;
     if topic.is_empty() {
         return Err(PacketError::EmptyFilter);
     }

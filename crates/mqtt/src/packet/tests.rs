@@ -25,14 +25,14 @@ fn connect(flags: u8, payload: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Returns the error text and the CONNACK return code for an invalid packet.
-fn refusal(bytes: &[u8]) -> (String, Option<u8>) {
+fn parse_error(bytes: &[u8]) -> (String, Option<u8>) {
     match PARSER.parse(bytes) {
         Err(refused) => (refused.error.to_string(), refused.error.return_code()),
         other => panic!("{other:?}"),
     }
 }
 
-fn whole(bytes: &[u8]) -> Packet<'_> {
+fn parse_complete(bytes: &[u8]) -> Packet<'_> {
     match PARSER.parse(bytes) {
         Ok(Step::Packet { packet, len }) if len == bytes.len() => packet,
         other => panic!("{other:?}"),
@@ -42,7 +42,7 @@ fn whole(bytes: &[u8]) -> Packet<'_> {
 #[test]
 fn connect_has_all_its_fields() {
     let bytes = connect(0xf6, &[b"cl", b"w/x", b"bye", b"joe", b"\xff\0"]);
-    let Packet::Connect(connect) = whole(&bytes) else {
+    let Packet::Connect(connect) = parse_complete(&bytes) else {
         panic!("no CONNECT")
     };
     let will = connect.will.as_ref().unwrap();
@@ -62,7 +62,7 @@ fn connect_has_all_its_fields() {
 }
 
 #[test]
-fn wrong_connects_are_refused_by_a_text_and_some_by_a_code() {
+fn invalid_connects_have_error_texts_and_return_codes() {
     let named = |name: &[u8], version| packet(0x10, &[&text(name), &[version, 2, 0, 0], &text(b"a")]);
     for (bytes, expected, code) in [
         (
@@ -127,7 +127,7 @@ fn wrong_connects_are_refused_by_a_text_and_some_by_a_code() {
             None,
         ),
     ] {
-        assert_eq!(refusal(&bytes), (expected.to_owned(), code));
+        assert_eq!(parse_error(&bytes), (expected.to_owned(), code));
     }
 }
 
@@ -139,7 +139,7 @@ fn a_refused_connect_names_its_client() {
 }
 
 #[test]
-fn wrong_packets_are_refused_by_a_text() {
+fn invalid_packets_have_error_texts() {
     for (bytes, expected) in [
         (vec![0x10, 0xff, 0xff, 0xff, 0xff], "malformed variable int"),
         (vec![0x20, 2], "received unknown packet type 2"),
@@ -181,12 +181,12 @@ fn wrong_packets_are_refused_by_a_text() {
             "topic filter cannot be empty",
         ),
     ] {
-        assert_eq!(refusal(&bytes), (expected.to_owned(), None));
+        assert_eq!(parse_error(&bytes), (expected.to_owned(), None));
     }
 }
 
 #[test]
-fn large_packets_are_refused_by_their_head() {
+fn oversized_packets_are_rejected_from_the_fixed_header() {
     let parser = Parser { max_payload: 10 };
     let refused = parser.parse(&[0x30, 0xff, 0xff, 0x7f]).unwrap_err();
     assert!(matches!(refused.error, PacketError::TooLarge { max: 10, .. }));
@@ -205,11 +205,11 @@ fn subscriptions_keep_their_order() {
             qos: QoS::ExactlyOnce,
         },
     ];
-    assert_eq!(whole(&bytes), Packet::Subscribe { id: 9, filters });
+    assert_eq!(parse_complete(&bytes), Packet::Subscribe { id: 9, filters });
 }
 
 #[test]
-fn the_corpus_has_no_findings() {
+fn the_fuzz_corpus_passes() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
     for entry in std::fs::read_dir(folder).unwrap() {
         fuzz_one(&std::fs::read(entry.unwrap().path()).unwrap());
@@ -218,12 +218,12 @@ fn the_corpus_has_no_findings() {
 
 proptest! {
     #[test]
-    fn any_bytes_have_the_same_outcome_in_any_chunks(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+    fn random_bytes_parse_the_same_in_any_chunks(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
         fuzz_one(&bytes);
     }
 
     #[test]
-    fn nearly_right_packets_have_the_same_outcome_in_any_chunks(
+    fn almost_valid_packets_parse_the_same_in_any_chunks(
         first in prop::sample::select(vec![0x10u8, 0x30, 0x32, 0x34, 0x40, 0x62, 0x82, 0xa2, 0xc0, 0xe0]),
         parts in proptest::collection::vec("[a/+#. ]{0,4}", 0..4),
         tail in proptest::collection::vec(0u8..4, 0..4),

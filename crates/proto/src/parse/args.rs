@@ -6,7 +6,7 @@ use crate::limits::{ARGS_MAX, SIZE_DIGITS_MAX};
 pub(super) enum Line<'a> {
     /// A complete line: its arguments, their raw text, the length that counts against the limit, and the offset after
     /// the line feed.
-    Whole {
+    Complete {
         args: Args<'a>,
         text: &'a [u8],
         counted: usize,
@@ -72,7 +72,7 @@ pub(super) fn split(input: &[u8], start: usize) -> Line<'_> {
                 } else {
                     at
                 };
-                return Line::Whole {
+                return Line::Complete {
                     args,
                     text: &input[begin..stop],
                     counted: stop - begin,
@@ -103,7 +103,7 @@ fn resplit(input: &[u8], begin: usize, newline: usize) -> Line<'_> {
         args.push(arg);
     }
     let counted = newline - begin - usize::from(input[newline - 1] == b'\r');
-    Line::Whole {
+    Line::Complete {
         args,
         text,
         counted,
@@ -132,7 +132,7 @@ pub(crate) fn size(digits: &[u8]) -> Option<usize> {
 /// The rest of a line whose arguments are not split, such as JSON or an error text.
 pub(super) enum Raw<'a> {
     /// The text without the line ending, the length that counts against the limit, and the offset after the line feed.
-    Whole {
+    Complete {
         text: &'a [u8],
         counted: usize,
         end: usize,
@@ -151,7 +151,7 @@ pub(super) fn raw(input: &[u8], start: usize) -> Raw<'_> {
     let line = &rest[..newline];
     let dropped = usize::from(memchr::memchr(b'\r', line).is_some());
     let counted = newline - usize::from(line.last() == Some(&b'\r'));
-    Raw::Whole {
+    Raw::Complete {
         text: &line[..newline - dropped],
         counted,
         end: begin + newline + 1,

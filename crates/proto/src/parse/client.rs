@@ -260,10 +260,10 @@ impl ClientParser {
         start: usize,
     ) -> Result<(args::Args<'a>, &'a [u8], usize), Step<ClientOp<'a>>> {
         match args::split(input, start) {
-            Line::Whole { counted, .. } if counted > self.max_control_line => {
+            Line::Complete { counted, .. } if counted > self.max_control_line => {
                 Err(Step::Fail(ParseError::ControlLine))
             }
-            Line::Whole { args, text, end, .. } => Ok((args, text, end)),
+            Line::Complete { args, text, end, .. } => Ok((args, text, end)),
             Line::Partial { len } => Err(self.partial(input, len)),
         }
     }
@@ -275,10 +275,10 @@ impl ClientParser {
         make: impl FnOnce(&'a [u8]) -> ClientOp<'a>,
     ) -> Step<ClientOp<'a>> {
         match args::raw(input, start) {
-            Raw::Whole { counted, .. } if counted > self.max_control_line => {
+            Raw::Complete { counted, .. } if counted > self.max_control_line => {
                 Step::Fail(ParseError::ControlLine)
             }
-            Raw::Whole { text, end, .. } => Step::Op {
+            Raw::Complete { text, end, .. } => Step::Op {
                 op: make(text),
                 len: end,
             },

@@ -76,18 +76,18 @@ impl ParseError {
 }
 
 /// Maximum length of the input excerpt in an `UnknownOperation` error.
-const SHOWN_BYTES_MAX: usize = 32;
+const EXCERPT_BYTES_MAX: usize = 32;
 
 pub(crate) fn unknown<Op>(input: &[u8], at: usize) -> Step<Op> {
     // nats-server omits the last byte if the remaining input is shorter than the excerpt limit.
-    let end = if at + SHOWN_BYTES_MAX > input.len() {
+    let end = if at + EXCERPT_BYTES_MAX > input.len() {
         input.len().saturating_sub(1)
     } else {
-        at + SHOWN_BYTES_MAX
+        at + EXCERPT_BYTES_MAX
     };
-    let shown = input.get(at..end).unwrap_or_default();
+    let excerpt = input.get(at..end).unwrap_or_default();
     Step::Fail(ParseError::UnknownOperation {
         at,
-        proto: crate::quote::quote(shown),
+        proto: crate::quote::quote(excerpt),
     })
 }

@@ -83,7 +83,7 @@ impl ServerParser {
 
     fn message<'a>(&self, input: &'a [u8], start: usize, with_headers: bool) -> Step<ServerOp<'a>> {
         let (args, text, end) = match args::split(input, start) {
-            Line::Whole { args, text, end, .. } => (args, text, end),
+            Line::Complete { args, text, end, .. } => (args, text, end),
             Line::Partial { .. } => return Step::Incomplete { needed: None },
         };
         let bad = || {
@@ -146,7 +146,7 @@ impl ServerParser {
 
 fn raw<'a>(input: &'a [u8], start: usize, make: impl FnOnce(&'a [u8]) -> ServerOp<'a>) -> Step<ServerOp<'a>> {
     match args::raw(input, start) {
-        Raw::Whole { text, end, .. } => Step::Op {
+        Raw::Complete { text, end, .. } => Step::Op {
             op: make(text),
             len: end,
         },

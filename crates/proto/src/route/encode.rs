@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn leaf_nodes_have_lines_of_their_own() {
-        let behind = Sender::LeafNode {
+        let via_leaf = Sender::LeafNode {
             cluster: b"EDGE",
             account: Some(b"A"),
         };
@@ -132,7 +132,7 @@ mod tests {
             "LS+ a.* w 2\r\n"
         );
         assert_eq!(
-            written(|out| sub(out, behind, b"a.*", None)),
+            written(|out| sub(out, via_leaf, b"a.*", None)),
             "LS+ EDGE A a.*\r\n"
         );
         assert_eq!(
@@ -143,7 +143,7 @@ mod tests {
             |sender, headers| written(|out| message_head(out, sender, b"a", Some(b"r"), b"w ", headers, 9));
         assert_eq!(head(Sender::Leaf, None), "LMSG a + r w 9\r\n");
         assert_eq!(head(Sender::Leaf, Some(5)), "HMSG a + r w 5 9\r\n");
-        assert_eq!(head(behind, None), "LMSG EDGE A a + r w 0 9\r\n");
-        assert_eq!(head(behind, Some(5)), "LMSG EDGE A a + r w 5 9\r\n");
+        assert_eq!(head(via_leaf, None), "LMSG EDGE A a + r w 0 9\r\n");
+        assert_eq!(head(via_leaf, Some(5)), "LMSG EDGE A a + r w 5 9\r\n");
     }
 }

@@ -197,7 +197,7 @@ const fn is_blank(byte: u8) -> bool {
 }
 
 /// Removes and returns the first word of `rest`.
-fn first<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_first_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let text = rest.trim_ascii_start();
     let end = text.iter().position(|b| is_blank(*b)).unwrap_or(text.len());
     let (word, left) = text.split_at(end);
@@ -206,7 +206,7 @@ fn first<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Removes and returns the last word of `rest`.
-fn last<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_last_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let text = rest.trim_ascii_end();
     let begin = text.iter().rposition(|b| is_blank(*b)).map_or(0, |at| at + 1);
     let (left, word) = text.split_at(begin);
@@ -288,7 +288,7 @@ impl RouteParser {
     /// Parses the account, which is omitted on single-account connections.
     fn account<'a>(&self, line: &mut &'a [u8]) -> Option<&'a [u8]> {
         match self.scope {
-            Scope::Accounts | Scope::Gateway => first(line),
+            Scope::Accounts | Scope::Gateway => take_first_word(line),
             Scope::OneAccount | Scope::LeafNode => Some(&[]),
         }
     }
@@ -296,18 +296,18 @@ impl RouteParser {
     /// Parses the leaf node's origin cluster, which only the `L` verbs on a route have.
     fn origin<'a>(&self, leaf: bool, line: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
         if leaf && self.scope != Scope::LeafNode {
-            return first(line).map(Some);
+            return take_first_word(line).map(Some);
         }
         Some(None)
     }
 
-    fn interest<'a>(&self, mut line: &'a [u8], leaf: bool, begins: bool) -> Option<Interest<'a>> {
+    fn interest<'a>(&self, mut line: &'a [u8], leaf: bool, is_sub: bool) -> Option<Interest<'a>> {
         let origin = self.origin(leaf, &mut line)?;
         let account = self.account(&mut line)?;
-        let subject = first(&mut line)?;
-        let queue = first(&mut line);
-        let weight = match (queue, begins) {
-            (Some(_), true) => size(first(&mut line))?,
+        let subject = take_first_word(&mut line)?;
+        let queue = take_first_word(&mut line);
+        let weight = match (queue, is_sub) {
+            (Some(_), true) => size(take_first_word(&mut line))?,
             _ => 1,
         };
         line.trim_ascii().is_empty().then_some(Interest {
@@ -323,16 +323,20 @@ impl RouteParser {
     fn message<'a>(&self, mut line: &'a [u8], leaf: bool, headers: bool) -> Option<(Forwarded<'a>, usize)> {
         let origin = self.origin(leaf, &mut line)?;
         let account = self.account(&mut line)?;
-        let subject = first(&mut line)?;
-        let total = size(last(&mut line))?;
+        let subject = take_first_word(&mut line)?;
+        let total = size(take_last_word(&mut line))?;
         // `LMSG` has a header size only on a route.
         let headers = headers && !(leaf && self.scope == Scope::LeafNode);
-        let headers_len = if headers { size(last(&mut line))? } else { 0 };
+        let headers_len = if headers {
+            size(take_last_word(&mut line))?
+        } else {
+            0
+        };
         let mut rest = line;
-        let (reply, queues) = match first(&mut rest) {
+        let (reply, queues) = match take_first_word(&mut rest) {
             None => (None, Queues::default()),
             Some(word) if rest.trim_ascii().is_empty() => (Some(word), Queues::default()),
-            Some(b"+") => (Some(first(&mut rest)?), Queues(rest.trim_ascii())),
+            Some(b"+") => (Some(take_first_word(&mut rest)?), Queues(rest.trim_ascii())),
             Some(b"|") => (None, Queues(rest.trim_ascii())),
             Some(_) => return None,
         };
@@ -362,15 +366,15 @@ impl RouteParser {
             });
         }
         let stop = start + total;
-        let whole = stop + 2;
-        match input.get(stop..whole) {
-            None => Step::Incomplete { needed: Some(whole) },
+        let end = stop + 2;
+        match input.get(stop..end) {
+            None => Step::Incomplete { needed: Some(end) },
             Some(b"\r\n") => Step::Op {
                 op: RouteOp::Message(Forwarded {
                     body: &input[start..stop],
                     ..message
                 }),
-                len: whole,
+                len: end,
             },
             Some(_) => crate::parse::unknown(input, stop),
         }
@@ -412,9 +416,9 @@ mod tests {
         assert_eq!(queued.queues.iter().collect::<Vec<_>>(), [b"qq", b"rr"]);
         assert!(queued.queues.contains(b"rr") && !queued.queues.contains(b"r"));
         assert_eq!((queued.reply, queued.headers_len), (None, 18));
-        let asked = message(b"RMSG X q + _INBOX.a.b qq 1\r\nr\r\n");
+        let request = message(b"RMSG X q + _INBOX.a.b qq 1\r\nr\r\n");
         assert_eq!(
-            (asked.reply, asked.queues),
+            (request.reply, request.queues),
             (Some(&b"_INBOX.a.b"[..]), Queues(b"qq"))
         );
         let from_leaf = message(b"LMSG HUB X q rep 0 1\r\nr\r\n");
@@ -507,7 +511,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_input_reads_alike_in_any_pieces(
+        fn chunking_does_not_change_the_result(
             verb in proptest::sample::select(vec!["LMSG ", "HMSG ", "RMSG ", "LS+ ", "LS- ", "RS+ ", "INFO {", "CONNECT {", "-ERR ", ""]),
             rest in "[a-z +|0-9{}]{0,20}",
             tail in proptest::collection::vec(any::<u8>(), 0..40),
@@ -517,7 +521,7 @@ mod tests {
         }
 
         #[test]
-        fn any_chunking_gives_the_same(cut in 0usize..60) {
+        fn every_prefix_is_incomplete(cut in 0usize..60) {
             let input = b"HMSG X q + rep.x qq rr 12 14\r\nNATS/1.0\r\n\r\nhi\r\n";
             let parser = RouteParser::default();
             let cut = cut.min(input.len() - 1);

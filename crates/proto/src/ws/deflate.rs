@@ -33,14 +33,14 @@ impl Deflater {
         let len: usize = parts.clone().map(<[u8]>::len).sum();
         // Enough even for incompressible input.
         out.reserve(len + len / 8 + 64);
-        let mut is_whole = true;
+        let mut is_complete = true;
         for part in parts {
             let before = self.0.total_in();
             let done = self.0.compress_vec(part, out, FlushCompress::None);
-            is_whole &= done.is_ok() && self.0.total_in() - before == part.len() as u64;
+            is_complete &= done.is_ok() && self.0.total_in() - before == part.len() as u64;
         }
-        is_whole &= self.0.compress_vec(&[], out, FlushCompress::Sync).is_ok();
-        if is_whole && out[start..].ends_with(&TAIL) {
+        is_complete &= self.0.compress_vec(&[], out, FlushCompress::Sync).is_ok();
+        if is_complete && out[start..].ends_with(&TAIL) {
             out.truncate(out.len() - TAIL.len());
             return true;
         }
@@ -53,7 +53,7 @@ impl Deflater {
 pub struct Inflater {
     inner: Decompress,
     /// Whether the message's deflate stream has ended.
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl fmt::Debug for Inflater {
@@ -66,7 +66,7 @@ impl Default for Inflater {
     fn default() -> Self {
         Self {
             inner: Decompress::new(false),
-            is_over: false,
+            is_finished: false,
         }
     }
 }
@@ -75,7 +75,7 @@ impl Inflater {
     /// Resets the state for the next message.
     pub fn reset(&mut self) {
         self.inner.reset(false);
-        self.is_over = false;
+        self.is_finished = false;
     }
 
     /// Decompresses `input` into `output` until either is exhausted, and returns the bytes consumed and produced. The
@@ -84,20 +84,20 @@ impl Inflater {
     /// # Errors
     /// [`FrameError::Corrupt`].
     pub fn unpack(&mut self, input: &[u8], output: &mut [u8]) -> Result<(usize, usize), FrameError> {
-        if self.is_over {
+        if self.is_finished {
             return Ok((input.len(), 0));
         }
         let before = (self.inner.total_in(), self.inner.total_out());
         let status = self.inner.decompress(input, output, FlushDecompress::None);
         let since = |now: u64, before: u64| usize::try_from(now - before).unwrap_or(0);
         let used = since(self.inner.total_in(), before.0);
-        let made = since(self.inner.total_out(), before.1);
+        let produced = since(self.inner.total_out(), before.1);
         match status {
             Ok(Status::StreamEnd) => {
-                self.is_over = true;
-                Ok((input.len(), made))
+                self.is_finished = true;
+                Ok((input.len(), produced))
             }
-            Ok(_) if used + made > 0 || input.is_empty() => Ok((used, made)),
+            Ok(_) if used + produced > 0 || input.is_empty() => Ok((used, produced)),
             _ => Err(FrameError::Corrupt),
         }
     }

@@ -4,7 +4,7 @@
 use data_encoding::BASE64;
 use httparse::{EMPTY_HEADER, Status};
 
-use super::upgrade::{EXTENSION, HEADERS_MAX, NO_MASKING, accepts};
+use super::upgrade::{EXTENSION, HEADERS_MAX, NO_MASKING, accept_key};
 
 /// The HTTP status of a successful upgrade.
 const SWITCHING: u16 = 101;
@@ -62,7 +62,7 @@ impl Dial {
     ///
     /// # Errors
     /// nats-server's error text if the upgrade failed.
-    pub fn answered(&self, input: &[u8]) -> Result<Option<Opened>, &'static str> {
+    pub fn parse_response(&self, input: &[u8]) -> Result<Option<Opened>, &'static str> {
         const INVALID: &str = "invalid websocket connection";
         let mut headers = [EMPTY_HEADER; HEADERS_MAX];
         let mut response = httparse::Response::new(&mut headers);
@@ -80,7 +80,7 @@ impl Dial {
         let opens = response.code == Some(SWITCHING)
             && is("Upgrade", "websocket")
             && is("Connection", "Upgrade")
-            && header("Sec-WebSocket-Accept") == Some(&*accepts(&self.key()));
+            && header("Sec-WebSocket-Accept") == Some(&*accept_key(&self.key()));
         if !opens {
             return Err(INVALID);
         }
@@ -88,8 +88,8 @@ impl Dial {
         let mut terms = extension.split(';').map(str::trim);
         let is_compressed = self.offers_compression && terms.next() == Some(EXTENSION);
         // Both sides must agree to `no_context_takeover`.
-        let forgets = |side: &str| extension.contains(&format!("{side}_no_context_takeover"));
-        if is_compressed && !(forgets("server") && forgets("client")) {
+        let has_no_takeover = |side: &str| extension.contains(&format!("{side}_no_context_takeover"));
+        if is_compressed && !(has_no_takeover("server") && has_no_takeover("client")) {
             return Err("compression negotiation error");
         }
         Ok(Some(Opened {
@@ -115,7 +115,7 @@ pub fn put_tunnel(out: &mut Vec<u8>, host: &str, login: Option<(&str, &str)>) {
 ///
 /// # Errors
 /// The HTTP status if the proxy refused.
-pub fn tunnelled(input: &[u8]) -> Result<Option<usize>, String> {
+pub fn parse_tunnel_response(input: &[u8]) -> Result<Option<usize>, String> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
     match response.parse(input) {
@@ -148,56 +148,56 @@ mod tests {
     fn both_sides_agree() {
         for (compresses, unmasked) in [(false, false), (true, false), (false, true), (true, true)] {
             let dial = dial(compresses, unmasked);
-            let mut asked = Vec::new();
-            dial.encode(&mut asked);
-            let request = Request::read(&asked).unwrap().unwrap();
-            assert_eq!((request.len, request.path()), (asked.len(), "/a/leafnode"));
+            let mut sent = Vec::new();
+            dial.encode(&mut sent);
+            let request = Request::read(&sent).unwrap().unwrap();
+            assert_eq!((request.len, request.path()), (sent.len(), "/a/leafnode"));
             let terms = Terms {
                 is_compressed: request.offers_compression(),
                 is_unmasked: request.refuses_masks(),
                 protocol: None,
             };
-            let mut answer = Vec::new();
-            accept(request.check().unwrap(), &terms, &[], &mut answer);
-            let len = answer.len();
-            answer.extend_from_slice(b"frames");
-            assert_eq!(dial.answered(&answer[..len - 1]), Ok(None));
+            let mut response = Vec::new();
+            accept(request.check().unwrap(), &terms, &[], &mut response);
+            let len = response.len();
+            response.extend_from_slice(b"frames");
+            assert_eq!(dial.parse_response(&response[..len - 1]), Ok(None));
             let opened = Opened {
                 len,
                 is_compressed: compresses,
                 is_unmasked: unmasked,
             };
-            assert_eq!(dial.answered(&answer), Ok(Some(opened)));
+            assert_eq!(dial.parse_response(&response), Ok(Some(opened)));
         }
     }
 
     #[test]
-    fn other_answers_open_nothing() {
+    fn invalid_responses_are_refused() {
         let good = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n";
-        for answer in [
+        for response in [
             "HTTP/1.1 404 Not Found\r\n\r\n".to_owned(),
             "not HTTP\r\n\r\n".to_owned(),
             format!("{good}Sec-WebSocket-Accept: x\r\n\r\n"),
         ] {
-            let read = dial(true, true).answered(answer.as_bytes());
-            assert_eq!(read, Err("invalid websocket connection"), "{answer}");
+            let read = dial(true, true).parse_response(response.as_bytes());
+            assert_eq!(read, Err("invalid websocket connection"), "{response}");
         }
-        let accepted = accepts(&dial(true, true).key());
-        let answer = format!(
+        let accepted = accept_key(&dial(true, true).key());
+        let response = format!(
             "{good}Sec-WebSocket-Accept: {accepted}\r\nSec-WebSocket-Extensions: permessage-deflate\r\n\r\n"
         );
-        let read = dial(true, true).answered(answer.as_bytes());
+        let read = dial(true, true).parse_response(response.as_bytes());
         assert_eq!(read, Err("compression negotiation error"));
     }
 
     #[test]
     fn refusals_of_proxies_have_a_reason() {
-        let mut asked = Vec::new();
-        put_tunnel(&mut asked, "hub:80", Some(("a", "b")));
-        assert!(asked.ends_with(b"Host: hub:80\r\nProxy-Authorization: Basic YTpi\r\n\r\n"));
-        let refused = tunnelled(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n");
+        let mut sent = Vec::new();
+        put_tunnel(&mut sent, "hub:80", Some(("a", "b")));
+        assert!(sent.ends_with(b"Host: hub:80\r\nProxy-Authorization: Basic YTpi\r\n\r\n"));
+        let refused = parse_tunnel_response(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n");
         assert_eq!(refused, Err("407 Proxy Authentication Required".into()));
-        assert_eq!(tunnelled(b"HTTP/1.1 200 OK\r\n"), Ok(None));
-        assert_eq!(tunnelled(b"HTTP/1.1 200 OK\r\n\r\nx"), Ok(Some(19)));
+        assert_eq!(parse_tunnel_response(b"HTTP/1.1 200 OK\r\n"), Ok(None));
+        assert_eq!(parse_tunnel_response(b"HTTP/1.1 200 OK\r\n\r\nx"), Ok(Some(19)));
     }
 }

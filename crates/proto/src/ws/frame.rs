@@ -205,14 +205,14 @@ impl Decoder {
         frame.mask.rotate_left(len % 4);
         frame.left -= len as u64;
         used += len;
-        let (opcode, is_over) = (frame.opcode, frame.left == 0);
-        self.frame = (!is_over).then_some(frame);
-        if is_over {
+        let (opcode, is_complete) = (frame.opcode, frame.left == 0);
+        self.frame = (!is_complete).then_some(frame);
+        if is_complete {
             self.header_len = 0;
         }
         if !opcode.is_control() {
             let compressed = self.message.unwrap_or(false);
-            let ends = is_over && self.is_final;
+            let ends = is_complete && self.is_final;
             if ends {
                 self.message = None;
             }
@@ -226,7 +226,7 @@ impl Decoder {
         self.control[self.control_len..self.control_len + len].copy_from_slice(payload);
         self.control_len += len;
         let event = match opcode {
-            _ if !is_over => Event::Incomplete,
+            _ if !is_complete => Event::Incomplete,
             Opcode::Ping => Event::Ping,
             Opcode::Close => Event::Close(Close::parse(self.payload())?),
             _ => Event::Pong,
@@ -266,7 +266,7 @@ impl Decoder {
         if self.header_len < self.header_bytes() {
             return Ok(None);
         }
-        let (length, behind) = rest.split_at(wide);
+        let (length, after) = rest.split_at(wide);
         let left = match length {
             [] => u64::from(short),
             digits => digits.iter().fold(0, |n, byte| (n << 8) | u64::from(*byte)),
@@ -274,7 +274,7 @@ impl Decoder {
         if left > i64::MAX.unsigned_abs() {
             return Err(FrameError::Length);
         }
-        let mask = match behind {
+        let mask = match after {
             [a, b, c, d, ..] if has_mask => [*a, *b, *c, *d],
             _ => [0; 4],
         };
@@ -382,13 +382,13 @@ fn put_length(out: &mut Vec<u8>, opcode: Opcode, compressed: bool, len: usize, m
 /// Appends masked copies, as clients send, of the control `frames` that [`put_control`] wrote.
 pub fn put_masked_controls(out: &mut Vec<u8>, mut frames: &[u8], mask: [u8; 4]) {
     while let [first, len, rest @ ..] = frames {
-        let (payload, behind) = rest.split_at(usize::from(*len).min(rest.len()));
+        let (payload, after) = rest.split_at(usize::from(*len).min(rest.len()));
         out.extend_from_slice(&[*first, MASKED | len]);
         out.extend_from_slice(&mask);
         let start = out.len();
         out.extend_from_slice(payload);
         unmask(&mut out[start..], mask);
-        frames = behind;
+        frames = after;
     }
 }
 

@@ -22,12 +22,15 @@ mod upgrade;
 
 pub use close::{Close, put_close};
 pub use deflate::{Deflater, Inflater, TAIL};
-pub use dial::{Dial, Opened, put_tunnel, tunnelled};
+pub use dial::{Dial, Opened, parse_tunnel_response, put_tunnel};
 pub use frame::{
     CONTROL_BYTES_MAX, Decoder, Event, FrameError, Opcode, Step, put_control, put_header, put_masked,
     put_masked_controls,
 };
 pub use upgrade::{Refusal, Request, Status, Terms, accept};
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::tunnelled;
 
 #[cfg(test)]
 mod tests;

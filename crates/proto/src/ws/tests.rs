@@ -69,9 +69,9 @@ fn messages_come_in_any_pieces() {
 }
 
 #[test]
-fn wrong_frames_are_refused_in_nats_servers_words() {
+fn invalid_frames_get_nats_server_error_texts() {
     let long = [b'x'; 126];
-    for (input, wanted) in [
+    for (input, expected) in [
         (vec![0x82, 4], "mask bit missing"),
         (masked(0x83, b""), "unknown opcode 3"),
         (masked(0xa2, b""), "RSV2 and RSV3 must be clear"),
@@ -97,12 +97,12 @@ fn wrong_frames_are_refused_in_nats_servers_words() {
         (masked(0x88, &[3, 237]), "invalid close status code 1005"),
     ] {
         let error = read(&mut Decoder::new(true, false), &input, 5).unwrap_err();
-        assert_eq!(error.to_string(), wanted);
+        assert_eq!(error.to_string(), expected);
     }
 }
 
 #[test]
-fn frames_of_this_side_are_masked_too() {
+fn outbound_client_frames_are_masked() {
     let mut sent = Vec::new();
     put_control(&mut sent, Opcode::Ping, b"now");
     put_control(&mut sent, Opcode::Pong, b"");
@@ -118,7 +118,7 @@ fn frames_of_this_side_are_masked_too() {
 }
 
 #[test]
-fn close_frames_are_answered_alike() {
+fn close_frames_are_echoed() {
     for (payload, answer) in [
         (&b""[..], &b"\x88\x00"[..]),
         (&[3, 232, b'b'], &[0x88, 3, 3, 232, b'b']),
@@ -133,11 +133,15 @@ fn close_frames_are_answered_alike() {
     }
     let mut out = Vec::new();
     put_close(&mut out, 1008, &"ä".repeat(100));
-    assert_eq!(out.len(), 2 + 2 + 122, "the reason is cut at a character boundary");
+    assert_eq!(
+        out.len(),
+        2 + 2 + 122,
+        "the reason is cut at a character boundary"
+    );
 }
 
 #[test]
-fn packed_messages_are_unpacked_piece_by_piece() {
+fn compressed_messages_are_inflated_incrementally() {
     let text = b"PUB a 3\r\nabc\r\n".repeat(5000);
     let mut packed = Vec::new();
     let mut deflater = Deflater::default();
@@ -152,10 +156,10 @@ fn packed_messages_are_unpacked_piece_by_piece() {
         inflater.reset();
         let (mut at, mut all, mut output) = (0, Vec::new(), vec![0; size]);
         loop {
-            let (used, made) = inflater.unpack(&packed[at..], &mut output).unwrap();
+            let (used, produced) = inflater.unpack(&packed[at..], &mut output).unwrap();
             at += used;
-            all.extend_from_slice(&output[..made]);
-            if made < output.len() && at == packed.len() {
+            all.extend_from_slice(&output[..produced]);
+            if produced < output.len() && at == packed.len() {
                 break;
             }
         }
@@ -193,8 +197,8 @@ fn a_request_is_answered_by_its_key() {
 }
 
 #[test]
-fn requests_are_refused_in_nats_servers_words() {
-    for (from, to, wanted) in [
+fn invalid_requests_get_nats_server_error_texts() {
+    for (from, to, expected) in [
         ("GET", "POST", "request method must be GET"),
         ("Host: h", "Host:", "'Host' missing in request"),
         ("Upgrade: w", "Upgrade: x", "invalid value for header 'Upgrade'"),
@@ -205,9 +209,9 @@ fn requests_are_refused_in_nats_servers_words() {
     ] {
         let text = REQUEST.replace(from, to);
         let request = Request::read(text.as_bytes()).unwrap().unwrap();
-        assert_eq!(request.check().unwrap_err().why, wanted);
+        assert_eq!(request.check().unwrap_err().why, expected);
     }
-    for (text, wanted) in [
+    for (text, expected) in [
         ("PING\r\n", "400 Bad Request"),
         (
             "GET / HTTP/2.0\r\n\r\n",
@@ -226,7 +230,7 @@ fn requests_are_refused_in_nats_servers_words() {
         let mut out = Vec::new();
         refusal.encode(None, "", &mut out);
         let head = "Content-Type: text/plain; charset=utf-8\r\nConnection: close";
-        let answer = format!("HTTP/1.1 {wanted}\r\n{head}\r\n\r\n{wanted}");
+        let answer = format!("HTTP/1.1 {expected}\r\n{head}\r\n\r\n{expected}");
         assert_eq!(String::from_utf8(out).unwrap(), answer);
     }
 }
@@ -243,7 +247,7 @@ fn cookies_are_found_by_name() {
 
 proptest! {
     #[test]
-    fn any_input_reads_alike_in_any_pieces(
+    fn chunking_does_not_change_the_result(
         mut input in proptest::collection::vec(any::<u8>(), 0..200),
         first in prop_oneof![Just(0x82u8), Just(0x02), Just(0xc2), Just(0x89), Just(0x88), any::<u8>()],
     ) {

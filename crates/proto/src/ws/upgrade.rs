@@ -12,7 +12,7 @@ pub(super) const HEADERS_MAX: usize = 128;
 /// Maximum headers in a request. A proxy may send each cookie in its own header.
 const REQUEST_HEADERS_MAX: usize = 4096;
 /// The GUID that RFC 6455 appends to the client's key.
-const SALT: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const ACCEPT_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Length of a decoded `Sec-WebSocket-Key`.
 const KEY_BYTES: usize = 16;
 pub(super) const EXTENSION: &str = "permessage-deflate";
@@ -63,18 +63,18 @@ pub struct Refusal {
 impl Refusal {
     /// Rejects a request that could be parsed.
     #[must_use]
-    pub fn new(status: Status, why: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(status: Status, reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
             status,
-            why: why.into(),
+            why: reason.into(),
             is_readable: true,
         }
     }
 
-    fn unreadable(status: Status, why: &'static str) -> Self {
+    fn unreadable(status: Status, reason: &'static str) -> Self {
         Self {
             status,
-            why: why.into(),
+            why: reason.into(),
             is_readable: false,
         }
     }
@@ -92,7 +92,7 @@ impl Refusal {
             return;
         };
         let body = format!("{}\n", status.split_once(' ').map_or(status, |(_, words)| words));
-        let end = if request.is_last() && !request.is_old() {
+        let end = if request.is_last() && !request.is_http_1_0() {
             "Connection: close\r\n"
         } else {
             ""
@@ -100,7 +100,7 @@ impl Refusal {
         let head = format!(
             "HTTP/1.{} {status}\r\n{KIND}Sec-Websocket-Version: 13\r\nX-Content-Type-Options: nosniff\r\nDate: {date}\r\n\
              Content-Length: {}\r\n{end}\r\n",
-            u8::from(!request.is_old()),
+            u8::from(!request.is_http_1_0()),
             body.len()
         );
         out.extend_from_slice(head.as_bytes());
@@ -142,9 +142,9 @@ impl<'a> Request<'a> {
             version: request.version.unwrap_or_default(),
             headers: request.headers.iter().map(|h| (h.name, h.value)).collect(),
         };
-        if !request.is_old() && request.header("Host").is_none() {
-            let why = "missing required Host header";
-            return Err(Refusal::unreadable(Status::BadRequest, why));
+        if !request.is_http_1_0() && request.header("Host").is_none() {
+            let reason = "missing required Host header";
+            return Err(Refusal::unreadable(Status::BadRequest, reason));
         }
         Ok(Some(request))
     }
@@ -175,7 +175,7 @@ impl<'a> Request<'a> {
     }
 
     /// Whether one of the headers called `name` lists `word`.
-    fn lists(&self, name: &str, word: &str) -> bool {
+    fn header_contains(&self, name: &str, word: &str) -> bool {
         let mut words = self.texts(name).flat_map(|value| value.split(','));
         words.any(|listed| listed.trim().eq_ignore_ascii_case(word))
     }
@@ -197,7 +197,7 @@ impl<'a> Request<'a> {
         )
     }
 
-    fn is_old(&self) -> bool {
+    fn is_http_1_0(&self) -> bool {
         self.version == 0
     }
 
@@ -206,7 +206,7 @@ impl<'a> Request<'a> {
     pub fn is_last(&self) -> bool {
         let has_body = self.header("Transfer-Encoding").is_some()
             || self.header("Content-Length").is_some_and(|length| length != "0");
-        has_body || self.is_old() || self.lists("Connection", "close")
+        has_body || self.is_http_1_0() || self.header_contains("Connection", "close")
     }
 
     /// Whether the client offers compression. An offer that limits the server's window is declined, since such a client
@@ -238,18 +238,18 @@ impl<'a> Request<'a> {
     /// # Errors
     /// [`Refusal`] with nats-server's text.
     pub fn check(&self) -> Result<&'a str, Refusal> {
-        let bad = |why: &'static str| Err(Refusal::new(Status::BadRequest, why));
+        let bad = |reason: &'static str| Err(Refusal::new(Status::BadRequest, reason));
         if self.method != "GET" {
-            let why = "request method must be GET";
-            return Err(Refusal::new(Status::MethodNotAllowed, why));
+            let reason = "request method must be GET";
+            return Err(Refusal::new(Status::MethodNotAllowed, reason));
         }
         if self.header("Host").is_none_or(str::is_empty) {
             return bad("'Host' missing in request");
         }
-        if !self.lists("Upgrade", "websocket") {
+        if !self.header_contains("Upgrade", "websocket") {
             return bad("invalid value for header 'Upgrade'");
         }
-        if !self.lists("Connection", "Upgrade") {
+        if !self.header_contains("Connection", "Upgrade") {
             return bad("invalid value for header 'Connection'");
         }
         let Some(key) = self.header("Sec-WebSocket-Key").filter(|key| !key.is_empty()) else {
@@ -258,7 +258,7 @@ impl<'a> Request<'a> {
         if BASE64.decode(key.as_bytes()).map(|key| key.len()) != Ok(KEY_BYTES) {
             return bad("invalid websocket key");
         }
-        if !self.lists("Sec-WebSocket-Version", "13") {
+        if !self.header_contains("Sec-WebSocket-Version", "13") {
             return bad("invalid version");
         }
         Ok(key)
@@ -288,14 +288,14 @@ pub struct Terms<'a> {
 }
 
 /// Computes the `Sec-WebSocket-Accept` value for `key`.
-pub(super) fn accepts(key: &str) -> String {
-    let digest = Sha1::new().chain_update(key).chain_update(SALT).finalize();
+pub(super) fn accept_key(key: &str) -> String {
+    let digest = Sha1::new().chain_update(key).chain_update(ACCEPT_GUID).finalize();
     BASE64.encode(&digest)
 }
 
 /// Appends the response that accepts an upgrade request with this `key`. `extra_headers` follow the standard ones.
-pub fn accept(key: &str, terms: &Terms<'_>, own: &[(String, String)], out: &mut Vec<u8>) {
-    let accepted = accepts(key);
+pub fn accept(key: &str, terms: &Terms<'_>, extra_headers: &[(String, String)], out: &mut Vec<u8>) {
+    let accepted = accept_key(key);
     let mut head = format!(
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {accepted}\r\n"
@@ -310,7 +310,7 @@ pub fn accept(key: &str, terms: &Terms<'_>, own: &[(String, String)], out: &mut 
     if let Some(protocol) = terms.protocol {
         head += &format!("Sec-Websocket-Protocol: {protocol}\r\n");
     }
-    for (name, value) in own {
+    for (name, value) in extra_headers {
         head += &format!("{name}: {value}\r\n");
     }
     head += "\r\n";

@@ -61,7 +61,7 @@ async fn committed_commands_survive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_stands_for_the_log_before_it() {
+async fn a_snapshot_replaces_the_log_before_it() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder);
     let group = start(&store).await;
@@ -91,18 +91,18 @@ async fn a_snapshot_stands_for_the_log_before_it() {
 /// A fresh log and machine for each of openraft's cases.
 struct Fresh;
 
-impl StoreBuilder<Types, LogStore, Driven<Sum>, (TempDir, Store)> for Fresh {
-    async fn build(&self) -> Result<((TempDir, Store), LogStore, Driven<Sum>), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, MachineAdapter<Sum>, (TempDir, Store)> for Fresh {
+    async fn build(&self) -> Result<((TempDir, Store), LogStore, MachineAdapter<Sum>), StorageError<Types>> {
         let folder = tempfile::tempdir().unwrap();
         let store = open(&folder);
         let saved = Saved::open(store.group(GroupId(9)).unwrap()).unwrap();
         let log = LogStore(Arc::new(Mutex::new(saved)));
-        let machine = Driven::new(Sum::default(), log.clone());
+        let machine = MachineAdapter::new(Sum::default(), log.clone());
         Ok(((folder, store), log, machine))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_keeps_openrafts_rules() {
+async fn the_log_passes_openrafts_storage_suite() {
     Suite::test_all(Fresh).await.unwrap();
 }

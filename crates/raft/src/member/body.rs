@@ -101,9 +101,9 @@ impl Members {
 
     /// Whether the servers for which `is_counted` holds form a quorum of every set of voters.
     #[must_use]
-    pub fn has_quorum(&self, is_there: impl Fn(ServerId) -> bool) -> bool {
+    pub fn has_quorum(&self, is_counted: impl Fn(ServerId) -> bool) -> bool {
         let mut sets = self.voters.iter();
-        sets.all(|set| set.iter().filter(|id| is_there(**id)).count() > set.len() / 2)
+        sets.all(|set| set.iter().filter(|id| is_counted(**id)).count() > set.len() / 2)
     }
 
     /// All voters and learners.
@@ -117,7 +117,7 @@ impl Members {
             .collect()
     }
 
-    pub(super) fn of(membership: &Membership<ServerId, ()>) -> Self {
+    pub(super) fn from_raft(membership: &Membership<ServerId, ()>) -> Self {
         Self {
             voters: membership.get_joint_config().clone(),
             learners: membership.learner_ids().collect(),
@@ -179,7 +179,7 @@ impl RaftPayload for Body {
     }
 
     fn with_membership(self, membership: Membership<ServerId, ()>) -> Self {
-        Self::Members(Members::of(&membership))
+        Self::Members(Members::from_raft(&membership))
     }
 
     fn get_membership(&self) -> Option<Membership<ServerId, ()>> {
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_have_the_numbers_official_tools_know_them_by() {
+    fn server_ids_match_the_peer_ids_of_nats_server() {
         let peers = [
             ("nats-0", "S1Nunr6R"),
             ("nats-1", "yrzKKRBu"),

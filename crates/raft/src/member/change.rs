@@ -17,12 +17,12 @@ use super::types::MemberTypes;
 use super::{LEASE_MS, Member, Members, ServerId};
 
 /// How long one membership change waits for new members to catch up. They keep catching up afterwards.
-const CATCH_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of entries by which the target of a leadership transfer may lag.
-const NEAR: u64 = 10_000;
+const TRANSFER_LAG_MAX: u64 = 10_000;
 /// How long the target of a transfer may take to catch up, and again to win the election. Its measured response time is
 /// added.
-const HAND_OVER: Duration = Duration::from_millis(LEASE_MS);
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(LEASE_MS);
 
 /// Why a membership change or a leadership transfer failed.
 #[derive(Debug, thiserror::Error)]
@@ -55,35 +55,35 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     ///
     /// # Errors
     /// [`ChangeError`]. The change may be partly done then, and the caller should retry.
-    pub async fn change(&self, members: &Members) -> Result<(), ChangeError> {
-        if self.reporter.leads().is_none() {
+    pub async fn change_members(&self, members: &Members) -> Result<(), ChangeError> {
+        if self.reporter.leader_term().is_none() {
             return Err(ChangeError::NotLeading);
         }
         if self.is_changing.swap(true, Ordering::AcqRel) {
             return Err(ChangeError::Busy);
         }
-        let _ended = OnDrop(|| self.is_changing.store(false, Ordering::Release));
-        self.proposer.rouse().await;
-        self.change_alone(members).await
+        let _guard = OnDrop(|| self.is_changing.store(false, Ordering::Release));
+        self.proposer.renew_write_lease().await;
+        self.run_membership_change(members).await
     }
 
-    async fn change_alone(&self, members: &Members) -> Result<(), ChangeError> {
-        let had = self.status().members;
-        let (before, wanted) = (had.all(), members.all());
+    async fn run_membership_change(&self, members: &Members) -> Result<(), ChangeError> {
+        let current = self.status().members;
+        let (before, wanted) = (current.all(), members.all());
         let fail = |error: String| ChangeError::Raft(error);
         for id in wanted.difference(&before) {
             // openraft's own wait is useless: if the log is short, it succeeds even for a server that never responded.
-            let learned = self.raft.add_learner(*id, (), false).await;
-            learned.map_err(|error| fail(error.to_string()))?;
+            let added = self.raft.add_learner(*id, (), false).await;
+            added.map_err(|error| fail(error.to_string()))?;
         }
-        self.await_voters(&had, members).await?;
+        self.await_voters(&current, members).await?;
         let voters = members.voters.iter().flatten().copied();
         let changed = self.raft.change_membership(voters, true).await;
         changed.map_err(|error| fail(error.to_string()))?;
-        let gone: Vec<ServerId> = before.difference(&wanted).copied().collect();
-        if !gone.is_empty() {
-            let gone = ChangeMembers::RemoveNodes(gone.into_iter().collect());
-            let removed = self.raft.change_membership(gone, true).await;
+        let leaving: Vec<ServerId> = before.difference(&wanted).copied().collect();
+        if !leaving.is_empty() {
+            let leaving = ChangeMembers::RemoveNodes(leaving.into_iter().collect());
+            let removed = self.raft.change_membership(leaving, true).await;
             removed.map_err(|error| fail(error.to_string()))?;
         }
         Ok(())
@@ -91,20 +91,20 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Waits until the new voters in `members` have the current log, since commits would otherwise stall on them. A
     /// group that only grows proceeds with lagging voters, as long as the rest form a quorum.
-    async fn await_voters(&self, had: &Members, members: &Members) -> Result<(), ChangeError> {
+    async fn await_voters(&self, current: &Members, members: &Members) -> Result<(), ChangeError> {
         let voters: BTreeSet<ServerId> = members.voters.iter().flatten().copied().collect();
         let last = self.raft.metrics().borrow_watched().last_log_index;
         let behind = |metrics: &RaftMetrics<MemberTypes<Rt>>| -> Vec<ServerId> {
             let matched = |id| metrics.replication.as_ref()?.get(id)?.map(|at| at.index);
-            let new = voters.iter().filter(|id| !had.is_voter(**id));
+            let new = voters.iter().filter(|id| !current.is_voter(**id));
             new.filter(|id| matched(id) < last).copied().collect()
         };
-        let wait = self.raft.wait(Some(CATCH_UP + self.answer_delay()));
-        let _late = wait
+        let wait = self.raft.wait(Some(CATCH_UP_TIMEOUT + self.answer_delay()));
+        let _timed_out = wait
             .metrics(|metrics| behind(metrics).is_empty(), "new voters")
             .await;
         let behind = behind(&self.raft.metrics().borrow_watched());
-        let grows = had.voters.iter().all(|set| set.is_subset(&voters));
+        let grows = current.voters.iter().all(|set| set.is_subset(&voters));
         match behind.first() {
             Some(id) if !grows || behind.len() * 2 >= voters.len() => Err(ChangeError::Behind(*id)),
             _ => Ok(()),
@@ -116,32 +116,32 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     ///
     /// # Errors
     /// [`ChangeError`]. This member remains the leader then.
-    pub async fn transfer(&self, to: ServerId) -> Result<(), ChangeError> {
+    pub async fn transfer_leadership(&self, to: ServerId) -> Result<(), ChangeError> {
         let status = self.status();
-        if self.reporter.leads().is_none() {
+        if self.reporter.leader_term().is_none() {
             return Err(ChangeError::NotLeading);
         }
-        let there = status.matched.get(&to).copied().flatten().map_or(0, |at| at.0);
-        let is_near = status.last.map_or(0, |at| at.0).saturating_sub(there) <= NEAR;
+        let target_matched = status.matched.get(&to).copied().flatten().map_or(0, |at| at.0);
+        let is_near = status.last.map_or(0, |at| at.0).saturating_sub(target_matched) <= TRANSFER_LAG_MAX;
         if to == self.me || !status.members.is_voter(to) || !is_near {
             return Err(ChangeError::Behind(to));
         }
-        if !self.proposer.hold() {
+        if !self.proposer.defer() {
             return Err(ChangeError::Busy);
         }
-        let _released = OnDrop(|| self.proposer.release());
-        self.transfer_held(to).await
+        let _guard = OnDrop(|| self.proposer.release());
+        self.run_transfer(to).await
     }
 
-    async fn transfer_held(&self, to: ServerId) -> Result<(), ChangeError> {
-        let limit = HAND_OVER + self.answer_delay();
+    async fn run_transfer(&self, to: ServerId) -> Result<(), ChangeError> {
+        let limit = TRANSFER_TIMEOUT + self.answer_delay();
         let mut metrics = self.raft.metrics();
-        let has_all = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
+        let is_caught_up = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&to));
             matched.is_some_and(|at| at.map(|id| id.index) == metrics.last_log_index)
         };
         let caught_up = async {
-            while !has_all(&metrics.borrow_watched()) {
+            while !is_caught_up(&metrics.borrow_watched()) {
                 if metrics.changed().await.is_err() {
                     return;
                 }
@@ -152,16 +152,16 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let term = self.status().term;
         let transfer = self.raft.trigger().transfer_leader(to).await;
         transfer.map_err(|error| ChangeError::Raft(error.to_string()))?;
-        let is_over = |metrics: &RaftMetrics<MemberTypes<Rt>>| !metrics.state.is_leader();
-        let _given_up = OnDrop(|| {
-            if !is_over(&self.raft.metrics().borrow_watched()) {
+        let has_stepped_down = |metrics: &RaftMetrics<MemberTypes<Rt>>| !metrics.state.is_leader();
+        let _guard = OnDrop(|| {
+            if !has_stepped_down(&self.raft.metrics().borrow_watched()) {
                 // From now on openraft refuses proposals and sends no heartbeats, so the group must elect a new leader.
-                self.handed.store(term, Ordering::Relaxed);
+                self.failed_transfer_term.store(term, Ordering::Relaxed);
                 self.reporter.step_down();
             }
         });
         let wait = self.raft.wait(Some(limit));
-        let _late = wait.metrics(is_over, "another leader").await;
+        let _timed_out = wait.metrics(has_stepped_down, "another leader").await;
         Ok(())
     }
 }

@@ -32,13 +32,13 @@ pub const fn epoch_of(term: u64) -> u64 {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Fence {
+pub(super) struct EpochFence {
     /// A later epoch that is known to include this member's committed entries.
     accepted: AtomicU64,
     is_superseded: AtomicBool,
 }
 
-impl Fence {
+impl EpochFence {
     /// Raises the stored vote to the epoch of the log.
     pub(super) fn open(server: ServerId, storage: &dyn LogStorage) -> Self {
         let extent = storage.extent();
@@ -100,7 +100,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let body = Body::Members(Members::voting([self.me]));
         let (sender, written) = oneshot::channel();
         let done = Box::new(move |outcome| drop(sender.send(outcome)));
-        self.doubt.storage.append(vec![Record { at, body }], done);
+        self.recovery.storage.append(vec![Record { at, body }], done);
         written.await.map_err(io::Error::other)?
     }
 
@@ -110,7 +110,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         else {
             return Ok(());
         };
-        if epoch > self.epoch() && matches!(call, Call::Append(_) | Call::Lacks(_)) {
+        if epoch > self.epoch() && matches!(call, Call::Append(_) | Call::SnapshotRequired(_)) {
             self.fence.is_superseded.store(true, Ordering::Relaxed);
         }
         Err(io::Error::other("the member belongs to another epoch"))

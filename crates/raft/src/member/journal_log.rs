@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use natterjack_store::{AppendError, Completion, LogBody, LogId, LogIndex, LogRecord, MemberLog};
 use parking_lot::Mutex;
 
+use super::applied_state::AppliedState;
 use super::body::{Body, Position, Vote};
-use super::mark::Mark;
 use super::storage::{Done, Extent, LogStorage, Record};
 use super::wire;
 
 /// The last stored vote, and the recovering flag that is stored with it.
 #[derive(Debug, Default)]
-struct Kept {
+struct StoredVote {
     vote: Option<Vote>,
-    doubts: bool,
+    is_recovering: bool,
 }
 
 /// The log of a member in the store's journal.
@@ -26,7 +26,7 @@ struct Kept {
 pub struct JournalLog {
     log: MemberLog,
     /// Locked while a vote is queued, so that the journal gets updates in the same order.
-    kept: Mutex<Kept>,
+    stored: Mutex<StoredVote>,
     /// Size of the entries that are not synced yet, in bytes.
     unsynced: Arc<AtomicUsize>,
 }
@@ -86,53 +86,53 @@ impl JournalLog {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn open_as(log: MemberLog, is_alone: bool) -> io::Result<Arc<Self>> {
+    pub fn open_as(log: MemberLog, is_sole: bool) -> io::Result<Arc<Self>> {
         let read = log.vote().map(|vote| wire::decode_vote(&vote)).transpose();
-        let (vote, doubts) = match (read, log.damage()) {
+        let (vote, is_recovering) = match (read, log.damage()) {
             (read, Some(_)) => {
                 let vote = read.ok().flatten().and_then(|(vote, _)| vote);
-                log.renew(wire::encode_vote(vote, true).into(), is_alone)?;
+                log.renew(wire::encode_vote(vote, true).into(), is_sole)?;
                 (vote, true)
             }
             (read, None) => read?.unwrap_or_default(),
         };
-        let kept = Mutex::new(Kept { vote, doubts });
-        let is_emptied = is_alone && log.damage().is_some() && log.last().is_none();
+        let stored = Mutex::new(StoredVote { vote, is_recovering });
+        let is_emptied = is_sole && log.damage().is_some() && log.last().is_none();
         let opened = Arc::new(Self {
             log,
-            kept,
+            stored,
             unsynced: Arc::default(),
         });
         if is_emptied {
             // The member must bootstrap its group again, which is not possible while it has a vote.
-            opened.keep(|kept| kept.vote = None, Box::new(|_| ()));
+            opened.update_vote(|stored| stored.vote = None, Box::new(|_| ()));
         }
         Ok(opened)
     }
 
     /// Marks the member as recovering, because evidence outside the log shows that entries may be lost.
-    pub fn doubt(&self) {
-        self.keep(|kept| kept.doubts = true, Box::new(|_| ()));
+    pub fn start_recovery(&self) {
+        self.update_vote(|stored| stored.is_recovering = true, Box::new(|_| ()));
     }
 
     /// Starts recovery if an undamaged log has evidently lost data. `applied_state` comes from the driver's checkpoint,
     /// and `was_member` says whether this server had a member of the group before. Returns `true` if the journal is
     /// lost but the checkpoint survived.
-    pub fn recall(&self, mark: &Mark, is_known: bool) -> bool {
+    pub fn detect_data_loss(&self, applied_state: &AppliedState, was_member: bool) -> bool {
         let extent = self.extent();
         // A member that has applied entries must have voted.
-        let has_forgotten = mark.at.is_some() && extent.vote.is_none();
-        if has_forgotten || is_known && extent == Extent::default() {
-            self.doubt();
+        let has_lost_journal = applied_state.at.is_some() && extent.vote.is_none();
+        if has_lost_journal || was_member && extent == Extent::default() {
+            self.start_recovery();
         }
-        has_forgotten
+        has_lost_journal
     }
 
-    fn keep(&self, change: impl FnOnce(&mut Kept), done: Done) {
-        let mut kept = self.kept.lock();
-        change(&mut kept);
-        let bytes = wire::encode_vote(kept.vote, kept.doubts);
-        self.log.keep_vote(bytes.into(), completion(done));
+    fn update_vote(&self, change: impl FnOnce(&mut StoredVote), done: Done) {
+        let mut stored = self.stored.lock();
+        change(&mut stored);
+        let bytes = wire::encode_vote(stored.vote, stored.is_recovering);
+        self.log.save_vote(bytes.into(), completion(done));
     }
 
     /// Size of the entries that this server has not synced yet, in bytes. A quorum of followers can commit a leader's
@@ -152,7 +152,7 @@ impl JournalLog {
 impl LogStorage for JournalLog {
     fn extent(&self) -> Extent {
         Extent {
-            vote: self.kept.lock().vote,
+            vote: self.stored.lock().vote,
             purged: self.log.purged().map(position),
             last: self.log.last().map(position),
         }
@@ -175,19 +175,19 @@ impl LogStorage for JournalLog {
     }
 
     fn vote(&self, vote: Vote, done: Done) {
-        self.keep(|kept| kept.vote = Some(vote), done);
+        self.update_vote(|stored| stored.vote = Some(vote), done);
     }
 
     fn doubts(&self) -> bool {
-        self.kept.lock().doubts
+        self.stored.lock().is_recovering
     }
 
     fn trust(&self) {
-        self.keep(|kept| kept.doubts = false, Box::new(|_| ()));
+        self.update_vote(|stored| stored.is_recovering = false, Box::new(|_| ()));
     }
 
     fn cut(&self, from: LogIndex) {
-        self.log.cut(from);
+        self.log.truncate(from);
     }
 
     fn purge(&self, upto: Position) {

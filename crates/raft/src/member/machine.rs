@@ -9,8 +9,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{AsyncRuntime, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
+use super::applied_state::AppliedState;
 use super::body::Position;
-use super::mark::Mark;
 use super::reporter::Reporter;
 use super::types::{MemberTypes, RaftLogId, RaftMembership, RaftSnapshot, RaftSnapshotMeta};
 
@@ -18,25 +18,28 @@ use super::types::{MemberTypes, RaftLogId, RaftMembership, RaftSnapshot, RaftSna
 #[derive(Debug, Clone)]
 pub(super) struct Machine {
     reporter: Arc<Reporter>,
-    started: Mark,
+    started: AppliedState,
     /// The driver's last checkpoint.
-    pub(super) checkpoint: Arc<Mutex<Mark>>,
+    pub(super) checkpoint: Arc<Mutex<AppliedState>>,
 }
 
-fn membership(mark: &Mark) -> RaftMembership {
-    RaftMembership::new(mark.members_at.map(Position::to_raft), mark.members.to_raft())
+fn membership(applied_state: &AppliedState) -> RaftMembership {
+    RaftMembership::new(
+        applied_state.members_at.map(Position::to_raft),
+        applied_state.members.to_raft(),
+    )
 }
 
-fn snapshot(mark: &Mark) -> RaftSnapshot {
+fn snapshot(applied_state: &AppliedState) -> RaftSnapshot {
     let meta = RaftSnapshotMeta {
-        last_log_id: mark.at.map(Position::to_raft),
-        last_membership: membership(mark),
+        last_log_id: applied_state.at.map(Position::to_raft),
+        last_membership: membership(applied_state),
     };
     RaftSnapshot { meta, snapshot: () }
 }
 
 impl Machine {
-    pub(super) fn new(reporter: Arc<Reporter>, started: Mark) -> Self {
+    pub(super) fn new(reporter: Arc<Reporter>, started: AppliedState) -> Self {
         Self {
             reporter,
             checkpoint: Arc::new(Mutex::new(started.clone())),
@@ -67,11 +70,12 @@ impl<Rt: AsyncRuntime> RaftStateMachine<MemberTypes<Rt>> for Machine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            self.reporter.has_room().await;
+            self.reporter.wait_for_capacity().await;
             if let Some(responder) = responder {
                 responder.send(());
             }
-            self.reporter.committed(Position::of(entry.log_id), entry.payload);
+            self.reporter
+                .committed(Position::from_raft(entry.log_id), entry.payload);
         }
         Ok(())
     }

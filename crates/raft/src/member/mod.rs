@@ -15,22 +15,22 @@
 //! Nothing here reads a system clock or a socket: the runtime, the log and the transport are arguments.
 
 mod appends;
+mod applied_state;
 mod body;
 mod change;
-mod doubt;
 mod elections;
 mod epoch;
 mod journal_log;
+mod lazy_replication;
 mod machine;
-mod mark;
 mod network;
 mod proposer;
+mod recovery;
 mod reporter;
 mod settings;
 mod stand_in;
 mod status;
 mod storage;
-mod thrift;
 mod types;
 mod voter;
 mod voting;
@@ -51,35 +51,38 @@ use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 use prost::Message;
 
+pub use applied_state::AppliedState;
 pub use body::{Body, Members, Position, ServerId, Vote, server_id, server_key};
 pub use change::ChangeError;
-pub use elections::{Act, Elections, Heard};
+pub use elections::{ElectionAction, Elections, Liveness};
 #[doc(hidden)]
 pub use epoch::epoch_of;
 pub use journal_log::JournalLog;
-pub use mark::Mark;
-pub use network::{Transport, Way};
-pub use reporter::{Event, Flight, Inbox, Refusal, What};
+pub use network::{Channel, Transport};
+pub use reporter::{Event, Inbox, Payload, ProposalId, Refusal};
 pub use settings::LEASE_MS;
 pub use stand_in::agree as agree_for_lost;
 #[doc(hidden)]
 pub use stand_in::report_lost;
-pub use status::{Lack, Status};
+pub use status::{NeedsSnapshot, Status};
 pub use storage::{Done, Extent, LogStorage, Record};
 
-use doubt::Doubt;
+use lazy_replication::LazyReplication;
 use machine::Machine;
 use network::Network;
 use proposer::{Proposal, Proposer, send};
+use recovery::Recovery;
 use reporter::Reporter;
 use storage::RaftLog;
-use thrift::Thrift;
 use types::MemberTypes;
 use voter::{SharedVoting, Voter};
-use wire::{Call, Here, Reply, Response};
+use wire::{Call, LogEnd, Reply, Response};
+
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{Act, Flight, Heard, Lack, Mark, Way, What};
 
 /// How long a purge waits for openraft to register a checkpoint as its snapshot.
-const KNOWN: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Identity and starting point of a member.
 #[derive(Debug, Clone, Default)]
@@ -87,7 +90,7 @@ pub struct Start {
     /// This server's id.
     pub me: ServerId,
     /// The driver's applied state. Committed entries after it are delivered again.
-    pub mark: Mark,
+    pub mark: AppliedState,
     /// The servers that a recovering member asks if its log has no membership.
     pub servers: BTreeSet<ServerId>,
 }
@@ -101,21 +104,21 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     proposer: Arc<Proposer<Rt>>,
     is_changing: AtomicBool,
     /// The last index that all members have. The leader computes it and sends it to the followers.
-    everywhere: Arc<AtomicU64>,
-    thrift: Arc<Thrift>,
-    lacks: Mutex<Option<Lack>>,
+    min_matched: Arc<AtomicU64>,
+    lazy_replication: Arc<LazyReplication>,
+    needs_snapshot: Mutex<Option<NeedsSnapshot>>,
     /// The term of a leadership transfer that its target did not complete.
-    handed: AtomicU64,
-    doubt: Arc<Doubt<Rt>>,
+    failed_transfer_term: AtomicU64,
+    recovery: Arc<Recovery<Rt>>,
     voter: Arc<Voter<Rt>>,
     /// Whether the last append or heartbeat since the start was handled. `false` before the first one.
-    has_heard: AtomicBool,
+    has_leader_contact: AtomicBool,
     /// The highest commit index received from a leader since the start.
     leader_commit: AtomicU64,
     /// The index to apply in order to have caught up, or `u64::MAX` until a leader has sent its commit index.
     catch_up_to: AtomicU64,
     has_restarted: bool,
-    fence: epoch::Fence,
+    fence: epoch::EpochFence,
 }
 
 impl<Rt: AsyncRuntime> fmt::Debug for Member<Rt> {
@@ -135,8 +138,8 @@ fn align(storage: &dyn LogStorage, applied: Option<Position>) -> io::Result<()> 
     if storage.extent().purged.is_some_and(|purged| purged >= applied) {
         return Ok(());
     }
-    let there = storage.read(applied.index..applied.index.next(), 0)?;
-    if there.first().is_none_or(|record| record.at != applied) {
+    let records = storage.read(applied.index..applied.index.next(), 0)?;
+    if records.first().is_none_or(|record| record.at != applied) {
         storage.restart(applied);
     }
     Ok(())
@@ -153,15 +156,24 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         transport: T,
         inbox: Inbox,
     ) -> io::Result<Self> {
-        let Start { me, mark, servers } = start;
+        let Start {
+            me,
+            mark: applied_state,
+            servers,
+        } = start;
         // After a failed sync the member would treat unsynced entries as durable, and its peers would rely on them.
         if let Some(why) = storage.failure() {
             return Err(io::Error::other(why));
         }
-        align(storage.as_ref(), mark.at)?;
-        let fence = epoch::Fence::open(me, storage.as_ref());
-        let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));
-        let machine = Machine::new(Arc::clone(&reporter), mark);
+        align(storage.as_ref(), applied_state.at)?;
+        let fence = epoch::EpochFence::open(me, storage.as_ref());
+        let reporter = Arc::new(Reporter::new(
+            me,
+            storage.extent().vote,
+            applied_state.clone(),
+            inbox,
+        ));
+        let machine = Machine::new(Arc::clone(&reporter), applied_state);
         let has_restarted = reporter.vote().is_some();
         let voting = SharedVoting::new::<Rt>(me, reporter.vote());
         let purged = Arc::default();
@@ -173,11 +185,11 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             reporter: Arc::clone(&reporter),
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
-        let (everywhere, thrift) = (Arc::default(), Arc::default());
+        let (min_matched, lazy_replication) = (Arc::default(), Arc::default());
         let caller = transport.clone();
-        let call: doubt::Caller = Box::new(move |to, request| {
+        let call: recovery::Caller = Box::new(move |to, request| {
             let caller = caller.clone();
-            Box::pin(async move { caller.call(to, request, Way::Quick).await })
+            Box::pin(async move { caller.call(to, request, Channel::Quick).await })
         });
         let owner = transport.clone();
         let is_managed = move || owner.is_recovery_managed();
@@ -186,14 +198,14 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             voting: Arc::clone(&voting),
             conflicts: BTreeMap::new(),
             purged,
-            everywhere: Arc::clone(&everywhere),
-            thrift: Arc::clone(&thrift),
+            min_matched: Arc::clone(&min_matched),
+            lazy_replication: Arc::clone(&lazy_replication),
             reporter: Arc::clone(&reporter),
         };
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
             .await
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let doubt = Doubt::new(
+        let recovery = Recovery::new(
             me,
             servers,
             raft.clone(),
@@ -202,23 +214,26 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             call,
             is_managed,
         );
-        let member = Arc::clone(&doubt);
+        let handles = Arc::clone(&recovery);
         Ok(Self {
             me,
-            doubt,
+            recovery,
             has_restarted,
             fence,
-            voter: Arc::new(Voter { member, voting }),
+            voter: Arc::new(Voter {
+                recovery: handles,
+                voting,
+            }),
             proposer: Proposer::new(raft.clone(), Arc::clone(&reporter)),
             raft,
             machine,
             reporter,
             is_changing: AtomicBool::new(false),
-            everywhere,
-            thrift,
-            lacks: Mutex::default(),
-            handed: AtomicU64::new(0),
-            has_heard: AtomicBool::new(false),
+            min_matched,
+            lazy_replication,
+            needs_snapshot: Mutex::default(),
+            failed_transfer_term: AtomicU64::new(0),
+            has_leader_contact: AtomicBool::new(false),
             leader_commit: AtomicU64::new(0),
             catch_up_to: AtomicU64::new(u64::MAX),
         })
@@ -229,26 +244,26 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     ///
     /// # Errors
     /// When this member already has a log or a vote.
-    pub async fn form(&self, voters: &Members) -> io::Result<()> {
+    pub async fn bootstrap(&self, voters: &Members) -> io::Result<()> {
         let nodes: BTreeMap<ServerId, ()> = voters.all().into_iter().map(|id| (id, ())).collect();
-        let formed = self.raft.initialize(nodes).await;
-        formed.map_err(|error| io::Error::other(error.to_string()))
+        let initialized = self.raft.initialize(nodes).await;
+        initialized.map_err(|error| io::Error::other(error.to_string()))
     }
 
     /// Proposes an entry as the leader of `term`, without blocking. The driver receives the outcome, committed or
     /// refused, as an event with `proposal_id`.
-    pub fn propose(&self, term: u64, body: EntryBody, flight: Flight) {
+    pub fn propose(&self, term: u64, body: EntryBody, proposal_id: ProposalId) {
         self.proposer.propose(Proposal {
             term,
             body: Body::Entry(body),
-            flight: Some(flight),
+            proposal_id: Some(proposal_id),
         });
     }
 
     /// Enables lazy replication: followers that the quorum does not need receive batches of messages a few milliseconds
     /// late, several at once. That suits groups whose followers serve no reads. Off by default.
-    pub fn let_followers_lag(&self, may_lag: bool) {
-        self.thrift.set(may_lag);
+    pub fn set_lazy_replication(&self, is_enabled: bool) {
+        self.lazy_replication.set(is_enabled);
     }
 
     /// Whether this member holds the leader lease in `term`: a quorum has acknowledged it too recently to have elected
@@ -262,7 +277,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// This matters on slow links, where a lease expires before the responses that grant it arrive.
     #[must_use]
     pub fn had_lease(&self, term: u64, ago: Duration) -> bool {
-        self.proposer.had_lease(term, ago) && self.handed.load(Ordering::Relaxed) != term
+        self.proposer.had_lease(term, ago) && self.failed_transfer_term.load(Ordering::Relaxed) != term
     }
 
     /// Asks a quorum to renew [the lease](Self::has_lease), and waits up to about half a second for it.
@@ -277,74 +292,78 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// The driver's applied state, for its next checkpoint.
     #[must_use]
-    pub fn mark(&self) -> Mark {
-        self.reporter.mark()
+    pub fn applied_state(&self) -> AppliedState {
+        self.reporter.applied_state()
     }
 
     /// Records a durable checkpoint at `applied_state`, and purges the entries up to there that all members have.
-    pub fn checkpointed(&self, mark: Mark) {
-        self.look_everywhere();
-        self.purge(mark, Some(Arc::clone(&self.everywhere)));
+    pub fn checkpointed(&self, applied_state: AppliedState) {
+        self.update_min_matched();
+        self.purge(applied_state, Some(Arc::clone(&self.min_matched)));
     }
 
     /// Purges all entries up to the durable checkpoint at `applied_state`, even if a member lacks them, so that an
     /// absent member cannot make the log grow without limit.
-    pub fn let_go(&self, mark: Mark) {
-        self.purge(mark, None);
+    pub fn force_purge(&self, applied_state: AppliedState) {
+        self.purge(applied_state, None);
     }
 
-    fn purge(&self, mark: Mark, everywhere: Option<Arc<AtomicU64>>) {
-        let at = mark.at.map_or(0, |at| at.index.0);
-        *self.machine.checkpoint.lock() = mark;
+    fn purge(&self, applied_state: AppliedState, min_matched: Option<Arc<AtomicU64>>) {
+        let at = applied_state.at.map_or(0, |at| at.index.0);
+        *self.machine.checkpoint.lock() = applied_state;
         if at == 0 {
             return;
         }
         let raft = self.raft.clone();
         // openraft purges only up to its last snapshot, so it must register the checkpoint first.
         drop(Rt::spawn(async move {
-            let _asked = raft.trigger().snapshot().await;
-            let is_known = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
+            let _stopped = raft.trigger().snapshot().await;
+            let is_registered = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
                 metrics.snapshot.is_some_and(|last| last.index + 1 >= at)
             };
-            let known = raft.wait(Some(KNOWN)).metrics(is_known, "a checkpoint").await;
-            let upto = everywhere.map_or(at, |everywhere| everywhere.load(Ordering::Relaxed).min(at));
-            if known.is_ok() && upto > 0 {
-                let _asked = raft.trigger().purge_log(upto - 1).await;
+            let registered = raft
+                .wait(Some(SNAPSHOT_TIMEOUT))
+                .metrics(is_registered, "a checkpoint")
+                .await;
+            let upto = min_matched.map_or(at, |min_matched| min_matched.load(Ordering::Relaxed).min(at));
+            if registered.is_ok() && upto > 0 {
+                let _stopped = raft.trigger().purge_log(upto - 1).await;
             }
         }));
     }
 
     /// On the leader, computes the last index that all members have.
-    fn look_everywhere(&self) {
+    fn update_min_matched(&self) {
         let status = self.status();
         if status.leads {
             let members = status.members.all();
             // Count the leader too: its own disk may lack entries that a quorum has.
-            let seen = members
+            let counted = members
                 .iter()
                 .filter(|id| **id != self.me || status.matched.contains_key(id));
             let last = |id| status.matched.get(id).copied().flatten();
-            let everywhere = seen.map(|id| last(id).map_or(0, |at| at.0)).min();
-            let alone = if members.is_empty() { 0 } else { u64::MAX };
-            self.everywhere
-                .store(everywhere.unwrap_or(alone), Ordering::Relaxed);
+            let min_matched = counted.map(|id| last(id).map_or(0, |at| at.0)).min();
+            let fallback = if members.is_empty() { 0 } else { u64::MAX };
+            self.min_matched
+                .store(min_matched.unwrap_or(fallback), Ordering::Relaxed);
         }
     }
 
     /// Performs an action that [`Elections`] has returned.
-    pub fn act(&self, act: Act) {
-        match act {
-            Act::Beat => {
-                self.look_everywhere();
+    pub fn act(&self, action: ElectionAction) {
+        match action {
+            ElectionAction::Beat => {
+                self.update_min_matched();
                 send(&self.raft, self.raft.trigger().heartbeat());
             }
-            Act::Elect { .. } if !self.doubt.permits(self.doubt.storage.extent().last) => {}
-            Act::Elect { pre } => self.voter.campaign(self.status().members, pre),
-            Act::StepDown => self.reporter.step_down(),
-            Act::LeadAgain { term } => self.proposer.propose(Proposal {
+            ElectionAction::Elect { .. }
+                if !self.recovery.may_vote_for(self.recovery.storage.extent().last) => {}
+            ElectionAction::Elect { pre } => self.voter.campaign(self.status().members, pre),
+            ElectionAction::StepDown => self.reporter.step_down(),
+            ElectionAction::LeadAgain { term } => self.proposer.propose(Proposal {
                 term,
                 body: Body::Blank,
-                flight: None,
+                proposal_id: None,
             }),
         }
     }
@@ -374,7 +393,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// member. Later entries do not count, or a member of a busy group would never catch up.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
-        if self.reporter.leads().is_some() {
+        if self.reporter.leader_term().is_some() {
             self.catch_up_to.store(0, Ordering::Relaxed);
         }
         self.reporter.last_applied().0 >= self.catch_up_to.load(Ordering::Relaxed)
@@ -383,9 +402,10 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Whether this follower may have missed the last entry or the commit index. The leader of an idle group sends
     /// nothing, and its last message may predate this member's start.
     #[must_use]
-    pub fn may_lack_news(&self, status: &Status) -> bool {
-        let is_led = status.leader.is_some_and(|leader| leader != self.me);
-        is_led && (!self.has_heard.load(Ordering::Relaxed) || status.last > status.committed)
+    pub fn may_be_stale(&self, status: &Status) -> bool {
+        let has_other_leader = status.leader.is_some_and(|leader| leader != self.me);
+        has_other_leader
+            && (!self.has_leader_contact.load(Ordering::Relaxed) || status.last > status.committed)
     }
 
     /// The highest commit index received from a leader since the start. This member may not have that entry yet.
@@ -395,12 +415,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     /// Asks the leader for a heartbeat, to learn its last entry and its commit index.
-    pub fn ask_leader(&self) {
+    pub fn request_heartbeat(&self) {
         let leader = self.raft.metrics().borrow_watched().current_leader;
         if let Some(leader) = leader.filter(|leader| *leader != self.me) {
-            let doubt = Arc::clone(&self.doubt);
+            let recovery = Arc::clone(&self.recovery);
             drop(Rt::spawn(async move {
-                let _asked_again = doubt.ask(leader).await;
+                let _retried_later = recovery.query_log_end(leader).await;
             }));
         }
     }
@@ -427,15 +447,15 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     async fn handle(&self, call: Call) -> io::Result<Bytes> {
-        let ended = |error: &dyn fmt::Display| io::Error::other(error.to_string());
+        let to_io_error = |error: &dyn fmt::Display| io::Error::other(error.to_string());
         self.check_epoch(&call)?;
         let sender = call.sender().map(|(server, _)| server);
         let reply = match call {
             Call::Append(append) => {
-                self.everywhere.store(append.everywhere, Ordering::Relaxed);
+                self.min_matched.store(append.min_matched, Ordering::Relaxed);
                 if !append.is_empty() {
                     // The leader still has the next entries, so no snapshot is needed.
-                    *self.lacks.lock() = None;
+                    *self.needs_snapshot.lock() = None;
                 }
                 let committed = append.committed;
                 let request = append.into_raft::<Rt>()?;
@@ -446,48 +466,50 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                     self.catch_up_to.fetch_min(commit.0, Ordering::Relaxed);
                 }
                 let reply = self.voter.append(request).await;
-                self.has_heard.store(reply.is_ok(), Ordering::Relaxed);
+                self.has_leader_contact.store(reply.is_ok(), Ordering::Relaxed);
                 reply?
             }
-            Call::Ask(ask) if !self.doubt.permits(ask.last()) => {
-                self.doubt.note_candidate(sender);
-                Reply::refused(self.reporter.vote(), self.doubt.storage.extent().last)
+            Call::RequestVote(vote_request) if !self.recovery.may_vote_for(vote_request.last()) => {
+                self.recovery.record_candidate(sender);
+                Reply::refused(self.reporter.vote(), self.recovery.storage.extent().last)
             }
-            Call::Where(_) => {
-                if self.reporter.leads().is_some() {
+            Call::QueryLogEnd(_) => {
+                if self.reporter.leader_term().is_some() {
                     // The caller may have missed the last entry or its commit.
-                    self.act(Act::Beat);
+                    self.act(ElectionAction::Beat);
                 }
-                let last = self.doubt.storage.extent().last;
-                let mut here = Here::new(self.reporter.leads().is_some(), last);
-                here.servers.extend(self.status().members.all());
-                Reply::Here(here)
+                let last = self.recovery.storage.extent().last;
+                let mut log_end = LogEnd::new(self.reporter.leader_term().is_some(), last);
+                log_end.servers.extend(self.status().members.all());
+                Reply::LogEnd(log_end)
             }
-            Call::Ask(ask) if ask.pre => self.voter.pre_vote(&ask.into_raft()?),
-            Call::Ask(ask) => self.voter.vote(ask.into_raft()?).await?,
-            Call::Hand(hand) => {
-                let request = hand.into_raft::<Rt>()?;
+            Call::RequestVote(vote_request) if vote_request.pre => {
+                self.voter.pre_vote(&vote_request.into_raft()?)
+            }
+            Call::RequestVote(vote_request) => self.voter.vote(vote_request.into_raft()?).await?,
+            Call::TransferLeader(transfer) => {
+                let request = transfer.into_raft::<Rt>()?;
                 // A new replica may be asked to lead as soon as it has the leader's whole log. That also completes its
                 // recovery.
                 if *request.to_node_id() == self.me
                     && self.last().is_some()
-                    && request.last_log_id().copied().map(Position::of) == self.last()
+                    && request.last_log_id().copied().map(Position::from_raft) == self.last()
                 {
-                    self.trust();
+                    self.finish_recovery();
                 }
-                Reply::Handed(
-                    !self.doubts()
+                Reply::TransferAccepted(
+                    !self.is_recovering()
                         && self
                             .raft
                             .handle_transfer_leader(request)
                             .await
-                            .map_err(|e| ended(&e))?
+                            .map_err(|e| to_io_error(&e))?
                             .is_ok(),
                 )
             }
-            Call::Lacks(lacks) => {
-                let (vote, at) = lacks.read()?;
-                self.is_told_to_lack(vote, at)
+            Call::SnapshotRequired(notice) => {
+                let (vote, at) = notice.read()?;
+                self.on_snapshot_required(vote, at)
             }
         };
         Ok(Response { reply: Some(reply) }.encode_to_vec().into())
@@ -495,34 +517,38 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Handles the leader's notice that it has purged the entries which this member needs, and has a checkpoint at
     /// `at`.
-    fn is_told_to_lack(&self, vote: Vote, at: LogIndex) -> Reply {
+    fn on_snapshot_required(&self, vote: Vote, at: LogIndex) -> Reply {
         if let Some(own) = self.reporter.vote().filter(|own| own.term > vote.term) {
             return Reply::higher(own);
         }
-        let has = self.reporter.mark().at.is_some_and(|own| own.index >= at);
+        let is_applied = self
+            .reporter
+            .applied_state()
+            .at
+            .is_some_and(|own| own.index >= at);
         let leader = vote.server;
-        *self.lacks.lock() = (!has).then_some(Lack { leader, at });
-        Reply::Has(has)
+        *self.needs_snapshot.lock() = (!is_applied).then_some(NeedsSnapshot { leader, at });
+        Reply::HasSnapshot(is_applied)
     }
 
     /// Ends recovery, so that the member votes again. For an owner that knows that nothing was lost, for example
     /// because the group did not exist yet.
-    pub fn trust(&self) {
-        self.doubt.trust();
+    pub fn finish_recovery(&self) {
+        self.recovery.finish();
     }
 
     /// Lets a recovering member vote for candidates whose log reaches `longest`, the end of the longest log of any
     /// replica. `None` revokes the permission.
     #[doc(hidden)]
     pub fn permit_votes(&self, longest: Option<Position>) {
-        self.doubt.set_longest(longest);
+        self.recovery.set_longest(longest);
     }
 
     /// The last entry of the log.
     #[doc(hidden)]
     #[must_use]
     pub fn last(&self) -> Option<Position> {
-        self.doubt.storage.extent().last
+        self.recovery.storage.extent().last
     }
 
     /// The first commit index that this member received from a leader.
@@ -534,14 +560,14 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Returns [`Status::lacks`] without building a whole status, which is cheaper when polling many groups.
     #[must_use]
-    pub fn lacks(&self) -> Option<Lack> {
-        *self.lacks.lock()
+    pub fn needs_snapshot(&self) -> Option<NeedsSnapshot> {
+        *self.needs_snapshot.lock()
     }
 
     /// Returns [`Status::doubts`] without building a whole status.
     #[must_use]
-    pub fn doubts(&self) -> bool {
-        self.doubt.is_open()
+    pub fn is_recovering(&self) -> bool {
+        self.recovery.is_recovering()
     }
 
     /// Whether [`Status::failure`] is set.
@@ -555,15 +581,15 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     pub fn status(&self) -> Status {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let index = |id: types::RaftLogId| Position::of(id).index;
+        let index = |id: types::RaftLogId| Position::from_raft(id).index;
         let matched = metrics.replication.iter().flatten();
         let (members, serves) = (
-            Members::of(metrics.membership_config.membership()),
-            self.reporter.leads().is_some(),
+            Members::from_raft(metrics.membership_config.membership()),
+            self.reporter.leader_term().is_some(),
         );
         // openraft lets a learner lead on, but its driver has stepped down.
         let may_lead = (serves || members.is_voter(self.me))
-            && self.handed.load(Ordering::Relaxed) != metrics.current_term;
+            && self.failed_transfer_term.load(Ordering::Relaxed) != metrics.current_term;
         Status {
             leader: metrics.current_leader,
             leads: metrics.state.is_leader() && may_lead,
@@ -575,8 +601,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             members,
             matched: matched.map(|(id, at)| (*id, at.map(index))).collect(),
             failure: metrics.running_state.as_ref().err().map(ToString::to_string),
-            lacks: *self.lacks.lock(),
-            doubts: self.doubt.is_open(),
+            lacks: *self.needs_snapshot.lock(),
+            doubts: self.recovery.is_recovering(),
         }
     }
 

@@ -20,13 +20,13 @@ use openraft::raft::{
 use openraft::{AsyncRuntime, OptionalSend};
 use prost::Message;
 
-use super::appends::Appends;
+use super::appends::AppendPipeline;
 use super::body::{Position, ServerId};
+use super::lazy_replication::{LazyReplication, PendingAppend};
 use super::reporter::Reporter;
-use super::thrift::{Thrift, Turn};
 use super::types::{MemberTypes, RaftLogId, RaftSnapshot, RaftVote};
 use super::voter::SharedVoting;
-use super::wire::{Append, Ask, Call, Hand, Lacks, Reply, Request, Response};
+use super::wire::{Append, Call, Reply, Request, RequestVote, Response, SnapshotRequired, TransferLeader};
 
 /// Carries requests of one group to its other members.
 pub trait Transport: Clone + Send + Sync + 'static {
@@ -34,7 +34,12 @@ pub trait Transport: Clone + Send + Sync + 'static {
     ///
     /// The call must fail after a timeout, since openraft waits for it. Requests on one channel should arrive in the
     /// order in which their futures are first polled. Otherwise entries have to be sent again.
-    fn call(&self, to: ServerId, request: Bytes, way: Way) -> impl Future<Output = io::Result<Bytes>> + Send;
+    fn call(
+        &self,
+        to: ServerId,
+        request: Bytes,
+        channel: Channel,
+    ) -> impl Future<Output = io::Result<Bytes>> + Send;
 
     /// Whether the member's owner finds the longest log after a data loss, and reports it through
     /// [`Member::permit_votes`](super::Member::permit_votes). Otherwise the member asks the servers that it knows.
@@ -46,7 +51,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
 /// The channel on which a request travels to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Way {
+pub enum Channel {
     /// The control channel, for small requests only: votes, heartbeats and entries with a few messages. They never
     /// queue behind bulk data.
     Quick,
@@ -55,13 +60,13 @@ pub enum Way {
 }
 
 /// Maximum size of a request on the control channel.
-const QUICK_BYTES_MAX: usize = 4096;
+const CONTROL_BYTES_MAX: usize = 4096;
 
-impl Way {
+impl Channel {
     /// Returns the channel for a request of size `bytes`.
     #[must_use]
     pub const fn of(bytes: usize) -> Self {
-        if bytes <= QUICK_BYTES_MAX {
+        if bytes <= CONTROL_BYTES_MAX {
             Self::Quick
         } else {
             Self::Bulk
@@ -77,10 +82,10 @@ type AppendStream<'s, Rt> =
 pub(super) struct Network<T> {
     pub(super) transport: T,
     /// The last index that all members have, which is sent to followers.
-    pub(super) everywhere: Arc<AtomicU64>,
+    pub(super) min_matched: Arc<AtomicU64>,
     /// Index of the last purged log entry; 0 until this member first purges.
     pub(super) purged: Arc<AtomicU64>,
-    pub(super) thrift: Arc<Thrift>,
+    pub(super) lazy_replication: Arc<LazyReplication>,
     /// Provides the commit index, which is sent to followers too.
     pub(super) reporter: Arc<Reporter>,
     pub(super) voting: Arc<SharedVoting>,
@@ -93,9 +98,9 @@ pub(super) struct Network<T> {
 pub(super) struct Connection<T> {
     to: ServerId,
     transport: T,
-    everywhere: Arc<AtomicU64>,
+    min_matched: Arc<AtomicU64>,
     purged: Arc<AtomicU64>,
-    thrift: Arc<Thrift>,
+    lazy_replication: Arc<LazyReplication>,
     reporter: Arc<Reporter>,
     voting: Arc<SharedVoting>,
     conflicts: Arc<AtomicU64>,
@@ -108,9 +113,9 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
         Connection {
             to,
             transport: self.transport.clone(),
-            everywhere: Arc::clone(&self.everywhere),
+            min_matched: Arc::clone(&self.min_matched),
             purged: Arc::clone(&self.purged),
-            thrift: Arc::clone(&self.thrift),
+            lazy_replication: Arc::clone(&self.lazy_replication),
             reporter: Arc::clone(&self.reporter),
             voting: Arc::clone(&self.voting),
             conflicts: Arc::clone(self.conflicts.entry(to).or_default()),
@@ -118,29 +123,29 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
     }
 }
 
-pub(super) fn away<Rt: AsyncRuntime>(error: &io::Error) -> RPCError<MemberTypes<Rt>> {
+pub(super) fn to_unreachable<Rt: AsyncRuntime>(error: &io::Error) -> RPCError<MemberTypes<Rt>> {
     RPCError::Unreachable(Unreachable::from_string(error.to_string()))
 }
 
 impl<T: Transport> Connection<T> {
-    async fn ask(&self, call: Call) -> io::Result<Reply> {
+    async fn call(&self, call: Call) -> io::Result<Reply> {
         let request: Bytes = Request { call: Some(call) }.encode_to_vec().into();
-        let way = Way::of(request.len());
-        self.send(request, way).await
+        let channel = Channel::of(request.len());
+        self.send(request, channel).await
     }
 
-    async fn send(&self, request: Bytes, way: Way) -> io::Result<Reply> {
-        let answer = self.transport.call(self.to, request, way).await?;
-        let response = Response::decode(answer).map_err(io::Error::other)?;
+    async fn send(&self, request: Bytes, channel: Channel) -> io::Result<Reply> {
+        let encoded = self.transport.call(self.to, request, channel).await?;
+        let response = Response::decode(encoded).map_err(io::Error::other)?;
         response
             .reply
             .ok_or_else(|| io::Error::other("an empty response"))
     }
 
     /// Whether the entries up to `last` may be delayed for this follower. See [`LazyReplication::may_delay`].
-    pub(super) fn may_wait(&self, last: RaftLogId, is_prompt: bool) -> bool {
+    pub(super) fn may_delay(&self, last: RaftLogId, is_prompt: bool) -> bool {
         self.reporter.with_members(|leader, members| {
-            self.thrift.may_wait(&Turn {
+            self.lazy_replication.may_delay(&PendingAppend {
                 members,
                 leader,
                 to: self.to,
@@ -152,18 +157,18 @@ impl<T: Transport> Connection<T> {
 
     /// Whether the entry after `prev` is purged, so that replication cannot continue from there.
     pub(super) fn is_purged(&self, prev: Option<RaftLogId>) -> bool {
-        prev.map_or(0, |prev| Position::of(prev).index.0) < self.purged.load(Ordering::Acquire)
+        prev.map_or(0, |prev| Position::from_raft(prev).index.0) < self.purged.load(Ordering::Acquire)
     }
 
     /// Records how long the follower took to store entries.
     pub(super) fn record_answer_time(&self, time: Duration) {
-        self.voting.lock().record_answer_time(time);
+        self.voting.lock().record_response_time(time);
     }
 
     /// Encodes an append request for the wire.
     pub(super) fn encode<Rt: AsyncRuntime>(&self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Bytes {
         let committed = self.reporter.last_committed().map_or(0, |at| at.0);
-        let append = Append::of(request, self.everywhere.load(Ordering::Relaxed), committed);
+        let append = Append::from_raft(request, self.min_matched.load(Ordering::Relaxed), committed);
         let call = Some(Call::Append(append));
         Request { call }.encode_to_vec().into()
     }
@@ -174,25 +179,27 @@ impl<T: Transport> Connection<T> {
     pub(super) fn append<Rt: AsyncRuntime>(
         &self,
         request: Bytes,
-        way: Way,
+        channel: Channel,
     ) -> impl Future<Output = io::Result<AppendEntriesResponse<MemberTypes<Rt>>>> + Send + use<Rt, T> {
         let connection = self.clone();
         async move {
             let conflicts = &connection.conflicts;
             let conflicts_before = conflicts.load(Ordering::Relaxed);
-            let reply = connection.send(request, way).await?;
+            let reply = connection.send(request, channel).await?;
             match reply {
                 Reply::Conflict(_) => {
                     conflicts.fetch_add(1, Ordering::Relaxed);
                 }
-                Reply::Whole(_) | Reply::Matching(_)
+                Reply::Success(_) | Reply::Matching(_)
                     if conflicts.load(Ordering::Relaxed) != conflicts_before =>
                 {
-                    return Err(io::Error::other("the member has reported a conflict in the meantime"));
+                    return Err(io::Error::other(
+                        "the member has reported a conflict in the meantime",
+                    ));
                 }
                 _ => {}
             }
-            reply.into_appended()
+            reply.into_append_response()
         }
     }
 }
@@ -206,8 +213,10 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
         let request = self.encode(&request);
-        let way = Way::of(request.len());
-        self.append(request, way).await.map_err(|e| away(&e))
+        let channel = Channel::of(request.len());
+        self.append(request, channel)
+            .await
+            .map_err(|e| to_unreachable(&e))
     }
 
     fn stream_append<'s, S>(
@@ -218,12 +227,12 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
     where
         S: Stream<Item = AppendEntriesRequest<MemberTypes<Rt>>> + OptionalSend + Unpin + 'static,
     {
-        let appends = Some(Appends::new(self.clone(), requests));
-        let answers = stream::unfold(appends, async |appends| {
-            let (answer, appends) = appends?.answer().await?;
-            Some((answer.map_err(|e| away(&e)), appends))
+        let pipeline = Some(AppendPipeline::new(self.clone(), requests));
+        let responses = stream::unfold(pipeline, async |pipeline| {
+            let (encoded, pipeline) = pipeline?.next_response().await?;
+            Some((encoded.map_err(|e| to_unreachable(&e)), pipeline))
         });
-        std::future::ready(Ok(answers.boxed())).boxed()
+        std::future::ready(Ok(responses.boxed())).boxed()
     }
 
     async fn vote(
@@ -231,8 +240,12 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
         request: VoteRequest<MemberTypes<Rt>>,
         _option: RPCOption,
     ) -> Result<VoteResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
-        let reply = self.ask(Call::Ask(Ask::of(&request, false))).await;
-        reply.and_then(Reply::into_voted).map_err(|e| away(&e))
+        let reply = self
+            .call(Call::RequestVote(RequestVote::from_raft(&request, false)))
+            .await;
+        reply
+            .and_then(Reply::into_vote_response)
+            .map_err(|e| to_unreachable(&e))
     }
 
     async fn full_snapshot(
@@ -249,8 +262,10 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
         };
         // No data is sent here. The follower's driver fetches a snapshot and restarts its member from it. openraft
         // retries until then.
-        let reply = self.ask(Call::Lacks(Lacks::of(vote, at))).await;
-        match reply.and_then(Reply::into_has) {
+        let reply = self
+            .call(Call::SnapshotRequired(SnapshotRequired::from_raft(vote, at)))
+            .await;
+        match reply.and_then(Reply::into_snapshot_status) {
             Ok(Ok(true)) => Ok(SnapshotResponse::new(vote)),
             Ok(Ok(false)) => Err(fail(&"the member has not caught up")),
             Ok(Err(higher)) => Ok(SnapshotResponse::new(higher)),
@@ -263,10 +278,15 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
         request: TransferLeaderRequest<MemberTypes<Rt>>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
-        match self.ask(Call::Hand(Hand::of(&request))).await {
-            Ok(Reply::Handed(true)) => Ok(Ok(())),
-            Ok(_) => Err(away(&io::Error::other("the member refused the leadership transfer"))),
-            Err(error) => Err(away(&error)),
+        match self
+            .call(Call::TransferLeader(TransferLeader::from_raft(&request)))
+            .await
+        {
+            Ok(Reply::TransferAccepted(true)) => Ok(Ok(())),
+            Ok(_) => Err(to_unreachable(&io::Error::other(
+                "the member refused the leadership transfer",
+            ))),
+            Err(error) => Err(to_unreachable(&error)),
         }
     }
 }

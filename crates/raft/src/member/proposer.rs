@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 
 use super::body::Body;
 use super::machine::Machine;
-use super::reporter::{Flight, Refusal, Reporter};
+use super::reporter::{ProposalId, Refusal, Reporter};
 use super::settings::{ANSWER_TIMEOUT_MS, LEASE_MS};
-use super::types::{Answer, LeaderTerm, MemberTypes};
+use super::types::{LeaderTerm, MemberTypes, ResultCallback};
 
 /// How long the leader may serve reads after sending a request that a quorum acknowledged. Shorter than the followers'
 /// lease, because clocks drift and openraft may record too late a send time.
@@ -25,11 +25,11 @@ const READ_LEASE: Duration = Duration::from_millis(LEASE_MS * 2 / 3);
 /// The same for proposals. Shorter than openraft's limit, which could otherwise expire while the proposal is queued.
 const WRITE_LEASE: Duration = Duration::from_millis(ANSWER_TIMEOUT_MS * 2 / 3);
 /// Delay before an unanswered heartbeat is repeated.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Heartbeats sent for one renewal of the read lease.
-const READ_TRIES: usize = 6;
+const READ_ATTEMPTS: usize = 6;
 /// Heartbeats after which deferred proposals are submitted anyway, so that openraft refuses them.
-const WRITE_TRIES: usize = 40;
+const WRITE_ATTEMPTS: usize = 40;
 
 /// A proposed entry.
 pub(super) struct Proposal {
@@ -37,14 +37,14 @@ pub(super) struct Proposal {
     pub(super) term: u64,
     pub(super) body: Body,
     /// The driver's id for the proposal. Blank entries have none.
-    pub(super) flight: Option<Flight>,
+    pub(super) proposal_id: Option<ProposalId>,
 }
 
 pub(super) struct Proposer<Rt: AsyncRuntime> {
     raft: Raft<MemberTypes<Rt>, Machine>,
     reporter: Arc<Reporter>,
     /// Deferred proposals, in order, or `None` while proposals are submitted directly.
-    held: Mutex<Option<Vec<Proposal>>>,
+    deferred: Mutex<Option<Vec<Proposal>>>,
 }
 
 const fn refusal<Rt: AsyncRuntime>(error: &ClientWriteError<MemberTypes<Rt>>) -> Refusal {
@@ -59,9 +59,9 @@ const fn refusal<Rt: AsyncRuntime>(error: &ClientWriteError<MemberTypes<Rt>>) ->
 
 /// Whether a quorum has acknowledged a request that the leader sent `within` this time, or the group has a single
 /// voter.
-fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>, within: Duration) -> bool {
-    let answered = metrics.last_quorum_acked.as_ref();
-    answered.is_some_and(|at| at.elapsed() < within)
+fn has_quorum_ack<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>, within: Duration) -> bool {
+    let acked_at = metrics.last_quorum_acked.as_ref();
+    acked_at.is_some_and(|at| at.elapsed() < within)
         || metrics.membership_config.membership().voter_ids().count() == 1
 }
 
@@ -79,102 +79,109 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         Arc::new(Self {
             raft,
             reporter,
-            held: Mutex::new(None),
+            deferred: Mutex::new(None),
         })
     }
 
     /// Submits or defers `proposal`, without blocking.
     pub(super) fn propose(self: &Arc<Self>, proposal: Proposal) {
-        let mut held = self.held.lock();
-        if let Some(held) = held.as_mut() {
-            held.push(proposal);
+        let mut deferred = self.deferred.lock();
+        if let Some(deferred) = deferred.as_mut() {
+            deferred.push(proposal);
             return;
         }
-        if self.is_heard(WRITE_LEASE) {
+        if self.is_acknowledged(WRITE_LEASE) {
             self.write(proposal);
             return;
         }
-        *held = Some(vec![proposal]);
-        drop(held);
-        drop(Rt::spawn(Arc::clone(self).wake()));
+        *deferred = Some(vec![proposal]);
+        drop(deferred);
+        drop(Rt::spawn(Arc::clone(self).release_after_renewal()));
     }
 
     /// Defers new proposals until [`Self::release`]. Returns `false` if they are already being deferred.
-    pub(super) fn hold(&self) -> bool {
-        let mut held = self.held.lock();
-        let is_free = held.is_none();
-        held.get_or_insert_default();
+    pub(super) fn defer(&self) -> bool {
+        let mut deferred = self.deferred.lock();
+        let is_free = deferred.is_none();
+        deferred.get_or_insert_default();
         is_free
     }
 
     /// Submits the deferred proposals.
     pub(super) fn release(&self) {
-        let mut held = self.held.lock();
-        for proposal in held.take().into_iter().flatten() {
+        let mut deferred = self.deferred.lock();
+        for proposal in deferred.take().into_iter().flatten() {
             self.write(proposal);
         }
     }
 
     /// Whether [`has_quorum_ack`] holds, or this member is not the leader and needs no acknowledgement.
-    fn is_heard(&self, within: Duration) -> bool {
+    fn is_acknowledged(&self, within: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        !metrics.state.is_leader() || is_fresh(&metrics, within)
+        !metrics.state.is_leader() || has_quorum_ack(&metrics, within)
     }
 
     /// Whether this member leads in `term`, and held the lease `ago`. Always `false` while proposals are deferred,
     /// because a leadership transfer defers them and ends the lease early.
     pub(super) fn had_lease(&self, term: u64, ago: Duration) -> bool {
-        let is_held = self.held.lock().is_some();
+        let is_deferring = self.deferred.lock().is_some();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leads = metrics.state.is_leader() && metrics.current_term == term;
-        !is_held && leads && is_fresh(&metrics, READ_LEASE.saturating_add(ago))
+        !is_deferring && leads && has_quorum_ack(&metrics, READ_LEASE.saturating_add(ago))
     }
 
     /// Sends up to `attempts` heartbeats, until a quorum has acknowledged a request that was sent no earlier than
     /// `within` before this call.
-    async fn await_quorum(&self, within: Duration, tries: usize) {
+    async fn await_quorum(&self, within: Duration, attempts: usize) {
         let start = Rt::Instant::now();
-        let is_heard = || self.is_heard(within + start.elapsed());
+        let is_acknowledged = || self.is_acknowledged(within + start.elapsed());
         let mut metrics = self.raft.metrics();
-        for _ in 0..tries {
-            if is_heard() {
+        for _ in 0..attempts {
+            if is_acknowledged() {
                 break;
             }
             send(&self.raft, self.raft.trigger().heartbeat());
-            let heard = async { while !is_heard() && metrics.changed().await.is_ok() {} };
-            let _late = Rt::timeout(AGAIN, heard).await;
+            let acknowledged = async { while !is_acknowledged() && metrics.changed().await.is_ok() {} };
+            let _timed_out = Rt::timeout(RETRY_DELAY, acknowledged).await;
         }
     }
 
     pub(super) async fn renew_read_lease(&self) {
-        self.await_quorum(READ_LEASE, READ_TRIES).await;
+        self.await_quorum(READ_LEASE, READ_ATTEMPTS).await;
     }
 
     /// Obtains a recent acknowledgement from a quorum, without which openraft accepts no proposal.
-    pub(super) async fn rouse(&self) {
-        self.await_quorum(WRITE_LEASE, WRITE_TRIES).await;
+    pub(super) async fn renew_write_lease(&self) {
+        self.await_quorum(WRITE_LEASE, WRITE_ATTEMPTS).await;
     }
 
     /// Submits the deferred proposals once a quorum has responded, or the attempts are exhausted.
-    async fn wake(self: Arc<Self>) {
-        self.rouse().await;
+    async fn release_after_renewal(self: Arc<Self>) {
+        self.renew_write_lease().await;
         self.release();
     }
 
     fn write(&self, proposal: Proposal) {
-        let Proposal { term, body, flight } = proposal;
+        let Proposal {
+            term,
+            body,
+            proposal_id,
+        } = proposal;
         let reporter = Arc::clone(&self.reporter);
-        let told = move |result: Option<ClientWriteResult<MemberTypes<Rt>>>| {
-            let Some(flight) = flight else { return };
+        let on_result = move |result: Option<ClientWriteResult<MemberTypes<Rt>>>| {
+            let Some(proposal_id) = proposal_id else { return };
             match result {
-                Some(Ok(_)) => reporter.landed(flight),
-                Some(Err(error)) => reporter.refused(flight, refusal(&error)),
-                None => reporter.refused(flight, Refusal::Unknown),
+                Some(Ok(_)) => reporter.proposal_committed(proposal_id),
+                Some(Err(error)) => reporter.refused(proposal_id, refusal(&error)),
+                None => reporter.refused(proposal_id, Refusal::Unknown),
             }
         };
         let write = self.raft.write(body).with_leader(LeaderTerm { term });
-        send(&self.raft, write.responder(Answer::new(told)).into_future());
+        send(
+            &self.raft,
+            write.responder(ResultCallback::new(on_result)).into_future(),
+        );
     }
 }

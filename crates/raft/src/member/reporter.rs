@@ -8,15 +8,15 @@ use std::task::{Poll, Waker};
 use natterjack_store::{EntryBody, LogIndex, seeded};
 use parking_lot::Mutex;
 
+use super::applied_state::AppliedState;
 use super::body::{Body, Members, Position, ServerId, Vote};
-use super::mark::Mark;
 
 /// Backpressure: delivery pauses while the driver has this many bytes of entries left to apply.
 const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 
 /// The id that a driver assigns to a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Flight(pub u64);
+pub struct ProposalId(pub u64);
 
 /// Why a proposal is not reported as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub enum Refusal {
 
 /// The payload of a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum What {
+pub enum Payload {
     /// An entry that was proposed through this member.
-    Own(Flight, EntryBody),
+    Own(ProposalId, EntryBody),
     /// An entry that was proposed elsewhere, or before a restart.
     Body(EntryBody),
     /// A leader's first entry.
@@ -55,12 +55,12 @@ pub enum Event {
         /// The log index of the entry.
         at: LogIndex,
         /// The payload of the entry.
-        what: What,
+        what: Payload,
     },
     /// A proposal was refused, or its outcome is unknown.
     Refused {
         /// The id of the proposal.
-        flight: Flight,
+        flight: ProposalId,
         /// The reason.
         why: Refusal,
     },
@@ -83,13 +83,13 @@ struct Unapplied {
 struct State {
     vote: Option<Vote>,
     /// The term in which the driver has been told that it leads.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// The local proposal that the next committed entry belongs to.
-    landed: Option<Flight>,
+    committed_proposal: Option<ProposalId>,
     unapplied: VecDeque<Unapplied>,
     unapplied_bytes: usize,
-    mark: Mark,
-    waiting: Option<Waker>,
+    applied_state: AppliedState,
+    waker: Option<Waker>,
     stopped: bool,
 }
 
@@ -109,15 +109,15 @@ impl fmt::Debug for Reporter {
 }
 
 impl Reporter {
-    pub(super) fn new(me: ServerId, vote: Option<Vote>, mark: Mark, inbox: Inbox) -> Self {
+    pub(super) fn new(me: ServerId, vote: Option<Vote>, applied_state: AppliedState, inbox: Inbox) -> Self {
         let state = State {
             vote,
-            leads: None,
-            landed: None,
+            leader_term: None,
+            committed_proposal: None,
             unapplied: VecDeque::new(),
             unapplied_bytes: 0,
-            mark,
-            waiting: None,
+            applied_state,
+            waker: None,
             stopped: false,
         };
         Self {
@@ -134,11 +134,11 @@ impl Reporter {
         state.vote = Some(vote);
         let is_ours = |term| vote.term == term && vote.server == self.me;
         if let Some(term) = state
-            .leads
+            .leader_term
             .filter(|term| !is_ours(*term) && !seeded::has("deposed-unheard"))
         {
-            state.leads = None;
-            self.tell(&state, Event::Deposed { term });
+            state.leader_term = None;
+            self.emit(&state, Event::Deposed { term });
         }
     }
 
@@ -147,22 +147,28 @@ impl Reporter {
     }
 
     /// Records that the next committed entry belongs to the local proposal `proposal_id`.
-    pub(super) fn landed(&self, flight: Flight) {
-        self.state.lock().landed = Some(flight);
+    pub(super) fn proposal_committed(&self, proposal_id: ProposalId) {
+        self.state.lock().committed_proposal = Some(proposal_id);
     }
 
-    pub(super) fn refused(&self, flight: Flight, why: Refusal) {
-        self.tell(&self.state.lock(), Event::Refused { flight, why });
+    pub(super) fn refused(&self, proposal_id: ProposalId, why: Refusal) {
+        self.emit(
+            &self.state.lock(),
+            Event::Refused {
+                flight: proposal_id,
+                why,
+            },
+        );
     }
 
     /// Waits while too many entries are unapplied.
-    pub(super) async fn has_room(&self) {
+    pub(super) async fn wait_for_capacity(&self) {
         poll_fn(|context| {
             let mut state = self.state.lock();
             if state.stopped || state.unapplied_bytes < UNAPPLIED_BYTES_MAX {
                 return Poll::Ready(());
             }
-            state.waiting = Some(context.waker().clone());
+            state.waker = Some(context.waker().clone());
             Poll::Pending
         })
         .await;
@@ -171,9 +177,9 @@ impl Reporter {
     /// Reports the committed entry at `at`.
     pub(super) fn committed(&self, at: Position, body: Body) {
         let mut state = self.state.lock();
-        let flight = state.landed.take();
+        let proposal_id = state.committed_proposal.take();
         let (bytes, mut members, mut deposed) = (body.size(), None, None);
-        let what = match body {
+        let payload = match body {
             Body::Blank => {
                 let mine = Vote {
                     term: at.term,
@@ -184,27 +190,33 @@ impl Reporter {
                     || seeded::has("leads-by-term") && state.vote.is_some_and(|vote| vote.term == at.term);
                 let mine = state.vote == Some(mine) || is_term();
                 if mine {
-                    state.leads = Some(at.term);
+                    state.leader_term = Some(at.term);
                 }
-                What::Blank { term: at.term, mine }
+                Payload::Blank { term: at.term, mine }
             }
             Body::Members(new) => {
                 if !new.is_voter(self.me) {
-                    deposed = state.leads.take();
+                    deposed = state.leader_term.take();
                 }
                 members = Some(new.clone());
-                What::Members(new)
+                Payload::Members(new)
             }
-            Body::Entry(body) => match flight {
-                Some(flight) => What::Own(flight, body),
-                None => What::Body(body),
+            Body::Entry(body) => match proposal_id {
+                Some(proposal_id) => Payload::Own(proposal_id, body),
+                None => Payload::Body(body),
             },
         };
         state.unapplied.push_back(Unapplied { at, bytes, members });
         state.unapplied_bytes += bytes;
-        self.tell(&state, Event::Committed { at: at.index, what });
+        self.emit(
+            &state,
+            Event::Committed {
+                at: at.index,
+                what: payload,
+            },
+        );
         if let Some(term) = deposed {
-            self.tell(&state, Event::Deposed { term });
+            self.emit(&state, Event::Deposed { term });
         }
     }
 
@@ -216,53 +228,57 @@ impl Reporter {
                 break;
             };
             state.unapplied_bytes -= entry.bytes;
-            state.mark.at = Some(entry.at);
+            state.applied_state.at = Some(entry.at);
             if let Some(members) = entry.members {
-                state.mark.members = members;
-                state.mark.members_at = Some(entry.at);
+                state.applied_state.members = members;
+                state.applied_state.members_at = Some(entry.at);
             }
         }
-        if let Some(waker) = state.waiting.take() {
+        if let Some(waker) = state.waker.take() {
             waker.wake();
         }
     }
 
-    pub(super) fn mark(&self) -> Mark {
+    pub(super) fn applied_state(&self) -> AppliedState {
         let state = self.state.lock();
-        let mut mark = state.mark.clone();
+        let mut applied_state = state.applied_state.clone();
         if seeded::has("mark-ahead") {
-            mark.at = state.unapplied.back().map(|entry| entry.at).or(mark.at);
+            applied_state.at = state.unapplied.back().map(|entry| entry.at).or(applied_state.at);
         }
-        mark
+        applied_state
     }
 
     /// Calls `read` with this server's id and the applied membership.
-    pub(super) fn with_members<T>(&self, look: impl FnOnce(ServerId, &Members) -> T) -> T {
-        look(self.me, &self.state.lock().mark.members)
+    pub(super) fn with_members<T>(&self, read: impl FnOnce(ServerId, &Members) -> T) -> T {
+        read(self.me, &self.state.lock().applied_state.members)
     }
 
     /// Last entry that was reported as committed, or applied before the member started.
     pub(super) fn last_committed(&self) -> Option<LogIndex> {
         let state = self.state.lock();
         let last = state.unapplied.back().map(|entry| entry.at);
-        last.or(state.mark.at).map(|at| at.index)
+        last.or(state.applied_state.at).map(|at| at.index)
     }
 
     /// Last entry that the driver has applied, or 0.
     pub(super) fn last_applied(&self) -> LogIndex {
-        self.state.lock().mark.at.map_or(LogIndex(0), |at| at.index)
+        self.state
+            .lock()
+            .applied_state
+            .at
+            .map_or(LogIndex(0), |at| at.index)
     }
 
-    pub(super) fn leads(&self) -> Option<u64> {
-        self.state.lock().leads
+    pub(super) fn leader_term(&self) -> Option<u64> {
+        self.state.lock().leader_term
     }
 
     /// Makes the driver step down regardless of openraft's state, since the member may have been replaced without
     /// knowing it.
     pub(super) fn step_down(&self) {
         let mut state = self.state.lock();
-        if let Some(term) = state.leads.take() {
-            self.tell(&state, Event::Deposed { term });
+        if let Some(term) = state.leader_term.take() {
+            self.emit(&state, Event::Deposed { term });
         }
     }
 
@@ -274,13 +290,13 @@ impl Reporter {
     pub(super) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
-        if let Some(waker) = state.waiting.take() {
+        if let Some(waker) = state.waker.take() {
             waker.wake();
         }
     }
 
     /// Delivers an event. The caller holds the lock, which keeps events in order.
-    fn tell(&self, state: &State, event: Event) {
+    fn emit(&self, state: &State, event: Event) {
         if !state.stopped {
             (self.inbox)(event);
         }

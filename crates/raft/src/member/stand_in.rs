@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 
-use super::wire::{Call, Here, Reply, Request, Response};
+use super::wire::{Call, LogEnd, Reply, Request, Response};
 
 /// Responds to `request` on behalf of a lost member: grants every vote and acknowledges all entries.
 ///
@@ -14,15 +14,13 @@ use super::wire::{Call, Here, Reply, Request, Response};
 /// When the request is malformed.
 pub fn agree(request: Bytes) -> io::Result<Bytes> {
     let request = Request::decode(request).map_err(io::Error::other)?;
-    let call = request
-        .call
-        .ok_or_else(|| io::Error::other("an empty request"))?;
+    let call = request.call.ok_or_else(|| io::Error::other("an empty request"))?;
     let reply = match call {
-        Call::Append(_) => Reply::Whole(true),
-        Call::Ask(ask) => Reply::granted(ask),
-        Call::Hand(_) => Reply::Handed(false),
-        Call::Lacks(_) => Reply::Has(true),
-        Call::Where(_) => Reply::Here(Here::new(false, None)),
+        Call::Append(_) => Reply::Success(true),
+        Call::RequestVote(vote_request) => Reply::granted(vote_request),
+        Call::TransferLeader(_) => Reply::TransferAccepted(false),
+        Call::SnapshotRequired(_) => Reply::HasSnapshot(true),
+        Call::QueryLogEnd(_) => Reply::LogEnd(LogEnd::new(false, None)),
     };
     Ok(Response { reply: Some(reply) }.encode_to_vec().into())
 }
@@ -31,11 +29,11 @@ pub fn agree(request: Bytes) -> io::Result<Bytes> {
 /// recovery stops waiting for it. Returns `None` for other requests.
 #[must_use]
 pub fn report_lost(request: Bytes) -> Option<Bytes> {
-    let Call::Where(_) = Call::from_request(request).ok()? else {
+    let Call::QueryLogEnd(_) = Call::from_request(request).ok()? else {
         return None;
     };
-    let mut here = Here::default();
-    here.is_lost = true;
-    let reply = Some(Reply::Here(here));
+    let mut log_end = LogEnd::default();
+    log_end.is_lost = true;
+    let reply = Some(Reply::LogEnd(log_end));
     Some(Response { reply }.encode_to_vec().into())
 }

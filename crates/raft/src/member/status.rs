@@ -9,7 +9,7 @@ use super::{Members, ServerId};
 /// A member needs a snapshot, because the leader has purged the entries that it lacks. Its driver fetches the snapshot
 /// from a peer, and restarts the member from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lack {
+pub struct NeedsSnapshot {
     /// The leader, which can provide the snapshot.
     pub leader: ServerId,
     /// The snapshot must include this entry.
@@ -40,7 +40,7 @@ pub struct Status {
     /// The error that stopped the member, if its log failed. It must be restarted from stored data.
     pub failure: Option<String>,
     /// Set if the member needs a snapshot, because the leader has purged the entries that it lacks.
-    pub lacks: Option<Lack>,
+    pub lacks: Option<NeedsSnapshot>,
     /// Whether the member is recovering: its disk may have lost data that peers rely on, so it does not vote until it
     /// has caught up.
     pub doubts: bool,

@@ -93,7 +93,7 @@ pub trait LogStorage: Send + Sync + Debug + 'static {
 async fn durably(write: impl FnOnce(Done)) -> io::Result<()> {
     let (sender, receiver) = oneshot::channel();
     write(Box::new(move |result| {
-        let _gone = sender.send(result);
+        let _receiver_dropped = sender.send(result);
     }));
     receiver.await.map_err(io::Error::other)?
 }
@@ -143,17 +143,17 @@ impl<Rt: AsyncRuntime> RaftLogReader<MemberTypes<Rt>> for RaftLog {
         // A member that lost its vote must not campaign in a term that its log has already reached. New groups may
         // start in term 1.
         let is_ahead = |last: &Position| last.term > vote.map_or(0, |vote| vote.term).max(1);
-        let for_nobody = last.filter(is_ahead).map(|last| Vote {
+        let placeholder = last.filter(is_ahead).map(|last| Vote {
             term: last.term,
             server: 0,
             committed: false,
         });
-        Ok(for_nobody.or(vote).map(Vote::to_raft))
+        Ok(placeholder.or(vote).map(Vote::to_raft))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let mut entries = self.entries(LogIndex(start + 1)..LogIndex(end + 1), READ_BYTES)?;
-        // A purge can race with replication. Return nothing instead of a gap; `Appends` fails the resulting empty request.
+        // A purge can race with replication. Return nothing instead of a gap; `AppendPipeline` fails the resulting empty request.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
         }
@@ -177,7 +177,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
-        let vote = Vote::of(*vote);
+        let vote = Vote::from_raft(*vote);
         self.voting.lock().begin_sync(self.voting.now());
         self.reporter.voted(vote);
         let synced = durably(|done| self.storage.vote(vote, done)).await;
@@ -193,7 +193,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
         I::IntoIter: OptionalSend,
     {
         let record = |entry: RaftEntry| Record {
-            at: Position::of(entry.log_id),
+            at: Position::from_raft(entry.log_id),
             body: entry.payload,
         };
         let entries = entries.into_iter().map(record).collect();
@@ -203,13 +203,13 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> Result<(), io::Error> {
-        let from = last.map_or(LogIndex(1), |id| Position::of(id).index.next());
+        let from = last.map_or(LogIndex(1), |id| Position::from_raft(id).index.next());
         self.storage.cut(from);
         Ok(())
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> Result<(), io::Error> {
-        let upto = Position::of(upto);
+        let upto = Position::from_raft(upto);
         self.purged.store(upto.index.0, Ordering::Release);
         self.storage.purge(upto);
         Ok(())

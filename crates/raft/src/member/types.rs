@@ -68,7 +68,7 @@ impl<Rt: AsyncRuntime> RaftTypeConfig for MemberTypes<Rt> {
     type Entry = RaftEntry;
     type AsyncRuntime = Rt;
     type Responder<T>
-        = Answer<T>
+        = ResultCallback<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -88,7 +88,7 @@ pub(super) type RaftSnapshot = openraft::Snapshot<LeaderTerm, ServerId, (), ()>;
 
 impl Position {
     /// openraft's first index is 0, the store's is 1.
-    pub(super) const fn of(id: RaftLogId) -> Self {
+    pub(super) const fn from_raft(id: RaftLogId) -> Self {
         Self {
             term: id.leader_id.term,
             index: LogIndex(id.index + 1),
@@ -104,7 +104,7 @@ impl Position {
 }
 
 impl Vote {
-    pub(super) const fn of(vote: RaftVote) -> Self {
+    pub(super) const fn from_raft(vote: RaftVote) -> Self {
         Self {
             term: vote.leader_id.term,
             server: vote.leader_id.voted_for,
@@ -124,32 +124,32 @@ impl Vote {
 }
 
 /// A callback for the outcome of a proposal. It receives `None` if openraft drops the proposal without a result.
-pub(crate) struct Answer<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
+pub(crate) struct ResultCallback<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
-impl<T> Answer<T> {
-    pub(super) fn new(told: impl FnOnce(Option<T>) + Send + 'static) -> Self {
-        Self(Some(Box::new(told)))
+impl<T> ResultCallback<T> {
+    pub(super) fn new(callback: impl FnOnce(Option<T>) + Send + 'static) -> Self {
+        Self(Some(Box::new(callback)))
     }
 }
 
-impl<T> fmt::Debug for Answer<T> {
+impl<T> fmt::Debug for ResultCallback<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ResultCallback")
     }
 }
 
-impl<T> Drop for Answer<T> {
+impl<T> Drop for ResultCallback<T> {
     fn drop(&mut self) {
-        if let Some(told) = self.0.take() {
-            told(None);
+        if let Some(callback) = self.0.take() {
+            callback(None);
         }
     }
 }
 
-impl<C: RaftTypeConfig, T: OptionalSend + 'static> Responder<C, T> for Answer<T> {
+impl<C: RaftTypeConfig, T: OptionalSend + 'static> Responder<C, T> for ResultCallback<T> {
     fn on_complete(mut self, result: T) {
-        if let Some(told) = self.0.take() {
-            told(Some(result));
+        if let Some(callback) = self.0.take() {
+            callback(Some(result));
         }
     }
 }

@@ -20,12 +20,12 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 
 use super::body::{Members, Position, ServerId, Vote};
-use super::doubt::Doubt;
 use super::proposer::send;
+use super::recovery::Recovery;
 use super::settings::LEASE;
 use super::types::MemberTypes;
 use super::voting::Voting;
-use super::wire::{Ask, Call, Reply, Request, Response};
+use super::wire::{Call, Reply, Request, RequestVote, Response};
 
 /// Time after which a heartbeat is answered without openraft, whose response waits for all earlier appends to be
 /// synced.
@@ -65,126 +65,126 @@ impl SharedVoting {
 /// A member's role as voter and candidate.
 pub(super) struct Voter<Rt: AsyncRuntime> {
     /// Provides the member's handles to openraft, the log and the transport.
-    pub(super) member: Arc<Doubt<Rt>>,
+    pub(super) recovery: Arc<Recovery<Rt>>,
     pub(super) voting: Arc<SharedVoting>,
 }
 
 impl<Rt: AsyncRuntime> Voter<Rt> {
     fn term(&self) -> u64 {
-        self.member.reporter.vote().map_or(0, |vote| vote.term)
+        self.recovery.reporter.vote().map_or(0, |vote| vote.term)
     }
 
     fn last(&self) -> Option<Position> {
-        self.member.storage.extent().last
+        self.recovery.storage.extent().last
     }
 
     fn refusal(&self) -> Reply {
-        Reply::refused(self.member.reporter.vote(), self.last())
+        Reply::refused(self.recovery.reporter.vote(), self.last())
     }
 
     /// Whether this member is the leader, and a quorum has acknowledged it within the lease.
     fn leads_with_lease(&self) -> bool {
-        let metrics = self.member.raft.metrics();
+        let metrics = self.recovery.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let answered = metrics.last_quorum_acked.as_ref();
-        metrics.state.is_leader() && answered.is_some_and(|at| at.elapsed() < LEASE)
+        let acked_at = metrics.last_quorum_acked.as_ref();
+        metrics.state.is_leader() && acked_at.is_some_and(|at| at.elapsed() < LEASE)
     }
 
     /// Handles an append request or a heartbeat.
     pub(super) async fn append(&self, request: AppendEntriesRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
-        let (leader, is_heartbeat) = (Vote::of(request.vote), request.entries.is_empty());
+        let (leader, is_heartbeat) = (Vote::from_raft(request.vote), request.entries.is_empty());
         let last = request.entries.last().map(|entry| entry.log_id);
         let last = last.or(request.prev_log_id);
-        let last = last.map_or(LogIndex(0), |id| Position::of(id).index);
+        let last = last.map_or(LogIndex(0), |id| Position::from_raft(id).index);
         let is_current = leader.term >= self.term();
-        let epoch = {
+        let generation = {
             let mut voting = self.voting.lock();
             if is_current {
                 voting.renew_lease(self.voting.now());
             }
-            voting.epoch()
+            voting.generation()
         };
-        let mut answer = pin!(self.member.raft.append_entries(request));
-        let answer = if !is_heartbeat {
-            answer.await
-        } else if let Ok(answer) = Rt::timeout(HEARTBEAT_SYNC_WAIT, &mut answer).await {
-            answer
+        let mut response = pin!(self.recovery.raft.append_entries(request));
+        let response = if !is_heartbeat {
+            response.await
+        } else if let Ok(response) = Rt::timeout(HEARTBEAT_SYNC_WAIT, &mut response).await {
+            response
         } else if self.voting.lock().has_acknowledged(leader, last) {
             Ok(AppendEntriesResponse::Success)
         } else {
-            answer.await
+            response.await
         };
-        let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
-        if matches!(answer, AppendEntriesResponse::Success) {
-            self.voting.lock().acknowledge(epoch, leader, last);
+        let response = response.map_err(|error| io::Error::other(error.to_string()))?;
+        if matches!(response, AppendEntriesResponse::Success) {
+            self.voting.lock().acknowledge(generation, leader, last);
         }
-        Ok(Reply::appended(answer))
+        Ok(Reply::appended(response))
     }
 
     /// Handles a pre-vote request, without waiting for openraft or the disk.
     pub(super) fn pre_vote(&self, request: &VoteRequest<MemberTypes<Rt>>) -> Reply {
-        let (candidate, term) = (Vote::of(request.vote), self.term());
-        let (theirs, own) = (request.last_log_id.map(Position::of), self.last());
+        let (candidate, term) = (Vote::from_raft(request.vote), self.term());
+        let (theirs, own) = (request.last_log_id.map(Position::from_raft), self.last());
         let is_eligible = candidate.term > term && theirs >= own && !self.leads_with_lease();
         if !is_eligible || !self.voting.lock().wants_election(self.voting.now()) {
             return self.refusal();
         }
-        if (theirs, candidate.server) > (own, self.member.me) {
+        if (theirs, candidate.server) > (own, self.recovery.me) {
             self.voting.lock().yield_once();
         }
-        let vote = self.member.reporter.vote().map_or(request.vote, Vote::to_raft);
+        let vote = self.recovery.reporter.vote().map_or(request.vote, Vote::to_raft);
         let granted = VoteResponse::<MemberTypes<Rt>>::new(vote, own.map(Position::to_raft), true);
         Reply::voted(&granted)
     }
 
     /// Handles a vote request.
     pub(super) async fn vote(&self, mut request: VoteRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
-        let (term, own_term) = (Vote::of(request.vote).term, self.term());
+        let (term, own_term) = (Vote::from_raft(request.vote).term, self.term());
         // Mark the request as a transfer, so that openraft ignores its own long lease. The short lease is checked here.
         let is_transfer = std::mem::replace(&mut request.leadership_transfer, true);
         if !is_transfer && self.leads_with_lease() {
             return Ok(self.refusal());
         }
-        let mut answer = pin!(tokio::task::unconstrained(self.member.raft.vote(request)));
+        let mut response = pin!(tokio::task::unconstrained(self.recovery.raft.vote(request)));
         let queued = {
             let mut voting = self.voting.lock();
             let may_vote = voting.may_vote(self.voting.now(), own_term, term, is_transfer);
             may_vote.then(|| {
                 voting.begin_vote();
-                (&mut answer).now_or_never()
+                (&mut response).now_or_never()
             })
         };
-        let answer = match queued {
+        let response = match queued {
             None => return Ok(self.refusal()),
-            Some(Some(answer)) => answer,
-            Some(None) => answer.await,
+            Some(Some(response)) => response,
+            Some(None) => response.await,
         };
-        let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Reply::voted(&answer))
+        let response = response.map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Reply::voted(&response))
     }
 
     /// Starts an election if one is needed. With `pre`, a quorum of `members` must grant a pre-vote first.
     pub(super) fn campaign(self: &Arc<Self>, members: Members, pre: bool) {
-        let epoch = self.voting.lock().epoch();
+        let generation = self.voting.lock().generation();
         if !pre {
-            self.elect(epoch);
+            self.elect(generation);
         } else if self.voting.lock().wants_election(self.voting.now()) {
-            drop(Rt::spawn(Arc::clone(self).run_pre_vote(members, epoch)));
+            drop(Rt::spawn(Arc::clone(self).run_pre_vote(members, generation)));
         }
     }
 
     /// Starts an election, unless `generation` is outdated or the election is no longer needed.
-    fn elect(&self, epoch: u64) {
+    fn elect(&self, generation: u64) {
         let mut voting = self.voting.lock();
-        if voting.epoch() == epoch && voting.wants_election(self.voting.now()) {
+        if voting.generation() == generation && voting.wants_election(self.voting.now()) {
             voting.begin_vote();
-            send(&self.member.raft, self.member.raft.trigger().elect(false));
+            send(&self.recovery.raft, self.recovery.raft.trigger().elect(false));
         }
     }
 
     /// Runs one pre-vote round. Rounds may overlap, so a response counts however late it arrives.
-    async fn run_pre_vote(self: Arc<Self>, members: Members, epoch: u64) {
-        let me = self.member.me;
+    async fn run_pre_vote(self: Arc<Self>, members: Members, generation: u64) {
+        let me = self.recovery.me;
         let vote = Vote {
             term: self.term().saturating_add(1),
             server: me,
@@ -193,17 +193,18 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         let request = VoteRequest::new(vote.to_raft(), self.last().map(Position::to_raft));
         let others = members.all().into_iter();
         let others = others.filter(|id| *id != me && members.is_voter(*id));
-        let mut answers: FuturesUnordered<_> = others.map(|id| self.ask_pre_vote(id, &request)).collect();
+        let mut responses: FuturesUnordered<_> =
+            others.map(|id| self.request_pre_vote(id, &request)).collect();
         let mut granted = BTreeSet::from([me]);
         while !members.has_quorum(|id| granted.contains(&id)) {
-            match answers.next().await {
+            match responses.next().await {
                 None => return,
                 Some(None) => {}
-                Some(Some((id, answer))) if answer.vote_granted => granted.extend([id]),
-                Some(Some((_, answer))) => self.adopt_term(Vote::of(answer.vote)).await,
+                Some(Some((id, response))) if response.vote_granted => granted.extend([id]),
+                Some(Some((_, response))) => self.adopt_term(Vote::from_raft(response.vote)).await,
             }
         }
-        if self.member.raft.metrics().borrow_watched().state.is_leader() {
+        if self.recovery.raft.metrics().borrow_watched().state.is_leader() {
             // After a failed transfer openraft is still the leader, and starts no election until it has voted for
             // another member.
             if let Some(server) = granted.into_iter().find(|id| *id != me) {
@@ -211,20 +212,20 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
             }
             return;
         }
-        self.elect(epoch);
+        self.elect(generation);
     }
 
-    async fn ask_pre_vote(
+    async fn request_pre_vote(
         &self,
         to: ServerId,
         request: &VoteRequest<MemberTypes<Rt>>,
     ) -> Option<(ServerId, VoteResponse<MemberTypes<Rt>>)> {
-        let call = Some(Call::Ask(Ask::of(request, true)));
+        let call = Some(Call::RequestVote(RequestVote::from_raft(request, true)));
         let sent = Rt::Instant::now();
-        let answer = (self.member.call)(to, Request { call }.encode_to_vec().into());
-        let reply = Response::decode(answer.await.ok()?).ok()?.reply?;
-        self.voting.lock().record_answer_time(sent.elapsed());
-        Some((to, reply.into_voted().ok()?))
+        let response = (self.recovery.call)(to, Request { call }.encode_to_vec().into());
+        let reply = Response::decode(response.await.ok()?).ok()?.reply?;
+        self.voting.lock().record_response_time(sent.elapsed());
+        Some((to, reply.into_vote_response().ok()?))
     }
 
     /// Adopts a peer's vote if it has a later term. Otherwise the member with the longest log might never be elected.

@@ -30,11 +30,11 @@ pub(super) struct Voting {
     /// When the sync of the pending vote started.
     syncing_since: Option<Duration>,
     /// Decaying maximum of the peers' response times.
-    answer_time: Duration,
+    response_time: Duration,
     /// The leader, and the last entry that was acknowledged to it as durable.
     acknowledged: Option<(Vote, LogIndex)>,
     /// Incremented with each vote. Pre-vote rounds and appends from an earlier generation are outdated.
-    epoch: u64,
+    generation: u64,
     /// Whether this member has yielded to another pre-candidate since its last vote or contact with a leader.
     has_yielded: bool,
 }
@@ -49,8 +49,8 @@ impl Voting {
         }
     }
 
-    pub(super) const fn epoch(&self) -> u64 {
-        self.epoch
+    pub(super) const fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Renews the lease. Must be called before responding to the leader's request.
@@ -77,7 +77,7 @@ impl Voting {
 
     /// Records that a vote request is passed to openraft, which may depose the leader.
     pub(super) const fn begin_vote(&mut self) {
-        self.epoch += 1;
+        self.generation += 1;
         self.acknowledged = None;
     }
 
@@ -85,7 +85,7 @@ impl Voting {
     /// then split the vote. Yields only once, because the other candidate may never reach a quorum.
     pub(super) const fn yield_once(&mut self) {
         if !std::mem::replace(&mut self.has_yielded, true) {
-            self.epoch += 1;
+            self.generation += 1;
         }
     }
 
@@ -103,18 +103,18 @@ impl Voting {
         self.election_until = if is_election { now + delay } else { now };
     }
 
-    pub(super) fn record_answer_time(&mut self, time: Duration) {
-        self.answer_time = time.max(self.answer_time * 7 / 8);
+    pub(super) fn record_response_time(&mut self, time: Duration) {
+        self.response_time = time.max(self.response_time * 7 / 8);
     }
 
     /// Time to add to a wait for peers: one response that is in flight, plus the next.
     pub(super) fn answer_delay(&self) -> Duration {
-        (self.answer_time * 2).min(DELAY_MAX)
+        (self.response_time * 2).min(DELAY_MAX)
     }
 
     /// Records that an append from `leader`, which arrived in `generation`, is durable up to `last`.
-    pub(super) fn acknowledge(&mut self, epoch: u64, leader: Vote, last: LogIndex) {
-        if epoch == self.epoch && !self.has_acknowledged(leader, last) {
+    pub(super) fn acknowledge(&mut self, generation: u64, leader: Vote, last: LogIndex) {
+        if generation == self.generation && !self.has_acknowledged(leader, last) {
             self.acknowledged = Some((leader, last));
         }
     }
@@ -150,13 +150,13 @@ mod tests {
     #[test]
     fn heartbeats_skip_the_disk_only_for_durable_entries_and_until_a_vote() {
         let mut voting = Voting::default();
-        let epoch = voting.epoch();
-        voting.acknowledge(epoch, LEADER, LogIndex(5));
+        let generation = voting.generation();
+        voting.acknowledge(generation, LEADER, LogIndex(5));
         assert!(voting.has_acknowledged(LEADER, LogIndex(5)));
         assert!(!voting.has_acknowledged(LEADER, LogIndex(6)));
         assert!(!voting.has_acknowledged(Vote { term: 4, ..LEADER }, LogIndex(5)));
         voting.begin_vote();
-        voting.acknowledge(epoch, LEADER, LogIndex(6));
+        voting.acknowledge(generation, LEADER, LogIndex(6));
         assert!(!voting.has_acknowledged(LEADER, LogIndex(5)));
     }
 }

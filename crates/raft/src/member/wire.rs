@@ -13,8 +13,8 @@ use openraft::raft::{
 };
 use prost::Message;
 
+use super::applied_state::AppliedState;
 use super::body::{Body, Members, Position, ServerId, Vote};
-use super::mark::Mark;
 use super::types::{MemberTypes, RaftEntry, RaftLogId, RaftVote};
 
 const BLANK: u32 = 0;
@@ -33,7 +33,7 @@ pub(super) struct Ballot {
     committed: bool,
     /// On disk only: whether the member is recovering.
     #[prost(bool, tag = "4")]
-    doubts: bool,
+    is_recovering: bool,
 }
 
 /// A [`Position`].
@@ -77,7 +77,7 @@ struct Membership {
 
 /// An [`AppliedState`].
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Kept {
+struct StoredAppliedState {
     #[prost(message, optional, tag = "1")]
     at: Option<LogId>,
     #[prost(message, optional, tag = "2")]
@@ -98,7 +98,7 @@ pub(super) struct Append {
     entries: Vec<Entry>,
     /// The last index that all members have. Followers may purge up to there.
     #[prost(uint64, tag = "8")]
-    pub(super) everywhere: u64,
+    pub(super) min_matched: u64,
     /// The commit index when the request was sent. `commit` may be older, because openraft builds a request first and
     /// then backs off if the follower was unreachable.
     #[prost(uint64, tag = "9")]
@@ -107,7 +107,7 @@ pub(super) struct Append {
 
 /// Requests a vote or a pre-vote.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct Ask {
+pub(super) struct RequestVote {
     #[prost(message, optional, tag = "3")]
     vote: Option<Ballot>,
     #[prost(message, optional, tag = "4")]
@@ -115,12 +115,12 @@ pub(super) struct Ask {
     #[prost(bool, tag = "5")]
     pub(super) pre: bool,
     #[prost(bool, tag = "6")]
-    handed: bool,
+    is_transfer: bool,
 }
 
 /// Asks a member to take over the leadership.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct Hand {
+pub(super) struct TransferLeader {
     #[prost(message, optional, tag = "1")]
     vote: Option<Ballot>,
     #[prost(uint64, tag = "2")]
@@ -131,7 +131,7 @@ pub(super) struct Hand {
 
 /// Tells a member that it needs a snapshot, because the leader has purged the entries that it lacks.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct Lacks {
+pub(super) struct SnapshotRequired {
     #[prost(message, optional, tag = "1")]
     vote: Option<Ballot>,
     /// The last entry in the leader's checkpoint.
@@ -144,33 +144,33 @@ pub(super) enum Call {
     #[prost(message, tag = "1")]
     Append(Append),
     #[prost(message, tag = "2")]
-    Ask(Ask),
+    RequestVote(RequestVote),
     #[prost(message, tag = "3")]
-    Hand(Hand),
+    TransferLeader(TransferLeader),
     #[prost(message, tag = "4")]
-    Lacks(Lacks),
+    SnapshotRequired(SnapshotRequired),
     /// Asks where the member's log ends.
     #[prost(bool, tag = "5")]
-    Where(bool),
+    QueryLogEnd(bool),
 }
 
 impl Call {
     /// Decodes a [`Request`].
     pub(super) fn from_request(request: Bytes) -> io::Result<Self> {
         let request = Request::decode(request).map_err(io::Error::other)?;
-        request
-            .call
-            .ok_or_else(|| io::Error::other("an empty request"))
+        request.call.ok_or_else(|| io::Error::other("an empty request"))
     }
 
     /// The server that the call names as its sender, and that server's term.
     pub(super) fn sender(&self) -> Option<(ServerId, u64)> {
         match self {
             Self::Append(Append { vote, .. })
-            | Self::Ask(Ask { vote, .. })
-            | Self::Hand(Hand { vote, .. })
-            | Self::Lacks(Lacks { vote, .. }) => vote.as_ref().map(|vote| (vote.server, vote.term)),
-            Self::Where(_) => None,
+            | Self::RequestVote(RequestVote { vote, .. })
+            | Self::TransferLeader(TransferLeader { vote, .. })
+            | Self::SnapshotRequired(SnapshotRequired { vote, .. }) => {
+                vote.as_ref().map(|vote| (vote.server, vote.term))
+            }
+            Self::QueryLogEnd(_) => None,
         }
     }
 }
@@ -183,7 +183,7 @@ pub(super) struct Request {
 
 /// The response to a [`RequestVote`].
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct Told {
+pub(super) struct VoteReply {
     #[prost(message, optional, tag = "1")]
     vote: Option<Ballot>,
     #[prost(bool, tag = "2")]
@@ -192,9 +192,9 @@ pub(super) struct Told {
     last: Option<LogId>,
 }
 
-/// The response to [`Call::Where`].
+/// The response to [`Call::QueryLogEnd`].
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct Here {
+pub(super) struct LogEnd {
     /// Whether the member is the leader.
     #[prost(bool, tag = "1")]
     pub(super) leads: bool,
@@ -212,7 +212,7 @@ pub(super) struct Here {
 pub(super) enum Reply {
     /// All entries of the request were appended.
     #[prost(bool, tag = "1")]
-    Whole(bool),
+    Success(bool),
     /// The entries were appended up to this one.
     #[prost(message, tag = "4")]
     Matching(LogId),
@@ -221,17 +221,17 @@ pub(super) enum Reply {
     Conflict(bool),
     /// The member has a higher vote than the sender.
     #[prost(message, tag = "6")]
-    Higher(Ballot),
+    HigherVote(Ballot),
     #[prost(message, tag = "8")]
-    Voted(Told),
+    Voted(VoteReply),
     /// Whether the member accepts a leadership transfer.
     #[prost(bool, tag = "9")]
-    Handed(bool),
+    TransferAccepted(bool),
     /// Whether the member has applied the log up to the leader's checkpoint.
     #[prost(bool, tag = "10")]
-    Has(bool),
+    HasSnapshot(bool),
     #[prost(message, tag = "11")]
-    Here(Here),
+    LogEnd(LogEnd),
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -240,8 +240,8 @@ pub(super) struct Response {
     pub(super) reply: Option<Reply>,
 }
 
-fn invalid(what: &'static str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn invalid(text: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 fn ballot(vote: RaftVote) -> Option<Ballot> {
@@ -249,12 +249,12 @@ fn ballot(vote: RaftVote) -> Option<Ballot> {
         term,
         server,
         committed,
-    } = Vote::of(vote);
+    } = Vote::from_raft(vote);
     Some(Ballot {
         term,
         server,
         committed,
-        doubts: false,
+        is_recovering: false,
     })
 }
 
@@ -269,7 +269,7 @@ fn vote(ballot: Option<Ballot>) -> io::Result<RaftVote> {
 }
 
 fn log_id(id: RaftLogId) -> LogId {
-    let Position { term, index } = Position::of(id);
+    let Position { term, index } = Position::from_raft(id);
     LogId { term, index: index.0 }
 }
 
@@ -355,35 +355,39 @@ fn members(membership: Membership) -> Members {
 }
 
 /// Encodes a vote and the recovering flag for storage.
-pub(super) fn encode_vote(vote: Option<Vote>, doubts: bool) -> Vec<u8> {
+pub(super) fn encode_vote(vote: Option<Vote>, is_recovering: bool) -> Vec<u8> {
     let ballot = vote.and_then(|vote| ballot(vote.to_raft())).unwrap_or_default();
-    Ballot { doubts, ..ballot }.encode_to_vec()
+    Ballot {
+        is_recovering,
+        ..ballot
+    }
+    .encode_to_vec()
 }
 
 pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<(Option<Vote>, bool)> {
     let ballot = Ballot::decode(bytes).map_err(io::Error::other)?;
-    let doubts = ballot.doubts;
-    let vote = Vote::of(vote(Some(ballot))?);
-    Ok((Some(vote).filter(|vote| vote.term > 0), doubts))
+    let is_recovering = ballot.is_recovering;
+    let vote = Vote::from_raft(vote(Some(ballot))?);
+    Ok((Some(vote).filter(|vote| vote.term > 0), is_recovering))
 }
 
-pub(super) fn encode_mark(mark: &Mark) -> Vec<u8> {
+pub(super) fn encode_applied_state(applied_state: &AppliedState) -> Vec<u8> {
     let id = |at: Position| log_id(at.to_raft());
-    let kept = Kept {
-        at: mark.at.map(id),
-        members: Some(membership(&mark.members)),
-        members_at: mark.members_at.map(id),
+    let stored = StoredAppliedState {
+        at: applied_state.at.map(id),
+        members: Some(membership(&applied_state.members)),
+        members_at: applied_state.members_at.map(id),
     };
-    kept.encode_to_vec()
+    stored.encode_to_vec()
 }
 
-pub(super) fn decode_mark(bytes: Bytes) -> io::Result<Mark> {
-    let kept = Kept::decode(bytes).map_err(io::Error::other)?;
-    let at = |id| Ok::<_, io::Error>(positions(id)?.map(Position::of));
-    Ok(Mark {
-        at: at(kept.at)?,
-        members: members(kept.members.unwrap_or_default()),
-        members_at: at(kept.members_at)?,
+pub(super) fn decode_applied_state(bytes: Bytes) -> io::Result<AppliedState> {
+    let stored = StoredAppliedState::decode(bytes).map_err(io::Error::other)?;
+    let at = |id| Ok::<_, io::Error>(positions(id)?.map(Position::from_raft));
+    Ok(AppliedState {
+        at: at(stored.at)?,
+        members: members(stored.members.unwrap_or_default()),
+        members_at: at(stored.members_at)?,
     })
 }
 
@@ -393,9 +397,9 @@ impl Append {
         self.entries.is_empty()
     }
 
-    pub(super) fn of<Rt: AsyncRuntime>(
+    pub(super) fn from_raft<Rt: AsyncRuntime>(
         request: &AppendEntriesRequest<MemberTypes<Rt>>,
-        everywhere: u64,
+        min_matched: u64,
         committed: u64,
     ) -> Self {
         let entry = |entry: &RaftEntry| {
@@ -411,7 +415,7 @@ impl Append {
             prev: request.prev_log_id.map(log_id),
             commit: request.leader_commit.map(log_id),
             entries: request.entries.iter().map(entry).collect(),
-            everywhere,
+            min_matched,
             committed,
         }
     }
@@ -440,7 +444,7 @@ impl Append {
     }
 }
 
-impl Here {
+impl LogEnd {
     pub(super) fn new(leads: bool, last: Option<Position>) -> Self {
         let last = last.map(|last| log_id(last.to_raft()));
         Self {
@@ -459,18 +463,18 @@ impl Here {
     }
 }
 
-impl Ask {
+impl RequestVote {
     /// The last entry in the candidate's log.
     pub(super) fn last(&self) -> Option<Position> {
-        positions(self.last.clone()).ok()?.map(Position::of)
+        positions(self.last.clone()).ok()?.map(Position::from_raft)
     }
 
-    pub(super) fn of<Rt: AsyncRuntime>(request: &VoteRequest<MemberTypes<Rt>>, pre: bool) -> Self {
+    pub(super) fn from_raft<Rt: AsyncRuntime>(request: &VoteRequest<MemberTypes<Rt>>, pre: bool) -> Self {
         Self {
             vote: ballot(request.vote),
             last: request.last_log_id.map(log_id),
             pre,
-            handed: request.leadership_transfer,
+            is_transfer: request.leadership_transfer,
         }
     }
 
@@ -478,13 +482,13 @@ impl Ask {
         Ok(VoteRequest {
             vote: vote(self.vote)?,
             last_log_id: positions(self.last)?,
-            leadership_transfer: self.handed,
+            leadership_transfer: self.is_transfer,
         })
     }
 }
 
-impl Hand {
-    pub(super) fn of<Rt: AsyncRuntime>(request: &TransferLeaderRequest<MemberTypes<Rt>>) -> Self {
+impl TransferLeader {
+    pub(super) fn from_raft<Rt: AsyncRuntime>(request: &TransferLeaderRequest<MemberTypes<Rt>>) -> Self {
         Self {
             vote: ballot(*request.from_leader()),
             to: *request.to_node_id(),
@@ -501,8 +505,8 @@ impl Hand {
     }
 }
 
-impl Lacks {
-    pub(super) fn of(vote: RaftVote, at: RaftLogId) -> Self {
+impl SnapshotRequired {
+    pub(super) fn from_raft(vote: RaftVote, at: RaftLogId) -> Self {
         Self {
             vote: ballot(vote),
             at: Some(log_id(at)),
@@ -512,56 +516,56 @@ impl Lacks {
     /// Returns the leader's vote and the index of its checkpoint.
     pub(super) fn read(self) -> io::Result<(Vote, LogIndex)> {
         let at = positions(self.at)?.ok_or_else(|| invalid("a snapshot notice without a log id"))?;
-        Ok((Vote::of(vote(self.vote)?), Position::of(at).index))
+        Ok((Vote::from_raft(vote(self.vote)?), Position::from_raft(at).index))
     }
 }
 
 impl Reply {
     /// Returns whether the member has reached the leader's checkpoint, or the member's higher vote.
-    pub(super) fn into_has(self) -> io::Result<Result<bool, RaftVote>> {
+    pub(super) fn into_snapshot_status(self) -> io::Result<Result<bool, RaftVote>> {
         match self {
-            Self::Has(has) => Ok(Ok(has)),
-            Self::Higher(higher) => Ok(Err(vote(Some(higher))?)),
+            Self::HasSnapshot(has) => Ok(Ok(has)),
+            Self::HigherVote(higher) => Ok(Err(vote(Some(higher))?)),
             _ => Err(invalid("the response does not match the request")),
         }
     }
 
     /// The response of a member that has a higher vote than the sender.
     pub(super) fn higher(vote: Vote) -> Self {
-        Self::Higher(ballot(vote.to_raft()).unwrap_or_default())
+        Self::HigherVote(ballot(vote.to_raft()).unwrap_or_default())
     }
 
     pub(super) fn appended<Rt: AsyncRuntime>(response: AppendEntriesResponse<MemberTypes<Rt>>) -> Self {
         match response {
-            AppendEntriesResponse::Success => Self::Whole(true),
+            AppendEntriesResponse::Success => Self::Success(true),
             AppendEntriesResponse::PartialSuccess(id) => Self::Matching(id.map(log_id).unwrap_or_default()),
             AppendEntriesResponse::Conflict => Self::Conflict(true),
-            AppendEntriesResponse::HigherVote(vote) => Self::Higher(ballot(vote).unwrap_or_default()),
+            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(ballot(vote).unwrap_or_default()),
         }
     }
 
-    pub(super) fn into_appended<Rt: AsyncRuntime>(
+    pub(super) fn into_append_response<Rt: AsyncRuntime>(
         self,
     ) -> io::Result<AppendEntriesResponse<MemberTypes<Rt>>> {
         match self {
-            Self::Whole(_) => Ok(AppendEntriesResponse::Success),
+            Self::Success(_) => Ok(AppendEntriesResponse::Success),
             Self::Matching(id) => {
                 let id = Some(id).filter(|id| id.index > 0);
                 Ok(AppendEntriesResponse::PartialSuccess(positions(id)?))
             }
             Self::Conflict(_) if seeded::has("conflict-unheard") => Ok(AppendEntriesResponse::Success),
             Self::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
-            Self::Higher(higher) => Ok(AppendEntriesResponse::HigherVote(vote(Some(higher))?)),
-            Self::Voted(_) | Self::Handed(_) | Self::Has(_) | Self::Here(_) => {
+            Self::HigherVote(higher) => Ok(AppendEntriesResponse::HigherVote(vote(Some(higher))?)),
+            Self::Voted(_) | Self::TransferAccepted(_) | Self::HasSnapshot(_) | Self::LogEnd(_) => {
                 Err(invalid("the response does not match the request"))
             }
         }
     }
 
     /// Grants the vote.
-    pub(super) fn granted(ask: Ask) -> Self {
-        Self::Voted(Told {
-            vote: ask.vote,
+    pub(super) fn granted(request: RequestVote) -> Self {
+        Self::Voted(VoteReply {
+            vote: request.vote,
             granted: true,
             last: None,
         })
@@ -569,7 +573,7 @@ impl Reply {
 
     /// Refuses the vote.
     pub(super) fn refused(own: Option<Vote>, last: Option<Position>) -> Self {
-        Self::Voted(Told {
+        Self::Voted(VoteReply {
             vote: Some(own.and_then(|own| ballot(own.to_raft())).unwrap_or_default()),
             granted: false,
             last: last.map(|last| log_id(last.to_raft())),
@@ -577,21 +581,21 @@ impl Reply {
     }
 
     pub(super) fn voted<Rt: AsyncRuntime>(response: &VoteResponse<MemberTypes<Rt>>) -> Self {
-        Self::Voted(Told {
+        Self::Voted(VoteReply {
             vote: ballot(response.vote),
             granted: response.vote_granted,
             last: response.last_log_id.map(log_id),
         })
     }
 
-    pub(super) fn into_voted<Rt: AsyncRuntime>(self) -> io::Result<VoteResponse<MemberTypes<Rt>>> {
-        let Self::Voted(told) = self else {
+    pub(super) fn into_vote_response<Rt: AsyncRuntime>(self) -> io::Result<VoteResponse<MemberTypes<Rt>>> {
+        let Self::Voted(reply) = self else {
             return Err(invalid("the response does not match the request"));
         };
         Ok(VoteResponse {
-            vote: vote(told.vote)?,
-            vote_granted: told.granted,
-            last_log_id: positions(told.last)?,
+            vote: vote(reply.vote)?,
+            vote_granted: reply.granted,
+            last_log_id: positions(reply.last)?,
         })
     }
 }

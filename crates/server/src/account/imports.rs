@@ -10,13 +10,13 @@ use natterjack_subject::is_subset;
 use parking_lot::Mutex;
 
 use super::{Account, Accounts};
-use crate::router::across::{Across, ImportedSub};
+use crate::router::imports::{ImportTarget, ImportedSub};
 use crate::router::sub::{Sub, SubRef, Target};
 
 /// Subject of JetStream's account info.
 const API_INFO: &[u8] = b"$JS.API.INFO";
 /// Subject prefixes that the server handles in every account, and that cannot be imported.
-const OF_SERVER: [&[u8]; 2] = [b"$SYS.", b"$JS.API."];
+const SERVER_API_PREFIXES: [&[u8]; 2] = [b"$SYS.", b"$JS.API."];
 
 /// An imported service.
 #[derive(Debug)]
@@ -52,50 +52,57 @@ pub(crate) struct Imports {
     /// Whether the account has ever imported a stream: a fast check for each new subscription.
     has_streams: AtomicBool,
     /// Whether the JetStream API is imported from another account.
-    has_api: AtomicBool,
+    imports_jetstream_api: AtomicBool,
     state: Mutex<State>,
 }
 
 /// Whether `sub` receives messages from stream imports. Subscriptions of routes, gateways and imports do not: other
 /// servers apply their own imports.
-fn hears_streams(sub: &Sub) -> bool {
+fn receives_stream_imports(sub: &Sub) -> bool {
     match &sub.target {
         Target::Client(_) | Target::Mqtt(_) | Target::Leaf(_) => true,
-        Target::Service(_) => !OF_SERVER.iter().any(|prefix| sub.subject.starts_with(prefix)),
-        Target::Route(_) | Target::Gateway(_) | Target::Across(_) => false,
+        Target::Service(_) => !SERVER_API_PREFIXES
+            .iter()
+            .any(|prefix| sub.subject.starts_with(prefix)),
+        Target::Route(_) | Target::Gateway(_) | Target::Import(_) => false,
     }
 }
 
 /// Creates shadows of `sub` in the exporting accounts. Reuses those in `previous` that are still valid, and removes the
 /// rest.
-fn follow(importer: &Account, streams: &[Arc<Stream>], sub: &Arc<Sub>, mut before: Shadows) -> Shadows {
+fn create_shadows(
+    importer: &Account,
+    streams: &[Arc<Stream>],
+    sub: &Arc<Sub>,
+    mut previous: Shadows,
+) -> Shadows {
     let mut shadows = Shadows::new();
     for stream in streams {
         let Some(subject) = stream.import.wanted(&sub.subject) else {
             continue;
         };
-        let is_same = |(known, shadow): &(Arc<Stream>, Arc<Sub>)| {
-            known.import == stream.import && *shadow.subject == *subject
+        let is_same = |(existing, shadow): &(Arc<Stream>, Arc<Sub>)| {
+            existing.import == stream.import && *shadow.subject == *subject
         };
-        if let Some(at) = before.iter().position(is_same) {
-            shadows.push(before.swap_remove(at));
+        if let Some(at) = previous.iter().position(is_same) {
+            shadows.push(previous.swap_remove(at));
             continue;
         }
-        let target = Across::Stream(ImportedSub {
+        let target = ImportTarget::Stream(ImportedSub {
             import: Arc::clone(stream),
             importer: Arc::clone(&importer.name),
             sub: Arc::clone(sub),
         });
-        let shadow = Sub::across(&subject, sub.queue.as_deref(), &sub.sid, target);
+        let shadow = Sub::import(&subject, sub.queue.as_deref(), &sub.sid, target);
         if stream.exporter.subscribe(&shadow) {
             shadows.push((Arc::clone(stream), shadow));
         }
     }
-    end(before);
+    remove_shadows(previous);
     shadows
 }
 
-fn end(shadows: Shadows) {
+fn remove_shadows(shadows: Shadows) {
     for (stream, shadow) in shadows {
         stream.exporter.unsubscribe(&shadow);
     }
@@ -103,8 +110,8 @@ fn end(shadows: Shadows) {
 
 impl Imports {
     /// Creates the shadows of the new subscription `sub`.
-    pub(super) fn joined(&self, importer: &Account, sub: &Arc<Sub>) {
-        if !self.has_streams.load(Ordering::Acquire) || !hears_streams(sub) {
+    pub(super) fn on_subscribe(&self, importer: &Account, sub: &Arc<Sub>) {
+        if !self.has_streams.load(Ordering::Acquire) || !receives_stream_imports(sub) {
             return;
         }
         let mut state = self.state.lock();
@@ -113,28 +120,31 @@ impl Imports {
         if sub.closed.load(Ordering::Relaxed) || shadows.contains_key(&sub.id) {
             return;
         }
-        let made = follow(importer, streams, sub, Shadows::new());
-        if !made.is_empty() {
-            shadows.insert(sub.id, made);
+        let created = create_shadows(importer, streams, sub, Shadows::new());
+        if !created.is_empty() {
+            shadows.insert(sub.id, created);
         }
     }
 
     /// Removes the shadows of the closed subscription `sub`.
-    pub(super) fn left(&self, sub: &Sub) {
+    pub(super) fn on_unsubscribe(&self, sub: &Sub) {
         // Shadows have no shadows, so no account's lock is taken while another account's is held.
-        if self.has_streams.load(Ordering::Acquire) && hears_streams(sub) {
+        if self.has_streams.load(Ordering::Acquire) && receives_stream_imports(sub) {
             let shadows = self.state.lock().shadows.remove(&sub.id);
-            end(shadows.unwrap_or_default());
+            remove_shadows(shadows.unwrap_or_default());
         }
     }
 
     /// Whether the JetStream API is imported from another account.
-    pub(crate) fn has_api(&self) -> bool {
-        self.has_api.load(Ordering::Relaxed)
+    pub(crate) fn imports_jetstream_api(&self) -> bool {
+        self.imports_jetstream_api.load(Ordering::Relaxed)
     }
 
     /// Calls `visit` with exports and imports.
-    pub(crate) fn look<T>(&self, visit: impl FnOnce(&[Export], &[Arc<Stream>], &[Arc<Service>]) -> T) -> T {
+    pub(crate) fn with_state<T>(
+        &self,
+        visit: impl FnOnce(&[Export], &[Arc<Stream>], &[Arc<Service>]) -> T,
+    ) -> T {
         let state = self.state.lock();
         let services: Vec<_> = state
             .services
@@ -144,15 +154,16 @@ impl Imports {
         visit(&state.exports, &state.streams, &services)
     }
 
-    fn use_services(&self, importer: &Arc<Account>, accounts: &Accounts, wanted: &[ServiceImport]) {
+    fn set_service_imports(&self, importer: &Arc<Account>, accounts: &Accounts, imports: &[ServiceImport]) {
         let covers = |import: &ServiceImport| is_subset(API_INFO, import.local.as_bytes());
-        self.has_api.store(wanted.iter().any(covers), Ordering::Relaxed);
+        self.imports_jetstream_api
+            .store(imports.iter().any(covers), Ordering::Relaxed);
         let mut state = self.state.lock();
-        let mut before = std::mem::take(&mut state.services);
-        for import in wanted {
+        let mut previous = std::mem::take(&mut state.services);
+        for import in imports {
             let is_same = |(service, _): &(Arc<Service>, Arc<Sub>)| service.import == *import;
-            if let Some(at) = before.iter().position(is_same) {
-                state.services.push(before.swap_remove(at));
+            if let Some(at) = previous.iter().position(is_same) {
+                state.services.push(previous.swap_remove(at));
                 continue;
             }
             let Some(exporter) = accounts.get(&import.account) else {
@@ -163,25 +174,25 @@ impl Imports {
                 exporter,
                 replaces_jetstream: false,
             });
-            let target = Across::Request(Arc::clone(&service));
-            let sub = Sub::across(import.local.as_bytes(), None, b"", target);
+            let target = ImportTarget::Request(Arc::clone(&service));
+            let sub = Sub::import(import.local.as_bytes(), None, b"", target);
             if importer.subscribe(&sub) {
                 state.services.push((service, sub));
             }
         }
         drop(state);
-        let gone: Vec<_> = before.into_iter().map(|(_, sub)| sub).collect();
-        importer.unsubscribe_all(&gone);
+        let removed: Vec<_> = previous.into_iter().map(|(_, sub)| sub).collect();
+        importer.unsubscribe_all(&removed);
     }
 
-    fn hear_streams(&self, importer: &Account, accounts: &Accounts, wanted: &[StreamImport]) {
+    fn set_stream_imports(&self, importer: &Account, accounts: &Accounts, imports: &[StreamImport]) {
         let mut state = self.state.lock();
-        if state.streams.iter().map(|stream| &stream.import).eq(wanted) {
+        if state.streams.iter().map(|stream| &stream.import).eq(imports) {
             return;
         }
         // Later subscriptions wait for the lock; earlier ones are found below.
         self.has_streams.store(true, Ordering::Release);
-        let streams = wanted.iter().filter_map(|import| {
+        let streams = imports.iter().filter_map(|import| {
             Some(Arc::new(Stream {
                 import: import.clone(),
                 exporter: accounts.get(&import.account)?,
@@ -190,32 +201,32 @@ impl Imports {
         state.streams = streams.collect();
         let mut subs = Vec::new();
         importer.sublist.read().all(&mut |SubRef(sub)| {
-            if hears_streams(sub) {
+            if receives_stream_imports(sub) {
                 subs.push(Arc::clone(sub));
             }
         });
-        let mut before = std::mem::take(&mut state.shadows);
+        let mut previous = std::mem::take(&mut state.shadows);
         for sub in subs {
-            let known = before.remove(&sub.id).unwrap_or_default();
-            let shadows = follow(importer, &state.streams, &sub, known);
+            let existing = previous.remove(&sub.id).unwrap_or_default();
+            let shadows = create_shadows(importer, &state.streams, &sub, existing);
             if !shadows.is_empty() {
                 state.shadows.insert(sub.id, shadows);
             }
         }
-        before.into_values().for_each(end);
+        previous.into_values().for_each(remove_shadows);
     }
 }
 
 impl Accounts {
     /// Applies the exports and imports in `links`. Unchanged imports lose no messages.
-    pub(crate) fn link(&self, links: &Links) {
-        let nothing = Linked::default();
+    pub(crate) fn apply_imports(&self, links: &Links) {
+        let empty = Linked::default();
         for account in self.all() {
-            let linked = links.of(&account.name).unwrap_or(&nothing);
+            let linked = links.of(&account.name).unwrap_or(&empty);
             let imports = &account.imports;
             imports.state.lock().exports.clone_from(&linked.exports);
-            imports.use_services(&account, self, &linked.services);
-            imports.hear_streams(&account, self, &linked.streams);
+            imports.set_service_imports(&account, self, &linked.services);
+            imports.set_stream_imports(&account, self, &linked.streams);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Accounts: isolated subject spaces, each with its own sublist. Authentication is in `login`.
 
-pub(crate) mod answers;
-pub(crate) mod elsewhere;
 pub(crate) mod imports;
+pub(crate) mod remote_connections;
+pub(crate) mod responses;
 pub(crate) mod uncounted;
 
 use std::collections::HashMap;
@@ -19,16 +19,16 @@ use parking_lot::{Mutex, RwLock};
 use crate::callout::Inbox;
 use crate::clock;
 use crate::gateway;
-use crate::jetstream::leaderless::marked_stream;
+use crate::jetstream::leaderless::leader_marker_stream;
 use crate::leaf::interest::Leafs;
 use crate::route::interest::Interest;
 use crate::router::deferred::Deferrals;
-use crate::router::lane::Count;
+use crate::router::dispatcher::Count;
 use crate::router::sub::{Sub, SubRef};
-use answers::Answers;
-use elsewhere::Elsewhere;
 use imports::Imports;
-use uncounted::Uncounted;
+use remote_connections::RemoteConnections;
+use responses::ResponseTable;
+use uncounted::UncountedSubs;
 
 /// Name of the default account.
 pub(crate) const GLOBAL_ACCOUNT: &str = "$G";
@@ -74,7 +74,7 @@ pub(crate) trait Watcher: Send + Sync + std::fmt::Debug {
 }
 
 /// A watcher and its key.
-type Watching = (u64, Arc<dyn Watcher>);
+type WatcherEntry = (u64, Arc<dyn Watcher>);
 
 /// An account: an isolated subject space.
 #[derive(Debug)]
@@ -86,15 +86,15 @@ pub(crate) struct Account {
     /// Changes with every change of `sublist`, so that caches can be checked without the lock.
     pub(crate) generation: Arc<AtomicU64>,
     /// Watchers of interest, by literal subject.
-    watchers: Mutex<HashMap<Box<[u8]>, Vec<Watching>>>,
-    watched: AtomicU64,
-    uncounted: Uncounted,
+    watchers: Mutex<HashMap<Box<[u8]>, Vec<WatcherEntry>>>,
+    watcher_count: AtomicU64,
+    uncounted: UncountedSubs,
     /// Interest that is sent to other servers of the cluster; empty without a cluster.
     pub(crate) interest: OnceLock<Interest>,
     /// Interest exchanged with other clusters; empty without gateways.
     pub(crate) gateways: OnceLock<gateway::interest::Interest>,
     /// Gateway reply subjects of requesters in other clusters.
-    pub(crate) askers: gateway::replies::Replies,
+    pub(crate) gateway_replies: gateway::replies::ReplyCache,
     /// Connections to leaf nodes and hubs.
     pub(crate) leafs: Leafs,
     /// Messages that wait for the next leader of their stream.
@@ -102,13 +102,13 @@ pub(crate) struct Account {
     /// Subject mappings.
     mappings: ArcSwap<Vec<Mapping>>,
     /// Whether there are mappings, checked for each message.
-    mapped: AtomicBool,
+    has_mappings: AtomicBool,
     /// Destination of W3C traces.
     pub(crate) trace: ArcSwapOption<MessageTrace>,
     /// Whether the account is not configured here, and exists only to track the interest of other servers.
     pub(crate) is_placeholder: AtomicBool,
     /// Connection counts reported by other servers.
-    pub(crate) elsewhere: Elsewhere,
+    pub(crate) remote_connections: RemoteConnections,
     /// Connected clients.
     pub(crate) clients: AtomicI64,
     /// Clients connected since the start.
@@ -128,9 +128,9 @@ pub(crate) struct Account {
     /// Streams and services imported from other accounts.
     pub(crate) imports: Imports,
     /// Pending requests from other accounts to this account's services.
-    pub(crate) answers: Answers,
+    pub(crate) responses: ResponseTable,
     /// Inbox for auth callout responses, if the callout service runs in this account.
-    pub(crate) inbox: OnceLock<Arc<Inbox>>,
+    pub(crate) callout_inbox: OnceLock<Arc<Inbox>>,
 }
 
 /// Limits of an account; `None` is unlimited.
@@ -156,19 +156,19 @@ impl Account {
             sublist: RwLock::new(sublist),
             generation,
             watchers: Mutex::default(),
-            watched: AtomicU64::new(0),
-            uncounted: Uncounted::default(),
+            watcher_count: AtomicU64::new(0),
+            uncounted: UncountedSubs::default(),
             interest: OnceLock::new(),
             gateways: OnceLock::new(),
-            askers: gateway::replies::Replies::default(),
+            gateway_replies: gateway::replies::ReplyCache::default(),
             leafs: Leafs::default(),
             deferrals: Deferrals::default(),
             mappings: ArcSwap::default(),
-            mapped: AtomicBool::new(false),
+            has_mappings: AtomicBool::new(false),
             tag: ArcSwapOption::empty(),
             trace: ArcSwapOption::empty(),
             is_placeholder: AtomicBool::new(false),
-            elsewhere: Elsewhere::default(),
+            remote_connections: RemoteConnections::default(),
             clients: AtomicI64::new(0),
             clients_total: AtomicU64::new(0),
             sent: Traffic::default(),
@@ -178,8 +178,8 @@ impl Account {
             slow_consumers: AtomicU64::new(0),
             limits: Mutex::default(),
             imports: Imports::default(),
-            answers: Answers::default(),
-            inbox: OnceLock::new(),
+            responses: ResponseTable::default(),
+            callout_inbox: OnceLock::new(),
         }
     }
 
@@ -191,7 +191,7 @@ impl Account {
 
     /// The mappings, or `None` when there are none.
     pub(crate) fn mappings(&self) -> Option<Arc<Vec<Mapping>>> {
-        self.mapped
+        self.has_mappings
             .load(Ordering::Relaxed)
             .then(|| self.mappings.load_full())
     }
@@ -201,18 +201,18 @@ impl Account {
         let any = !mappings.is_empty();
         let mappings = Arc::new(mappings);
         self.mappings.store(Arc::clone(&mappings));
-        self.mapped.store(any, Ordering::Relaxed);
-        self.leafs.map(&mappings);
+        self.has_mappings.store(any, Ordering::Relaxed);
+        self.leafs.update_mappings(&mappings);
     }
 
     /// Whether `subject` has interest; with `group`, in that queue group. The reply subject of an imported request has
     /// interest as long as the requester's own reply subject does.
     pub(crate) fn has_interest(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
-        if self.answers.are_on(subject) {
-            let expected = self.answers.expected(subject);
-            return expected.is_some_and(|expected| expected.account.has_interest(&expected.reply, None));
+        if self.responses.is_local_reply(subject) {
+            let pending = self.responses.get(subject);
+            return pending.is_some_and(|pending| pending.account.has_interest(&pending.reply, None));
         }
-        if self.askers.far(subject, clock::mono).is_some() {
+        if self.gateway_replies.get(subject, clock::mono).is_some() {
             return true;
         }
         let sublist = self.sublist.read();
@@ -239,17 +239,17 @@ impl Account {
     pub(crate) fn subscribe(&self, sub: &Arc<Sub>) -> bool {
         let added = self.sublist.write().insert(SubRef(Arc::clone(sub))).is_ok();
         if added {
-            self.uncounted.joined(sub);
+            self.uncounted.on_subscribe(sub);
             if let Some(interest) = self.interest.get() {
-                interest.joined(sub);
+                interest.on_subscribe(sub);
             }
             if let Some(gateways) = self.gateways.get() {
-                gateways.joined(sub);
+                gateways.on_subscribe(sub);
             }
-            self.leafs.joined(sub);
-            self.imports.joined(self, sub);
-            self.deferrals.joined(sub);
-            self.notify(&sub.subject);
+            self.leafs.on_subscribe(sub);
+            self.imports.on_subscribe(self, sub);
+            self.deferrals.on_subscribe(sub);
+            self.notify_watchers(&sub.subject);
         }
         added
     }
@@ -257,50 +257,58 @@ impl Account {
     /// Removes a subscription.
     pub(crate) fn unsubscribe(&self, sub: &Arc<Sub>) {
         sub.closed.store(true, Ordering::Relaxed);
-        self.deferrals.leaving(sub);
+        self.deferrals.on_unsubscribe(sub);
         if self.sublist.write().remove(&SubRef(Arc::clone(sub))) {
-            self.left(sub);
+            self.on_unsubscribe(sub);
         }
     }
 
     /// Withdraws the interest of `sub` from routes. Until it is removed, it still receives messages that are in flight.
     pub(crate) fn withdraw(&self, sub: &Sub) {
-        self.leave_routes(sub);
-        self.deferrals.leaving(sub);
+        self.remove_route_interest(sub);
+        self.deferrals.on_unsubscribe(sub);
     }
 
-    fn leave_routes(&self, sub: &Sub) {
+    fn remove_route_interest(&self, sub: &Sub) {
         if let Some(interest) = self.interest.get()
             && !sub.withdrawn.swap(true, Ordering::Relaxed)
         {
-            interest.left(sub);
+            interest.on_unsubscribe(sub);
         }
     }
 
     /// Withdraws the interest of the closed `sub` from leaf nodes and gateways.
-    pub(crate) fn end_announcement(&self, sub: &Sub) {
-        if let Some(gateways) = self.gateways.get().filter(|_| marked_stream(sub).is_none()) {
-            gateways.left(sub);
+    pub(crate) fn remove_leaf_and_gateway_interest(&self, sub: &Sub) {
+        if let Some(gateways) = self
+            .gateways
+            .get()
+            .filter(|_| leader_marker_stream(sub).is_none())
+        {
+            gateways.on_unsubscribe(sub);
         }
-        self.leafs.left(sub, |_| true);
+        self.leafs.on_unsubscribe(sub, |_| true);
     }
 
     /// Notifies other servers and watchers that `sub` was removed.
-    fn left(&self, sub: &Arc<Sub>) {
-        self.uncounted.left(sub);
-        self.leave_routes(sub);
+    fn on_unsubscribe(&self, sub: &Arc<Sub>) {
+        self.uncounted.on_unsubscribe(sub);
+        self.remove_route_interest(sub);
         // Other clusters learn of a leader change at once, since the next leader may be in any of them.
-        if let Some(gateways) = self.gateways.get().filter(|_| marked_stream(sub).is_some()) {
-            gateways.left(sub);
+        if let Some(gateways) = self
+            .gateways
+            .get()
+            .filter(|_| leader_marker_stream(sub).is_some())
+        {
+            gateways.on_unsubscribe(sub);
         }
-        if self.deferrals.keeps_announced(sub) {
+        if self.deferrals.retain_interest(sub) {
             // Messages from a hub cannot be deferred here, because they are never forwarded over a route.
-            self.leafs.left(sub, |leaf| leaf.is_spoke);
+            self.leafs.on_unsubscribe(sub, |leaf| leaf.is_spoke);
         } else {
-            self.end_announcement(sub);
+            self.remove_leaf_and_gateway_interest(sub);
         }
-        self.imports.left(sub);
-        self.notify(&sub.subject);
+        self.imports.on_unsubscribe(sub);
+        self.notify_watchers(&sub.subject);
     }
 
     /// Removes many subscriptions at once.
@@ -308,11 +316,11 @@ impl Account {
         let refs: Vec<SubRef> = subs.iter().map(|s| SubRef(Arc::clone(s))).collect();
         for sub in subs {
             sub.closed.store(true, Ordering::Relaxed);
-            self.deferrals.leaving(sub);
+            self.deferrals.on_unsubscribe(sub);
         }
         self.sublist.write().remove_batch(&refs);
         for sub in subs {
-            self.left(sub);
+            self.on_unsubscribe(sub);
         }
     }
 
@@ -321,7 +329,7 @@ impl Account {
     pub(crate) fn watch(&self, subject: &[u8], key: u64, watcher: Arc<dyn Watcher>) {
         let mut watchers = self.watchers.lock();
         watchers.entry(subject.into()).or_default().push((key, watcher));
-        self.watched.fetch_add(1, Ordering::Release);
+        self.watcher_count.fetch_add(1, Ordering::Release);
     }
 
     /// Ends [`Self::watch`].
@@ -332,15 +340,15 @@ impl Account {
         };
         let before = list.len();
         list.retain(|(k, _)| *k != key);
-        self.watched
+        self.watcher_count
             .fetch_sub((before - list.len()) as u64, Ordering::Release);
         if list.is_empty() {
             watchers.remove(subject);
         }
     }
 
-    fn notify(&self, subject: &[u8]) {
-        if self.watched.load(Ordering::Acquire) == 0 {
+    fn notify_watchers(&self, subject: &[u8]) {
+        if self.watcher_count.load(Ordering::Acquire) == 0 {
             return;
         }
         let watchers = self.watchers.lock();
@@ -350,10 +358,10 @@ impl Account {
             }
             return;
         }
-        let concerned = watchers
+        let matching = watchers
             .iter()
             .filter(|(s, _)| natterjack_subject::matches(s, subject));
-        for (_, watcher) in concerned.flat_map(|(_, list)| list) {
+        for (_, watcher) in matching.flat_map(|(_, list)| list) {
             watcher.on_change();
         }
     }
@@ -370,7 +378,7 @@ impl Account {
 pub(crate) struct Accounts {
     by_name: RwLock<HashMap<Arc<str>, Arc<Account>>>,
     /// Held while an account is added to a running server, until routes and gateways have registered it.
-    pub(crate) adding: Mutex<()>,
+    pub(crate) add_lock: Mutex<()>,
 }
 
 impl Accounts {
@@ -380,7 +388,7 @@ impl Accounts {
     }
 
     /// The account called `name`, unless it is a placeholder that connections cannot log in to.
-    pub(crate) fn configured(&self, name: &str) -> Option<Arc<Account>> {
+    pub(crate) fn get_configured(&self, name: &str) -> Option<Arc<Account>> {
         self.get(name)
             .filter(|account| !account.is_placeholder.load(Ordering::Acquire))
     }
@@ -397,7 +405,7 @@ impl Accounts {
     }
 
     /// Sets display names from the accounts' JWTs.
-    pub(crate) fn name_by(&self, trust: &Trust) {
+    pub(crate) fn set_tags_from_jwts(&self, trust: &Trust) {
         for tenant in trust.tenants() {
             if let Some(account) = self.get(&tenant.claims.subject) {
                 account.tag.store(Some(Arc::new(tenant.claims.name.clone())));
@@ -416,7 +424,7 @@ impl Accounts {
     }
 
     /// Adds one connected client to `account`'s counters.
-    pub(crate) fn client_joined(account: &Account) {
+    pub(crate) fn count_client(account: &Account) {
         account.clients.fetch_add(1, Ordering::Relaxed);
         account.clients_total.fetch_add(1, Ordering::Relaxed);
     }

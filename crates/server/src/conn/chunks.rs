@@ -23,12 +23,12 @@ thread_local! {
 }
 
 /// Returns an empty chunk queue, from the pool if possible.
-pub(super) fn queue_take() -> VecDeque<Chunk> {
+pub(super) fn take_queue() -> VecDeque<Chunk> {
     QUEUES.with_borrow_mut(Vec::pop).unwrap_or_default()
 }
 
 /// Returns an emptied queue to the pool.
-pub(super) fn queue_give(queue: VecDeque<Chunk>) {
+pub(super) fn recycle_queue(queue: VecDeque<Chunk>) {
     if !queue.is_empty() || queue.capacity() == 0 || queue.capacity() > POOL_QUEUE_MAX {
         return;
     }
@@ -39,12 +39,12 @@ pub(super) fn queue_give(queue: VecDeque<Chunk>) {
     });
 }
 
-pub(super) fn pool_take() -> Vec<u8> {
+pub(super) fn take_buffer() -> Vec<u8> {
     POOL.with_borrow_mut(Vec::pop)
         .unwrap_or_else(|| Vec::with_capacity(4096))
 }
 
-fn pool_give(mut buffer: Vec<u8>) {
+fn recycle_buffer(mut buffer: Vec<u8>) {
     if buffer.capacity() == 0 || buffer.capacity() > POOL_BUFFER_BYTES_MAX {
         return;
     }
@@ -77,26 +77,22 @@ impl Chunk {
 /// Progress of a write.
 pub(super) struct Progress {
     /// Total bytes written.
-    pub(super) taken: usize,
+    pub(super) total: usize,
     /// Bytes of the first remaining chunk that were written.
-    pub(super) written: usize,
+    pub(super) offset: usize,
 }
 
 /// Writes until the socket would block, and removes the written bytes from `chunks`.
-pub(super) fn write_chunks(
-    io: &Io,
-    chunks: &mut VecDeque<Chunk>,
-    mut written: usize,
-) -> io::Result<Progress> {
-    let mut taken = 0;
+pub(super) fn write_chunks(io: &Io, chunks: &mut VecDeque<Chunk>, mut offset: usize) -> io::Result<Progress> {
+    let mut total = 0;
     while let Some(first) = chunks.front() {
         let result = if chunks.len() == 1 {
-            io.try_write(&first.as_slice()[written..])
+            io.try_write(&first.as_slice()[offset..])
         } else {
             let mut iov = [IoSlice::new(&[]); IOV_MAX];
             let mut n = 0;
             for (slot, chunk) in iov.iter_mut().zip(chunks.iter()) {
-                let skip = if n == 0 { written } else { 0 };
+                let skip = if n == 0 { offset } else { 0 };
                 *slot = IoSlice::new(&chunk.as_slice()[skip..]);
                 n += 1;
             }
@@ -105,15 +101,15 @@ pub(super) fn write_chunks(
         match result {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(n) => {
-                taken += n;
-                written = drop_written(chunks, written + n);
+                total += n;
+                offset = drop_written(chunks, offset + n);
             }
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => break,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
             Err(e) => return Err(e),
         }
     }
-    Ok(Progress { taken, written })
+    Ok(Progress { total, offset })
 }
 
 /// Drops the chunks that `n` written bytes cover; returns how many bytes of the first remaining chunk were written.
@@ -125,7 +121,7 @@ fn drop_written(chunks: &mut VecDeque<Chunk>, mut n: usize) -> usize {
         }
         n -= len;
         if let Some(Chunk::Copied(buffer)) = chunks.pop_front() {
-            pool_give(buffer);
+            recycle_buffer(buffer);
         }
     }
     n

@@ -11,18 +11,18 @@ use super::CloseReason;
 use super::login::Cause;
 use super::session::Session;
 use crate::account::{Account, Accounts};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::{clock, log, system};
 
 /// Shown in place of a token.
 const REDACTED: &str = "[REDACTED]";
 
 /// The user name to report for `connect`: its nkey, its user, the JWT's public `key`, or a redacted token.
-pub(crate) fn named_by(connect: &Connect, key: Option<String>) -> Option<String> {
-    let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let token = given(&connect.auth_token).map(|_| REDACTED.to_owned());
-    given(&connect.nkey)
-        .or_else(|| given(&connect.user))
+pub(crate) fn user_name(connect: &Connect, key: Option<String>) -> Option<String> {
+    let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let token = non_empty(&connect.auth_token).map(|_| REDACTED.to_owned());
+    non_empty(&connect.nkey)
+        .or_else(|| non_empty(&connect.user))
         .or(key)
         .or(token)
 }
@@ -44,7 +44,7 @@ impl Session {
         let connect = match parsed {
             Ok(mut connect) => {
                 if let Some(websocket) = self.conn.io.websocket() {
-                    websocket.complete(&mut connect);
+                    websocket.apply_cookies(&mut connect);
                 }
                 connect
             }
@@ -58,33 +58,33 @@ impl Session {
     }
 
     /// Applies the user and permissions of `identity` to the connection.
-    pub(super) fn permit(&mut self, identity: Identity) {
+    pub(super) fn set_identity(&mut self, identity: Identity) {
         self.party = Party::client(identity.account == self.server.system_account());
         self.permissions = identity.permissions;
-        self.permitted.clear();
-        self.conn.permit(identity.user, self.permissions.clone());
+        self.publish_cache.clear();
+        self.conn.set_permissions(identity.user, self.permissions.clone());
     }
 
     /// Rejects a login: logs it, notifies the client and the system account, and closes the connection for `reason`.
-    pub(super) fn refuse_credentials(&mut self, connect: &Connect, reason: CloseReason) {
-        let who = log::client::credentials(connect);
-        tracing::error!("{} - authentication error{who}", self.conn.label());
+    pub(super) fn reject_login(&mut self, connect: &Connect, reason: CloseReason) {
+        let user = log::client::credentials(connect);
+        tracing::error!("{} - authentication error{user}", self.conn.label());
         {
-            let mut facts = self.conn.facts.lock();
-            facts.connect = connect.clone();
-            facts.user = named_by(connect, None);
+            let mut state = self.conn.state.lock();
+            state.connect = connect.clone();
+            state.user = user_name(connect, None);
         }
-        self.refuse(&ServerError::AuthorizationViolation);
+        self.send_error(&ServerError::AuthorizationViolation);
         self.conn.close(reason);
-        if !self.conn.joined.load(Ordering::Relaxed) {
-            system::on_refused(&self.server, &self.conn, reason);
+        if !self.conn.is_logged_in.load(Ordering::Relaxed) {
+            system::on_auth_error(&self.server, &self.conn, reason);
         }
     }
 
     /// Moves the connection to `account`. Returns `false` if the connection is closed instead, for example at the
     /// account's connection limit.
-    pub(super) fn join(&mut self, account: &Arc<Account>) -> bool {
-        let moved = !Arc::ptr_eq(account, &self.lane.account);
+    pub(super) fn join_account(&mut self, account: &Arc<Account>) -> bool {
+        let moved = !Arc::ptr_eq(account, &self.dispatcher.account);
         if self.connected && !moved {
             return true;
         }
@@ -93,11 +93,11 @@ impl Session {
             self.conn.close(CloseReason::AuthenticationFailure);
             return false;
         }
-        let most = account.limits.lock().max_connections;
-        let held = u64::try_from(account.clients.load(Ordering::Relaxed)).unwrap_or(0);
-        let elsewhere = || account.elsewhere.count(&self.server).clients;
-        if most.is_some_and(|most| held.saturating_add(elsewhere()) >= most) {
-            self.end(
+        let max = account.limits.lock().max_connections;
+        let local = u64::try_from(account.clients.load(Ordering::Relaxed)).unwrap_or(0);
+        let remote = || account.remote_connections.count(&self.server).clients;
+        if max.is_some_and(|max| local.saturating_add(remote()) >= max) {
+            self.close_with_error(
                 Some(&ServerError::MaximumAccountConnections),
                 CloseReason::MaxAccountConnectionsExceeded,
             );
@@ -105,47 +105,48 @@ impl Session {
         }
         if moved {
             let subs: Vec<_> = {
-                let mut facts = self.conn.facts.lock();
-                facts.account = Arc::clone(account);
-                facts.subs.drain().map(|(_, sub)| sub).collect()
+                let mut state = self.conn.state.lock();
+                state.account = Arc::clone(account);
+                state.subs.drain().map(|(_, sub)| sub).collect()
             };
-            self.lane.account.unsubscribe_all(&subs);
-            self.lane.flush();
-            let before = std::mem::replace(&mut self.lane, Lane::new(&self.server, account)).account;
+            self.dispatcher.account.unsubscribe_all(&subs);
+            self.dispatcher.flush();
+            let previous =
+                std::mem::replace(&mut self.dispatcher, Dispatcher::new(&self.server, account)).account;
             if self.connected {
-                before.clients.fetch_sub(1, Ordering::Relaxed);
-                system::on_moved(&self.server, &before);
+                previous.clients.fetch_sub(1, Ordering::Relaxed);
+                system::publish_account_connections(&self.server, &previous);
             }
         }
-        Accounts::client_joined(account);
+        Accounts::count_client(account);
         if self.connected {
-            system::on_moved(&self.server, account);
+            system::publish_account_connections(&self.server, account);
         }
-        if let Some(most) = account.limits.lock().max_payload {
-            self.parser.max_payload = Some(most);
+        if let Some(max) = account.limits.lock().max_payload {
+            self.parser.max_payload = Some(max);
         }
         true
     }
 
     /// Marks the client as logged in: cancels the authentication timeout, and publishes the connect event the first
     /// time.
-    pub(super) fn enter(&mut self) {
+    pub(super) fn mark_connected(&mut self) {
         self.connected = true;
         self.auth_deadline = None;
-        self.slot = None;
-        if !self.conn.joined.swap(true, Ordering::Relaxed) {
+        self.pre_auth_slot = None;
+        if !self.conn.is_logged_in.swap(true, Ordering::Relaxed) {
             self.keepalive.on_login(clock::mono(), rand::random());
             system::on_connected(&self.server, &self.conn);
         }
     }
 
     /// Applies the options of `connect` after the login. Monitoring shows `reported` instead of `connect`.
-    pub(super) fn accept(&mut self, connect: Connect, shown: Connect) {
-        self.conn.facts.lock().connect = shown;
+    pub(super) fn apply_connect_options(&mut self, connect: Connect, reported: Connect) {
+        self.conn.state.lock().connect = reported;
         self.connected = true;
         self.connect = connect;
         if !(0..=PROTOCOL_MAX).contains(&self.connect.protocol) {
-            self.end(
+            self.close_with_error(
                 Some(&ServerError::InvalidClientProtocol),
                 CloseReason::BadClientProtocolVersion,
             );
@@ -159,13 +160,13 @@ impl Session {
             .no_responders
             .store(self.connect.no_responders, Ordering::Relaxed);
         if self.connect.no_responders && !headers {
-            self.end(
+            self.close_with_error(
                 Some(&ServerError::NoRespondersRequiresHeaders),
                 CloseReason::NoRespondersRequiresHeaders,
             );
             return;
         }
-        self.enter();
-        self.say_ok();
+        self.mark_connected();
+        self.send_ok();
     }
 }

@@ -16,10 +16,10 @@ use futures_util::FutureExt as _;
 use tokio::io::{Interest, Ready};
 use tokio::net::TcpStream;
 
-use crate::tls::{Raw, Session};
+use crate::tls::{RawSocket, Session};
 use s2::{Level, S2};
 use tls::Tls;
-use websocket::{Opening, WebSocket};
+use websocket::{UpgradeParams, WebSocket};
 
 /// Read size for HTTP headers, bytes.
 const HEAD_READ_BYTES: usize = 4096;
@@ -39,22 +39,22 @@ pub(crate) struct Io {
     websocket: OnceLock<Box<WebSocket>>,
 }
 
-fn gone() -> io::Error {
+fn not_connected() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
 #[cfg(test)]
 thread_local! {
     /// Reads and writes of this thread.
-    pub(crate) static CALLS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    pub(crate) static SYSCALLS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
     /// Bytes of messages copied by this thread.
     pub(crate) static COPIED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 /// Counts a system call, in tests only.
-fn count_call() {
+fn count_syscall() {
     #[cfg(test)]
-    CALLS.set(CALLS.get() + 1);
+    SYSCALLS.set(SYSCALLS.get() + 1);
 }
 
 /// Counts copied message bytes, in tests only.
@@ -82,25 +82,25 @@ impl Io {
 
     /// Wraps `stream`, this connection's socket, for an outbound TLS handshake, which may be tunnelled through a TLS
     /// proxy.
-    pub(crate) fn raw<'a>(&'a self, stream: &'a TcpStream) -> Raw<'a> {
+    pub(crate) fn raw<'a>(&'a self, stream: &'a TcpStream) -> RawSocket<'a> {
         let outer = self.tls.get().map(|tls| &**tls);
-        Raw { stream, outer }
+        RawSocket { stream, outer }
     }
 
     /// Encrypts all further traffic with `session`. `is_tls_first` is set if the handshake preceded INFO.
-    pub(crate) fn encrypt(&self, session: Session, is_first: bool) {
-        if let Err(tls) = self.tls.set(Box::new(Tls::new(session, is_first))) {
-            let _only_once = self.inner_tls.set(tls);
+    pub(crate) fn enable_tls(&self, session: Session, is_tls_first: bool) {
+        if let Err(tls) = self.tls.set(Box::new(Tls::new(session, is_tls_first))) {
+            let _already_set = self.inner_tls.set(tls);
         }
     }
 
     /// The end-to-end TLS layer, if any.
     pub(crate) fn tls(&self) -> Option<&Tls> {
-        self.layers().map(|(tls, _)| tls)
+        self.tls_layers().map(|(tls, _)| tls)
     }
 
     /// The end-to-end TLS layer, and the proxy's TLS layer around it.
-    fn layers(&self) -> Option<(&Tls, Option<&Tls>)> {
+    fn tls_layers(&self) -> Option<(&Tls, Option<&Tls>)> {
         let outer = self.tls.get()?;
         Some(match self.inner_tls.get() {
             None => (outer, None),
@@ -109,10 +109,10 @@ impl Io {
     }
 
     /// Compresses all further traffic. `buffered` is compressed input that was already read.
-    pub(crate) fn compress(&self, level: Level, ahead: &[u8]) {
+    pub(crate) fn enable_compression(&self, level: Level, buffered: &[u8]) {
         let s2 = S2::new(level);
-        s2.unread(ahead);
-        let _only_once = self.s2.set(Box::new(s2));
+        s2.push_input(buffered);
+        let _already_set = self.s2.set(Box::new(s2));
     }
 
     /// The compression layer, if any.
@@ -121,8 +121,8 @@ impl Io {
     }
 
     /// Wraps all further traffic in WebSocket frames.
-    pub(crate) fn frame(&self, opening: Opening) {
-        let _only_once = self.websocket.set(Box::new(WebSocket::new(opening)));
+    pub(crate) fn enable_websocket(&self, params: UpgradeParams) {
+        let _already_set = self.websocket.set(Box::new(WebSocket::new(params)));
     }
 
     /// The WebSocket layer, if any.
@@ -130,54 +130,54 @@ impl Io {
         self.websocket.get().map(|websocket| &**websocket)
     }
 
-    fn with<T>(&self, call: impl FnOnce(&TcpStream) -> io::Result<T>) -> io::Result<T> {
-        call(self.stream.load().as_deref().ok_or_else(gone)?)
+    fn with_socket<T>(&self, call: impl FnOnce(&TcpStream) -> io::Result<T>) -> io::Result<T> {
+        call(self.stream.load().as_deref().ok_or_else(not_connected)?)
     }
 
     pub(crate) fn local_address(&self) -> Option<std::net::SocketAddr> {
-        self.with(TcpStream::local_addr).ok()
+        self.with_socket(TcpStream::local_addr).ok()
     }
 
     /// Whether the socket has an error, such as a reset by the other side.
     pub(crate) fn has_failed(&self) -> bool {
-        !matches!(self.with(TcpStream::take_error), Ok(None))
+        !matches!(self.with_socket(TcpStream::take_error), Ok(None))
     }
 
     /// Waits until the socket is ready for `interest`.
     pub(crate) async fn ready(&self, mut interest: Interest) -> io::Result<Ready> {
-        let stream = self.stream.load_full().ok_or_else(gone)?;
+        let stream = self.stream.load_full().ok_or_else(not_connected)?;
         let websocket = self.websocket();
-        let has_more = || {
-            self.layers()
-                .is_some_and(|(tls, outer)| tls.has_more() || outer.is_some_and(Tls::has_more))
-                || self.s2().is_some_and(S2::has_more)
-                || websocket.is_some_and(WebSocket::has_more)
+        let has_buffered_input = || {
+            self.tls_layers().is_some_and(|(tls, outer)| {
+                tls.has_buffered_input() || outer.is_some_and(Tls::has_buffered_input)
+            }) || self.s2().is_some_and(S2::has_buffered_input)
+                || websocket.is_some_and(WebSocket::has_buffered_input)
         };
-        if interest.is_readable() && has_more() {
+        if interest.is_readable() && has_buffered_input() {
             let now = stream.ready(interest).now_or_never().transpose()?;
             return Ok(Ready::READABLE | now.unwrap_or(Ready::EMPTY));
         }
-        let owes = websocket.is_some_and(WebSocket::owes);
-        if owes {
+        let has_pending_frames = websocket.is_some_and(WebSocket::has_pending_frames);
+        if has_pending_frames {
             interest |= Interest::WRITABLE;
         }
         let ready = stream.ready(interest).await?;
-        if owes && ready.is_writable() {
-            self.push_frames();
+        if has_pending_frames && ready.is_writable() {
+            self.flush_control_frames();
         }
         Ok(ready)
     }
 
     /// Writes pending WebSocket control frames.
-    fn push_frames(&self) {
+    fn flush_control_frames(&self) {
         if let Some(websocket) = self.websocket() {
-            websocket.push(|slices| self.write_socket(slices));
+            websocket.flush_control_frames(|slices| self.write_socket(slices));
         }
     }
 
     /// Reads available bytes into `buffer`, without blocking.
     pub(crate) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        count_call();
+        count_syscall();
         match self.websocket() {
             None => self.read_socket(buffer),
             Some(websocket) => self.read_frames(websocket, &mut &mut *buffer),
@@ -185,22 +185,24 @@ impl Io {
     }
 
     fn read_socket(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.layers() {
-            None => self.with(|stream| stream.try_read(buffer)),
-            Some((tls, outer)) => self.with(|stream| tls.read(Raw { stream, outer }, &mut &mut *buffer)),
+        match self.tls_layers() {
+            None => self.with_socket(|stream| stream.try_read(buffer)),
+            Some((tls, outer)) => {
+                self.with_socket(|stream| tls.read(RawSocket { stream, outer }, &mut &mut *buffer))
+            }
         }
     }
 
     fn read_frames(&self, websocket: &WebSocket, into: &mut impl BufMut) -> io::Result<usize> {
         let read = websocket.read(|buffer| self.read_socket(buffer), into);
-        if websocket.owes() {
-            self.push_frames();
+        if websocket.has_pending_frames() {
+            self.flush_control_frames();
         }
         read
     }
 
     /// Waits for input and appends it to `input`.
-    pub(crate) async fn read_onto(&self, input: &mut Vec<u8>) -> io::Result<()> {
+    pub(crate) async fn read_append(&self, input: &mut Vec<u8>) -> io::Result<()> {
         let start = input.len();
         input.resize(start + HEAD_READ_BYTES, 0);
         let read = loop {
@@ -220,7 +222,7 @@ impl Io {
     }
 
     /// Writes all of `bytes`, waiting for the socket as needed.
-    pub(crate) async fn write_whole(&self, mut bytes: &[u8]) -> io::Result<()> {
+    pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.try_write(bytes) {
                 Ok(n) => bytes = &bytes[n..],
@@ -238,21 +240,23 @@ impl Io {
         match self.s2() {
             None => self.read_raw(buffer),
             Some(s2) => {
-                let room = buffer.capacity() - buffer.len();
-                s2.read(&mut buffer.limit(room), |packed| self.read_raw(packed))
+                let capacity = buffer.capacity() - buffer.len();
+                s2.read(&mut buffer.limit(capacity), |compressed| {
+                    self.read_raw(compressed)
+                })
             }
         }
     }
 
     fn read_raw(&self, buffer: &mut BytesMut) -> io::Result<usize> {
-        count_call();
-        let room = buffer.capacity() - buffer.len();
-        match (self.websocket(), self.layers()) {
-            (Some(websocket), _) => self.read_frames(websocket, &mut buffer.limit(room)),
+        count_syscall();
+        let capacity = buffer.capacity() - buffer.len();
+        match (self.websocket(), self.tls_layers()) {
+            (Some(websocket), _) => self.read_frames(websocket, &mut buffer.limit(capacity)),
             (None, Some((tls, outer))) => {
-                self.with(|stream| tls.read(Raw { stream, outer }, &mut buffer.limit(room)))
+                self.with_socket(|stream| tls.read(RawSocket { stream, outer }, &mut buffer.limit(capacity)))
             }
-            (None, None) => self.with(|stream| stream.try_read_buf(buffer)),
+            (None, None) => self.with_socket(|stream| stream.try_read_buf(buffer)),
         }
     }
 
@@ -260,14 +264,14 @@ impl Io {
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self.s2() {
             None => self.write_raw(bytes),
-            Some(s2) => s2.write(&[IoSlice::new(bytes)], |packed| self.write_raw(packed)),
+            Some(s2) => s2.write(&[IoSlice::new(bytes)], |compressed| self.write_raw(compressed)),
         }
     }
 
     fn write_raw(&self, bytes: &[u8]) -> io::Result<usize> {
-        count_call();
+        count_syscall();
         if self.tls().is_none() && self.websocket().is_none() {
-            return self.with(|stream| stream.try_write(bytes));
+            return self.with_socket(|stream| stream.try_write(bytes));
         }
         self.write_slices(&[IoSlice::new(bytes)])
     }
@@ -275,9 +279,9 @@ impl Io {
     /// Writes as much of `slices` as possible without blocking.
     pub(crate) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if let Some(s2) = self.s2() {
-            return s2.write(slices, |packed| self.write_raw(packed));
+            return s2.write(slices, |compressed| self.write_raw(compressed));
         }
-        count_call();
+        count_syscall();
         self.write_slices(slices)
     }
 
@@ -289,44 +293,44 @@ impl Io {
     }
 
     fn write_socket(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match self.layers() {
-            None => self.with(|stream| stream.try_write_vectored(slices)),
-            Some((tls, outer)) => self.with(|stream| tls.write(Raw { stream, outer }, slices)),
+        match self.tls_layers() {
+            None => self.with_socket(|stream| stream.try_write_vectored(slices)),
+            Some((tls, outer)) => self.with_socket(|stream| tls.write(RawSocket { stream, outer }, slices)),
         }
     }
 
     /// Sends a close frame with `code` and `text` if this is a WebSocket.
-    pub(crate) fn say_goodbye(&self, code: u16, text: &str) {
+    pub(crate) fn send_close_frame(&self, code: u16, text: &str) {
         if let Some(websocket) = self.websocket() {
-            websocket.say_goodbye(code, text);
-            self.push_frames();
+            websocket.queue_close_frame(code, text);
+            self.flush_control_frames();
         }
     }
 
     /// Closes the connection with a TCP reset, as the kernel does when a socket is closed with unread input.
     pub(crate) fn reset(&self) {
         if let Some(stream) = self.stream.swap(None) {
-            self.end_layers(&stream);
-            let _gone = socket2::SockRef::from(&*stream).set_linger(Some(Duration::ZERO));
+            self.close_layers(&stream);
+            let _ignored = socket2::SockRef::from(&*stream).set_linger(Some(Duration::ZERO));
         }
     }
 
     /// Shuts down both directions and closes the socket.
     pub(crate) fn shutdown(&self) {
         if let Some(stream) = self.stream.swap(None) {
-            self.end_layers(&stream);
-            let _gone = socket2::SockRef::from(&*stream).shutdown(std::net::Shutdown::Both);
+            self.close_layers(&stream);
+            let _ignored = socket2::SockRef::from(&*stream).shutdown(std::net::Shutdown::Both);
         }
     }
 
-    fn end_layers(&self, stream: &TcpStream) {
+    fn close_layers(&self, stream: &TcpStream) {
         if let Some(websocket) = self.websocket() {
-            websocket.end();
+            websocket.close();
         }
-        if let Some((tls, outer)) = self.layers() {
-            tls.end(Raw { stream, outer });
+        if let Some((tls, outer)) = self.tls_layers() {
+            tls.close(RawSocket { stream, outer });
             if let Some(outer) = outer {
-                outer.end(stream.into());
+                outer.close(stream.into());
             }
         }
     }

@@ -6,19 +6,19 @@ use natterjack_proto::ServerError;
 use super::CloseReason;
 use super::session::Session;
 use crate::clock;
-use crate::login::limits::{expired, max_payload, max_subscriptions, time_left};
+use crate::login::limits::{expiry_error, max_payload, max_subscriptions, time_left};
 
 /// When a client's login expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct LoginEnd {
+pub(super) struct LoginExpiry {
     /// Monotonic nanoseconds.
     pub(super) at: u64,
     expiry: Expiry,
 }
 
-impl LoginEnd {
+impl LoginExpiry {
     /// Converts `expiry` to the monotonic clock.
-    pub(super) fn at(expiry: Expiry) -> Self {
+    pub(super) fn new(expiry: Expiry) -> Self {
         let left_ns = time_left(expiry).and_then(|left| u64::try_from(left.as_nanos()).ok());
         Self {
             at: clock::mono().saturating_add(left_ns.unwrap_or(0)),
@@ -30,21 +30,24 @@ impl LoginEnd {
 impl Session {
     /// Closes the connection if the user's or the account's JWT has expired.
     pub(super) fn close_if_expired(&mut self, now: u64) {
-        if let Some(end) = self.login_end.take_if(|end| end.at <= now) {
-            self.end(Some(&expired(end.expiry)), CloseReason::AuthenticationExpired);
+        if let Some(end) = self.login_expiry.take_if(|end| end.at <= now) {
+            self.close_with_error(
+                Some(&expiry_error(end.expiry)),
+                CloseReason::AuthenticationExpired,
+            );
         }
     }
 
     /// Applies the user's and the account's limits. A client at or above its subscription limit is disconnected, as in
     /// nats-server.
-    pub(super) fn keep_to_limits(&mut self) {
+    pub(super) fn enforce_limits(&mut self) {
         if self.conn.is_closed() {
             return;
         }
         self.parser.max_payload = Some(self.max_payload());
-        let held = self.conn.facts.lock().subs.len() as u64;
-        if self.max_subscriptions().is_some_and(|most| held >= most) {
-            self.end(
+        let count = self.conn.state.lock().subs.len() as u64;
+        if self.max_subscriptions().is_some_and(|max| count >= max) {
+            self.close_with_error(
                 Some(&ServerError::MaximumSubscriptions),
                 CloseReason::MaxSubscriptionsExceeded,
             );
@@ -53,8 +56,8 @@ impl Session {
 
     /// Maximum payload that the client may publish, bytes.
     pub(super) fn max_payload(&self) -> usize {
-        let server = self.live.options.limits.max_payload_bytes;
-        let account = &self.lane.account;
+        let server = self.config.options.limits.max_payload_bytes;
+        let account = &self.dispatcher.account;
         if self.admission.is_none() {
             return account.limits.lock().max_payload.unwrap_or(server);
         }
@@ -64,6 +67,6 @@ impl Session {
     /// Maximum number of subscriptions that the client may have.
     pub(super) fn max_subscriptions(&self) -> Option<u64> {
         let server = self.server.options.limits.max_subscriptions;
-        max_subscriptions(server, &self.lane.account, self.admission.as_deref())
+        max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref())
     }
 }

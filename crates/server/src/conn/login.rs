@@ -12,16 +12,16 @@ use tokio::io::{Interest, Ready};
 use tokio::time::timeout;
 
 use super::CloseReason;
-use super::limits::LoginEnd;
+use super::limits::LoginExpiry;
 use super::session::Session;
 use super::task::Task;
 use crate::login::{Admitted, Denied, Login};
 use crate::{clock, log};
 
 /// Buffer space reserved for each read while a login is pending.
-const PARKED_READ_BYTES: usize = 4 * 1024;
+const PENDING_READ_BYTES: usize = 4 * 1024;
 /// Limit for input buffered while a login is pending; further input stays in the socket.
-const PARKED_BYTES_MAX: usize = 64 * 1024;
+const PENDING_BYTES_MAX: usize = 64 * 1024;
 
 /// Reason for a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(super) enum Cause {
     /// The client sent a CONNECT.
     Connect,
     /// The client sent another operation without a CONNECT.
-    Silence,
+    NoConnect,
     /// The configuration changed.
     Reload,
 }
@@ -56,7 +56,7 @@ impl std::fmt::Debug for PendingLogin {
 
 /// An event that ends or interrupts the wait for a login.
 enum Event {
-    Ended(Box<Outcome>),
+    Finished(Box<Outcome>),
     Socket(std::io::Result<Ready>),
     Woken,
 }
@@ -71,7 +71,7 @@ impl Session {
     /// `self.pending_login`.
     pub(super) fn log_in(&mut self, connect: Connect, cause: Cause) {
         let mut login = Login::new(&self.server, &self.conn, connect, &self.nonce);
-        login.evidence = self.evidence.take().map(|known| *known).unwrap_or_default();
+        login.evidence = self.evidence.take().map(|cached| *cached).unwrap_or_default();
         login.is_revalidation = cause == Cause::Reload;
         if !login.is_revalidation {
             login.evidence.reset();
@@ -85,7 +85,7 @@ impl Session {
         match outcome.as_mut().now_or_never() {
             Some(outcome) => self.finish_login(*outcome),
             None => {
-                self.login = Some(PendingLogin {
+                self.pending_login = Some(PendingLogin {
                     outcome,
                     input_ended: false,
                 });
@@ -96,15 +96,16 @@ impl Session {
     /// Logs the client in as `no_auth_user`, if that is configured and `next`, its first byte, does not start a
     /// CONNECT.
     pub(super) fn log_in_without_connect(&mut self, next: u8) {
-        let skips = !self.connected && !next.eq_ignore_ascii_case(&b'C') && self.login.is_none();
-        if skips && self.live.users().allows_anonymous() {
-            self.log_in(Connect::default(), Cause::Silence);
+        let skips_connect =
+            !self.connected && !next.eq_ignore_ascii_case(&b'C') && self.pending_login.is_none();
+        if skips_connect && self.config.users().allows_anonymous() {
+            self.log_in(Connect::default(), Cause::NoConnect);
         }
     }
 
     /// Waits for the end of a pending login.
-    pub(super) async fn await_answer(&mut self) {
-        if let Some(login) = &mut self.login {
+    pub(super) async fn await_pending_login(&mut self) {
+        if let Some(login) = &mut self.pending_login {
             let outcome = login.outcome.as_mut().await;
             self.finish_login(*outcome);
         }
@@ -112,55 +113,55 @@ impl Session {
 
     fn finish_login(&mut self, outcome: Outcome) {
         let Outcome { login, cause, result } = outcome;
-        self.login = None;
+        self.pending_login = None;
         match result {
             Ok(admitted) => self.admit(login, cause, admitted),
             Err(denied) if denied.is_violation() => {
-                self.refuse_credentials(&login.credentials(), denied.reason);
+                self.reject_login(&login.credentials(), denied.reason);
                 denied.notify_callout(&self.server, &self.conn);
             }
-            Err(denied) => self.end(denied.error.as_ref(), denied.reason),
+            Err(denied) => self.close_with_error(denied.error.as_ref(), denied.reason),
         }
     }
 
     fn admit(&mut self, login: Login, cause: Cause, admitted: Admitted) {
         let Admitted { grant, account } = admitted;
-        let shown = login.shown(&grant);
+        let reported = login.reported_connect(&grant);
         // Most clients have no result that is worth caching for revalidation.
-        let is_kept =
+        let should_cache =
             grant.admission.is_some() || grant.approval.is_some() || login.evidence.password.is_some();
-        self.evidence = is_kept.then(|| Box::new(login.evidence));
+        self.evidence = should_cache.then(|| Box::new(login.evidence));
         {
-            let mut facts = self.conn.facts.lock();
-            if is_same(facts.admission.as_ref(), grant.admission.as_ref())
-                || is_same(facts.approval.as_ref(), grant.approval.as_ref())
+            let mut state = self.conn.state.lock();
+            if is_same(state.admission.as_ref(), grant.admission.as_ref())
+                || is_same(state.approval.as_ref(), grant.approval.as_ref())
             {
                 return;
             }
-            facts.admission.clone_from(&grant.admission);
-            facts.approval.clone_from(&grant.approval);
+            state.admission.clone_from(&grant.admission);
+            state.approval.clone_from(&grant.approval);
         }
-        self.login_end = grant.expires().map(LoginEnd::at);
+        self.login_expiry = grant.expires().map(LoginExpiry::new);
         self.admission = grant.admission;
-        if !self.join(&account) {
+        if !self.join_account(&account) {
             return;
         }
-        if !self.conn.is_mqtt() && cause != Cause::Silence {
-            self.conn.identify(match &self.admission {
-                Some(admission) => log::client::identity_by_token(&shown, admission),
-                None => log::client::identity(&shown, &account.name, grant.identity.user.as_deref()),
+        if !self.conn.is_mqtt() && cause != Cause::NoConnect {
+            self.conn.set_log_identity(match &self.admission {
+                Some(admission) => log::client::jwt_identity(&reported, admission),
+                None => log::client::identity(&reported, &account.name, grant.identity.user.as_deref()),
             });
         }
-        self.permit(grant.identity);
+        self.set_identity(grant.identity);
         // Also after a second CONNECT, which may name a user with fewer rights.
-        self.review_subscriptions();
+        self.remove_denied_subscriptions();
         match cause {
-            Cause::Connect => self.accept(login.presented, shown),
-            Cause::Silence => self.enter(),
+            Cause::Connect => self.apply_connect_options(login.presented, reported),
+            Cause::NoConnect => self.mark_connected(),
             Cause::Reload => {}
         }
         if self.admission.is_some() {
-            self.keep_to_limits();
+            self.enforce_limits();
         }
     }
 }
@@ -170,11 +171,11 @@ impl Task {
     pub(super) async fn await_login(&mut self) {
         let conn = Arc::clone(&self.session.conn);
         let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
-        let room = self.carry.len() < PARKED_BYTES_MAX;
-        let Some(login) = &mut self.session.login else {
+        let has_room = self.input.len() < PENDING_BYTES_MAX;
+        let Some(login) = &mut self.session.pending_login else {
             return;
         };
-        let read = (room && !login.input_ended).then_some(Interest::READABLE);
+        let read = (has_room && !login.input_ended).then_some(Interest::READABLE);
         let write = conn.outbound.blocked_since().map(|_| Interest::WRITABLE);
         let interest = read.into_iter().chain(write).reduce(|a, b| a | b);
         let socket = async {
@@ -185,21 +186,21 @@ impl Task {
         };
         let event = async {
             tokio::select! {
-                outcome = login.outcome.as_mut() => Event::Ended(outcome),
+                outcome = login.outcome.as_mut() => Event::Finished(outcome),
                 ready = socket => Event::Socket(ready),
                 () = conn.outbound.wake.notified() => Event::Woken,
             }
         };
         match timeout(wait, event).await {
-            Ok(Event::Ended(outcome)) => {
+            Ok(Event::Finished(outcome)) => {
                 self.session.finish_login(*outcome);
-                self.parse_carry();
-                self.finish_round().await;
+                self.parse_buffered();
+                self.finish_batch().await;
             }
             Ok(Event::Socket(Ok(ready))) => {
                 self.resume_writing(ready);
                 if ready.is_readable() || ready.is_read_closed() {
-                    self.park();
+                    self.buffer_input();
                 }
             }
             Ok(Event::Socket(Err(_))) => conn.close(CloseReason::ReadError),
@@ -208,18 +209,18 @@ impl Task {
     }
 
     /// Buffers the client's input while its login is pending.
-    fn park(&mut self) {
-        let Some(login) = &mut self.session.login else {
+    fn buffer_input(&mut self) {
+        let Some(login) = &mut self.session.pending_login else {
             return;
         };
-        if login.input_ended || self.carry.len() >= PARKED_BYTES_MAX {
+        if login.input_ended || self.input.len() >= PENDING_BYTES_MAX {
             return;
         }
-        self.carry.reserve(PARKED_READ_BYTES);
-        match self.session.conn.io.try_read_buf(&mut self.carry) {
+        self.input.reserve(PENDING_READ_BYTES);
+        match self.session.conn.io.try_read_buf(&mut self.input) {
             // A client that sent only pings before closing has given up. Any other input may hold published messages,
             // which must not be lost.
-            Ok(0) if is_only_pings(&self.carry) => self.session.conn.close(CloseReason::ClientClosed),
+            Ok(0) if is_only_pings(&self.input) => self.session.conn.close(CloseReason::ClientClosed),
             Ok(0) => login.input_ended = true,
             Ok(_) => self.session.keepalive.on_bytes(clock::mono()),
             Err(e)
@@ -232,7 +233,7 @@ impl Task {
     }
 }
 
-fn is_only_pings(parked: &[u8]) -> bool {
-    let mut lines = parked.split(|b| *b == b'\n').map(<[u8]>::trim_ascii);
+fn is_only_pings(buffered: &[u8]) -> bool {
+    let mut lines = buffered.split(|b| *b == b'\n').map(<[u8]>::trim_ascii);
     lines.all(|line| line.is_empty() || line.eq_ignore_ascii_case(b"PING"))
 }

@@ -1,27 +1,27 @@
 //! The shared state of a connection: its outbound queue, subscriptions and permissions. The connection's task is in
 //! `task.rs`; nothing here waits.
 
+pub(crate) mod backpressure;
+mod buffer_pool;
 mod chunks;
 pub(crate) mod close;
 mod connect;
 #[cfg(test)]
-mod counts;
-mod departure;
-pub(crate) mod greeting;
-pub(crate) mod guest;
-pub(crate) mod held;
+mod cost_tests;
+pub(crate) mod handshake;
 pub(crate) mod io;
 pub(crate) mod keepalive;
 mod limits;
 mod login;
+pub(crate) mod mqtt_login;
 mod parts;
 mod publish;
 mod read;
-mod refresh;
+mod reconfigure;
 mod session;
-mod spare;
 mod subscribe;
 mod task;
+mod teardown;
 mod trace;
 pub(crate) mod write;
 
@@ -40,9 +40,9 @@ use natterjack_proto::{Connect, Info};
 use parking_lot::Mutex;
 
 pub(crate) use close::CloseReason;
-pub(crate) use connect::named_by;
+pub(crate) use connect::user_name;
 use io::Io;
-pub(crate) use publish::say_no_responders;
+pub(crate) use publish::send_no_responders;
 pub(crate) use task::serve;
 use write::{Flushed, Outbound, Parts, Queued};
 
@@ -53,13 +53,13 @@ use crate::{clock, log};
 /// Maximum number of reply subjects tracked for `allow_responses`.
 const REQUESTS_MAX: usize = 4096;
 /// The subscription map never shrinks below this capacity.
-const SUBS_KEPT: usize = 1024;
+const SUBS_CAPACITY_MIN: usize = 1024;
 /// The subscription map shrinks when its capacity exceeds its length by this factor.
-const SUBS_SPARSE: usize = 8;
+const SUBS_SHRINK_FACTOR: usize = 8;
 
 /// The mutable state of a connection, read by monitoring and other tasks.
 #[derive(Debug)]
-pub(crate) struct Facts {
+pub(crate) struct ConnState {
     pub(crate) connect: Connect,
     pub(crate) account: Arc<Account>,
     pub(crate) user: Option<String>,
@@ -72,16 +72,16 @@ pub(crate) struct Facts {
     pub(crate) permissions: Option<Arc<Permissions>>,
     /// Subscriptions by sid.
     pub(crate) subs: HashMap<Box<[u8]>, Arc<Sub>>,
-    requests: HashMap<Box<[u8]>, (Instant, i64)>,
+    allowed_replies: HashMap<Box<[u8]>, (Instant, i64)>,
     /// Why the connection was closed.
     pub(crate) reason: Option<CloseReason>,
     /// When the connection was closed.
     pub(crate) stopped: Option<GoTime>,
 }
 
-impl Facts {
+impl ConnState {
     /// The client's JWT, unless it is a bearer token, which must stay secret.
-    pub(crate) fn token(&self) -> Option<String> {
+    pub(crate) fn jwt(&self) -> Option<String> {
         let is_signed = self
             .admission
             .as_ref()
@@ -140,25 +140,25 @@ pub(crate) struct Conn {
     /// Remote address of the socket.
     pub(crate) address: SocketAddr,
     /// The client's address, as reported by a proxy.
-    pub(crate) proxied: OnceLock<SocketAddr>,
+    pub(crate) proxied_address: OnceLock<SocketAddr>,
     /// The client id of an MQTT client.
     pub(crate) mqtt_id: OnceLock<String>,
     /// Set on an MQTT session takeover. This connection then processes the packets already received, and closes.
     pub(crate) is_evicted: AtomicBool,
     /// When the connection was opened.
     pub(crate) started: GoTime,
-    pub(crate) facts: Mutex<Facts>,
+    pub(crate) state: Mutex<ConnState>,
     /// Client and user name appended to the label in log lines; empty until the login.
-    identity: Mutex<String>,
+    log_identity: Mutex<String>,
     echo: AtomicBool,
     no_responders: AtomicBool,
     headers: AtomicBool,
-    answers: AtomicBool,
+    has_response_permissions: AtomicBool,
     closed: AtomicBool,
     /// Whether the client has logged in and joined an account.
-    pub(crate) joined: AtomicBool,
+    pub(crate) is_logged_in: AtomicBool,
     /// Whether the client accepts asynchronous INFO messages.
-    pub(crate) informed: AtomicBool,
+    pub(crate) accepts_async_info: AtomicBool,
     /// Whether the other server traces messages, and so does not deliver trace-only ones.
     pub(crate) supports_tracing: AtomicBool,
     /// Messages received.
@@ -190,11 +190,11 @@ impl Conn {
             io,
             outbound: Outbound::new(pending_max, write_retry),
             address,
-            proxied: OnceLock::new(),
+            proxied_address: OnceLock::new(),
             mqtt_id: OnceLock::new(),
             is_evicted: AtomicBool::new(false),
             started,
-            facts: Mutex::new(Facts {
+            state: Mutex::new(ConnState {
                 connect: Connect::default(),
                 account,
                 user: None,
@@ -203,18 +203,18 @@ impl Conn {
                 proxy: None,
                 permissions: None,
                 subs: HashMap::new(),
-                requests: HashMap::new(),
+                allowed_replies: HashMap::new(),
                 reason: None,
                 stopped: None,
             }),
-            identity: Mutex::default(),
+            log_identity: Mutex::default(),
             echo: AtomicBool::new(true),
             no_responders: AtomicBool::new(false),
             headers: AtomicBool::new(false),
-            answers: AtomicBool::new(false),
+            has_response_permissions: AtomicBool::new(false),
             closed: AtomicBool::new(false),
-            joined: AtomicBool::new(false),
-            informed: AtomicBool::new(false),
+            is_logged_in: AtomicBool::new(false),
+            accepts_async_info: AtomicBool::new(false),
             supports_tracing: AtomicBool::new(false),
             received_messages: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
@@ -225,14 +225,14 @@ impl Conn {
     }
 
     /// Marks this as a connection to another server.
-    pub(crate) fn of_server(mut self, kind: Kind) -> Self {
+    pub(crate) fn into_server_link(mut self, kind: Kind) -> Self {
         self.kind = kind;
         self
     }
 
     /// Marks this as a console connection. Its user is authenticated like any client, but it never uses TLS, since it
     /// stays within the process.
-    pub(crate) const fn of_console(mut self) -> Self {
+    pub(crate) const fn into_console(mut self) -> Self {
         self.is_console = true;
         self
     }
@@ -247,7 +247,7 @@ impl Conn {
     }
 
     /// Marks this as an MQTT connection.
-    pub(crate) fn of_mqtt(mut self) -> Self {
+    pub(crate) fn into_mqtt(mut self) -> Self {
         self.kind = Kind::Mqtt;
         self
     }
@@ -257,7 +257,7 @@ impl Conn {
     }
 
     /// Whether this is a NATS client over WebSocket.
-    pub(crate) fn is_nats_by_websocket(&self) -> bool {
+    pub(crate) fn is_websocket_client(&self) -> bool {
         self.kind == Kind::Client && self.io.websocket().is_some()
     }
 
@@ -280,7 +280,7 @@ impl Conn {
             None => String::new(),
         };
         let (address, id) = (self.address, self.id);
-        format!("{forwarded}{address} - {kind}:{id}{}", self.identity.lock())
+        format!("{forwarded}{address} - {kind}:{id}{}", self.log_identity.lock())
     }
 
     /// The kind of connection, as users' `allowed_connection_types` name it.
@@ -309,18 +309,18 @@ impl Conn {
     }
 
     /// Sends a close frame with `reason` if this is a WebSocket.
-    pub(crate) fn say_goodbye(&self, reason: CloseReason) {
-        self.io.say_goodbye(reason.websocket_code(), reason.text());
+    pub(crate) fn send_close_frame(&self, reason: CloseReason) {
+        self.io.send_close_frame(reason.websocket_code(), reason.text());
     }
 
     /// Sets the identity that is appended to the label in log lines.
-    pub(crate) fn identify(&self, identity: String) {
-        *self.identity.lock() = identity;
+    pub(crate) fn set_log_identity(&self, identity: String) {
+        *self.log_identity.lock() = identity;
     }
 
     /// The client's address, preferring the one that a proxy reported.
-    pub(crate) fn client(&self) -> SocketAddr {
-        let address = self.proxied.get().unwrap_or(&self.address);
+    pub(crate) fn client_address(&self) -> SocketAddr {
+        let address = self.proxied_address.get().unwrap_or(&self.address);
         SocketAddr::new(address.ip().to_canonical(), address.port())
     }
 
@@ -351,12 +351,12 @@ impl Conn {
     /// Closes the connection: its task flushes the backlog and exits. Only the first reason is recorded.
     pub(crate) fn close(&self, reason: CloseReason) {
         {
-            let mut facts = self.facts.lock();
-            if facts.reason.is_some() {
+            let mut state = self.state.lock();
+            if state.reason.is_some() {
                 return;
             }
-            facts.reason = Some(reason);
-            facts.stopped = Some(clock::wall());
+            state.reason = Some(reason);
+            state.stopped = Some(clock::wall());
         }
         self.closed.store(true, Ordering::Release);
         self.outbound.close();
@@ -364,13 +364,13 @@ impl Conn {
 
     /// Logs the limit that a connection exceeded, if it was closed as a slow consumer.
     pub(crate) fn log_if_slow(&self, max_pending: usize, write_deadline: std::time::Duration) {
-        let reason = self.facts.lock().reason;
+        let reason = self.state.lock().reason;
         let exceeded = match reason {
             Some(CloseReason::SlowConsumerPendingBytes) => format!("MaxPending of {max_pending} Exceeded"),
             Some(CloseReason::SlowConsumerWriteDeadline) => {
                 let deadline =
                     natterjack_jsapi::Nanos(i64::try_from(write_deadline.as_nanos()).unwrap_or(i64::MAX));
-                let (chunks, bytes) = self.outbound.waiting();
+                let (chunks, bytes) = self.outbound.pending_chunks_and_bytes();
                 format!("WriteDeadline of {deadline} exceeded with {chunks} chunks of {bytes} total bytes.")
             }
             _ => return,
@@ -379,90 +379,91 @@ impl Conn {
     }
 
     /// Sets the user and permissions.
-    pub(crate) fn permit(&self, user: Option<String>, permissions: Option<Arc<Permissions>>) {
-        let answers = permissions.as_ref().is_some_and(|p| p.responses.is_some());
-        self.answers.store(answers, Ordering::Relaxed);
-        let mut facts = self.facts.lock();
-        (facts.user, facts.permissions) = (user, permissions);
+    pub(crate) fn set_permissions(&self, user: Option<String>, permissions: Option<Arc<Permissions>>) {
+        let has_response_permissions = permissions.as_ref().is_some_and(|p| p.responses.is_some());
+        self.has_response_permissions
+            .store(has_response_permissions, Ordering::Relaxed);
+        let mut state = self.state.lock();
+        (state.user, state.permissions) = (user, permissions);
     }
 
     /// Whether a message routed on `to` with the visible subject `subject` may be delivered to a subscription in
     /// `queue`. The two subjects differ for a consumer's delivery; both must be allowed.
     pub(crate) fn may_receive(&self, to: &[u8], subject: &[u8], queue: Option<&[u8]>) -> bool {
-        let facts = self.facts.lock();
-        let permissions = facts.permissions.as_deref();
+        let state = self.state.lock();
+        let permissions = state.permissions.as_deref();
         let allows =
             |subject| decide(Party::Client, permissions, Action::Deliver, subject, queue).is_allowed();
         allows(to) && (to == subject || allows(subject))
     }
 
     /// Grants permission to respond on `reply`, for a request delivered to a client with `allow_responses`.
-    pub(crate) fn note_request(&self, reply: &[u8]) {
-        if !self.answers.load(Ordering::Relaxed) {
+    pub(crate) fn allow_reply(&self, reply: &[u8]) {
+        if !self.has_response_permissions.load(Ordering::Relaxed) {
             return;
         }
-        let mut facts = self.facts.lock();
-        let Some(rules) = facts.permissions.as_ref().and_then(|p| p.responses) else {
+        let mut state = self.state.lock();
+        let Some(rules) = state.permissions.as_ref().and_then(|p| p.responses) else {
             return;
         };
         let now = Instant::now();
-        if facts.requests.len() >= REQUESTS_MAX {
+        if state.allowed_replies.len() >= REQUESTS_MAX {
             let expires = u128::from(rules.expires_ns.unsigned_abs());
-            facts
-                .requests
+            state
+                .allowed_replies
                 .retain(|_, (at, _)| rules.expires_ns < 0 || now.duration_since(*at).as_nanos() < expires);
         }
-        if facts.requests.len() < REQUESTS_MAX {
-            facts.requests.insert(reply.into(), (now, rules.max));
+        if state.allowed_replies.len() < REQUESTS_MAX {
+            state.allowed_replies.insert(reply.into(), (now, rules.max));
         }
     }
 
     /// Whether the client may publish on `subject` as a response. Uses up one of the allowed responses.
-    pub(crate) fn may_answer(&self, subject: &[u8]) -> bool {
-        if !self.answers.load(Ordering::Relaxed) {
+    pub(crate) fn use_reply_permission(&self, subject: &[u8]) -> bool {
+        if !self.has_response_permissions.load(Ordering::Relaxed) {
             return false;
         }
-        let mut facts = self.facts.lock();
-        let Some(rules) = facts.permissions.as_ref().and_then(|p| p.responses) else {
+        let mut state = self.state.lock();
+        let Some(rules) = state.permissions.as_ref().and_then(|p| p.responses) else {
             return false;
         };
-        let Some((at, left)) = facts.requests.get_mut(subject) else {
+        let Some((at, remaining)) = state.allowed_replies.get_mut(subject) else {
             return false;
         };
-        let late =
+        let is_expired =
             rules.expires_ns >= 0 && at.elapsed().as_nanos() > u128::from(rules.expires_ns.unsigned_abs());
-        if late || *left == 0 {
-            facts.requests.remove(subject);
+        if is_expired || *remaining == 0 {
+            state.allowed_replies.remove(subject);
             return false;
         }
-        *left -= 1;
+        *remaining -= 1;
         true
     }
 
     /// Removes a subscription from the connection and its account.
-    pub(crate) fn drop_sub(&self, sub: &Arc<Sub>) {
+    pub(crate) fn remove_sub(&self, sub: &Arc<Sub>) {
         let account = {
-            let mut facts = self.facts.lock();
-            if facts.subs.get(&sub.sid).is_some_and(|s| s.id == sub.id) {
-                facts.subs.remove(&sub.sid);
-                let held = facts.subs.len();
-                if facts.subs.capacity() / SUBS_SPARSE > held.max(SUBS_KEPT) {
-                    facts.subs.shrink_to(held.max(SUBS_KEPT));
+            let mut state = self.state.lock();
+            if state.subs.get(&sub.sid).is_some_and(|s| s.id == sub.id) {
+                state.subs.remove(&sub.sid);
+                let count = state.subs.len();
+                if state.subs.capacity() / SUBS_SHRINK_FACTOR > count.max(SUBS_CAPACITY_MIN) {
+                    state.subs.shrink_to(count.max(SUBS_CAPACITY_MIN));
                 }
             }
-            Arc::clone(&facts.account)
+            Arc::clone(&state.account)
         };
         account.unsubscribe(sub);
         self.trace_unsubscribed(&sub.sid);
     }
 
     /// Closes the connection and removes its subscriptions after its task has panicked.
-    pub(crate) fn abandon(&self) {
+    pub(crate) fn clean_up_after_panic(&self) {
         self.close(CloseReason::ProtocolViolation);
         let (account, subs) = {
-            let mut facts = self.facts.lock();
-            let subs: Vec<_> = facts.subs.drain().map(|(_, sub)| sub).collect();
-            (Arc::clone(&facts.account), subs)
+            let mut state = self.state.lock();
+            let subs: Vec<_> = state.subs.drain().map(|(_, sub)| sub).collect();
+            (Arc::clone(&state.account), subs)
         };
         account.unsubscribe_all(&subs);
         self.io.shutdown();
@@ -470,7 +471,7 @@ impl Conn {
     }
 
     /// Sends an asynchronous INFO.
-    pub(crate) fn inform(&self, info: &Info) {
+    pub(crate) fn send_async_info(&self, info: &Info) {
         let mut out = Vec::new();
         info.encode(&mut out);
         let claimed = self.outbound.queue_protocol(&out) == Queued::Claimed;
@@ -481,7 +482,7 @@ impl Conn {
 
     /// Logs an outgoing message if protocol tracing is on.
     pub(crate) fn trace_out(&self, parts: &Parts<'_>, headers_len: usize) {
-        if log::traces() {
+        if log::is_trace_enabled() {
             let line = [parts.head, parts.sid, parts.tail].concat();
             let text = String::from_utf8_lossy(line.trim_ascii_end()).into_owned();
             let label = self.label();
@@ -495,7 +496,7 @@ impl Conn {
 
     /// Logs the removal of a subscription if protocol tracing is on.
     pub(crate) fn trace_unsubscribed(&self, sid: &[u8]) {
-        if log::traces() {
+        if log::is_trace_enabled() {
             tracing::trace!("{} - <-> [DELSUB {}]", self.label(), String::from_utf8_lossy(sid));
         }
     }

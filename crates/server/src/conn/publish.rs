@@ -11,15 +11,15 @@ use natterjack_subject::is_valid_publish;
 
 use super::Conn;
 use super::session::Session;
-use crate::router::lane::{Lane, Mapped};
+use crate::router::dispatcher::{Dispatcher, Mapped};
 use crate::router::message::{Routed, no_responders};
 use crate::router::sub::Target;
 
 impl Session {
     pub(super) fn on_publish(&mut self, publish: &Publish<'_>, shared: Option<&Bytes>) {
-        self.count.add(publish.body.len());
+        self.received.add(publish.body.len());
         if self.connect.pedantic && !is_valid_publish(publish.subject) {
-            self.refuse(&ServerError::InvalidPublishSubject);
+            self.send_error(&ServerError::InvalidPublishSubject);
         }
         let conn = Arc::clone(&self.conn);
         let mut message = Routed {
@@ -31,13 +31,13 @@ impl Session {
             from: Some(&conn),
             ..Routed::default()
         };
-        let mapped = match self.lane.mapped(publish.subject) {
+        let mapped = match self.dispatcher.apply_mappings(publish.subject) {
             Mapped::Unchanged => None,
             Mapped::To(subject) => Some(subject),
-            Mapped::Dropped => return self.say_ok(),
+            Mapped::Dropped => return self.send_ok(),
         };
         let mut changed = None;
-        if message.headers_len > 0 && self.lane.may_be_traced(message.headers()) {
+        if message.headers_len > 0 && self.dispatcher.may_be_traced(message.headers()) {
             match self.trace_publish(&message, mapped.as_deref()) {
                 ControlFlow::Continue(rewritten) => changed = rewritten,
                 ControlFlow::Break(()) => return,
@@ -48,27 +48,32 @@ impl Session {
             message = changed.apply(&message);
         }
         if let Err(error) = self.check_publish(message.subject, message.reply) {
-            self.refuse(&error);
-            if let Some(trace) = self.lane.trace.take() {
+            self.send_error(&error);
+            if let Some(trace) = self.dispatcher.trace.take() {
                 trace.report.ingress_error(&error.text());
-                trace.send(&mut self.lane);
+                trace.send(&mut self.dispatcher);
             }
             return;
         }
-        self.say_ok();
-        if self.lane.account.answers.are_timed_elsewhere(message.subject) {
-            self.lane.name_responder(message.subject, &conn);
+        self.send_ok();
+        if self
+            .dispatcher
+            .account
+            .responses
+            .is_tracked_remotely(message.subject)
+        {
+            self.dispatcher.send_responder_info(message.subject, &conn);
         }
-        let taken = self.lane.route(&message);
-        let trace = self.lane.trace.take();
-        if !taken
+        let delivered = self.dispatcher.route(&message);
+        let trace = self.dispatcher.trace.take();
+        if !delivered
             && self.connect.no_responders
             && let Some(reply) = publish.reply
         {
-            say_no_responders(&mut self.lane, &conn, reply, message.subject);
+            send_no_responders(&mut self.dispatcher, &conn, reply, message.subject);
         }
         if let Some(trace) = trace {
-            trace.send(&mut self.lane);
+            trace.send(&mut self.dispatcher);
         }
     }
 
@@ -92,28 +97,33 @@ impl Session {
 
     fn may_publish(&mut self, subject: &[u8]) -> bool {
         let party = self.party;
-        let ask = |permissions| decide(party, permissions, Action::Publish, subject, None);
-        let verdict = match (&self.permissions, self.permitted.get(subject)) {
-            (None, _) => ask(None),
+        let check = |permissions| decide(party, permissions, Action::Publish, subject, None);
+        let verdict = match (&self.permissions, self.publish_cache.get(subject)) {
+            (None, _) => check(None),
             (_, Some(verdict)) => *verdict,
             (Some(permissions), None) => {
-                let verdict = ask(Some(permissions));
-                self.remember(subject, verdict)
+                let verdict = check(Some(permissions));
+                self.cache_publish_verdict(subject, verdict)
             }
         };
-        verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.may_answer(subject))
+        verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.use_reply_permission(subject))
     }
 }
 
 /// Sends a 503 no-responders status, only to the publisher's own subscription on `reply`.
-pub(crate) fn say_no_responders(lane: &mut Lane, publisher: &Arc<Conn>, reply: &[u8], subject: &[u8]) {
+pub(crate) fn send_no_responders(
+    dispatcher: &mut Dispatcher,
+    publisher: &Arc<Conn>,
+    reply: &[u8],
+    subject: &[u8],
+) {
     let block = no_responders(subject);
-    let found = lane.matches(reply);
-    let own = found
+    let matched = dispatcher.matches(reply);
+    let sub = matched
         .plain
         .iter()
         .find(|s| matches!(&s.0.target, Target::Client(conn) if Arc::ptr_eq(conn, publisher)));
-    let Some(own) = own.map(|s| Arc::clone(&s.0)) else {
+    let Some(sub) = sub.map(|s| Arc::clone(&s.0)) else {
         return;
     };
     let message = Routed {
@@ -122,5 +132,5 @@ pub(crate) fn say_no_responders(lane: &mut Lane, publisher: &Arc<Conn>, reply: &
         body: &block,
         ..Routed::default()
     };
-    lane.route_to_one(&own, &message);
+    dispatcher.route_to_one(&sub, &message);
 }

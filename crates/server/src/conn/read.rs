@@ -14,17 +14,17 @@ use natterjack_proto::proxy_protocol::{self, Header};
 use super::io::count_copy;
 use super::task::Task;
 use super::write::SHARE_BYTES_MIN;
-use super::{CloseReason, spare};
+use super::{CloseReason, buffer_pool};
 use crate::clock;
 
 /// Maximum size of one socket read.
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// Minimum free space for a read into the connection's own buffer. This much is also reserved after a message, so that
 /// reading its last bytes does not grow the buffer.
-const ROOM_BYTES_MIN: usize = READ_BYTES_MAX / 2;
+const FREE_BYTES_MIN: usize = READ_BYTES_MAX / 2;
 /// Initial and largest read size for messages that are too large to copy. It doubles whenever a read fills the buffer, so
 /// that a busy connection needs few calls and a quiet one little memory.
-pub(super) const LARGE_READ_BYTES: std::ops::RangeInclusive<usize> = 128 * 1024..=spare::BYTES;
+pub(super) const LARGE_READ_BYTES: std::ops::RangeInclusive<usize> = 128 * 1024..=buffer_pool::BUFFER_BYTES;
 
 /// Deliveries after which the task yields before its next operation.
 pub(super) const DELIVERIES_MAX: u64 = 32 * 1024;
@@ -51,28 +51,28 @@ pub(super) enum Read {
 impl Task {
     /// Reads once and processes the bytes.
     pub(super) fn read(&mut self) -> Read {
-        let result = if !self.large && self.carry.len() + self.missing < SHARE_BYTES_MIN {
+        let result = if !self.has_large_messages && self.input.len() + self.missing < SHARE_BYTES_MIN {
             BUFFER.with_borrow_mut(|buffer| {
                 // Copy the leftover of the last read to the front, so that this read can use all remaining space.
-                let left = self.carry.len();
-                buffer[..left].copy_from_slice(&self.carry);
-                count_copy(left);
-                let n = self.session.conn.io.try_read(&mut buffer[left..])?;
+                let buffered = self.input.len();
+                buffer[..buffered].copy_from_slice(&self.input);
+                count_copy(buffered);
+                let n = self.session.conn.io.try_read(&mut buffer[buffered..])?;
                 if n > 0 {
-                    self.carry.clear();
+                    self.input.clear();
                     self.missing = 0;
-                    self.on_bytes(&buffer[..left + n], n);
+                    self.on_bytes(&buffer[..buffered + n], n);
                 }
-                Ok((n, buffer.len() - left))
+                Ok((n, buffer.len() - buffered))
             })
         } else {
-            self.read_more()
+            self.read_large()
         };
         match result {
             Ok((0, _)) => Read::Ended,
-            Ok((n, asked)) => Read::Some { more: n == asked },
+            Ok((n, capacity)) => Read::Some { more: n == capacity },
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                self.rest();
+                self.release_buffer();
                 Read::Blocked
             }
             Err(e) if e.kind() == io::ErrorKind::Interrupted => Read::Some { more: true },
@@ -88,75 +88,75 @@ impl Task {
     }
 
     /// Releases an empty input buffer, so that an idle connection holds no memory.
-    fn rest(&mut self) {
-        if self.carry.is_empty() {
-            spare::give(std::mem::take(&mut self.carry));
+    fn release_buffer(&mut self) {
+        if self.input.is_empty() {
+            buffer_pool::recycle(std::mem::take(&mut self.input));
         }
     }
 
     /// Makes space for a large read, reusing the buffer if no message shares it. `reserve` would double the buffer.
-    fn make_room(&mut self) {
-        let kept = self.carry.len();
-        let room = self.large_read.saturating_sub(kept);
-        let room = room.max(self.missing + ROOM_BYTES_MIN);
-        if !self.carry.try_reclaim(room) {
-            let is_busy = self.large_read > *LARGE_READ_BYTES.start();
-            let mut larger = if is_busy && kept + room <= spare::BYTES {
-                spare::take()
+    fn reserve_for_large_read(&mut self) {
+        let buffered = self.input.len();
+        let free = self.large_read_bytes.saturating_sub(buffered);
+        let free = free.max(self.missing + FREE_BYTES_MIN);
+        if !self.input.try_reclaim(free) {
+            let is_busy = self.large_read_bytes > *LARGE_READ_BYTES.start();
+            let mut larger = if is_busy && buffered + free <= buffer_pool::BUFFER_BYTES {
+                buffer_pool::take()
             } else {
-                BytesMut::with_capacity(kept + room)
+                BytesMut::with_capacity(buffered + free)
             };
-            larger.extend_from_slice(&self.carry);
-            self.carry = larger;
+            larger.extend_from_slice(&self.input);
+            self.input = larger;
         }
     }
 
-    fn read_more(&mut self) -> io::Result<(usize, usize)> {
-        if self.carry.capacity() - self.carry.len() < self.missing.max(ROOM_BYTES_MIN) {
-            self.make_room();
+    fn read_large(&mut self) -> io::Result<(usize, usize)> {
+        if self.input.capacity() - self.input.len() < self.missing.max(FREE_BYTES_MIN) {
+            self.reserve_for_large_read();
         }
-        let room = self.carry.capacity() - self.carry.len();
-        let n = self.session.conn.io.try_read_buf(&mut self.carry)?;
-        if n == room {
-            self.large_read = (self.large_read * 2).min(*LARGE_READ_BYTES.end());
-        } else if n < self.large_read / 4 {
-            self.large_read = (self.large_read / 2).max(*LARGE_READ_BYTES.start());
+        let free = self.input.capacity() - self.input.len();
+        let n = self.session.conn.io.try_read_buf(&mut self.input)?;
+        if n == free {
+            self.large_read_bytes = (self.large_read_bytes * 2).min(*LARGE_READ_BYTES.end());
+        } else if n < self.large_read_bytes / 4 {
+            self.large_read_bytes = (self.large_read_bytes / 2).max(*LARGE_READ_BYTES.start());
         }
         if n > 0 {
             self.session.keepalive.on_bytes(clock::mono());
-            let carry = std::mem::take(&mut self.carry);
-            let header = self.skip_proxy_header(&carry);
-            self.carry = carry;
+            let input = std::mem::take(&mut self.input);
+            let header = self.skip_proxy_header(&input);
+            self.input = input;
             if let Some(len) = header {
-                self.count_early(n.saturating_sub(len));
-                self.carry.advance(len);
-                self.parse_carry();
+                self.count_pre_auth_bytes(n.saturating_sub(len));
+                self.input.advance(len);
+                self.parse_buffered();
             }
-            if n < room {
-                self.rest();
+            if n < free {
+                self.release_buffer();
             }
         }
-        Ok((n, room))
+        Ok((n, free))
     }
 
     /// Enforces the limit on input before the client has logged in.
-    fn count_early(&mut self, n: usize) {
+    fn count_pre_auth_bytes(&mut self, n: usize) {
         if !self.session.must_log_in() {
             return;
         }
-        self.session.early_bytes += n;
-        if self.session.early_bytes > self.session.live.options.limits.pre_auth_bytes_max {
+        self.session.pre_auth_bytes += n;
+        if self.session.pre_auth_bytes > self.session.config.options.limits.pre_auth_bytes_max {
             let error = natterjack_proto::ServerError::MaximumControlLine;
             self.session
-                .end(Some(&error), CloseReason::MaxControlLineExceeded);
+                .close_with_error(Some(&error), CloseReason::MaxControlLineExceeded);
         }
     }
 
     /// Processes `bytes`, of which the last `new_input` bytes were just read.
-    fn on_bytes(&mut self, mut bytes: &[u8], fresh: usize) {
+    fn on_bytes(&mut self, mut bytes: &[u8], new_input: usize) {
         self.session.keepalive.on_bytes(clock::mono());
         let Some(header) = self.skip_proxy_header(bytes) else {
-            self.carry.extend_from_slice(bytes);
+            self.input.extend_from_slice(bytes);
             return;
         };
         bytes = &bytes[header..];
@@ -164,40 +164,42 @@ impl Task {
             return self.parse_bytes(bytes);
         }
         // Bytes after the first line count only if that line did not start a login.
-        let fresh = &bytes[bytes.len().saturating_sub(fresh)..];
-        let first_line = memchr::memchr(b'\n', fresh).map_or(fresh.len(), |end| end + 1);
-        self.count_early(first_line);
+        let new_input = &bytes[bytes.len().saturating_sub(new_input)..];
+        let first_line = memchr::memchr(b'\n', new_input).map_or(new_input.len(), |end| end + 1);
+        self.count_pre_auth_bytes(first_line);
         self.parse_bytes(bytes);
-        if self.session.login.is_none() && !self.session.conn.is_closed() {
-            self.count_early(fresh.len() - first_line);
+        if self.session.pending_login.is_none() && !self.session.conn.is_closed() {
+            self.count_pre_auth_bytes(new_input.len() - first_line);
         }
     }
 
     fn parse_bytes(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() && !self.session.conn.is_closed() {
-            if self.pauses(bytes[0]) {
-                self.carry.extend_from_slice(bytes);
+            if self.must_pause(bytes[0]) {
+                self.input.extend_from_slice(bytes);
                 return;
             }
             match self.session.parser.parse(bytes) {
                 Step::Op { op, len } => {
-                    self.large = len >= SHARE_BYTES_MIN;
+                    self.has_large_messages = len >= SHARE_BYTES_MIN;
                     self.session.on_op(&op, None);
                     bytes = &bytes[len..];
                 }
                 Step::Incomplete { needed } => {
                     self.missing = needed.unwrap_or(0).saturating_sub(bytes.len());
                     if bytes.len() + self.missing >= SHARE_BYTES_MIN {
-                        self.large = true;
-                        self.carry
-                            .reserve(self.large_read.max(bytes.len() + self.missing + ROOM_BYTES_MIN));
+                        self.has_large_messages = true;
+                        self.input.reserve(
+                            self.large_read_bytes
+                                .max(bytes.len() + self.missing + FREE_BYTES_MIN),
+                        );
                     }
-                    self.carry.extend_from_slice(bytes);
+                    self.input.extend_from_slice(bytes);
                     count_copy(bytes.len());
                     return;
                 }
                 Step::Fail(error) => {
-                    self.unread = has_more_lines(bytes);
+                    self.has_unparsed_input = has_more_lines(bytes);
                     self.session.on_parse_error(&error, bytes);
                     return;
                 }
@@ -207,15 +209,15 @@ impl Task {
 
     /// Whether the next operation, which starts with the byte `next`, must wait: either a login is pending, or the task
     /// has made so many deliveries that it must yield.
-    fn pauses(&mut self, next: u8) -> bool {
+    fn must_pause(&mut self, next: u8) -> bool {
         self.session.log_in_without_connect(next);
-        self.interrupted = self.session.lane.sent.messages >= DELIVERIES_MAX;
-        self.interrupted || self.session.login.is_some() || self.session.conn.is_closed()
+        self.interrupted = self.session.dispatcher.sent.messages >= DELIVERIES_MAX;
+        self.interrupted || self.session.pending_login.is_some() || self.session.conn.is_closed()
     }
 
     /// Returns the length of the PROXY header at the start of `bytes`; `None` if it is incomplete or invalid.
     fn skip_proxy_header(&mut self, bytes: &[u8]) -> Option<usize> {
-        if !self.proxy_header {
+        if !self.expects_proxy_header {
             return Some(0);
         }
         let conn = &self.session.conn;
@@ -224,7 +226,7 @@ impl Task {
             Ok(Header::Absent) => 0,
             Ok(Header::Local { len }) => len,
             Ok(Header::Proxied { source, len }) => {
-                let _only_once = conn.proxied.set(source);
+                let _already_set = conn.proxied_address.set(source);
                 len
             }
             Err(error) => {
@@ -234,38 +236,38 @@ impl Task {
                 return None;
             }
         };
-        self.proxy_header = false;
+        self.expects_proxy_header = false;
         Some(len)
     }
 
     /// Processes buffered input, until an operation is incomplete or must wait.
-    pub(super) fn parse_carry(&mut self) {
+    pub(super) fn parse_buffered(&mut self) {
         self.interrupted = false;
-        while !self.carry.is_empty() && !self.session.conn.is_closed() && !self.pauses(self.carry[0]) {
-            let len = match self.session.parser.parse(&self.carry) {
+        while !self.input.is_empty() && !self.session.conn.is_closed() && !self.must_pause(self.input[0]) {
+            let len = match self.session.parser.parse(&self.input) {
                 Step::Op { op, len } if len < SHARE_BYTES_MIN => {
-                    self.large = false;
+                    self.has_large_messages = false;
                     self.session.on_op(&op, None);
-                    self.carry.advance(len);
+                    self.input.advance(len);
                     continue;
                 }
                 Step::Op { len, .. } => len,
                 Step::Incomplete { needed } => {
-                    self.missing = needed.unwrap_or(0).saturating_sub(self.carry.len());
+                    self.missing = needed.unwrap_or(0).saturating_sub(self.input.len());
                     return;
                 }
                 Step::Fail(error) => {
-                    self.unread = has_more_lines(&self.carry);
-                    self.session.on_parse_error(&error, &self.carry);
+                    self.has_unparsed_input = has_more_lines(&self.input);
+                    self.session.on_parse_error(&error, &self.input);
                     return;
                 }
             };
             // Large payloads are shared with subscribers instead of being copied.
-            self.large = true;
-            let whole = self.carry.split_to(len).freeze();
-            if let Step::Op { op, .. } = self.session.parser.parse(&whole) {
+            self.has_large_messages = true;
+            let bytes = self.input.split_to(len).freeze();
+            if let Step::Op { op, .. } = self.session.parser.parse(&bytes) {
                 let body = match &op {
-                    natterjack_proto::ClientOp::Pub(publish) => Some(whole.slice_ref(publish.body)),
+                    natterjack_proto::ClientOp::Pub(publish) => Some(bytes.slice_ref(publish.body)),
                     _ => None,
                 };
                 self.session.on_op(&op, body.as_ref());

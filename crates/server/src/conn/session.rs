@@ -12,65 +12,65 @@ use natterjack_auth::{Permissions, Verdict};
 use natterjack_proto::{ClientOp, ClientParser, Connect, ParseError, ServerError, encode};
 
 use super::keepalive::Keepalive;
-use super::limits::LoginEnd;
+use super::limits::LoginExpiry;
 use super::login::PendingLogin;
 use super::{CloseReason, Conn};
-use crate::live::Live;
-use crate::router::lane::{Count, Lane};
-use crate::server::Server;
+use crate::active_config::ActiveConfig;
+use crate::router::dispatcher::{Count, Dispatcher};
+use crate::server::Broker;
 use crate::unauthenticated::Slot;
 use crate::{clock, log, system};
 
 /// Maximum number of subjects whose publish permission a session caches.
-const PERMITTED_MAX: usize = 256;
+const PUBLISH_CACHE_MAX: usize = 256;
 
 /// Protocol state of a client, owned by its task.
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) server: Arc<Server>,
+    pub(super) server: Arc<Broker>,
     pub(super) conn: Arc<Conn>,
-    pub(super) lane: Lane,
+    pub(super) dispatcher: Dispatcher,
     pub(super) parser: ClientParser,
     pub(super) connect: Connect,
     /// Whether a CONNECT was accepted.
     pub(super) connected: bool,
     pub(super) party: Party,
     pub(super) permissions: Option<Arc<Permissions>>,
-    pub(super) permitted: HashMap<Box<[u8]>, Verdict>,
+    pub(super) publish_cache: HashMap<Box<[u8]>, Verdict>,
     pub(super) keepalive: Keepalive,
     /// Login timeout, monotonic nanoseconds.
     pub(super) auth_deadline: Option<u64>,
-    pub(super) ponged: bool,
-    pub(super) count: Count,
+    pub(super) sent_first_pong: bool,
+    pub(super) received: Count,
     /// Bytes read before CONNECT was accepted.
-    pub(super) early_bytes: usize,
+    pub(super) pre_auth_bytes: usize,
     /// Counts this connection towards the limit of unauthenticated connections.
-    pub(super) slot: Option<Slot>,
+    pub(super) pre_auth_slot: Option<Slot>,
     /// A login in progress. No operation is processed until it finishes.
-    pub(super) login: Option<PendingLogin>,
+    pub(super) pending_login: Option<PendingLogin>,
     /// Cached results of the login, which a revalidation need not compute again.
     pub(super) evidence: Option<Box<Evidence>>,
     /// The validated user JWT, if the client logged in with one.
     pub(super) admission: Option<Arc<Admission>>,
     /// When the login expires.
-    pub(super) login_end: Option<LoginEnd>,
+    pub(super) login_expiry: Option<LoginExpiry>,
     /// Nonce that the client signs; empty when no user has a key.
     pub(super) nonce: String,
     /// The configuration and user directory this session uses.
-    pub(super) live: Arc<Live>,
+    pub(super) config: Arc<ActiveConfig>,
 }
 
 impl Session {
-    pub(super) fn new(server: &Arc<Server>, conn: &Arc<Conn>, lane: Lane) -> Self {
-        let live = server.live_for(conn);
-        let limits = &live.options.limits;
+    pub(super) fn new(server: &Arc<Broker>, conn: &Arc<Conn>, dispatcher: Dispatcher) -> Self {
+        let config = server.config_for(conn);
+        let limits = &config.options.limits;
         let now = clock::mono();
-        let locked = live.is_locked();
-        let nonce = live.requires_nonce();
+        let requires_login = config.requires_login();
+        let nonce = config.requires_nonce();
         Self {
             server: Arc::clone(server),
             conn: Arc::clone(conn),
-            lane,
+            dispatcher,
             parser: ClientParser {
                 max_control_line: limits.max_control_line_bytes,
                 max_payload: Some(limits.max_payload_bytes),
@@ -79,68 +79,68 @@ impl Session {
             connect: Connect::default(),
             connected: false,
             party: Party::Client,
-            permissions: live.users().default_permissions(),
-            permitted: HashMap::new(),
+            permissions: config.users().default_permissions(),
+            publish_cache: HashMap::new(),
             keepalive: Keepalive::before_login(now, limits.ping_interval_ns, limits.ping_max),
-            auth_deadline: live.requires_auth().then(|| now + live.auth_timeout_ns()),
-            ponged: false,
-            count: Count::default(),
-            early_bytes: 0,
-            slot: locked.then(|| Slot::take(server, conn.address.ip())),
-            login: None,
+            auth_deadline: config.requires_auth().then(|| now + config.auth_timeout_ns()),
+            sent_first_pong: false,
+            received: Count::default(),
+            pre_auth_bytes: 0,
+            pre_auth_slot: requires_login.then(|| Slot::take(server, conn.address.ip())),
+            pending_login: None,
             evidence: None,
             admission: None,
-            login_end: None,
+            login_expiry: None,
             nonce: if nonce {
                 natterjack_auth::nkey::nonce(rand::random())
             } else {
                 String::new()
             },
-            live,
+            config,
         }
     }
 
     /// Queues protocol bytes for the client.
-    pub(super) fn say(&mut self, bytes: &[u8]) {
+    pub(super) fn send(&mut self, bytes: &[u8]) {
         if self.conn.is_mqtt() {
-            return self.say_to_guest(bytes);
+            return self.send_to_mqtt_client(bytes);
         }
-        if log::traces()
+        if log::is_trace_enabled()
             && let Some(text) = log::client::sent(bytes)
         {
             tracing::trace!("{} - ->> [{text}]", self.conn.label());
         }
         if self.conn.outbound.queue_protocol(bytes) == super::write::Queued::Claimed {
             let conn = Arc::clone(&self.conn);
-            self.lane.touch(&conn);
+            self.dispatcher.schedule_flush(&conn);
         }
     }
 
-    pub(super) fn say_ok(&mut self) {
+    pub(super) fn send_ok(&mut self) {
         if self.connect.verbose {
-            self.say(encode::OK);
+            self.send(encode::OK);
         }
     }
 
     /// Sends the client an error.
-    pub(super) fn refuse(&mut self, error: &ServerError) {
-        self.refuse_sub(error, b"");
+    pub(super) fn send_error(&mut self, error: &ServerError) {
+        self.send_sub_error(error, b"");
     }
 
     /// Sends the client an error about its subscription `sid`.
-    pub(super) fn refuse_sub(&mut self, error: &ServerError, sid: &[u8]) {
+    pub(super) fn send_sub_error(&mut self, error: &ServerError, sid: &[u8]) {
         let mut out = Vec::new();
         encode::err(&mut out, error);
-        self.say(&out);
+        self.send(&out);
         if let Some(text) = log::client::violation(error, sid) {
             tracing::error!("{} - {text}", self.conn.label());
         }
     }
 
     /// Sends the client an error and closes the connection.
-    pub(super) fn end(&mut self, error: Option<&ServerError>, reason: CloseReason) {
+    pub(super) fn close_with_error(&mut self, error: Option<&ServerError>, reason: CloseReason) {
         if let Some(error) = error {
-            self.refuse(error);
+            self.send_error(error);
             let label = self.conn.label();
             match error {
                 ServerError::StaleConnection => {
@@ -162,7 +162,7 @@ impl Session {
     pub(super) fn on_parse_error(&mut self, error: &ParseError, bytes: &[u8]) {
         // A client that did not start with CONNECT gets an authorization violation instead of the parse error.
         if self.must_log_in() && !matches!(bytes, [b'c' | b'C', ..]) {
-            return self.lock_out();
+            return self.reject_unauthenticated();
         }
         self.trace_oversized(error, bytes);
         let reason = match error.reply() {
@@ -171,46 +171,46 @@ impl Session {
             _ => CloseReason::ProtocolViolation,
         };
         let label = self.conn.label();
-        if log::traces()
-            && let Some(line) = log::client::refused_line(error, bytes)
+        if log::is_trace_enabled()
+            && let Some(line) = log::client::invalid_line(error, bytes)
         {
             tracing::trace!("{label} - <<- [{line}]");
         }
         if let Some(text) = log::client::parse_error(error, bytes) {
             tracing::error!("{label} - {text}");
         }
-        self.end(error.reply().as_ref(), reason);
+        self.close_with_error(error.reply().as_ref(), reason);
     }
 
     /// Whether authentication is required and the client has not logged in yet.
     pub(super) fn must_log_in(&self) -> bool {
-        !self.connected && self.live.is_locked()
+        !self.connected && self.config.requires_login()
     }
 
     /// Closes the connection and returns `true` if a client that must log in sent anything but CONNECT.
-    fn is_locked_out(&mut self, op: &ClientOp<'_>) -> bool {
+    fn reject_if_unauthenticated(&mut self, op: &ClientOp<'_>) -> bool {
         if self.auth_deadline.is_none() || matches!(op, ClientOp::Connect { .. }) {
             return false;
         }
-        self.lock_out();
+        self.reject_unauthenticated();
         true
     }
 
     /// Closes the connection of a client that should have logged in first.
-    fn lock_out(&mut self) {
+    fn reject_unauthenticated(&mut self) {
         tracing::error!("{} - authentication error", self.conn.label());
-        self.refuse(&ServerError::AuthorizationViolation);
+        self.send_error(&ServerError::AuthorizationViolation);
         let reason = CloseReason::AuthenticationFailure;
         self.conn.close(reason);
-        system::on_refused(&self.server, &self.conn, reason);
+        system::on_auth_error(&self.server, &self.conn, reason);
     }
 
     /// Executes one operation.
     pub(super) fn on_op(&mut self, op: &ClientOp<'_>, shared: Option<&Bytes>) {
-        if log::traces() {
+        if log::is_trace_enabled() {
             self.trace_in(op);
         }
-        if self.is_locked_out(op) {
+        if self.reject_if_unauthenticated(op) {
             return;
         }
         match op {
@@ -235,13 +235,13 @@ impl Session {
     }
 
     fn on_ping(&mut self) {
-        self.say(encode::PONG);
-        if !self.ponged && self.connected && self.connect.protocol >= 1 {
-            self.ponged = true;
-            self.conn.informed.store(true, Ordering::Relaxed);
+        self.send(encode::PONG);
+        if !self.sent_first_pong && self.connected && self.connect.protocol >= 1 {
+            self.sent_first_pong = true;
+            self.conn.accepts_async_info.store(true, Ordering::Relaxed);
             let mut out = Vec::new();
             self.server.info_for(&self.conn, true).encode(&mut out);
-            self.say(&out);
+            self.send(&out);
         }
     }
 
@@ -261,28 +261,28 @@ impl Session {
     }
 
     /// Caches whether the client may publish to a subject.
-    pub(super) fn remember(&mut self, subject: &[u8], verdict: Verdict) -> Verdict {
-        if self.permitted.len() >= PERMITTED_MAX {
-            self.permitted.clear();
+    pub(super) fn cache_publish_verdict(&mut self, subject: &[u8], verdict: Verdict) -> Verdict {
+        if self.publish_cache.len() >= PUBLISH_CACHE_MAX {
+            self.publish_cache.clear();
         }
-        self.permitted.insert(subject.into(), verdict);
+        self.publish_cache.insert(subject.into(), verdict);
         verdict
     }
 
     /// Adds the received messages to the counters, and flushes the dispatcher.
-    pub(super) fn settle(&mut self) {
-        if self.count.messages > 0 {
-            let count = std::mem::take(&mut self.count);
+    pub(super) fn flush(&mut self) {
+        if self.received.messages > 0 {
+            let count = std::mem::take(&mut self.received);
             self.conn
                 .received_messages
                 .fetch_add(count.messages, Ordering::Relaxed);
             self.conn.received_bytes.fetch_add(count.bytes, Ordering::Relaxed);
-            self.lane.received.messages += count.messages;
-            self.lane.received.bytes += count.bytes;
+            self.dispatcher.received.messages += count.messages;
+            self.dispatcher.received.bytes += count.bytes;
         }
         self.conn
             .last_activity_ns
             .store(clock::wall().0, Ordering::Relaxed);
-        self.lane.flush();
+        self.dispatcher.flush();
     }
 }

@@ -15,27 +15,27 @@ impl Session {
     pub(super) fn on_sub(&mut self, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
         let filtered = match self.check_sub(subject, queue) {
             Ok(verdict) => verdict == Verdict::Filtered,
-            Err(error) => return self.refuse_sub(&error, sid),
+            Err(error) => return self.send_sub_error(&error, sid),
         };
         let sub = Sub::client(&self.conn, subject, queue, sid, filtered);
-        let fresh = {
-            let mut facts = self.conn.facts.lock();
+        let is_new = {
+            let mut state = self.conn.state.lock();
             // A duplicate sid is ignored.
-            let fresh = !facts.subs.contains_key(sid);
-            if fresh {
-                facts.subs.insert(sid.into(), Arc::clone(&sub));
+            let is_new = !state.subs.contains_key(sid);
+            if is_new {
+                state.subs.insert(sid.into(), Arc::clone(&sub));
             }
-            fresh
+            is_new
         };
-        if fresh {
-            self.lane.account.subscribe(&sub);
+        if is_new {
+            self.dispatcher.account.subscribe(&sub);
         }
-        self.say_ok();
+        self.send_ok();
     }
 
     /// Decides whether the client may subscribe, with nats-server's order of checks.
     pub(super) fn check_sub(&self, subject: &[u8], queue: Option<&[u8]>) -> Result<Verdict, ServerError> {
-        let verdict = self.verdict(subject, queue);
+        let verdict = self.subscribe_verdict(subject, queue);
         if !verdict.is_allowed() {
             return Err(ServerError::SubscribeDenied {
                 subject: subject.to_vec(),
@@ -48,8 +48,8 @@ impl Session {
                 subject: subject.to_vec(),
             });
         }
-        let held = self.conn.facts.lock().subs.len() as u64;
-        if self.max_subscriptions().is_some_and(|most| held >= most) {
+        let count = self.conn.state.lock().subs.len() as u64;
+        if self.max_subscriptions().is_some_and(|max| count >= max) {
             return Err(ServerError::MaximumSubscriptions);
         }
         if !is_valid_subject(subject) {
@@ -59,7 +59,7 @@ impl Session {
     }
 
     /// Checks only the client's subscribe permissions.
-    pub(super) fn verdict(&self, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
+    pub(super) fn subscribe_verdict(&self, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
         decide(
             self.party,
             self.permissions.as_deref(),
@@ -70,13 +70,13 @@ impl Session {
     }
 
     pub(super) fn on_unsub(&mut self, sid: &[u8], max: Option<u64>) {
-        let found = self.conn.facts.lock().subs.get(sid).cloned();
+        let found = self.conn.state.lock().subs.get(sid).cloned();
         if let Some(sub) = found {
             sub.max.store(max.unwrap_or(0), Ordering::Relaxed);
             if max.unwrap_or(0) == 0 || sub.is_exhausted() {
-                self.conn.drop_sub(&sub);
+                self.conn.remove_sub(&sub);
             }
         }
-        self.say_ok();
+        self.send_ok();
     }
 }

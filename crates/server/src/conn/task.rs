@@ -19,73 +19,70 @@ use super::read::{LARGE_READ_BYTES, Read};
 use super::session::Session;
 use super::write::{Backlog, Flushed};
 use super::{CloseReason, Conn};
-use crate::router::lane::Lane;
-use crate::server::Server;
+use crate::router::dispatcher::Dispatcher;
+use crate::server::Broker;
 use crate::{clock, log};
 
 /// Maximum number of consecutive reads before the task yields.
 const READS_MAX: usize = 16;
 /// Maximum time spent on consecutive reads before the task yields.
-const TURN_NS: u64 = 2_000_000;
+const TIME_SLICE_NS: u64 = 2_000_000;
 /// Longest pause of a producer for one slow receiver.
 const STALL_MAX: Duration = Duration::from_millis(10);
 /// Longest pause of a producer for one receiver whose backlog has outgrown the processor's caches.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
 /// Serves one connection until it ends.
-pub(crate) async fn serve(server: Arc<Server>, conn: Arc<Conn>) {
+pub(crate) async fn serve(server: Arc<Broker>, conn: Arc<Conn>) {
     let mut task = Task::new(&server, &conn);
     // Setup and teardown are boxed, so that their state does not enlarge every client's task.
-    Box::pin(task.begin()).await;
+    Box::pin(task.handshake()).await;
     task.run().await;
     Box::pin(task.finish()).await;
 }
 
 /// State of a connection's task.
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "the flags are independent"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Task {
     pub(super) session: Session,
     /// Unprocessed input: usually the start of an incomplete operation.
-    pub(super) carry: BytesMut,
+    pub(super) input: BytesMut,
     /// Bytes needed to complete that operation; 0 if unknown.
     pub(super) missing: usize,
     /// Whether the client sends large messages, which are read into a shareable buffer.
-    pub(super) large: bool,
+    pub(super) has_large_messages: bool,
     /// Read size while the client sends large messages.
-    pub(super) large_read: usize,
+    pub(super) large_read_bytes: usize,
     /// Whether `input` starts with operations that were postponed so that other tasks could run.
     pub(super) interrupted: bool,
     /// Whether more input followed the line that failed to parse.
-    pub(super) unread: bool,
+    pub(super) has_unparsed_input: bool,
     /// Whether the input may start with a PROXY protocol header.
-    pub(super) proxy_header: bool,
+    pub(super) expects_proxy_header: bool,
 }
 
 impl Task {
-    pub(super) fn new(server: &Arc<Server>, conn: &Arc<Conn>) -> Self {
-        let account = Arc::clone(&conn.facts.lock().account);
+    pub(super) fn new(server: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
+        let account = Arc::clone(&conn.state.lock().account);
         Self {
-            session: Session::new(server, conn, Lane::new(server, &account)),
-            carry: BytesMut::new(),
+            session: Session::new(server, conn, Dispatcher::new(server, &account)),
+            input: BytesMut::new(),
             missing: 0,
-            large: false,
-            large_read: *LARGE_READ_BYTES.start(),
+            has_large_messages: false,
+            large_read_bytes: *LARGE_READ_BYTES.start(),
             interrupted: false,
-            unread: false,
-            proxy_header: server.options.proxy_protocol && !conn.is_console,
+            has_unparsed_input: false,
+            expects_proxy_header: server.options.proxy_protocol && !conn.is_console,
         }
     }
 
     async fn run(&mut self) {
         let conn = Arc::clone(&self.session.conn);
         while !conn.is_closed() {
-            if self.session.login.is_some() {
+            if self.session.pending_login.is_some() {
                 self.await_login().await;
-                self.session.refresh();
-                self.on_time();
+                self.session.apply_config();
+                self.on_timer();
                 continue;
             }
             let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
@@ -102,14 +99,14 @@ impl Task {
             };
             let event = timeout(wait, ready).await;
             // Before reading, so that no operation sent after a reload runs with the old permissions.
-            self.session.refresh();
+            self.session.apply_config();
             match event {
-                _ if conn.is_closed() || self.session.login.is_some() => {}
+                _ if conn.is_closed() || self.session.pending_login.is_some() => {}
                 Ok(Some(Ok(ready))) => self.on_ready(ready).await,
                 Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
                 Ok(None) | Err(_) => {}
             }
-            self.on_time();
+            self.on_timer();
         }
     }
 
@@ -119,13 +116,13 @@ impl Task {
         if let Some(auth) = session.auth_deadline {
             deadline = deadline.min(auth);
         }
-        if let Some(end) = session.login_end {
+        if let Some(end) = session.login_expiry {
             deadline = deadline.min(end.at);
         }
         if let Some(since) = session.conn.outbound.blocked_since() {
             let waited = u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX);
             let left = session
-                .live
+                .config
                 .options
                 .limits
                 .write_deadline_ns
@@ -135,29 +132,29 @@ impl Task {
         deadline
     }
 
-    fn on_time(&mut self) {
+    fn on_timer(&mut self) {
         let session = &mut self.session;
         let now = clock::mono();
         if session.auth_deadline.is_some_and(|at| at <= now) {
             let error = natterjack_proto::ServerError::AuthenticationTimeout;
-            session.end(Some(&error), CloseReason::AuthenticationTimeout);
+            session.close_with_error(Some(&error), CloseReason::AuthenticationTimeout);
         }
         session.close_if_expired(now);
         if let Some(since) = session.conn.outbound.blocked_since()
-            && since.elapsed().as_nanos() > u128::from(session.live.options.limits.write_deadline_ns)
+            && since.elapsed().as_nanos() > u128::from(session.config.options.limits.write_deadline_ns)
         {
             session.conn.close(CloseReason::SlowConsumerWriteDeadline);
         }
-        match session.keepalive.on_time(now) {
+        match session.keepalive.on_timer(now) {
             Due::Nothing => {}
             Due::Ping => {
                 tracing::debug!("{} - Client Ping Timer", session.conn.label());
-                session.say(encode::PING);
-                session.lane.flush();
+                session.send(encode::PING);
+                session.dispatcher.flush();
             }
             Due::Stale => {
                 let error = natterjack_proto::ServerError::StaleConnection;
-                session.end(Some(&error), CloseReason::StaleConnection);
+                session.close_with_error(Some(&error), CloseReason::StaleConnection);
             }
         }
     }
@@ -178,20 +175,20 @@ impl Task {
         if !(ready.is_readable() || ready.is_read_closed()) {
             return;
         }
-        let began = clock::mono();
+        let started = clock::mono();
         for _ in 0..READS_MAX {
             let read = self.read();
-            self.finish_round().await;
-            let goes_on = !self.session.conn.is_closed() && self.session.login.is_none();
+            self.finish_batch().await;
+            let can_continue = !self.session.conn.is_closed() && self.session.pending_login.is_none();
             match read {
-                Read::Some { more: true } if goes_on => {}
+                Read::Some { more: true } if can_continue => {}
                 Read::Some { .. } | Read::Blocked => return,
                 Read::Ended => {
                     self.session.conn.close(CloseReason::ClientClosed);
                     return;
                 }
             }
-            if clock::mono() - began > TURN_NS {
+            if clock::mono() - started > TIME_SLICE_NS {
                 break;
             }
         }
@@ -200,53 +197,53 @@ impl Task {
 
     /// Flushes the output caused by the last read. If the read was interrupted after too many deliveries, processes the
     /// rest in batches and yields between them.
-    pub(super) async fn finish_round(&mut self) {
+    pub(super) async fn finish_batch(&mut self) {
         loop {
-            self.session.settle();
-            self.hold_back().await;
-            if !self.interrupted || self.session.conn.is_closed() || self.session.login.is_some() {
+            self.session.flush();
+            self.throttle_producer().await;
+            if !self.interrupted || self.session.conn.is_closed() || self.session.pending_login.is_some() {
                 return;
             }
             tokio::task::yield_now().await;
-            self.parse_carry();
+            self.parse_buffered();
         }
     }
 
     /// Pauses when receivers or a stream cannot keep up with this client's messages.
-    async fn hold_back(&mut self) {
-        if let Some(slow) = self.session.lane.take_stalled()
+    async fn throttle_producer(&mut self) {
+        if let Some(slow) = self.session.dispatcher.take_stalled()
             && !Arc::ptr_eq(&slow, &self.session.conn)
-            && !self.session.live.options.no_fast_producer_stall
+            && !self.session.config.options.no_fast_producer_stall
         {
             // Register before checking the backlog, so that no notification is missed.
             let drained = slow.outbound.drained.notified();
-            let most = match slow.outbound.backlog() {
+            let max = match slow.outbound.backlog() {
                 Backlog::Small => Duration::ZERO,
                 Backlog::Pausing => PAUSE_MAX,
                 Backlog::Stalled => {
                     slow.stalls.fetch_add(1, Ordering::Relaxed);
                     let counters = &self.session.server.counters;
-                    counters.stalled.fetch_add(1, Ordering::Relaxed);
+                    counters.stalled_clients.fetch_add(1, Ordering::Relaxed);
                     STALL_MAX
                 }
             };
-            if !most.is_zero() {
+            if !max.is_zero() {
                 let since = Instant::now();
-                let _either = timeout(most, drained).await;
+                let _timed_out = timeout(max, drained).await;
                 self.report_stall(since.elapsed());
             }
         }
-        self.session.wait_for_room().await;
+        self.session.wait_for_backpressure().await;
     }
 
     /// Whether the client is in the middle of an oversized operation. nats-server closes such a connection with a TCP
     /// reset, which clients rely on to detect the cause.
-    fn cuts_off(&self, reason: CloseReason) -> bool {
+    fn needs_reset(&self, reason: CloseReason) -> bool {
         let too_large = matches!(
             reason,
             CloseReason::MaxPayloadExceeded | CloseReason::MaxControlLineExceeded
         );
-        too_large && (self.unread || matches!(self.session.conn.io.try_read(&mut [0]), Ok(1)))
+        too_large && (self.has_unparsed_input || matches!(self.session.conn.io.try_read(&mut [0]), Ok(1)))
     }
 
     /// Logs a long producer stall, rate-limited, to explain why the client is slow.
@@ -255,9 +252,9 @@ impl Task {
             return;
         }
         let conn = &self.session.conn;
-        let account = Arc::clone(&conn.facts.lock().account);
+        let account = Arc::clone(&conn.state.lock().account);
         let text = format!("{} - Producer was stalled", conn.label());
-        if log::is_news(&text) {
+        if log::passes_rate_limit(&text) {
             tracing::warn!(
                 "{text} for a total of {}ms - Account:{}",
                 waited.as_millis(),
@@ -268,11 +265,11 @@ impl Task {
 
     /// Removes the connection from its account and the server.
     async fn finish(&mut self) {
-        let (reason, subs) = self.session.depart().await;
+        let (reason, subs) = self.session.close_and_flush().await;
         let conn = &self.session.conn;
-        conn.say_goodbye(reason);
+        conn.send_close_frame(reason);
         // A WebSocket client sees the reason in the close frame above.
-        if conn.io.websocket().is_none() && self.cuts_off(reason) {
+        if conn.io.websocket().is_none() && self.needs_reset(reason) {
             conn.io.reset();
         } else {
             conn.io.shutdown();

@@ -34,7 +34,7 @@ impl Session {
         mapped: Option<&[u8]>,
     ) -> ControlFlow<(), Option<Rewritten>> {
         let action = self.begin_trace(message.subject, message.headers(), message.body.len());
-        if let (Some(trace), Some(to)) = (&self.lane.trace, mapped) {
+        if let (Some(trace), Some(to)) = (&self.dispatcher.trace, mapped) {
             trace.report.mapping(to);
         }
         match action {
@@ -51,9 +51,9 @@ impl Session {
             return;
         };
         self.begin_trace(subject, headers, *size);
-        if let Some(trace) = self.lane.trace.take() {
+        if let Some(trace) = self.dispatcher.trace.take() {
             trace.report.ingress_error(TOO_LARGE);
-            trace.send(&mut self.lane);
+            trace.send(&mut self.dispatcher);
         }
     }
 
@@ -70,9 +70,9 @@ impl Session {
         let party = self.party;
         let may_publish =
             |dest: &[u8]| decide(party, permissions, access::Action::Publish, dest, None).is_allowed();
-        let action = self.lane.begin_trace(&ingress, &may_publish);
+        let action = self.dispatcher.begin_trace(&ingress, &may_publish);
         if let Action::Deny(dest) = &action {
-            self.refuse(&ServerError::PublishDenied {
+            self.send_error(&ServerError::PublishDenied {
                 subject: dest.clone(),
             });
         }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::chunks::{Chunk, pool_take, queue_give, queue_take, write_chunks};
+use super::chunks::{Chunk, recycle_queue, take_buffer, take_queue, write_chunks};
 use super::io::{Io, count_copy};
 pub(crate) use super::parts::{LINE_END, Parts};
 
@@ -30,7 +30,7 @@ pub(crate) enum Queued {
     /// Queued; the caller must flush.
     Claimed,
     /// Queued; another task will flush.
-    Joined,
+    AlreadyClaimed,
     /// Not queued: the connection is closed.
     Closed,
     /// Not queued: the backlog would exceed `max_pending`. The caller must close the connection.
@@ -60,10 +60,7 @@ pub(crate) enum Backlog {
 }
 
 #[derive(Debug, Default)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "the flags are independent"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct State {
     chunks: VecDeque<Chunk>,
     tail: Vec<u8>,
@@ -73,17 +70,17 @@ struct State {
     limit: usize,
     claimed: bool,
     writing: bool,
-    again: bool,
+    flush_again: bool,
     blocked: bool,
     /// Bytes that must be written before the write deadline.
-    late: Option<BlockedBacklog>,
+    deadline: Option<BlockedBacklog>,
     /// When the socket first blocked on the current backlog.
-    behind: Option<Instant>,
+    backlog_since: Option<Instant>,
     /// Whether every write restarts the deadline.
     retry: bool,
     closed: bool,
     /// Whether the backlog was dropped.
-    gone: bool,
+    discarded: bool,
     messages: u64,
     bytes: u64,
 }
@@ -93,7 +90,7 @@ struct State {
 struct BlockedBacklog {
     since: Instant,
     /// Bytes of that backlog that are not written yet.
-    left: usize,
+    remaining: usize,
 }
 
 /// The outbound queue of one connection.
@@ -124,10 +121,10 @@ impl Outbound {
     pub(crate) fn queue_message(&self, parts: &Parts<'_>) -> (Queued, bool) {
         let len = parts.len();
         let mut state = self.state.lock();
-        if let Some(refused) = state.refuse(len) {
-            return (refused, false);
+        if let Some(rejection) = state.check_capacity(len) {
+            return (rejection, false);
         }
-        state.make_room(len.min(SHARE_BYTES_MIN));
+        state.reserve(len.min(SHARE_BYTES_MIN));
         let tail = &mut state.tail;
         tail.extend_from_slice(parts.head);
         tail.extend_from_slice(parts.sid);
@@ -137,7 +134,7 @@ impl Outbound {
                 let copied = std::mem::take(tail);
                 state.chunks.push_back(Chunk::Copied(copied));
                 state.chunks.push_back(Chunk::Shared(shared.clone()));
-                state.tail = pool_take();
+                state.tail = take_buffer();
                 state.tail.extend_from_slice(parts.end);
             }
             _ => {
@@ -149,17 +146,17 @@ impl Outbound {
         state.pending += len;
         state.messages += 1;
         state.bytes += parts.body.len() as u64;
-        let pause = state.pending > state.pause_mark();
+        let pause = state.pending > state.pause_threshold();
         (state.claim(), pause)
     }
 
     /// Queues a protocol line that is not a message, such as `INFO`, `PING` or `-ERR`.
     pub(crate) fn queue_protocol(&self, bytes: &[u8]) -> Queued {
         let mut state = self.state.lock();
-        if let Some(refused) = state.refuse(bytes.len()) {
-            return refused;
+        if let Some(rejection) = state.check_capacity(bytes.len()) {
+            return rejection;
         }
-        state.make_room(bytes.len());
+        state.reserve(bytes.len());
         state.tail.extend_from_slice(bytes);
         state.pending += bytes.len();
         state.claim()
@@ -172,7 +169,7 @@ impl Outbound {
                 let mut state = self.state.lock();
                 state.claimed = false;
                 if state.writing {
-                    state.again = true;
+                    state.flush_again = true;
                     return Flushed::Done;
                 }
                 if state.blocked {
@@ -182,7 +179,7 @@ impl Outbound {
                     return Flushed::Done;
                 }
                 state.writing = true;
-                state.again = false;
+                state.flush_again = false;
                 state.take()
             };
             let outcome = write_chunks(io, &mut chunks, written);
@@ -190,26 +187,26 @@ impl Outbound {
             state.writing = false;
             match outcome {
                 Ok(progress) => {
-                    if state.gone {
+                    if state.discarded {
                         // The backlog was discarded during the write.
                         return Flushed::Failed;
                     }
                     let before = state.pending;
-                    state.pending = state.pending.saturating_sub(progress.taken);
-                    let crossed = |mark: usize| before > mark && state.pending <= mark;
-                    if crossed(state.stall_mark()) || crossed(state.pause_mark() / 2) {
+                    state.pending = state.pending.saturating_sub(progress.total);
+                    let dropped_below = |threshold: usize| before > threshold && state.pending <= threshold;
+                    if dropped_below(state.stall_threshold()) || dropped_below(state.pause_threshold() / 2) {
                         self.drained.notify_waiters();
                     }
                     if !chunks.is_empty() {
-                        state.put_back(chunks, progress.written);
-                        state.on_blocked(progress.taken, Instant::now());
+                        state.put_back(chunks, progress.offset);
+                        state.on_blocked(progress.total, Instant::now());
                         drop(state);
                         self.wake.notify_one();
                         return Flushed::Blocked;
                     }
-                    (state.late, state.behind) = (None, None);
-                    queue_give(chunks);
-                    if !state.again {
+                    (state.deadline, state.backlog_since) = (None, None);
+                    recycle_queue(chunks);
+                    if !state.flush_again {
                         return Flushed::Done;
                     }
                 }
@@ -232,12 +229,15 @@ impl Outbound {
     /// The start of the write deadline, if the socket is blocked.
     pub(crate) fn blocked_since(&self) -> Option<Instant> {
         let state = self.state.lock();
-        state.late.filter(|_| state.blocked).map(|late| late.since)
+        state
+            .deadline
+            .filter(|_| state.blocked)
+            .map(|deadline| deadline.since)
     }
 
     /// When the socket first blocked on the current backlog.
-    pub(crate) fn behind_since(&self) -> Option<Instant> {
-        self.state.lock().behind
+    pub(crate) fn backlog_since(&self) -> Option<Instant> {
+        self.state.lock().backlog_since
     }
 
     /// How long producers should pause for this backlog.
@@ -245,8 +245,8 @@ impl Outbound {
         let state = self.state.lock();
         match state.pending {
             _ if state.closed => Backlog::Small,
-            pending if pending > state.stall_mark() => Backlog::Stalled,
-            pending if pending > state.pause_mark() => Backlog::Pausing,
+            pending if pending > state.stall_threshold() => Backlog::Stalled,
+            pending if pending > state.pause_threshold() => Backlog::Pausing,
             _ => Backlog::Small,
         }
     }
@@ -257,7 +257,7 @@ impl Outbound {
     }
 
     /// Buffers and bytes waiting for the socket.
-    pub(crate) fn waiting(&self) -> (usize, usize) {
+    pub(crate) fn pending_chunks_and_bytes(&self) -> (usize, usize) {
         let state = self.state.lock();
         (
             state.chunks.len() + usize::from(!state.tail.is_empty()),
@@ -285,7 +285,7 @@ impl Outbound {
 }
 
 impl State {
-    fn refuse(&self, len: usize) -> Option<Queued> {
+    fn check_capacity(&self, len: usize) -> Option<Queued> {
         if self.closed {
             return Some(Queued::Closed);
         }
@@ -297,21 +297,21 @@ impl State {
     }
 
     /// Backlog beyond which producers stall.
-    const fn stall_mark(&self) -> usize {
+    const fn stall_threshold(&self) -> usize {
         self.limit / 4 * 3
     }
 
     /// Backlog beyond which producers pause.
-    fn pause_mark(&self) -> usize {
-        self.stall_mark().min(PAUSE_BYTES)
+    fn pause_threshold(&self) -> usize {
+        self.stall_threshold().min(PAUSE_BYTES)
     }
 
-    fn make_room(&mut self, len: usize) {
+    fn reserve(&mut self, len: usize) {
         if self.tail.capacity() == 0 {
-            self.tail = pool_take();
+            self.tail = take_buffer();
         } else if !self.tail.is_empty() && self.tail.len() + len > CHUNK_BYTES_MAX {
             // The next chunk will probably fill up too, and growing it gradually would copy it again.
-            let mut next = pool_take();
+            let mut next = take_buffer();
             next.reserve(CHUNK_BYTES_MAX);
             let full = std::mem::replace(&mut self.tail, next);
             self.chunks.push_back(Chunk::Copied(full));
@@ -320,14 +320,14 @@ impl State {
 
     fn claim(&mut self) -> Queued {
         if self.claimed {
-            return Queued::Joined;
+            return Queued::AlreadyClaimed;
         }
         self.claimed = true;
         Queued::Claimed
     }
 
     fn take(&mut self) -> (VecDeque<Chunk>, usize) {
-        let mut chunks = std::mem::replace(&mut self.chunks, queue_take());
+        let mut chunks = std::mem::replace(&mut self.chunks, take_queue());
         if !self.tail.is_empty() {
             chunks.push_back(Chunk::Copied(std::mem::take(&mut self.tail)));
         }
@@ -342,26 +342,31 @@ impl State {
 
     /// Records that the socket blocked after `written` bytes. As in nats-server, the deadline covers all bytes that
     /// were pending when it started.
-    fn on_blocked(&mut self, taken: usize, now: Instant) {
+    fn on_blocked(&mut self, written: usize, now: Instant) {
         self.blocked = true;
-        self.behind.get_or_insert(now);
-        match &mut self.late {
-            Some(late) if late.left > taken && !(self.retry && taken > 0) => late.left -= taken,
+        self.backlog_since.get_or_insert(now);
+        match &mut self.deadline {
+            Some(deadline) if deadline.remaining > written && !(self.retry && written > 0) => {
+                deadline.remaining -= written
+            }
             _ => {
-                let left = self.pending;
-                self.late = Some(BlockedBacklog { since: now, left });
+                let remaining = self.pending;
+                self.deadline = Some(BlockedBacklog {
+                    since: now,
+                    remaining,
+                });
             }
         }
     }
 
     fn close(&mut self) {
         self.closed = true;
-        self.gone = true;
+        self.discarded = true;
         self.chunks.clear();
         self.tail = Vec::new();
         self.pending = 0;
         self.blocked = false;
-        (self.late, self.behind) = (None, None);
+        (self.deadline, self.backlog_since) = (None, None);
     }
 }
 
@@ -376,25 +381,28 @@ mod tests {
 
     /// The second at which the write deadline started, after the given bytes of a 100-byte backlog were written in each
     /// second.
-    fn late_since(retry: bool, taken: &[usize]) -> u64 {
+    fn deadline_start(retry: bool, written: &[usize]) -> u64 {
         let start = Instant::now();
         let mut state = State {
             retry,
             pending: 100,
             ..State::default()
         };
-        for (at, taken) in taken.iter().enumerate() {
-            state.on_blocked(*taken, start + Duration::from_secs(at as u64));
+        for (at, written) in written.iter().enumerate() {
+            state.on_blocked(*written, start + Duration::from_secs(at as u64));
         }
-        state.late.map(|late| (late.since - start).as_secs()).unwrap()
+        state
+            .deadline
+            .map(|deadline| (deadline.since - start).as_secs())
+            .unwrap()
     }
 
     #[test]
-    fn the_write_deadline_is_for_all_that_waited() {
-        assert_eq!(late_since(false, &[0, 0, 0]), 0);
-        assert_eq!(late_since(false, &[10, 30, 30]), 0);
+    fn the_write_deadline_covers_the_backlog_at_its_start() {
+        assert_eq!(deadline_start(false, &[0, 0, 0]), 0);
+        assert_eq!(deadline_start(false, &[10, 30, 30]), 0);
         assert_eq!(
-            late_since(false, &[10, 30, 70]),
+            deadline_start(false, &[10, 30, 70]),
             2,
             "a new deadline starts once the first backlog is written"
         );
@@ -402,8 +410,8 @@ mod tests {
 
     #[test]
     fn a_write_with_progress_may_restart_its_deadline() {
-        assert_eq!(late_since(true, &[0, 0, 0]), 0);
-        assert_eq!(late_since(true, &[10, 30, 0]), 1);
+        assert_eq!(deadline_start(true, &[0, 0, 0]), 0);
+        assert_eq!(deadline_start(true, &[10, 30, 0]), 1);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -420,7 +428,7 @@ mod tests {
             let (other, socket) = (Arc::clone(&outbound), Arc::clone(&io));
             let flush = tokio::task::spawn_blocking(move || other.flush(&socket));
             outbound.discard();
-            let _any = flush.await.unwrap();
+            let _ignored = flush.await.unwrap();
             assert_eq!(outbound.pending(), 0);
             assert_eq!(outbound.queue_protocol(b"y"), Queued::Closed);
         }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use super::{Gateways, outbound};
 use crate::conn::CloseReason;
 use crate::peers::{Identity, Path};
-use crate::server::Server;
+use crate::server::Broker;
 use crate::server_link::{Refused, ServerLink};
 
 /// Most JetStream servers read from one `INFO`.
@@ -21,15 +21,15 @@ const PEERS_MAX: usize = 256;
 ///
 /// # Errors
 /// The handshake fails, or the server belongs to another cluster.
-pub(crate) async fn greet(
-    server: &Arc<Server>,
+pub(crate) async fn begin_handshake(
+    server: &Arc<Broker>,
     stream: TcpStream,
     cluster: &str,
     url: &RouteUrl,
 ) -> io::Result<(ServerLink, RouteInfo)> {
     let gateways = server.gateways.get().ok_or(io::ErrorKind::NotConnected)?;
     let address = stream.peer_addr()?;
-    let mut link = gateways.opened(server, stream, address);
+    let mut link = gateways.open_link(server, stream, address);
     let info = outbound::await_info(server, gateways, &mut link, cluster, url).await?;
     if info.nj_raft.is_empty() {
         return Err(io::Error::other(format!(
@@ -41,24 +41,24 @@ pub(crate) async fn greet(
 }
 
 /// Requests a raft channel on `link`, which [`begin_handshake`] has opened, with the gateway credentials.
-pub(crate) fn request(server: &Server, link: &ServerLink, cluster: &str, url: &RouteUrl) {
+pub(crate) fn request(server: &Broker, link: &ServerLink, cluster: &str, url: &RouteUrl) {
     let Some(gateways) = server.gateways.get() else {
         return;
     };
-    let mut connect = outbound::connect(server, gateways, cluster, url);
+    let mut connect = outbound::build_connect(server, gateways, cluster, url);
     connect.nj_raft_name.clone_from(&server.name);
     let mut line = Vec::new();
     connect.encode(&mut line);
-    link.say(&line);
+    link.send(&line);
 }
 
 /// Serves the raft channel that the authenticated `connect` requested.
 pub(super) async fn serve(
-    server: &Server,
+    server: &Broker,
     link: &mut ServerLink,
     connect: RouteConnect,
 ) -> Result<(), Refused> {
-    let refused = || Refused::saying("JetStream is not enabled", CloseReason::ProtocolViolation);
+    let refused = || Refused::with_error("JetStream is not enabled", CloseReason::ProtocolViolation);
     let peers = server.peers.get().ok_or_else(refused)?;
     let caller = Identity {
         id: connect.name,
@@ -72,9 +72,9 @@ pub(super) async fn serve(
 impl Gateways {
     /// Registers the JetStream servers in another cluster's `info` as raft peers. `dialled` is the URL of the outbound
     /// gateway that received `info`. It is `None` for an inbound gateway, whose servers open their channels themselves.
-    pub(super) fn meet_peers(&self, server: &Server, info: &RouteInfo, dialled: Option<&RouteUrl>) {
-        let any = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
-        if self.known.lock().note_peers(&info.gateway, any) && server.jetstream().is_some() {
+    pub(super) fn register_peers(&self, server: &Broker, info: &RouteInfo, dialled: Option<&RouteUrl>) {
+        let has_peers = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
+        if self.known.lock().set_has_peers(&info.gateway, has_peers) && server.jetstream().is_some() {
             tracing::info!(
                 "Cluster {:?} runs a separate JetStream: only mirrors and sources reach its streams",
                 info.gateway
@@ -86,13 +86,13 @@ impl Gateways {
             dialled.map_or_else(Vec::new, |dialled| paths(&info.gateway, &urls, likely, dialled))
         };
         if !info.nj_raft.is_empty() {
-            peers.met(
+            peers.on_discovered(
                 &info.server_name,
                 paths(&dialled.map(RouteUrl::address).unwrap_or_default()),
             );
         }
         for (name, address) in info.nj_peers.iter().take(PEERS_MAX) {
-            peers.met(name, paths(address));
+            peers.on_discovered(name, paths(address));
         }
     }
 }

@@ -11,63 +11,67 @@ use tokio::time::timeout;
 use super::Gateways;
 use super::outbound;
 use crate::dial::{self, CONNECT_TIMEOUT};
-use crate::server::Server;
-use crate::server_link::worded;
+use crate::server::Broker;
+use crate::server_link::dial_error_text;
 
 /// Delay between attempts, plus up to [`JITTER_MS`], so that servers do not reconnect at the same moment.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const JITTER_MS: u64 = 100;
 /// Longest delay with `connect_backoff`.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Maintains the outbound connection to `cluster` until shutdown. Gives up on a gossiped cluster after
 /// `connect_retries`, unless that cluster has an inbound connection.
-pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: String) {
-    let (mut failed, mut is_reconnect) = (0_u32, false);
+pub(super) async fn reconnect_loop(server: Arc<Broker>, gateways: Arc<Gateways>, cluster: String) {
+    let (mut failures, mut is_reconnect) = (0_u32, false);
     loop {
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.servers(&cluster);
         // Spread this cluster's connections over the servers of the other cluster.
         urls.shuffle(&mut rand::rng());
-        let is_reported = server
-            .live
+        let should_log = server
+            .config
             .load()
             .presentation
-            .reports_failure(failed + 1, is_reconnect);
+            .reports_failure(failures + 1, is_reconnect);
         let mut was_connected = false;
         for url in urls {
             let attempt = Attempt {
                 cluster: &cluster,
                 url: &url,
-                number: failed + 1,
+                number: failures + 1,
                 is_configured,
             };
-            if let Some(stream) = attempt.connect(&gateways, is_reported).await {
+            if let Some(stream) = attempt.connect(&gateways, should_log).await {
                 was_connected = outbound::serve(&server, &gateways, stream, &cluster, &url).await;
                 break;
             }
         }
         is_reconnect |= was_connected;
-        failed = if was_connected { 0 } else { failed + 1 };
-        let has_come = || {
+        failures = if was_connected { 0 } else { failures + 1 };
+        let has_inbound = || {
             gateways
                 .inbound()
                 .iter()
                 .any(|inbound| inbound.cluster == cluster)
         };
-        if !is_configured && failed > gateways.options.connect_retries && !has_come() {
-            gateways.known.lock().pursue(&cluster, false);
+        if !is_configured && failures > gateways.options.connect_retries && !has_inbound() {
+            gateways.known.lock().set_dialled(&cluster, false);
             return;
         }
-        let mut pause = if was_connected { Duration::ZERO } else { PAUSE };
+        let mut delay = if was_connected {
+            Duration::ZERO
+        } else {
+            RETRY_DELAY
+        };
         if gateways.options.connect_backoff {
-            pause = pause
-                .saturating_mul(1 << failed.saturating_sub(1).min(5))
-                .min(PAUSE_MAX);
+            delay = delay
+                .saturating_mul(1 << failures.saturating_sub(1).min(5))
+                .min(RETRY_DELAY_MAX);
         }
-        pause += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
+        delay += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
         // An inbound gateway connection cuts the delay short.
-        let _either = timeout(pause, gateways.changed.notified()).await;
+        let _timed_out = timeout(delay, gateways.changed.notified()).await;
     }
 }
 
@@ -92,25 +96,25 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    async fn connect(&self, gateways: &Gateways, is_reported: bool) -> Option<TcpStream> {
+    async fn connect(&self, gateways: &Gateways, should_log: bool) -> Option<TcpStream> {
         let (cluster, address, number) = (self.cluster, self.url.address(), self.number);
         let kind = if self.is_configured {
             "explicit"
         } else {
             "implicit"
         };
-        let what = format!("to {kind} gateway {cluster:?} ({address}) at {address} (attempt {number})");
-        if is_reported {
-            tracing::info!("Connecting {what}");
+        let target = format!("to {kind} gateway {cluster:?} ({address}) at {address} (attempt {number})");
+        if should_log {
+            tracing::info!("Connecting {target}");
         } else {
-            tracing::debug!("Connecting {what}");
+            tracing::debug!("Connecting {target}");
         }
-        let why = match connect(gateways, &address).await {
+        let reason = match connect(gateways, &address).await {
             Ok(stream) => return Some(stream),
-            Err(error) => worded(&error),
+            Err(error) => dial_error_text(&error),
         };
-        if is_reported {
-            tracing::error!("Error connecting {what}: dial tcp {address}: {why}");
+        if should_log {
+            tracing::error!("Error connecting {target}: dial tcp {address}: {reason}");
         }
         None
     }

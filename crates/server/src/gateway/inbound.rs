@@ -19,56 +19,57 @@ use natterjack_proto::encode;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
 
-use super::interest::asks_cluster;
-use super::{Gateways, Inbound, channel, log_end};
+use super::interest::is_meta_request;
+use super::{Gateways, Inbound, channel, log_closed};
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::listen::{Incoming, Listener};
 use crate::login::revalidate::admit_server;
-use crate::peers::legacy::{self, Arrival};
-use crate::remote::{self, Lanes};
-use crate::router::lane::Lane;
+use crate::peers::legacy::{self, NewConnection};
+use crate::remote::{self, Dispatchers};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Via;
 use crate::router::sub::{SubRef, Target};
 use crate::router::trace::Link;
-use crate::server::Server;
-use crate::server_link::{Heard, Refused, ServerLink, Speaker, converse, unquoted};
-use crate::spawn::contained;
-use crate::unauthenticated::{Ports, Slot};
+use crate::server::Broker;
+use crate::server_link::{HandshakeOp, LinkHandler, Refused, ServerLink, read_loop, unquoted};
+use crate::spawn::spawn_isolated;
+use crate::unauthenticated::{ListenerGroup, Slot};
 
 /// A request in the system account to which only servers with JetStream subscribe.
 const STEP_DOWN: &[u8] = b"$JS.API.META.LEADER.STEPDOWN";
 
 struct Task {
-    server: Arc<Server>,
+    server: Arc<Broker>,
     gateways: Arc<Gateways>,
     link: ServerLink,
     inbound: Inbound,
     remote_name: String,
-    lanes: Lanes,
-    is_over: bool,
+    dispatchers: Dispatchers,
+    is_unregistered: bool,
 }
 
 /// Accepts gateway connections until shutdown.
-pub(super) async fn accept(server: Arc<Server>, gateways: Arc<Gateways>, mut listener: Listener) {
+pub(super) async fn accept(server: Arc<Broker>, gateways: Arc<Gateways>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
-        let Some(counted) = Slot::try_take(&server, Ports::Gateways, address.ip()) else {
+        let Some(unauthenticated_slot) = Slot::try_take(&server, ListenerGroup::Gateways, address.ip())
+        else {
             continue;
         };
         let (server, gateways) = (Arc::clone(&server), Arc::clone(&gateways));
-        let arrival = Arrival {
+        let arrival = NewConnection {
             stream,
             address,
-            counted,
+            unauthenticated_slot,
         };
-        contained(serve(server, gateways, arrival), || {});
+        spawn_isolated(serve(server, gateways, arrival), || {});
     }
 }
 
-async fn serve(server: Arc<Server>, gateways: Arc<Gateways>, arrival: Arrival) {
+async fn serve(server: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnection) {
     let mut line = Vec::new();
-    if gateways.tls.load().all.is_none() {
+    if gateways.tls.load().default.is_none() {
         gateways
             .info(&server, arrival.stream.local_addr().ok())
             .encode(&mut line);
@@ -78,49 +79,49 @@ async fn serve(server: Arc<Server>, gateways: Arc<Gateways>, arrival: Arrival) {
     let Some(arrival) = legacy::divert(&server, arrival, &line, limit).await else {
         return;
     };
-    let mut link = gateways.opened(&server, arrival.stream, arrival.address);
+    let mut link = gateways.open_link(&server, arrival.stream, arrival.address);
     let label = link.conn.label();
     tracing::info!("{label} - Processing inbound gateway connection");
-    let info = shake(&server, &gateways, &mut link, deadline).await;
-    drop(arrival.counted);
+    let info = handshake(&server, &gateways, &mut link, deadline).await;
+    drop(arrival.unauthenticated_slot);
     let info = match info {
         Ok(Purpose::Gateway(info)) => info,
         Ok(Purpose::Raft(connect)) => {
             let served = Box::pin(channel::serve(&server, &mut link, *connect)).await;
-            return end(&server, &link, served.err()).await;
+            return close(&server, &link, served.err()).await;
         }
-        Err(refused) => return end(&server, &link, Some(refused)).await,
+        Err(refused) => return close(&server, &link, Some(refused)).await,
     };
     let (cluster, id) = (&info.gateway, &info.server_id);
     tracing::info!("{label} - Inbound gateway connection from {cluster:?} ({id}) registered");
     link.deadline = None;
-    link.probe();
-    link.conn.facts.lock().connect.name.clone_from(id);
+    link.send_first_ping();
+    link.conn.state.lock().connect.name.clone_from(id);
     let mut task = Task {
         inbound: Inbound {
             conn: Arc::clone(&link.conn),
             cluster: cluster.clone(),
         },
         remote_name: info.server_name.clone(),
-        lanes: Lanes::default(),
-        is_over: false,
+        dispatchers: Dispatchers::default(),
+        is_unregistered: false,
         server,
         gateways,
         link,
     };
-    task.join(&info);
+    task.register(&info);
     // Boxed, so that an unauthenticated connection holds no memory for this future.
-    Box::pin(converse(&mut task)).await;
-    task.leave();
+    Box::pin(read_loop(&mut task)).await;
+    task.unregister();
     task.link.finish(&task.server).await;
 }
 
 /// Closes a connection that has not become a gateway.
-async fn end(server: &Server, link: &ServerLink, refused: Option<Refused>) {
+async fn close(server: &Broker, link: &ServerLink, refused: Option<Refused>) {
     if let Some(refused) = refused {
         link.refuse(refused);
     }
-    log_end(&link.conn, None);
+    log_closed(&link.conn, None);
     link.finish(server).await;
 }
 
@@ -131,42 +132,42 @@ enum Purpose {
 }
 
 /// Runs TLS and then sends INFO, if TLS is configured. Reads the remote server's CONNECT and, for a gateway, its INFO.
-async fn shake(
-    server: &Arc<Server>,
+async fn handshake(
+    server: &Arc<Broker>,
     gateways: &Gateways,
     link: &mut ServerLink,
     mut deadline: u64,
 ) -> Result<Purpose, Refused> {
     let tls = gateways.tls.load_full();
-    Box::pin(Gateways::encrypt(link, tls.all.as_ref(), None)).await?;
-    if tls.all.is_some() {
+    Box::pin(Gateways::tls_handshake(link, tls.default.as_ref(), None)).await?;
+    if tls.default.is_some() {
         let mut line = Vec::new();
         gateways
             .info(server, link.conn.io.local_address())
             .encode(&mut line);
-        link.say(&line);
+        link.send(&line);
         link.flush();
         deadline = clock::mono() + gateways.options.auth_timeout_ns;
     }
-    let late = Refused::saying("Authentication Timeout", CloseReason::AuthenticationTimeout);
-    let violation = || Refused::silently(CloseReason::ProtocolViolation);
-    let mut is_admitted = false;
-    let before_login = server.live.load().options.limits.pre_auth_bytes_max;
-    let after_login = std::mem::replace(&mut link.early_max, before_login);
+    let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
+    let violation = || Refused::silent(CloseReason::ProtocolViolation);
+    let mut is_authenticated = false;
+    let before_login = server.config.load().options.limits.pre_auth_bytes_max;
+    let after_login = std::mem::replace(&mut link.handshake_bytes_max, before_login);
     loop {
-        match link.hear(deadline, &late).await? {
-            Heard::Connect(json) if !is_admitted => {
+        match link.read_handshake_op(deadline, &on_timeout).await? {
+            HandshakeOp::Connect(json) if !is_authenticated => {
                 let connect = RouteConnect::parse(&json).map_err(|_| violation())?;
-                Box::pin(check(server, gateways, link, &connect)).await?;
+                Box::pin(authenticate(server, gateways, link, &connect)).await?;
                 if !connect.nj_raft_name.is_empty() {
                     gateways.check_name(server, link, &connect.nj_raft_name)?;
                     return Ok(Purpose::Raft(Box::new(connect)));
                 }
-                is_admitted = true;
+                is_authenticated = true;
                 // The INFO of a large cluster is long.
-                link.early_max = after_login;
+                link.handshake_bytes_max = after_login;
             }
-            Heard::Info(json) if is_admitted => {
+            HandshakeOp::Info(json) if is_authenticated => {
                 let info = RouteInfo::parse(&json).map_err(|_| violation())?;
                 gateways.check_name(server, link, &info.server_name)?;
                 return if info.gateway.is_empty() {
@@ -175,23 +176,23 @@ async fn shake(
                     Ok(Purpose::Gateway(Box::new(info)))
                 };
             }
-            Heard::Error(text) => tracing::error!("{} - Gateway Error '{text}'", link.conn.label()),
-            _ if is_admitted => return Err(violation()),
-            _ => return Err(Refused::not_logged_in()),
+            HandshakeOp::Error(text) => tracing::error!("{} - Gateway Error '{text}'", link.conn.label()),
+            _ if is_authenticated => return Err(violation()),
+            _ => return Err(Refused::unauthenticated()),
         }
     }
 }
 
 /// Authenticates the remote server, and rejects it unless its cluster is allowed.
-async fn check(
-    server: &Arc<Server>,
+async fn authenticate(
+    server: &Arc<Broker>,
     gateways: &Gateways,
     link: &mut ServerLink,
     connect: &RouteConnect,
 ) -> Result<(), Refused> {
     if !connect.lang.is_empty() || connect.gateway.is_empty() {
         let text = "attempted to connect to gateway port";
-        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     let options = &gateways.options;
     admit_server(server, link, connect).await?;
@@ -200,13 +201,13 @@ async fn check(
         let name = quote(connect.gateway.as_bytes());
         tracing::error!("{} - Rejecting connection from gateway {name}", link.conn.label());
         let text = format!("Connection to gateway {:?} rejected", gateways.name());
-        link.say(format!("-ERR '{text}'\r\n").as_bytes());
-        return Err(Refused::silently(CloseReason::WrongGateway));
+        link.send(format!("-ERR '{text}'\r\n").as_bytes());
+        return Err(Refused::silent(CloseReason::WrongGateway));
     }
     Ok(())
 }
 
-impl Speaker for Task {
+impl LinkHandler for Task {
     fn link(&mut self) -> &mut ServerLink {
         &mut self.link
     }
@@ -214,11 +215,11 @@ impl Speaker for Task {
     fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
         match op {
             RouteOp::Message(message) => self.on_message(message, shared),
-            RouteOp::Ping => self.link.say(encode::PONG),
+            RouteOp::Ping => self.link.send(encode::PONG),
             RouteOp::Pong => self.link.on_pong(),
             RouteOp::Info { json } => {
                 if let Ok(info) = RouteInfo::parse(json) {
-                    self.gateways.learn(&self.server, &info);
+                    self.gateways.on_gossip(&self.server, &info);
                 }
             }
             RouteOp::Err { text } => {
@@ -226,22 +227,22 @@ impl Speaker for Task {
             }
             // Interest arrives on this server's outbound connection.
             RouteOp::Connect { .. } | RouteOp::Sub(_) | RouteOp::Unsub(_) => {
-                return Err(Refused::silently(CloseReason::ProtocolViolation));
+                return Err(Refused::silent(CloseReason::ProtocolViolation));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send {
-        self.lanes.all()
+    fn dispatchers(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send {
+        self.dispatchers.iter_mut()
     }
 }
 
 impl Task {
     /// Registers the connection, announces this cluster's interest, and dials the other cluster in return.
-    fn join(&self, info: &RouteInfo) {
-        self.gateways.tell_all(&self.link.conn, &info.gateway);
+    fn register(&self, info: &RouteInfo) {
+        self.gateways.gossip_all(&self.link.conn, &info.gateway);
         {
             let mut inbound = self.gateways.inbound.lock();
             for account in self.server.accounts.all() {
@@ -253,18 +254,18 @@ impl Task {
         }
         self.link.flush();
         self.gateways
-            .meet(&self.server, &info.gateway, &info.gateway_urls, false);
-        self.gateways.meet_peers(&self.server, info, None);
+            .discover(&self.server, &info.gateway, &info.gateway_urls, false);
+        self.gateways.register_peers(&self.server, info, None);
         self.gateways.changed.notify_waiters();
     }
 
     /// Whether the other cluster runs a separate JetStream, and so answers its clients' API requests itself.
-    fn has_own_streams(&self) -> bool {
+    fn has_separate_jetstream(&self) -> bool {
         let (server, cluster) = (&self.server, &self.inbound.cluster);
         let group = server
             .jetstream()
-            .and_then(|jetstream| jetstream.group().cloned());
-        if group.is_some_and(|group| group.includes(cluster)) {
+            .and_then(|jetstream| jetstream.meta_group().cloned());
+        if group.is_some_and(|group| group.includes_cluster(cluster)) {
             return false;
         }
         let Some(system) = server.accounts.get(server.system_account()) else {
@@ -277,45 +278,45 @@ impl Task {
     }
 
     fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) {
-        if asks_cluster(message.subject) && self.has_own_streams() {
+        if is_meta_request(message.subject) && self.has_separate_jetstream() {
             return;
         }
         let (server, conn) = (&self.server, &self.link.conn);
-        let find = || remote::account(server, conn, message.account, message.subject);
-        let Some(lane) = self.lanes.of(server, message.account, find) else {
+        let find = || remote::lookup_account(server, conn, message.account, message.subject);
+        let Some(dispatcher) = self.dispatchers.get_or_create(server, message.account, find) else {
             return;
         };
-        if let Some(interest) = lane.account.gateways.get() {
+        if let Some(interest) = dispatcher.account.gateways.get() {
             interest.received.add_one(message.body.len());
         }
         let server_name = &self.remote_name;
-        lane.take(Link::Gateway { conn, server_name }, message, shared, Via::Gateway);
+        dispatcher.route_forwarded(Link::Gateway { conn, server_name }, message, shared, Via::Gateway);
     }
 
     /// Unregisters the connection.
-    fn leave(&mut self) {
-        if std::mem::replace(&mut self.is_over, true) {
+    fn unregister(&mut self) {
+        if std::mem::replace(&mut self.is_unregistered, true) {
             return;
         }
         let conn = &self.link.conn;
         self.gateways
             .inbound
             .lock()
-            .retain(|held| !Arc::ptr_eq(&held.conn, conn));
+            .retain(|other| !Arc::ptr_eq(&other.conn, conn));
         for account in self.server.accounts.all() {
             if let Some(interest) = account.gateways.get() {
                 interest.detach(conn);
             }
         }
-        log_end(conn, Some(&self.remote_name));
+        log_closed(conn, Some(&self.remote_name));
     }
 }
 
 impl Drop for Task {
     fn drop(&mut self) {
         // Also unregisters after a panic.
-        if !self.is_over {
-            self.leave();
+        if !self.is_unregistered {
+            self.unregister();
             self.link.conn.io.shutdown();
         }
     }

@@ -12,21 +12,21 @@ use parking_lot::Mutex;
 use crate::account::{Account, Traffic};
 use crate::clock;
 use crate::conn::Conn;
-use crate::route::interest::{Counts, concerns_others, line};
+use crate::route::interest::{Counts, is_propagated, subject_key};
 use crate::router::sub::{Sub, SubRef, Target};
-use crate::server_link::say;
+use crate::server_link::send_protocol;
 
 /// How long other clusters may not yet know of a new subscription, in nanoseconds.
-const YOUNG_NS: u64 = 2_000_000_000;
+const RECENT_NS: u64 = 2_000_000_000;
 
 /// Prefix of JetStream API requests, and the requests under it that a single stream answers.
-const API: &[u8] = b"$JS.API.";
-const OF_STREAMS: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
+const API_PREFIX: &[u8] = b"$JS.API.";
+const STREAM_REQUESTS: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
 
 /// Whether a request on `subject` is for the meta group.
-pub(crate) fn asks_cluster(subject: &[u8]) -> bool {
-    let call = subject.strip_prefix(API);
-    call.is_some_and(|call| !OF_STREAMS.iter().any(|of_stream| call.starts_with(of_stream)))
+pub(crate) fn is_meta_request(subject: &[u8]) -> bool {
+    let endpoint = subject.strip_prefix(API_PREFIX);
+    endpoint.is_some_and(|endpoint| !STREAM_REQUESTS.iter().any(|prefix| endpoint.starts_with(prefix)))
 }
 
 #[derive(Debug, Default)]
@@ -53,19 +53,19 @@ pub(crate) struct Interest {
 }
 
 /// Sends RS+ or RS- for `key`, which is `subject` or `subject queue`.
-fn announce(conn: &Conn, account: &str, line: &[u8], is_wanted: bool) {
-    let mut out = Vec::with_capacity(line.len() + account.len() + 16);
-    let (subject, queue) = match memchr::memchr(b' ', line) {
-        Some(blank) => (&line[..blank], Some(&line[blank + 1..])),
-        None => (line, None),
+fn announce(conn: &Conn, account: &str, key: &[u8], has_interest: bool) {
+    let mut out = Vec::with_capacity(key.len() + account.len() + 16);
+    let (subject, queue) = match memchr::memchr(b' ', key) {
+        Some(space) => (&key[..space], Some(&key[space + 1..])),
+        None => (key, None),
     };
     let sender = Sender::Clients(Some(account.as_bytes()));
-    if is_wanted {
+    if has_interest {
         route::sub(&mut out, sender, subject, queue.map(|queue| (queue, 1)));
     } else {
         route::unsub(&mut out, sender, subject, queue);
     }
-    say(conn, &out);
+    send_protocol(conn, &out);
 }
 
 impl Interest {
@@ -82,27 +82,27 @@ impl Interest {
     }
 
     /// Whether `sub` is announced to other clusters. Each server announces the interest of its whole cluster.
-    fn concerns(&self, sub: &Sub) -> bool {
-        matches!(sub.target, Target::Route(_)) || concerns_others(sub, self.is_system)
+    fn is_announced(&self, sub: &Sub) -> bool {
+        matches!(sub.target, Target::Route(_)) || is_propagated(sub, self.is_system)
     }
 
     /// Adds a subscription.
-    pub(crate) fn joined(&self, sub: &Sub) {
-        if self.concerns(sub) {
+    pub(crate) fn on_subscribe(&self, sub: &Sub) {
+        if self.is_announced(sub) {
             self.subscribed_ns.store(sub.since_ns, Ordering::Release);
             self.change(sub, |count| count + 1);
         }
     }
 
     /// Removes a subscription.
-    pub(crate) fn left(&self, sub: &Sub) {
-        if self.concerns(sub) {
+    pub(crate) fn on_unsubscribe(&self, sub: &Sub) {
+        if self.is_announced(sub) {
             self.change(sub, |count| count.saturating_sub(1));
         }
     }
 
     fn change(&self, sub: &Sub, change: impl FnOnce(usize) -> usize) {
-        let key = line(sub);
+        let key = subject_key(sub);
         let mut state = self.state.lock();
         let (before, after) = state.counts.change(&key, change);
         if (before == 0) != (after == 0) {
@@ -113,42 +113,42 @@ impl Interest {
         }
     }
 
-    fn command(&self, conn: &Conn, command: GatewayCommand) {
+    fn send_command(&self, conn: &Conn, command: GatewayCommand) {
         let mut info = RouteInfo::default();
         info.gateway = self.cluster.to_string();
         info.gateway_cmd = command.code();
         info.gateway_cmd_payload = BASE64_STANDARD.encode(self.account.as_bytes());
         let mut line = Vec::new();
         info.encode(&mut line);
-        say(conn, &line);
+        send_protocol(conn, &line);
     }
 
     /// Sends the account's complete interest over `conn`, and every later change. This puts the account in
     /// interest-only mode.
     pub(super) fn attach(&self, conn: &Arc<Conn>) {
         let mut state = self.state.lock();
-        self.command(conn, GatewayCommand::InterestBegins);
-        for line in state.counts.lines() {
-            announce(conn, &self.account, line, true);
+        self.send_command(conn, GatewayCommand::InterestBegins);
+        for key in state.counts.keys() {
+            announce(conn, &self.account, key, true);
         }
-        self.command(conn, GatewayCommand::InterestComplete);
+        self.send_command(conn, GatewayCommand::InterestComplete);
         state.links.push(Arc::clone(conn));
     }
 
     /// Stops announcing interest over `conn`.
     pub(super) fn detach(&self, conn: &Arc<Conn>) {
-        self.state.lock().links.retain(|held| !Arc::ptr_eq(held, conn));
+        self.state.lock().links.retain(|other| !Arc::ptr_eq(other, conn));
     }
 
     /// Whether the subscription for `reply` is so recent that other clusters may not know of it yet.
-    pub(crate) fn is_young(&self, account: &Account, reply: &[u8]) -> bool {
+    pub(crate) fn is_recent(&self, account: &Account, reply: &[u8]) -> bool {
         let now = clock::mono();
-        let is_young = |since: u64| now.saturating_sub(since) < YOUNG_NS;
-        is_young(self.subscribed_ns.load(Ordering::Acquire)) && {
+        let is_recent = |since: u64| now.saturating_sub(since) < RECENT_NS;
+        is_recent(self.subscribed_ns.load(Ordering::Acquire)) && {
             let found = account.sublist.read().matches(reply);
             let queues = found.queues.iter().flat_map(|queue| &queue.members);
             let mut all = found.plain.iter().chain(queues);
-            all.any(|SubRef(sub)| self.concerns(sub) && is_young(sub.since_ns))
+            all.any(|SubRef(sub)| self.is_announced(sub) && is_recent(sub.since_ns))
         }
     }
 }
@@ -158,9 +158,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_requests_are_for_one_stream() {
+    fn stream_requests_are_not_meta_requests() {
         for subject in ["$JS.API.INFO", "$JS.API.STREAM.CREATE.*", "$JS.API.>"] {
-            assert!(asks_cluster(subject.as_bytes()), "{subject}");
+            assert!(is_meta_request(subject.as_bytes()), "{subject}");
         }
         for subject in [
             "$JS.API.CONSUMER.MSG.NEXT.S.*",
@@ -169,7 +169,7 @@ mod tests {
             "a",
             ">",
         ] {
-            assert!(!asks_cluster(subject.as_bytes()), "{subject}");
+            assert!(!is_meta_request(subject.as_bytes()), "{subject}");
         }
     }
 }

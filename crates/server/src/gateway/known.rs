@@ -17,24 +17,24 @@ const SERVERS_MAX: usize = 256;
 struct Cluster {
     configured: Vec<RouteUrl>,
     /// Host and port of the servers learned through gossip.
-    told: BTreeSet<String>,
+    discovered: BTreeSet<String>,
     /// Whether the cluster has announced that none of its servers shares a meta group with other clusters.
-    lacks_peers: bool,
+    is_standalone: bool,
     /// Whether a reconnect loop runs for the cluster.
-    is_pursued: bool,
+    is_dialled: bool,
 }
 
 /// All known clusters, including this one.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct KnownClusters {
     own_name: String,
     /// Gateway addresses of the other servers of this cluster, by server id.
-    own: BTreeMap<String, String>,
+    local_urls: BTreeMap<String, String>,
     others: BTreeMap<String, Cluster>,
     pub(super) tls_names: TlsNames,
 }
 
-impl Known {
+impl KnownClusters {
     /// Reads the clusters from the configuration; `own_name` is this cluster.
     pub(super) fn new(own_name: &str, remotes: &[Remote]) -> Self {
         let mut others: BTreeMap<String, Cluster> = BTreeMap::new();
@@ -44,7 +44,7 @@ impl Known {
         }
         Self {
             own_name: own_name.to_owned(),
-            own: BTreeMap::new(),
+            local_urls: BTreeMap::new(),
             others,
             tls_names: TlsNames::default(),
         }
@@ -65,35 +65,35 @@ impl Known {
 
     /// Adds `urls` to the discovered addresses of `cluster`, or replaces those if `is_complete`. Returns whether
     /// anything changed.
-    pub(super) fn learn(&mut self, cluster: &str, urls: &[String], is_all: bool) -> bool {
+    pub(super) fn learn(&mut self, cluster: &str, urls: &[String], is_complete: bool) -> bool {
         let is_new = !self.others.contains_key(cluster);
         if cluster.is_empty() || *cluster == *self.own_name || (is_new && self.others.len() >= CLUSTERS_MAX) {
             return false;
         }
         let known = self.others.entry(cluster.to_owned()).or_default();
-        let mut told = if is_all {
+        let mut discovered = if is_complete {
             BTreeSet::new()
         } else {
-            known.told.clone()
+            known.discovered.clone()
         };
-        told.extend(urls.iter().take(SERVERS_MAX).cloned());
-        let is_news = is_new || told != known.told;
-        if told.len() <= SERVERS_MAX {
-            known.told = told;
+        discovered.extend(urls.iter().take(SERVERS_MAX).cloned());
+        let changed = is_new || discovered != known.discovered;
+        if discovered.len() <= SERVERS_MAX {
+            known.discovered = discovered;
         }
-        is_news
+        changed
     }
 
     /// Records whether `cluster` has servers that share a meta group with other clusters. Returns `true` if it has none
     /// and that was not known before.
-    pub(super) fn note_peers(&mut self, cluster: &str, any: bool) -> bool {
+    pub(super) fn set_has_peers(&mut self, cluster: &str, has_peers: bool) -> bool {
         let known = self.others.get_mut(cluster);
-        known.is_some_and(|known| !std::mem::replace(&mut known.lacks_peers, !any) && !any)
+        known.is_some_and(|known| !std::mem::replace(&mut known.is_standalone, !has_peers) && !has_peers)
     }
 
     /// Clusters that may share a meta group, including this one.
     pub(super) fn with_peers(&self) -> BTreeSet<String> {
-        let others = self.others.iter().filter(|(_, known)| !known.lacks_peers);
+        let others = self.others.iter().filter(|(_, known)| !known.is_standalone);
         let mut names: BTreeSet<String> = others.map(|(name, _)| name.clone()).collect();
         names.insert(self.own_name.clone());
         names
@@ -105,7 +105,7 @@ impl Known {
             return Vec::new();
         };
         let mut servers = known.configured.clone();
-        for url in known.told.iter().filter_map(|url| Remote::url(url)) {
+        for url in known.discovered.iter().filter_map(|url| Remote::url(url)) {
             if servers.iter().all(|server| server.address() != url.address()) {
                 servers.push(url);
             }
@@ -114,17 +114,17 @@ impl Known {
     }
 
     /// Expected certificate name of the server of `cluster` at `url`.
-    pub(super) fn certified_name(&self, cluster: &str, url: &RouteUrl) -> String {
+    pub(super) fn tls_name(&self, cluster: &str, url: &RouteUrl) -> String {
         let configured = self.others.get(cluster).map(|known| known.configured.as_slice());
         self.tls_names
             .choose(&url.host, url.port, configured.unwrap_or_default())
     }
 
     /// Records whether a reconnect loop runs for `cluster`. Returns whether that changed.
-    pub(super) fn pursue(&mut self, cluster: &str, on: bool) -> bool {
+    pub(super) fn set_dialled(&mut self, cluster: &str, on: bool) -> bool {
         self.others
             .get_mut(cluster)
-            .is_some_and(|known| std::mem::replace(&mut known.is_pursued, on) != on)
+            .is_some_and(|known| std::mem::replace(&mut known.is_dialled, on) != on)
     }
 
     /// Names and addresses of all other clusters, for gossip.
@@ -136,16 +136,16 @@ impl Known {
     }
 
     /// Records that server `id` of this cluster has the gateway address `url`, or none. Returns whether anything changed.
-    pub(super) fn note_own(&mut self, id: &str, url: Option<&str>) -> bool {
+    pub(super) fn set_local_url(&mut self, id: &str, url: Option<&str>) -> bool {
         match url.filter(|url| !url.is_empty()) {
-            Some(url) => self.own.insert(id.to_owned(), url.to_owned()).as_deref() != Some(url),
-            None => self.own.remove(id).is_some(),
+            Some(url) => self.local_urls.insert(id.to_owned(), url.to_owned()).as_deref() != Some(url),
+            None => self.local_urls.remove(id).is_some(),
         }
     }
 
     /// Gateway addresses of the other servers of this cluster.
-    pub(super) fn own(&self) -> impl Iterator<Item = &String> {
-        self.own.values()
+    pub(super) fn local_urls(&self) -> impl Iterator<Item = &String> {
+        self.local_urls.values()
     }
 }
 
@@ -153,21 +153,21 @@ impl Known {
 mod tests {
     use super::*;
 
-    fn known() -> Known {
+    fn known() -> KnownClusters {
         let text = "gateway { name: A, port: 1, gateways: [ { name: A, url: \"h:1\" }, { name: B, url: \"b:1\" } ] }";
         let mut settings = natterjack_config::Settings::default();
         settings
             .load(text, "g.conf", &mut natterjack_conf::NoSource)
             .unwrap();
-        Known::new("A", &settings.gateways.unwrap().remotes)
+        KnownClusters::new("A", &settings.gateways.unwrap().remotes)
     }
 
-    fn addresses(known: &Known, cluster: &str) -> Vec<String> {
+    fn addresses(known: &KnownClusters, cluster: &str) -> Vec<String> {
         known.servers(cluster).iter().map(RouteUrl::address).collect()
     }
 
     #[test]
-    fn clusters_are_configured_or_learnt() {
+    fn clusters_are_configured_or_discovered() {
         let mut known = known();
         assert_eq!(known.configured(), ["B"]);
         assert!(known.learn("B", &["b:1".into(), "b:2".into()], false));
@@ -176,19 +176,24 @@ mod tests {
         assert!(known.learn("B", &["b:3".into()], true));
         assert_eq!(addresses(&known, "B"), ["b:1", "b:3"]);
         assert!(known.learn("C", &["c:1".into()], false) && !known.is_configured("C"));
-        assert!(!known.learn("A", &["h:9".into()], false), "A is the local cluster");
-        assert!(known.note_peers("C", false) && !known.note_peers("C", false));
+        assert!(
+            !known.learn("A", &["h:9".into()], false),
+            "A is the local cluster"
+        );
+        assert!(known.set_has_peers("C", false) && !known.set_has_peers("C", false));
         assert!(known.with_peers().iter().eq(["A", "B"]));
-        assert!(known.pursue("C", true) && !known.pursue("C", true) && known.pursue("C", false));
-        let told: Vec<_> = known
+        assert!(
+            known.set_dialled("C", true) && !known.set_dialled("C", true) && known.set_dialled("C", false)
+        );
+        let discovered: Vec<_> = known
             .gossip()
             .map(|(name, urls)| (name.as_str(), urls.len()))
             .collect();
-        assert_eq!(told, [("B", 2), ("C", 1)]);
+        assert_eq!(discovered, [("B", 2), ("C", 1)]);
     }
 
     #[test]
-    fn others_cannot_fill_the_memory() {
+    fn gossip_is_bounded() {
         let mut known = known();
         for n in 0..2 * CLUSTERS_MAX {
             let urls: Vec<_> = (0..2 * SERVERS_MAX).map(|n| format!("h:{}", n + 1)).collect();
@@ -199,10 +204,10 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_this_clusters_servers_are_kept() {
+    fn local_gateway_urls_are_recorded() {
         let mut known = known();
-        assert!(known.note_own("N1", Some("h:1")) && !known.note_own("N1", Some("h:1")));
-        assert_eq!(known.own().count(), 1);
-        assert!(known.note_own("N1", None) && !known.note_own("N1", Some("")));
+        assert!(known.set_local_url("N1", Some("h:1")) && !known.set_local_url("N1", Some("h:1")));
+        assert_eq!(known.local_urls().count(), 1);
+        assert!(known.set_local_url("N1", None) && !known.set_local_url("N1", Some("")));
     }
 }

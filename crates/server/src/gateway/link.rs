@@ -14,7 +14,7 @@ use crate::router::message::Routed;
 use crate::server_link;
 
 /// Most no-interest subjects remembered per account of a gateway in optimistic mode.
-const UNWANTED_MAX: usize = 10_000;
+const NO_INTEREST_MAX: usize = 10_000;
 
 /// An outbound gateway connection after its handshake.
 #[derive(Debug)]
@@ -37,29 +37,29 @@ pub(crate) struct GatewaySub {
     /// The connection that carries its messages.
     pub(crate) gateway: Arc<Gateway>,
     /// Set in optimistic mode, where the cluster gets all messages of the account except on these subjects.
-    pub(crate) unwanted: Option<Unwanted>,
+    pub(crate) no_interest: Option<NoInterest>,
 }
 
 /// Subjects in which a cluster in optimistic mode has no interest. Old nats-server versions start in that mode.
 #[derive(Debug, Default)]
-pub(crate) struct Unwanted(RwLock<HashSet<Box<[u8]>>>);
+pub(crate) struct NoInterest(RwLock<HashSet<Box<[u8]>>>);
 
-impl Unwanted {
+impl NoInterest {
     /// Records that the cluster has no interest in `subject`. Beyond the limit, messages are sent needlessly.
     pub(crate) fn add(&self, subject: &[u8]) {
-        let mut unwanted = self.0.write();
-        if unwanted.len() < UNWANTED_MAX {
-            unwanted.insert(subject.into());
+        let mut no_interest = self.0.write();
+        if no_interest.len() < NO_INTEREST_MAX {
+            no_interest.insert(subject.into());
         }
     }
 
     /// Removes the subjects that match `filter`, in which the cluster now has interest.
     pub(crate) fn remove(&self, filter: &[u8]) {
-        let mut unwanted = self.0.write();
+        let mut no_interest = self.0.write();
         if is_literal(filter) {
-            unwanted.remove(filter);
+            no_interest.remove(filter);
         } else {
-            unwanted.retain(|subject| !matches(subject, filter));
+            no_interest.retain(|subject| !matches(subject, filter));
         }
     }
 
@@ -70,18 +70,18 @@ impl Unwanted {
 
 impl GatewaySub {
     /// Whether `message`, which is routed on `to`, is to be sent to the other cluster.
-    pub(crate) fn takes(&self, to: &[u8], message: &Routed<'_>) -> bool {
+    pub(crate) fn should_forward(&self, to: &[u8], message: &Routed<'_>) -> bool {
         message.is_for_gateways()
             && self
-                .unwanted
+                .no_interest
                 .as_ref()
-                .is_none_or(|unwanted| !unwanted.contains(to))
+                .is_none_or(|no_interest| !no_interest.contains(to))
     }
 }
 
 impl Gateway {
     /// Queues `message` as [`server_link::forward`] does.
-    pub(crate) fn pass_on(
+    pub(crate) fn forward(
         &self,
         account: &str,
         to: &[u8],
@@ -89,7 +89,7 @@ impl Gateway {
         message: &Routed<'_>,
     ) -> (Queued, bool) {
         let sender = Sender::Clients(Some(account.as_bytes()));
-        server_link::pass_on(&self.conn, sender, to, queues, message)
+        server_link::forward(&self.conn, sender, to, queues, message)
     }
 }
 
@@ -98,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_servers_send_excluded_subjects() {
-        let unwanted = Unwanted::default();
-        unwanted.add(b"a.b");
-        unwanted.add(b"a.c");
-        unwanted.add(b"x");
-        assert!(unwanted.contains(b"a.b") && !unwanted.contains(b"a"));
-        unwanted.remove(b"x");
-        unwanted.remove(b"a.*");
-        assert_eq!(unwanted.0.read().len(), 0);
+    fn no_interest_subjects_are_added_and_removed() {
+        let no_interest = NoInterest::default();
+        no_interest.add(b"a.b");
+        no_interest.add(b"a.c");
+        no_interest.add(b"x");
+        assert!(no_interest.contains(b"a.b") && !no_interest.contains(b"a"));
+        no_interest.remove(b"x");
+        no_interest.remove(b"a.*");
+        assert_eq!(no_interest.0.read().len(), 0);
     }
 }

@@ -15,7 +15,7 @@ mod known;
 pub(crate) mod link;
 mod outbound;
 pub(crate) mod replies;
-mod secure;
+mod tls;
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use arc_swap::ArcSwap;
 use natterjack_auth::account::ServiceImport;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::gateways;
-use natterjack_config::link::Writes;
+use natterjack_config::link::WritePolicy;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, RouteInfo};
@@ -37,13 +37,13 @@ use crate::account::imports::Service;
 use crate::conn::{CloseReason, Conn};
 use crate::listen;
 use crate::remote::warn_if_insecure;
-use crate::router::across::Across;
+use crate::router::imports::ImportTarget;
 use crate::router::sub::Sub;
-use crate::server::Server;
-use crate::server_link::{Refused, ServerLink, say};
+use crate::server::Broker;
+use crate::server_link::{Refused, ServerLink, send_protocol};
 use crate::tls::Endpoint;
 use interest::Interest;
-use known::Known;
+use known::KnownClusters;
 use link::Gateway;
 use replies::{PREFIX, hash};
 
@@ -52,11 +52,11 @@ const PROTOCOL: i32 = 3;
 
 /// TLS between clusters.
 #[derive(Debug, Default)]
-pub(crate) struct Encryption {
+pub(crate) struct GatewayTls {
     /// TLS for every cluster without an entry in `to`.
-    pub(crate) all: Option<Arc<Endpoint>>,
+    pub(crate) default: Option<Arc<Endpoint>>,
     /// TLS for connections to single clusters, by cluster name.
-    pub(crate) to: HashMap<String, Arc<Endpoint>>,
+    pub(crate) by_cluster: HashMap<String, Arc<Endpoint>>,
 }
 
 /// An inbound gateway connection after its handshake.
@@ -82,25 +82,25 @@ pub(crate) struct Gateways {
     /// Address of the gateway listener.
     pub(crate) listening: OnceLock<SocketAddr>,
     /// TLS settings; a reload may replace them.
-    pub(crate) tls: ArcSwap<Encryption>,
+    pub(crate) tls: ArcSwap<GatewayTls>,
     /// Write deadline of new connections; a reload may replace it.
-    pub(crate) writes: Mutex<Writes>,
-    known: Mutex<Known>,
+    pub(crate) writes: Mutex<WritePolicy>,
+    known: Mutex<KnownClusters>,
     outbound: RwLock<Vec<Arc<Gateway>>>,
     inbound: Mutex<Vec<Inbound>>,
     /// Wakes the reconnect loops.
     changed: Notify,
 }
 
-impl Encryption {
+impl GatewayTls {
     /// TLS of outbound connections to `cluster`.
-    fn of_cluster(&self, cluster: &str) -> Option<&Arc<Endpoint>> {
-        self.to.get(cluster).or(self.all.as_ref())
+    fn for_cluster(&self, cluster: &str) -> Option<&Arc<Endpoint>> {
+        self.by_cluster.get(cluster).or(self.default.as_ref())
     }
 }
 
 /// Sets up the gateways of `server` from `options`. Call it before the first subscription.
-pub(crate) fn join(server: &Server, options: gateways::Gateways, tls: Encryption) {
+pub(crate) fn init(server: &Broker, options: gateways::Gateways, tls: GatewayTls) {
     let (cluster, own) = (hash(&options.name), hash(&server.id));
     let gateways = Arc::new(Gateways {
         name: options.name.as_str().into(),
@@ -110,24 +110,24 @@ pub(crate) fn join(server: &Server, options: gateways::Gateways, tls: Encryption
         server_hash: own,
         listening: OnceLock::new(),
         tls: ArcSwap::from_pointee(tls),
-        writes: Mutex::new(options.writes),
-        known: Mutex::new(Known::new(&options.name, &options.remotes)),
+        writes: Mutex::new(options.write_policy),
+        known: Mutex::new(KnownClusters::new(&options.name, &options.remotes)),
         outbound: RwLock::default(),
         inbound: Mutex::default(),
         changed: Notify::new(),
         options,
     });
     for account in server.accounts.all() {
-        gateways.adopt(server, &account);
+        gateways.register_account(server, &account);
     }
-    let _first = server.gateways.set(gateways);
+    let _already_set = server.gateways.set(gateways);
 }
 
 /// Starts the gateway listener and dials the configured clusters.
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     let Some(gateways) = server.gateways.get() else {
         return Ok(());
     };
@@ -137,14 +137,14 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let listener = listen::bind("Gateway", host, port)
         .map_err(|e| format!("Error listening on gateway port: {port} - {e}"))?;
     let address = listener.address;
-    let _first = gateways.listening.set(address);
+    let _already_set = gateways.listening.set(address);
     tracing::info!("Listening for gateways connections on {address}");
     if !options.advertise.is_empty() {
         let (name, url) = (&gateways.name, gateways.url(None));
         tracing::info!("Advertise address for gateway \"{name}\" is set to {url}");
     }
-    let of_remotes = options.remotes.iter().flat_map(|remote| &remote.tls);
-    warn_if_insecure("gateways", of_remotes.chain(&options.tls));
+    let remote_tls = options.remotes.iter().flat_map(|remote| &remote.tls);
+    warn_if_insecure("gateways", remote_tls.chain(&options.tls));
     tokio::spawn(inbound::accept(
         Arc::clone(server),
         Arc::clone(gateways),
@@ -152,7 +152,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     ));
     let configured = gateways.known.lock().configured();
     for cluster in configured {
-        gateways.pursue(server, &cluster);
+        gateways.start_dialling(server, &cluster);
     }
     Ok(())
 }
@@ -164,7 +164,7 @@ impl Gateways {
     }
 
     /// Starts announcing the interest of `account` to other clusters.
-    pub(crate) fn adopt(&self, server: &Server, account: &Arc<Account>) {
+    pub(crate) fn register_account(&self, server: &Broker, account: &Arc<Account>) {
         let is_system = *account.name == *server.system_account();
         let interest = Interest::new(&account.name, &self.name, is_system);
         if !is_system && let Some(exporter) = server.accounts.get(server.system_account()) {
@@ -174,8 +174,8 @@ impl Gateways {
                 exporter,
                 replaces_jetstream: true,
             };
-            let target = Across::Request(Arc::new(service));
-            account.subscribe(&Sub::across(b"$JS.API.>", None, b"", target));
+            let target = ImportTarget::Request(Arc::new(service));
+            account.subscribe(&Sub::import(b"$JS.API.>", None, b"", target));
         }
         if account.gateways.set(interest).is_ok()
             && let Some(interest) = account.gateways.get()
@@ -192,18 +192,18 @@ impl Gateways {
         let port = listening.map_or(0, SocketAddr::port);
         if let Some(url) = gateways::Remote::url(&self.options.advertise) {
             let has_port = self.options.advertise.ends_with(&format!(":{}", url.port));
-            return listen::join(&url.host, if has_port { url.port } else { port });
+            return listen::join_host_port(&url.host, if has_port { url.port } else { port });
         }
         let ip = listening.map(|address| match local {
             // A wildcard address cannot be dialled: advertise the address this connection came in on.
             Some(local) if address.ip().is_unspecified() => local.ip(),
             _ => address.ip(),
         });
-        listen::join(&ip.map_or_else(String::new, |ip| ip.to_string()), port)
+        listen::join_host_port(&ip.map_or_else(String::new, |ip| ip.to_string()), port)
     }
 
     /// `INFO` of this server for another cluster; `local` is this server's end of the connection.
-    fn info(&self, server: &Server, local: Option<SocketAddr>) -> RouteInfo {
+    fn info(&self, server: &Broker, local: Option<SocketAddr>) -> RouteInfo {
         let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
         let url = self.url(local);
@@ -214,15 +214,15 @@ impl Gateways {
         info.auth_required = self.options.user.is_some();
         info.tls_required = self.options.tls.is_some();
         info.max_payload =
-            i64::try_from(server.live.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
+            i64::try_from(server.config.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
         info.gateway = self.name.to_string();
         info.gateway_urls = vec![url.clone()];
-        info.gateway_urls.extend(self.known.lock().own().cloned());
+        info.gateway_urls.extend(self.known.lock().local_urls().cloned());
         info.gateway_url = url;
         (info.gateway_nrp, info.gateway_iom) = (true, true);
         info.nj_trace = true;
         if let Some(peers) = server.peers.get() {
-            info.nj_raft = peers.advertised(&info.host, info.port);
+            info.nj_raft = peers.advertised_address(&info.host, info.port);
             info.nj_raft_channels = true;
             info.nj_peers = server
                 .cluster
@@ -234,7 +234,7 @@ impl Gateways {
     }
 
     /// The `INFO` line that gossips the addresses of `cluster`.
-    fn gossip(&self, cluster: &str, urls: Vec<String>) -> Vec<u8> {
+    fn gossip_line(&self, cluster: &str, urls: Vec<String>) -> Vec<u8> {
         let mut info = RouteInfo::default();
         info.server_id = format!("GW{}", self.server_id);
         info.gateway = cluster.to_owned();
@@ -246,58 +246,67 @@ impl Gateways {
     }
 
     /// Sends the addresses of all clusters but `except` over `conn`.
-    fn tell_all(&self, conn: &Conn, except: &str) {
+    fn gossip_all(&self, conn: &Conn, except: &str) {
         let known = self.known.lock();
         for (cluster, urls) in known.gossip().filter(|(cluster, _)| *cluster != except) {
-            say(conn, &self.gossip(cluster, urls));
+            send_protocol(conn, &self.gossip_line(cluster, urls));
         }
     }
 
     /// Handles a new server of this cluster: sends it the other clusters' addresses, and sends its gateway address to
     /// them.
-    pub(crate) fn greet(&self, server: &Server, info: &RouteInfo, conn: &Conn) {
-        self.tell_all(conn, "");
-        self.note_own(server, &info.server_id, Some(&info.gateway_url));
+    pub(crate) fn on_cluster_server_added(&self, server: &Broker, info: &RouteInfo, conn: &Conn) {
+        self.gossip_all(conn, "");
+        self.set_local_url(server, &info.server_id, Some(&info.gateway_url));
     }
 
     /// Records the gateway address of server `id` of this cluster, or that it has none any more, and sends a change to
     /// the other clusters.
-    pub(crate) fn note_own(&self, server: &Server, id: &str, url: Option<&str>) {
-        if !self.known.lock().note_own(id, url) {
+    pub(crate) fn set_local_url(&self, server: &Broker, id: &str, url: Option<&str>) {
+        if !self.known.lock().set_local_url(id, url) {
             return;
         }
         for inbound in self.inbound.lock().iter() {
             let mut line = Vec::new();
             self.info(server, inbound.conn.io.local_address())
                 .encode(&mut line);
-            say(&inbound.conn, &line);
+            send_protocol(&inbound.conn, &line);
         }
     }
 
     /// Handles gossip: records a cluster's addresses, and dials the cluster unless it is connected.
-    pub(crate) fn learn(self: &Arc<Self>, server: &Arc<Server>, info: &RouteInfo) {
+    pub(crate) fn on_gossip(self: &Arc<Self>, server: &Arc<Broker>, info: &RouteInfo) {
         if GatewayCommand::from_code(info.gateway_cmd) == Some(GatewayCommand::Gossip) {
-            self.meet(server, &info.gateway, &info.gateway_urls, false);
+            self.discover(server, &info.gateway, &info.gateway_urls, false);
         }
     }
 
     /// Records `urls` for `cluster`, and dials it unless it is unknown and `reject_unknown` is set. Returns whether the
     /// addresses changed.
-    fn meet(self: &Arc<Self>, server: &Arc<Server>, cluster: &str, urls: &[String], is_all: bool) -> bool {
-        let (is_news, is_known) = {
+    fn discover(
+        self: &Arc<Self>,
+        server: &Arc<Broker>,
+        cluster: &str,
+        urls: &[String],
+        is_complete: bool,
+    ) -> bool {
+        let (changed, is_configured) = {
             let mut known = self.known.lock();
-            (known.learn(cluster, urls, is_all), known.is_configured(cluster))
+            (
+                known.learn(cluster, urls, is_complete),
+                known.is_configured(cluster),
+            )
         };
-        if is_known || !self.options.reject_unknown {
-            self.pursue(server, cluster);
+        if is_configured || !self.options.reject_unknown {
+            self.start_dialling(server, cluster);
         }
-        is_news
+        changed
     }
 
     /// Starts the reconnect loop for `cluster`, unless it already runs.
-    fn pursue(self: &Arc<Self>, server: &Arc<Server>, cluster: &str) {
-        if self.known.lock().pursue(cluster, true) {
-            tokio::spawn(dial::keep(
+    fn start_dialling(self: &Arc<Self>, server: &Arc<Broker>, cluster: &str) {
+        if self.known.lock().set_dialled(cluster, true) {
+            tokio::spawn(dial::reconnect_loop(
                 Arc::clone(server),
                 Arc::clone(self),
                 cluster.to_owned(),
@@ -306,22 +315,22 @@ impl Gateways {
     }
 
     /// Names of the clusters that may share a meta group, including this one.
-    pub(crate) fn clusters(&self) -> BTreeSet<String> {
+    pub(crate) fn meta_clusters(&self) -> BTreeSet<String> {
         self.known.lock().with_peers()
     }
 
     /// Whether a connected cluster runs a separate JetStream, outside this server's meta group.
-    pub(crate) fn leads_to_other_lists(&self) -> bool {
-        let together = self.clusters();
+    pub(crate) fn has_separate_jetstream(&self) -> bool {
+        let meta_clusters = self.meta_clusters();
         let outbound = self.outbound.read();
         outbound
             .iter()
-            .any(|gateway| !together.contains(&gateway.cluster))
+            .any(|gateway| !meta_clusters.contains(&gateway.cluster))
     }
 
     /// Name of the connected cluster whose hash in reply subjects is `hash`.
-    pub(crate) fn called(&self, hash: &[u8]) -> Option<String> {
-        self.to_cluster(hash).map(|gateway| gateway.cluster.clone())
+    pub(crate) fn cluster_name_by_hash(&self, hash: &[u8]) -> Option<String> {
+        self.outbound_by_hash(hash).map(|gateway| gateway.cluster.clone())
     }
 
     /// Outbound connections.
@@ -345,13 +354,13 @@ impl Gateways {
     }
 
     /// The outbound connection to the cluster whose hash in reply subjects is `hash`.
-    pub(crate) fn to_cluster(&self, hash: &[u8]) -> Option<Arc<Gateway>> {
+    pub(crate) fn outbound_by_hash(&self, hash: &[u8]) -> Option<Arc<Gateway>> {
         let outbound = self.outbound.read();
         outbound.iter().find(|gateway| *gateway.hash == *hash).cloned()
     }
 
     /// Rejects the remote server if a server of this cluster has the same `name`.
-    fn check_name(&self, server: &Server, link: &ServerLink, name: &str) -> Result<(), Refused> {
+    fn check_name(&self, server: &Broker, link: &ServerLink, name: &str) -> Result<(), Refused> {
         let others = server
             .cluster
             .get()
@@ -359,13 +368,13 @@ impl Gateways {
         if *name == *server.name || others.iter().any(|route| *route.remote_name == *name) {
             let (label, name) = (link.conn.label(), quote(name.as_bytes()));
             tracing::error!("{label} - Remote server has a duplicate name: {name}");
-            return Err(Refused::silently(CloseReason::DuplicateServerName));
+            return Err(Refused::silent(CloseReason::DuplicateServerName));
         }
         Ok(())
     }
 
     /// Closes all gateway connections.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn close_all(&self) {
         let outbound = self
             .outbound()
             .into_iter()
@@ -378,8 +387,8 @@ impl Gateways {
 }
 
 /// Logs that a connection closed; `remote` is the other server, if its name is known.
-fn log_end(conn: &Conn, remote: Option<&str>) {
-    let reason = conn.facts.lock().reason.unwrap_or(CloseReason::ClientClosed);
+fn log_closed(conn: &Conn, remote: Option<&str>) {
+    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
     let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
     let (label, reason) = (conn.label(), reason.text());
     tracing::info!("{label} - Gateway connection closed: {reason}{remote}");

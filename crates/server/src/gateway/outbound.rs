@@ -13,20 +13,20 @@ use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, Interest, RouteConnect, RouteInfo, RouteOp};
 use tokio::net::TcpStream;
 
-use super::link::{Gateway, GatewaySub, Unwanted};
+use super::link::{Gateway, GatewaySub, NoInterest};
 use super::replies::hash;
-use super::{Gateways, log_end};
+use super::{Gateways, log_closed};
 use crate::clock;
 use crate::conn::CloseReason;
-use crate::login::revalidate::Watch;
+use crate::login::revalidate::RevalidationTask;
 use crate::remote::{self, RemoteSubs};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::{Sub, Target};
-use crate::server::Server;
-use crate::server_link::{Heard, Refused, ServerLink, Speaker, converse, line_of, unquoted};
+use crate::server::Broker;
+use crate::server_link::{HandshakeOp, LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
 
 struct Task {
-    server: Arc<Server>,
+    server: Arc<Broker>,
     gateways: Arc<Gateways>,
     link: ServerLink,
     gateway: Arc<Gateway>,
@@ -35,15 +35,15 @@ struct Task {
     subs: RemoteSubs,
     /// The `>` subscriptions of accounts in optimistic mode, in which the other cluster gets all messages until it
     /// announces its interest.
-    everything: HashMap<Box<[u8]>, Arc<Sub>>,
+    optimistic: HashMap<Box<[u8]>, Arc<Sub>>,
     /// Whether the remote server has accepted this one, as its first PONG shows.
-    is_admitted: bool,
-    is_over: bool,
+    is_accepted: bool,
+    is_unregistered: bool,
 }
 
 /// Serves the connection to `cluster` until it closes. Returns whether the remote server accepted this one.
 pub(super) async fn serve(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     gateways: &Arc<Gateways>,
     stream: TcpStream,
     cluster: &str,
@@ -52,14 +52,14 @@ pub(super) async fn serve(
     let Ok(address) = stream.peer_addr() else {
         return false;
     };
-    let mut link = gateways.opened(server, stream, address);
+    let mut link = gateways.open_link(server, stream, address);
     let label = link.conn.label();
     tracing::info!("{label} - Creating outbound gateway connection to {cluster:?}");
-    let info = match shake(server, gateways, &mut link, cluster, url).await {
+    let info = match handshake(server, gateways, &mut link, cluster, url).await {
         Ok(info) => info,
         Err(refused) => {
             link.refuse(refused);
-            log_end(&link.conn, None);
+            log_closed(&link.conn, None);
             link.finish(server).await;
             return false;
         }
@@ -67,8 +67,8 @@ pub(super) async fn serve(
     let id = &info.server_id;
     tracing::info!("{label} - Outbound gateway connection to {cluster:?} ({id}) registered");
     link.deadline = None;
-    link.conn.facts.lock().connect.name.clone_from(id);
-    remote::note_features(server, &link.conn, &info);
+    link.conn.state.lock().connect.name.clone_from(id);
+    remote::record_features(server, &link.conn, &info);
     let gateway = Arc::new(Gateway {
         conn: Arc::clone(&link.conn),
         cluster: cluster.to_owned(),
@@ -83,24 +83,24 @@ pub(super) async fn serve(
         gateway,
         url: url.clone(),
         subs: RemoteSubs::default(),
-        everything: HashMap::new(),
-        is_admitted: false,
-        is_over: false,
+        optimistic: HashMap::new(),
+        is_accepted: false,
+        is_unregistered: false,
     };
     gateways.outbound.write().push(Arc::clone(&task.gateway));
-    task.on_description(&info, true);
+    task.on_cluster_info(&info, true);
     if !info.gateway_iom {
-        task.want_everything();
+        task.start_optimistic_mode();
     }
-    converse(&mut task).await;
-    task.leave();
+    read_loop(&mut task).await;
+    task.unregister();
     task.link.finish(&task.server).await;
-    task.is_admitted
+    task.is_accepted
 }
 
 /// Runs TLS, reads the other side's INFO, and checks that it belongs to `cluster`.
 pub(super) async fn await_info(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     gateways: &Arc<Gateways>,
     link: &mut ServerLink,
     cluster: &str,
@@ -108,24 +108,24 @@ pub(super) async fn await_info(
 ) -> Result<RouteInfo, Refused> {
     let options = &gateways.options;
     let tls = gateways.tls.load_full();
-    let endpoint = tls.of_cluster(cluster);
-    let host = gateways.known.lock().certified_name(cluster, url);
-    let encrypted = Gateways::encrypt(link, endpoint, Some(&host)).await;
+    let endpoint = tls.for_cluster(cluster);
+    let host = gateways.known.lock().tls_name(cluster, url);
+    let encrypted = Gateways::tls_handshake(link, endpoint, Some(&host)).await;
     encrypted.inspect_err(|_| gateways.known.lock().tls_names.reject(url))?;
     let deadline = clock::mono() + options.auth_timeout_ns;
-    let late = Refused::saying("Authentication Timeout", CloseReason::AuthenticationTimeout);
+    let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
     let info = loop {
-        match link.hear(deadline, &late).await? {
-            Heard::Info(json) => break RouteInfo::parse(&json),
-            Heard::Error(text) => tracing::error!("{} - Gateway Error '{text}'", link.conn.label()),
-            _ => return Err(Refused::silently(CloseReason::ProtocolViolation)),
+        match link.read_handshake_op(deadline, &on_timeout).await? {
+            HandshakeOp::Info(json) => break RouteInfo::parse(&json),
+            HandshakeOp::Error(text) => tracing::error!("{} - Gateway Error '{text}'", link.conn.label()),
+            _ => return Err(Refused::silent(CloseReason::ProtocolViolation)),
         }
     };
-    let info = info.map_err(|_| Refused::silently(CloseReason::ProtocolViolation))?;
+    let info = info.map_err(|_| Refused::silent(CloseReason::ProtocolViolation))?;
     let label = link.conn.label();
     if info.gateway.is_empty() {
         let text = format!("Attempt to connect to gateway {cluster:?} using wrong port");
-        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     if info.gateway != cluster {
         let theirs = quote(info.gateway.as_bytes());
@@ -135,24 +135,29 @@ pub(super) async fn await_info(
         let own = gateways.name();
         let text =
             format!("Connection from {own:?} rejected, wanted to connect to {cluster:?}, this is {theirs}");
-        link.say(format!("-ERR '{text}'\r\n").as_bytes());
-        return Err(Refused::silently(CloseReason::WrongGateway));
+        link.send(format!("-ERR '{text}'\r\n").as_bytes());
+        return Err(Refused::silent(CloseReason::WrongGateway));
     }
     gateways.check_name(server, link, &info.server_name)?;
     let (all, name) = (Arc::clone(gateways), cluster.to_owned());
-    link.watch = Watch::dialled(server, &link.conn, move || {
-        Some(all.tls.load().of_cluster(&name)?.options.pinned.clone())
+    link.watch = RevalidationTask::dialled(server, &link.conn, move || {
+        Some(all.tls.load().for_cluster(&name)?.options.pinned.clone())
     });
     Ok(info)
 }
 
 /// The CONNECT for the server at `url` of `cluster`.
-pub(super) fn connect(server: &Server, gateways: &Gateways, cluster: &str, url: &RouteUrl) -> RouteConnect {
+pub(super) fn build_connect(
+    server: &Broker,
+    gateways: &Gateways,
+    cluster: &str,
+    url: &RouteUrl,
+) -> RouteConnect {
     let options = &gateways.options;
     let mut connect = RouteConnect::default();
     connect.name.clone_from(&server.id);
     connect.gateway = gateways.name().to_owned();
-    connect.tls_required = gateways.tls.load().of_cluster(cluster).is_some();
+    connect.tls_required = gateways.tls.load().for_cluster(cluster).is_some();
     let login = match &url.user {
         None => (&options.user, &options.password),
         own => (own, &url.password),
@@ -167,8 +172,8 @@ pub(super) fn connect(server: &Server, gateways: &Gateways, cluster: &str, url: 
 }
 
 /// Runs the handshake of a gateway, and returns the other side's INFO.
-async fn shake(
-    server: &Arc<Server>,
+async fn handshake(
+    server: &Arc<Broker>,
     gateways: &Arc<Gateways>,
     link: &mut ServerLink,
     cluster: &str,
@@ -176,14 +181,14 @@ async fn shake(
 ) -> Result<RouteInfo, Refused> {
     let info = await_info(server, gateways, link, cluster, url).await?;
     let mut lines = Vec::new();
-    connect(server, gateways, cluster, url).encode(&mut lines);
+    build_connect(server, gateways, cluster, url).encode(&mut lines);
     gateways
         .info(server, link.conn.io.local_address())
         .encode(&mut lines);
     // Not traced, since they may include a password.
     let _closed = link.conn.outbound.queue_protocol(&lines);
     // Sent in the same write: a second write could fail before the remote server's rejection has been read.
-    link.probe();
+    link.send_first_ping();
     link.flush();
     tracing::debug!(
         "{} - Gateway connect protocol sent to {cluster:?}",
@@ -192,38 +197,38 @@ async fn shake(
     Ok(info)
 }
 
-impl Speaker for Task {
+impl LinkHandler for Task {
     fn link(&mut self) -> &mut ServerLink {
         &mut self.link
     }
 
     fn on_op(&mut self, op: &RouteOp<'_>, _: Option<&Bytes>) -> Result<(), Refused> {
         match op {
-            RouteOp::Sub(interest) => self.on_interest(interest),
-            RouteOp::Unsub(interest) => self.on_interest_gone(interest),
-            RouteOp::Account { account, is_wanted } => self.on_account(account, *is_wanted),
-            RouteOp::Ping => self.link.say(encode::PONG),
+            RouteOp::Sub(interest) => self.on_sub(interest),
+            RouteOp::Unsub(interest) => self.on_unsub(interest),
+            RouteOp::Account { account, is_wanted } => self.set_optimistic(account, *is_wanted),
+            RouteOp::Ping => self.link.send(encode::PONG),
             RouteOp::Pong => {
-                self.is_admitted = true;
+                self.is_accepted = true;
                 self.link.on_pong();
             }
             RouteOp::Info { json } => {
                 let info = RouteInfo::parse(json);
-                self.on_info(&info.map_err(|_| Refused::silently(CloseReason::ProtocolViolation))?);
+                self.on_info(&info.map_err(|_| Refused::silent(CloseReason::ProtocolViolation))?);
             }
             RouteOp::Err { text } => {
                 tracing::error!("{} - Gateway Error '{}'", self.link.conn.label(), unquoted(text));
             }
             // Messages arrive on inbound connections.
             RouteOp::Connect { .. } | RouteOp::Message(_) => {
-                return Err(Refused::silently(CloseReason::ProtocolViolation));
+                return Err(Refused::silent(CloseReason::ProtocolViolation));
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send {
+    fn dispatchers(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send {
         std::iter::empty()
     }
 }
@@ -231,12 +236,12 @@ impl Speaker for Task {
 impl Task {
     fn on_info(&mut self, info: &RouteInfo) {
         match GatewayCommand::from_code(info.gateway_cmd) {
-            None => self.on_description(info, false),
-            Some(GatewayCommand::Gossip) => self.gateways.learn(&self.server, info),
+            None => self.on_cluster_info(info, false),
+            Some(GatewayCommand::Gossip) => self.gateways.on_gossip(&self.server, info),
             Some(GatewayCommand::InterestBegins) => {}
             Some(GatewayCommand::InterestComplete) => {
                 if let Ok(account) = BASE64_STANDARD.decode(&info.gateway_cmd_payload) {
-                    self.on_account(&account, false);
+                    self.set_optimistic(&account, false);
                 }
             }
         }
@@ -244,68 +249,69 @@ impl Task {
 
     /// Handles an INFO without a gateway command: records the other cluster's addresses, and gossips them within this
     /// cluster.
-    fn on_description(&self, info: &RouteInfo, is_first: bool) {
+    fn on_cluster_info(&self, info: &RouteInfo, is_first: bool) {
         let cluster = &self.gateway.cluster;
-        let is_news = self
+        let changed = self
             .gateways
-            .meet(&self.server, cluster, &info.gateway_urls, true);
-        self.gateways.meet_peers(&self.server, info, Some(&self.url));
-        if let (true, Some(own)) = (is_first || is_news, self.server.cluster.get()) {
-            own.tell(&self.gateways.gossip(cluster, info.gateway_urls.clone()));
+            .discover(&self.server, cluster, &info.gateway_urls, true);
+        self.gateways.register_peers(&self.server, info, Some(&self.url));
+        if let (true, Some(own)) = (is_first || changed, self.server.cluster.get()) {
+            own.broadcast(&self.gateways.gossip_line(cluster, info.gateway_urls.clone()));
         }
     }
 
     /// Puts all accounts in optimistic mode, for an old nats-server that does not start in interest-only mode.
-    fn want_everything(&mut self) {
+    fn start_optimistic_mode(&mut self) {
         for account in self.server.accounts.all() {
-            self.on_account(account.name.as_bytes(), true);
+            self.set_optimistic(account.name.as_bytes(), true);
         }
     }
 
     /// Turns optimistic mode on or off for the account `name`.
-    fn on_account(&mut self, name: &[u8], is_wanted: bool) {
+    fn set_optimistic(&mut self, name: &[u8], is_optimistic: bool) {
         let account = std::str::from_utf8(name).ok();
         let Some(account) = account.and_then(|name| self.server.accounts.get(name)) else {
             return;
         };
-        if !is_wanted {
-            if let Some(sub) = self.everything.remove(name) {
+        if !is_optimistic {
+            if let Some(sub) = self.optimistic.remove(name) {
                 account.unsubscribe(&sub);
             }
-        } else if !self.everything.contains_key(name) {
+        } else if !self.optimistic.contains_key(name) {
             let remote = GatewaySub {
                 gateway: Arc::clone(&self.gateway),
-                unwanted: Some(Unwanted::default()),
+                no_interest: Some(NoInterest::default()),
             };
             let sub = Sub::gateway(b">", None, remote);
             account.subscribe(&sub);
-            self.everything.insert(name.into(), sub);
+            self.optimistic.insert(name.into(), sub);
         }
     }
 
     /// The no-interest subjects of `account`, if it is in optimistic mode.
-    fn unwanted(&self, account: &[u8]) -> Option<&Unwanted> {
-        match &self.everything.get(account)?.target {
-            Target::Gateway(remote) => remote.unwanted.as_ref(),
+    fn no_interest(&self, account: &[u8]) -> Option<&NoInterest> {
+        match &self.optimistic.get(account)?.target {
+            Target::Gateway(remote) => remote.no_interest.as_ref(),
             _ => None,
         }
     }
 
-    fn on_interest(&mut self, interest: &Interest<'_>) {
-        if let (Some(unwanted), None) = (self.unwanted(interest.account), interest.queue) {
-            unwanted.remove(interest.subject);
+    fn on_sub(&mut self, interest: &Interest<'_>) {
+        if let (Some(no_interest), None) = (self.no_interest(interest.account), interest.queue) {
+            no_interest.remove(interest.subject);
         }
-        let key = line_of(interest);
+        let key = interest_key(interest);
         if self.subs.get(&key).is_some() {
             return;
         }
         let (conn, subject) = (&self.link.conn, interest.subject);
-        let Some(account) = remote::account_of_interest(&self.server, conn, interest.account, subject) else {
+        let Some(account) = remote::account_or_placeholder(&self.server, conn, interest.account, subject)
+        else {
             return;
         };
         let remote = GatewaySub {
             gateway: Arc::clone(&self.gateway),
-            unwanted: None,
+            no_interest: None,
         };
         let sub = Sub::gateway(subject, interest.queue, remote);
         if self.subs.add(key, account, sub) {
@@ -313,28 +319,28 @@ impl Task {
         }
     }
 
-    fn on_interest_gone(&mut self, interest: &Interest<'_>) {
-        if self.subs.end(&line_of(interest)) {
+    fn on_unsub(&mut self, interest: &Interest<'_>) {
+        if self.subs.remove(&interest_key(interest)) {
             self.gateway.subscriptions.fetch_sub(1, Ordering::Relaxed);
         }
-        if let (Some(unwanted), None) = (self.unwanted(interest.account), interest.queue) {
-            unwanted.add(interest.subject);
+        if let (Some(no_interest), None) = (self.no_interest(interest.account), interest.queue) {
+            no_interest.add(interest.subject);
         }
     }
 
     /// Unregisters the connection.
-    fn leave(&mut self) {
-        if std::mem::replace(&mut self.is_over, true) {
+    fn unregister(&mut self) {
+        if std::mem::replace(&mut self.is_unregistered, true) {
             return;
         }
         let is_other = |gateway: &Arc<Gateway>| !Arc::ptr_eq(gateway, &self.gateway);
         self.gateways.outbound.write().retain(is_other);
-        self.subs.end_all();
-        let accounts: Vec<_> = self.everything.keys().cloned().collect();
+        self.subs.remove_all();
+        let accounts: Vec<_> = self.optimistic.keys().cloned().collect();
         for account in accounts {
-            self.on_account(&account, false);
+            self.set_optimistic(&account, false);
         }
-        log_end(&self.link.conn, Some(&self.gateway.remote_name));
+        log_closed(&self.link.conn, Some(&self.gateway.remote_name));
         tracing::debug!("Attempting reconnect for gateway {:?}", self.gateway.cluster);
     }
 }
@@ -342,8 +348,8 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         // Also unregisters after a panic.
-        if !self.is_over {
-            self.leave();
+        if !self.is_unregistered {
+            self.unregister();
             self.link.conn.io.shutdown();
         }
     }

@@ -13,7 +13,7 @@ pub(crate) const PREFIX: &[u8] = b"_GR_.";
 /// Length of the cluster and server hashes in a gateway reply subject.
 const HASH_LEN: usize = 6;
 /// How long a reply subject is cached at least, in nanoseconds. It expires after twice that.
-const MEMORY_NS: u64 = 2_000_000_000;
+const TTL_NS: u64 = 2_000_000_000;
 /// Most reply subjects cached per [`TTL_NS`].
 const REPLIES_MAX: usize = 64 * 1024;
 
@@ -24,7 +24,7 @@ pub(crate) fn hash(name: &str) -> Box<[u8]> {
 
 /// The parts of a gateway reply subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Origin<'a> {
+pub(crate) struct GatewayReply<'a> {
     /// Hash of the requester's cluster.
     pub(crate) cluster: &'a [u8],
     /// Hash of the requester's server.
@@ -33,7 +33,7 @@ pub(crate) struct Origin<'a> {
     pub(crate) reply: &'a [u8],
 }
 
-impl<'a> Origin<'a> {
+impl<'a> GatewayReply<'a> {
     /// Returns `None` if `subject` is not a gateway reply subject.
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
         let rest = subject.strip_prefix(PREFIX)?;
@@ -49,57 +49,61 @@ impl<'a> Origin<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Memory {
-    young: HashMap<Box<[u8]>, Box<[u8]>>,
-    old: HashMap<Box<[u8]>, Box<[u8]>>,
-    turned_ns: u64,
+struct Generations {
+    current: HashMap<Box<[u8]>, Box<[u8]>>,
+    previous: HashMap<Box<[u8]>, Box<[u8]>>,
+    rotated_ns: u64,
 }
 
-impl Memory {
+impl Generations {
     /// Starts a new generation if one is due, which expires the oldest entries.
-    fn turn(&mut self, now_ns: u64) {
-        let age = now_ns.saturating_sub(self.turned_ns);
-        if age < MEMORY_NS {
+    fn rotate(&mut self, now_ns: u64) {
+        let age = now_ns.saturating_sub(self.rotated_ns);
+        if age < TTL_NS {
             return;
         }
-        self.old = std::mem::take(&mut self.young);
-        if age >= 2 * MEMORY_NS {
-            self.old.clear();
+        self.previous = std::mem::take(&mut self.current);
+        if age >= 2 * TTL_NS {
+            self.previous.clear();
         }
-        self.turned_ns = now_ns;
+        self.rotated_ns = now_ns;
     }
 }
 
 /// Gateway reply subjects of requesters in other clusters, by original reply subject.
 #[derive(Debug, Default)]
-pub(crate) struct Replies {
+pub(crate) struct ReplyCache {
     /// Whether the cache has entries. Checked on every publish, without the lock.
-    any: AtomicBool,
-    memory: Mutex<Memory>,
+    has_entries: AtomicBool,
+    generations: Mutex<Generations>,
 }
 
-impl Replies {
+impl ReplyCache {
     /// Maps `original` to `prefixed`. A full cache drops the entry, since ordinary interest delivers the response too.
-    pub(crate) fn remember(&self, plain: &[u8], far: &[u8], now_ns: u64) {
-        let mut memory = self.memory.lock();
-        memory.turn(now_ns);
-        if memory.young.len() < REPLIES_MAX {
-            memory.young.insert(plain.into(), far.into());
-            self.any.store(true, Ordering::Release);
+    pub(crate) fn insert(&self, original: &[u8], prefixed: &[u8], now_ns: u64) {
+        let mut generations = self.generations.lock();
+        generations.rotate(now_ns);
+        if generations.current.len() < REPLIES_MAX {
+            generations.current.insert(original.into(), prefixed.into());
+            self.has_entries.store(true, Ordering::Release);
         }
     }
 
     /// The gateway reply subject for `original`, if a requester in another cluster used it recently.
-    pub(crate) fn far(&self, plain: &[u8], now_ns: impl FnOnce() -> u64) -> Option<Box<[u8]>> {
-        if !self.any.load(Ordering::Acquire) {
+    pub(crate) fn get(&self, original: &[u8], now_ns: impl FnOnce() -> u64) -> Option<Box<[u8]>> {
+        if !self.has_entries.load(Ordering::Acquire) {
             return None;
         }
-        let mut memory = self.memory.lock();
-        memory.turn(now_ns());
-        if memory.young.is_empty() && memory.old.is_empty() {
-            self.any.store(false, Ordering::Release);
+        let mut generations = self.generations.lock();
+        generations.rotate(now_ns());
+        if generations.current.is_empty() && generations.previous.is_empty() {
+            self.has_entries.store(false, Ordering::Release);
         }
-        memory.young.get(plain).or_else(|| memory.old.get(plain)).cloned()
+        generations
+            .current
+            .get(original)
+            .or_else(|| generations.previous.get(original))
+            .cloned()
     }
 }
 
@@ -108,9 +112,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_name_the_asker_as_nats_server_does() {
+    fn replies_name_the_requester_as_nats_server_does() {
         assert_eq!((&*hash("GA"), &*hash("GB")), (&b"F2cAWZ"[..], &b"u4xB6R"[..]));
-        let origin = Origin::parse(b"_GR_.F2cAWZ.SrYTpb._INBOX.a.b").unwrap();
+        let origin = GatewayReply::parse(b"_GR_.F2cAWZ.SrYTpb._INBOX.a.b").unwrap();
         assert_eq!(
             (origin.cluster, origin.server, origin.reply),
             (&b"F2cAWZ"[..], &b"SrYTpb"[..], &b"_INBOX.a.b"[..])
@@ -123,22 +127,22 @@ mod tests {
             "_GR_.F2cAWZ.SrYTpb.",
             "_GR_.a.b.c",
         ] {
-            assert_eq!(Origin::parse(wrong.as_bytes()), None, "{wrong}");
+            assert_eq!(GatewayReply::parse(wrong.as_bytes()), None, "{wrong}");
         }
     }
 
     #[test]
-    fn replies_are_remembered_for_a_while() {
-        let replies = Replies::default();
-        let far = |at: u64| replies.far(b"r", || at * 1_000_000);
-        assert_eq!(far(0), None);
-        replies.remember(b"r", b"_GR_.x", 10_000_000_000);
-        assert!(far(10_000).is_some() && far(11_999).is_some() && far(12_100).is_some());
-        assert_eq!(far(14_200), None);
-        assert!(!replies.any.load(Ordering::Relaxed));
+    fn cached_replies_expire() {
+        let replies = ReplyCache::default();
+        let get = |at: u64| replies.get(b"r", || at * 1_000_000);
+        assert_eq!(get(0), None);
+        replies.insert(b"r", b"_GR_.x", 10_000_000_000);
+        assert!(get(10_000).is_some() && get(11_999).is_some() && get(12_100).is_some());
+        assert_eq!(get(14_200), None);
+        assert!(!replies.has_entries.load(Ordering::Relaxed));
         for n in 0..2 * REPLIES_MAX {
-            replies.remember(n.to_string().as_bytes(), b"f", 20_000_000_000);
+            replies.insert(n.to_string().as_bytes(), b"f", 20_000_000_000);
         }
-        assert_eq!(replies.memory.lock().young.len(), REPLIES_MAX);
+        assert_eq!(replies.generations.lock().current.len(), REPLIES_MAX);
     }
 }

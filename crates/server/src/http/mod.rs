@@ -20,7 +20,7 @@ const REDIRECTS_MAX: usize = 10;
 
 /// Default TLS settings, which verify the server against the system's root certificates.
 static SYSTEM_TLS: LazyLock<Result<Endpoint, String>> =
-    LazyLock::new(|| Endpoint::of_client(&Tls::default()));
+    LazyLock::new(|| Endpoint::for_outbound(&Tls::default()));
 static PROXIES: LazyLock<Proxies> = LazyLock::new(|| Proxies::new(|name| std::env::var(name).ok()));
 
 /// Returns the content of `url` with `suffix` added to its path.
@@ -59,7 +59,7 @@ fn tls_config(url: &HttpUrl, tls: Option<&Endpoint>) -> Result<ClientConfig, Str
             .http
             .clone()
             .ok_or_else(|| "this tls block cannot be used for outbound connections".into()),
-        Err(why) if url.tls => Err(why.clone()),
+        Err(reason) if url.tls => Err(reason.clone()),
         // Plain HTTP must work on a system without root certificates.
         Err(_) => {
             let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));

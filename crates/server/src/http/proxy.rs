@@ -11,7 +11,7 @@ pub(super) struct Proxies {
     http: Option<Url>,
     https: Option<Url>,
     /// `NO_PROXY` in lower case.
-    exempt: String,
+    no_proxy: String,
 }
 
 impl Proxies {
@@ -31,7 +31,7 @@ impl Proxies {
         Self {
             http: url("HTTP_PROXY"),
             https: url("HTTPS_PROXY"),
-            exempt: read("NO_PROXY").unwrap_or_default().to_lowercase(),
+            no_proxy: read("NO_PROXY").unwrap_or_default().to_lowercase(),
         }
     }
 
@@ -41,9 +41,9 @@ impl Proxies {
         let is_local = host == "localhost" || address(host).is_some_and(|ip| ip.is_loopback());
         let is_direct = is_local
             || self
-                .exempt
+                .no_proxy
                 .split(',')
-                .any(|entry| exempts(entry.trim(), host, port));
+                .any(|entry| matches_no_proxy(entry.trim(), host, port));
         let proxy = if url.scheme() == "https" {
             &self.https
         } else {
@@ -58,7 +58,7 @@ fn address(host: &str) -> Option<IpAddr> {
 }
 
 /// Whether an `entry` of `NO_PROXY` covers `host` and `port`.
-fn exempts(entry: &str, host: &str, port: u16) -> bool {
+fn matches_no_proxy(entry: &str, host: &str, port: u16) -> bool {
     if let Some((network, bits)) = entry.split_once('/') {
         return is_in_network(host, network, bits) == Some(true);
     }
@@ -71,8 +71,8 @@ fn exempts(entry: &str, host: &str, port: u16) -> bool {
         return name == "*" || address(name) == Some(ip);
     }
     let domain = name.trim_start_matches('*');
-    let is_below = |rest: &str| domain.starts_with('.') || rest.is_empty() || rest.ends_with('.');
-    name == "*" || (!domain.is_empty() && host.strip_suffix(domain).is_some_and(is_below))
+    let is_subdomain = |rest: &str| domain.starts_with('.') || rest.is_empty() || rest.ends_with('.');
+    name == "*" || (!domain.is_empty() && host.strip_suffix(domain).is_some_and(is_subdomain))
 }
 
 fn is_in_network(host: &str, network: &str, bits: &str) -> Option<bool> {

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use natterjack_jetstream::allowance::{Allowances, Used};
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::meta::{Assignment, Change};
-use natterjack_jetstream::source::Copier;
+use natterjack_jetstream::source::SourcingStream;
 use natterjack_jetstream::usage::{Charge, Usage};
 use natterjack_jetstream::{Command, Environment, Outcome};
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
@@ -24,23 +24,23 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
 use super::JetStream;
-use super::api::Requests;
-use super::configs::{Configs, Directory};
+use super::api::RequestQueue;
+use super::configs::{ConfigIndex, Configs};
 use super::limits::server_limits;
+use super::outbox::Outbox;
 use super::restore;
-use super::services;
 use super::strays;
 use super::stream::Stream;
+use super::subscriptions;
 use super::upstream;
-use super::wire::Wire;
 use crate::account::Account;
 use crate::clock;
 use crate::mailbox::Mailbox;
 use crate::router::sub::Sub;
-use crate::spawn::{aside, vital};
+use crate::spawn::{run_blocking, spawn_critical};
 
 /// Fills a new stream with restored or imported data.
-pub(super) type Filling = Box<dyn FnOnce(Arc<Stream>) -> BoxFuture<'static, Result<(), ApiError>> + Send>;
+pub(super) type FillFn = Box<dyn FnOnce(Arc<Stream>) -> BoxFuture<'static, Result<(), ApiError>> + Send>;
 
 /// JetStream state of an account.
 #[derive(Debug)]
@@ -54,13 +54,13 @@ pub(crate) struct JsAccount {
     pub(super) usage: Mutex<BTreeMap<String, [Arc<Usage>; 2]>>,
     pub(super) streams: RwLock<BTreeMap<String, Arc<Stream>>>,
     /// Configs of the account's streams on a standalone server, against which new configs are validated.
-    pub(super) directory: RwLock<Directory>,
+    pub(super) local_configs: RwLock<ConfigIndex>,
     /// The same in clustered mode: configs of all streams that the meta group has assigned.
-    pub(super) assigned: RwLock<Directory>,
+    pub(super) assigned_configs: RwLock<ConfigIndex>,
     /// Subscriptions of stream templates, by template.
     pub(super) template_subs: Mutex<BTreeMap<String, Vec<Arc<Sub>>>>,
     /// Queue of API requests; set when the API starts.
-    pub(super) requests: OnceLock<Arc<Mailbox<Requests>>>,
+    pub(super) api_queue: OnceLock<Arc<Mailbox<RequestQueue>>>,
     /// Number of API requests.
     pub(crate) api_total: AtomicU64,
     /// Number of API requests that failed.
@@ -91,44 +91,44 @@ impl JsAccount {
             environment: ArcSwap::from_pointee(environment),
             usage: Mutex::default(),
             streams: RwLock::default(),
-            directory: RwLock::default(),
-            assigned: RwLock::default(),
+            local_configs: RwLock::default(),
+            assigned_configs: RwLock::default(),
             template_subs: Mutex::default(),
-            requests: OnceLock::new(),
+            api_queue: OnceLock::new(),
             api_total: AtomicU64::new(0),
             api_errors: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn requests_waiting(&self) -> usize {
-        let mailbox = self.requests.get();
-        mailbox.map_or(0, |mailbox| mailbox.look(Requests::len))
+    pub(crate) fn queued_requests(&self) -> usize {
+        let mailbox = self.api_queue.get();
+        mailbox.map_or(0, |mailbox| mailbox.peek(RequestQueue::len))
     }
 
-    pub(crate) fn infos_waiting(&self) -> usize {
-        let mailbox = self.requests.get();
-        mailbox.map_or(0, |mailbox| mailbox.look(Requests::count_infos))
+    pub(crate) fn queued_info_requests(&self) -> usize {
+        let mailbox = self.api_queue.get();
+        mailbox.map_or(0, |mailbox| mailbox.peek(RequestQueue::count_infos))
     }
 
     /// Creates an outbox that publishes in this account.
-    pub(super) fn wire(&self) -> Wire {
-        Wire::new(&self.jetstream.host, &self.account)
+    pub(super) fn outbox(&self) -> Outbox {
+        Outbox::new(&self.jetstream.host, &self.account)
     }
 
     /// The names that `stream` and its consumers use in subjects and advisories.
-    pub(super) fn names(&self, stream: &str) -> Names {
+    pub(super) fn subject_names(&self, stream: &str) -> Names {
         let flags = &self.jetstream.host.options().feature_flags;
-        let long = flags.get("js_ack_fc_v2").copied().unwrap_or(false);
+        let uses_v2 = flags.get("js_ack_fc_v2").copied().unwrap_or(false);
         Names {
             stream: stream.to_owned(),
             domain: self.environment.load().domain.clone(),
             account: self.account.name.to_string(),
-            long_form: long.then(|| self.long_form()),
+            long_form: uses_v2.then(|| self.ack_v2_prefix()),
         }
     }
 
     /// The `<domain>.<account hash>` tokens of v2 ack and flow control subjects.
-    pub(super) fn long_form(&self) -> String {
+    pub(super) fn ack_v2_prefix(&self) -> String {
         let environment = self.environment.load();
         let domain = match environment.domain.as_str() {
             "" => "_",
@@ -138,8 +138,8 @@ impl JsAccount {
     }
 
     /// Describes the mirroring or sourcing stream `config` to its origins.
-    pub(super) fn copier<'a>(&'a self, config: &'a StreamConfig) -> Copier<'a> {
-        Copier {
+    pub(super) fn sourcing_stream<'a>(&'a self, config: &'a StreamConfig) -> SourcingStream<'a> {
+        SourcingStream {
             stream: &config.name,
             account: &self.account.name,
             domain: &self.jetstream.host.options().jetstream.domain,
@@ -148,7 +148,7 @@ impl JsAccount {
     }
 
     /// Whether requests with unknown JSON fields are rejected.
-    pub(super) fn strict(&self) -> bool {
+    pub(super) fn is_strict(&self) -> bool {
         self.jetstream.host.options().jetstream.strict
     }
 
@@ -165,68 +165,71 @@ impl JsAccount {
     /// The streams, sorted by name. Empty while JetStream is disabled.
     pub(crate) fn streams(&self) -> Vec<Arc<Stream>> {
         if self.is_enabled() {
-            self.held()
+            self.all_streams()
         } else {
             Vec::new()
         }
     }
 
     /// The streams, sorted by name, even while JetStream is disabled.
-    pub(super) fn held(&self) -> Vec<Arc<Stream>> {
+    pub(super) fn all_streams(&self) -> Vec<Arc<Stream>> {
         self.streams.read().values().cloned().collect()
     }
 
     /// Waits until the published state of the account's streams includes all acknowledged messages.
-    pub(crate) async fn shown(&self) {
+    pub(crate) async fn wait_for_state(&self) {
         for stream in self.streams() {
-            stream.shown().await;
+            stream.wait_for_state().await;
         }
     }
 
     /// The stream configs and limits to validate a new config against.
     pub(super) fn configs(&self) -> Configs<'_> {
-        let directory = if self.jetstream.is_clustered() {
-            &self.assigned
+        let index = if self.jetstream.is_clustered() {
+            &self.assigned_configs
         } else {
-            &self.directory
+            &self.local_configs
         };
         Configs {
             // A recursive read lock, since validation may take the lock again.
-            directory: directory.read_recursive(),
+            index: index.read_recursive(),
             is_enabled: self.is_enabled(),
             environment: self.environment.load_full(),
         }
     }
 
     /// Records the config of `stream`, so that other streams are validated against it.
-    pub(super) fn enlist(&self, stream: &Stream) {
+    pub(super) fn record_config(&self, stream: &Stream) {
         let group = u64::from(stream.group.0);
-        self.directory.write().put(group, stream.config());
+        self.local_configs.write().insert(group, stream.config());
     }
 
     /// Creates the charge that counts a local stream against the server's and the account's storage limits.
     pub(super) fn charge(&self, config: &StreamConfig) -> Charge {
-        let which = usize::from(config.storage == Storage::Memory);
-        self.charge_beside(vec![Arc::clone(&self.jetstream.usage[which])], config)
+        let storage_index = usize::from(config.storage == Storage::Memory);
+        self.charge_with(vec![Arc::clone(&self.jetstream.usage[storage_index])], config)
     }
 
     /// Creates a charge against `limits` and against the limit of the account's tier.
-    pub(super) fn charge_beside(&self, mut limits: Vec<Arc<Usage>>, config: &StreamConfig) -> Charge {
-        let which = usize::from(config.storage == Storage::Memory);
+    pub(super) fn charge_with(&self, mut limits: Vec<Arc<Usage>>, config: &StreamConfig) -> Charge {
+        let storage_index = usize::from(config.storage == Storage::Memory);
         // Lock first, so that a concurrent change of limits is either seen here or finds the new tier entry.
         let mut usage = self.usage.lock();
         let allowances = &self.environment.load().allowances;
         let replicas = config.num_replicas;
         limits.push(match allowances.limits(replicas) {
-            Ok(most) => {
-                let unused = |max| {
+            Ok(tier_limits) => {
+                let new_usage = |max| {
                     Arc::new(Usage::new(
                         u64::try_from(max).ok(),
                         errors::ACCOUNT_RESOURCES_EXCEEDED,
                     ))
                 };
                 let tier = usage.entry(allowances.tier(replicas));
-                Arc::clone(&tier.or_insert_with(|| [most.max_storage, most.max_memory].map(unused))[which])
+                Arc::clone(
+                    &tier.or_insert_with(|| [tier_limits.max_storage, tier_limits.max_memory].map(new_usage))
+                        [storage_index],
+                )
             }
             // A stream whose tier was removed keeps its messages but accepts no more.
             Err(error) => Arc::new(Usage::new(Some(0), error)),
@@ -238,16 +241,16 @@ impl JsAccount {
     pub(crate) fn info(&self) -> AccountInfo {
         let streams = self.streams();
         let configs: Vec<Arc<StreamConfig>> = streams.iter().map(|stream| stream.config()).collect();
-        let copied = |name: &str| {
+        let count_sourcing = |name: &str| {
             let origins = configs.iter().flat_map(|c| c.mirror.iter().chain(&c.sources));
-            let of_it = origins.filter(|o| o.name == name && o.consumer.is_none());
-            of_it.filter(|o| upstream::is_local(o, self)).count()
+            let matching = origins.filter(|o| o.name == name && o.consumer.is_none());
+            matching.filter(|o| upstream::is_local(o, self)).count()
         };
         let streams: Vec<(Arc<StreamConfig>, u64, u64)> = streams
             .iter()
             .map(|stream| {
                 // Mirrors and sources count as consumers of their origin, though they are not listed.
-                let consumers = stream.consumers.read().len() + copied(&stream.name);
+                let consumers = stream.consumers.read().len() + count_sourcing(&stream.name);
                 (stream.config(), stream.state.lock().bytes, consumers as u64)
             })
             .collect();
@@ -271,109 +274,119 @@ impl JsAccount {
 
     /// The account's templates, sorted by name.
     pub(super) fn templates(&self) -> Vec<Template> {
-        self.jetstream.meta.read(|meta| {
-            let own = meta.templates().filter(|of| *of.account == *self.account.name);
-            own.map(|of| of.template.clone()).collect()
+        self.jetstream.catalog.read(|meta| {
+            let in_account = meta
+                .templates()
+                .filter(|entry| *entry.account == *self.account.name);
+            in_account.map(|entry| entry.template.clone()).collect()
         })
     }
 
     pub(super) fn template(&self, name: &str) -> Option<Template> {
         let account = &self.account.name;
         self.jetstream
-            .meta
+            .catalog
             .read(|meta| meta.template(account, name).cloned())
     }
 
     /// Names of the streams that a template created.
-    pub(super) fn made_by(&self, template: &str) -> Vec<String> {
+    pub(super) fn template_streams(&self, template: &str) -> Vec<String> {
         let account = &self.account.name;
-        self.jetstream.meta.read(|meta| meta.made_by(account, template))
+        self.jetstream
+            .catalog
+            .read(|meta| meta.streams_of_template(account, template))
     }
 
     /// Creates a standalone stream from a validated config. `template` names the template that creates it, or is empty.
-    pub(super) async fn create(&self, config: StreamConfig, template: &str) -> Result<(), String> {
+    pub(super) async fn create_stream(&self, config: StreamConfig, template: &str) -> Result<(), String> {
         let assignment = Assignment {
             account: self.account.name.to_string(),
-            group: self.jetstream.next_group(),
+            group: self.jetstream.allocate_group_id(),
             created: clock::wall(),
             config,
             template: template.to_owned(),
         };
         let label = strays::label(&assignment);
-        let (stream, task) = self.jetstream.make(self, &assignment, label)?;
+        let (stream, task) = self.jetstream.create_stream(self, &assignment, label)?;
         let change = Change::Create(Box::new(assignment));
-        if let Err(error) = self.jetstream.change(change).await {
+        if let Err(error) = self.jetstream.update_catalog(change).await {
             tokio::spawn(task.run());
-            self.discard(&stream).await;
+            self.destroy_stream(&stream).await;
             return Err(error);
         }
-        vital("A stream", task.run());
-        self.add(stream);
+        spawn_critical("A stream", task.run());
+        self.add_stream(stream);
         Ok(())
     }
 
     /// Creates a standalone stream from the archive in `path`. The stream becomes visible once it is complete.
-    pub(super) async fn restore(&self, config: StreamConfig, path: PathBuf) -> Result<StreamInfo, ApiError> {
-        let fill = |stream: Arc<Stream>| async move { restore::fill(&stream, path).await }.boxed();
-        let stream = self.fill_new(config, clock::wall(), Box::new(fill)).await?;
-        self.add(Arc::clone(&stream));
-        let info = stream.ask(|task| task.group.info(clock::now())).await;
+    pub(super) async fn restore_stream(
+        &self,
+        config: StreamConfig,
+        path: PathBuf,
+    ) -> Result<StreamInfo, ApiError> {
+        let fill = |stream: Arc<Stream>| async move { restore::restore_archive(&stream, path).await }.boxed();
+        let stream = self
+            .create_filled_stream(config, clock::wall(), Box::new(fill))
+            .await?;
+        self.add_stream(Arc::clone(&stream));
+        let info = stream.execute(|task| task.group.info(clock::now())).await;
         info.ok_or(errors::STREAM_NOT_FOUND)
     }
 
     /// Creates a stream, keeps it suspended while `fill` runs, and then adds it to the catalog.
-    pub(super) async fn fill_new(
+    pub(super) async fn create_filled_stream(
         &self,
         config: StreamConfig,
         created: GoTime,
-        fill: Filling,
+        fill: FillFn,
     ) -> Result<Arc<Stream>, ApiError> {
         let assignment = Assignment {
             account: self.account.name.to_string(),
-            group: self.jetstream.next_group(),
+            group: self.jetstream.allocate_group_id(),
             created,
             config,
             template: String::new(),
         };
-        let made = self.jetstream.make(self, &assignment, Bytes::new());
-        let (stream, task) = made.map_err(errors::stream_restore)?;
+        let opened = self.jetstream.create_stream(self, &assignment, Bytes::new());
+        let (stream, task) = opened.map_err(errors::stream_restore)?;
         // A scheduled message that is due would take the sequence of a message that is yet to be restored.
-        stream.call(|task| task.set_running(false));
+        stream.submit(|task| task.set_running(false));
         tokio::spawn(task.run());
         // Mark the stream as incomplete, so that the next start removes it after a crash.
         let disowned = match stream.config().storage {
             Storage::File => self.jetstream.disown(stream.group).await,
             Storage::Memory => Ok(()),
         };
-        let mut done = match disowned {
+        let mut result = match disowned {
             Ok(()) => fill(Arc::clone(&stream)).await,
             Err(error) => Err(errors::stream_restore(error)),
         };
-        if done.is_ok() && self.stream(&stream.name).is_some() {
-            done = Err(errors::STREAM_NAME_EXIST_RESTORE_FAILED);
+        if result.is_ok() && self.stream(&stream.name).is_some() {
+            result = Err(errors::STREAM_NAME_EXIST_RESTORE_FAILED);
         }
-        if done.is_ok() {
+        if result.is_ok() {
             let label = strays::label(&assignment);
             let change = Change::Create(Box::new(assignment));
-            let _labelled = stream.ask(|task| task.group.store().set_label(label)).await;
-            done = self
+            let _labelled = stream.execute(|task| task.group.store().set_label(label)).await;
+            result = self
                 .jetstream
-                .change(change)
+                .update_catalog(change)
                 .await
                 .map_err(errors::stream_restore);
         }
-        if let Err(error) = done {
-            self.discard(&stream).await;
+        if let Err(error) = result {
+            self.destroy_stream(&stream).await;
             return Err(error);
         }
         Ok(stream)
     }
 
     /// Ends a stream's task and deletes its data.
-    async fn discard(&self, stream: &Arc<Stream>) {
+    async fn destroy_stream(&self, stream: &Arc<Stream>) {
         let (sender, receiver) = oneshot::channel();
-        stream.call(move |task| {
-            task.group.end("409 Consumer Deleted", &mut task.wire);
+        stream.submit(move |task| {
+            task.group.end("409 Consumer Deleted", &mut task.outbox);
             task.end(sender);
         });
         let ended = receiver.await;
@@ -396,48 +409,50 @@ impl JsAccount {
     ///
     /// # Errors
     /// A consumer conflicts with the config, or the config cannot be stored.
-    pub(super) async fn configure(
+    pub(super) async fn update_stream(
         &self,
         stream: &Arc<Stream>,
         config: StreamConfig,
-        is_long: bool,
+        is_slow: bool,
     ) -> Result<StreamInfo, ApiError> {
         let (sender, receiver) = oneshot::channel();
         let account = Arc::clone(&self.account);
-        stream.call(move |task| {
+        stream.submit(move |task| {
             if let Err(error) = task.group.check_consumers(&config) {
-                let _gone = sender.send(Err(error));
+                let _receiver_dropped = sender.send(Err(error));
                 return;
             }
             let command = Command::Config(Box::new(config));
             task.propose(command, move |task, outcome| {
-                let done = match outcome {
+                let result = match outcome {
                     Outcome::Failed(why) => Err(errors::stream_update(why)),
                     _ => {
                         strays::relabel(&mut task.group);
                         let config = Arc::new(task.group.stream().config().clone());
                         *task.stream.config.write() = config;
-                        aside(is_long, || services::listen(&task.stream, &account));
+                        run_blocking(is_slow, || subscriptions::update(&task.stream, &account));
                         Ok(task.group.info(clock::now()))
                     }
                 };
-                let _gone = sender.send(done);
+                let _receiver_dropped = sender.send(result);
             });
         });
         let info = receiver.await.map_err(|_| errors::STREAM_NOT_FOUND)??;
-        self.enlist(stream);
-        upstream::follow(stream, self);
+        self.record_config(stream);
+        upstream::start_copying(stream, self);
         Ok(info)
     }
 
     /// Deletes a stream with all its data.
-    pub(super) async fn delete(&self, stream: &Arc<Stream>) -> Result<(), String> {
-        self.jetstream.change(Change::Delete(stream.group)).await?;
-        services::silence(stream, &self.account);
+    pub(super) async fn delete_stream(&self, stream: &Arc<Stream>) -> Result<(), String> {
+        self.jetstream
+            .update_catalog(Change::Delete(stream.group))
+            .await?;
+        subscriptions::unsubscribe_all(stream, &self.account);
         self.streams.write().remove(&stream.name);
-        self.directory.write().remove(&stream.name);
-        upstream::forget(stream, self);
-        self.discard(stream).await;
+        self.local_configs.write().remove(&stream.name);
+        upstream::delete_origin_consumers(stream, self);
+        self.destroy_stream(stream).await;
         Ok(())
     }
 }

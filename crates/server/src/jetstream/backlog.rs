@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 use super::inbox::{Inbox, weight};
 use super::stream::Stream;
-use crate::mailbox::{Claim, Gate};
-use crate::router::lane::Lane;
+use crate::mailbox::{Backpressure, ByteReservation};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 
 /// Backlog above which input that is not from a local client is rejected.
@@ -18,18 +18,18 @@ const OVERRUN_BYTES: usize = 128 * 1024 * 1024;
 /// Additional room for queued error responses. Beyond it, messages are dropped without a response.
 const REFUSALS_BYTES: usize = 16 * 1024 * 1024;
 /// Memory of a queued closure in addition to its message.
-const CALL_BYTES: usize = 256;
+const CALL_OVERHEAD_BYTES: usize = 256;
 
 /// Backpressure for input that has left a stream's inbox but is not durable yet.
 #[derive(Debug)]
 pub(super) struct Backlog {
     /// Throttles publishers while many messages wait for the disk or a quorum.
-    pub(super) unapplied: Arc<Gate>,
+    pub(super) unapplied: Arc<Backpressure>,
     /// Throttles acks while many consumer changes wait to be logged.
-    pub(super) unlogged: Arc<Gate>,
+    pub(super) unlogged: Arc<Backpressure>,
     /// The backpressure that a republished message ran into. Its byte count never depends on another backpressure, so
     /// streams that republish to each other cannot deadlock.
-    downstream: Mutex<Option<Arc<Gate>>>,
+    downstream: Mutex<Option<Arc<Backpressure>>>,
     /// Whether `downstream` is set. Lets publishers skip the lock.
     has_downstream: AtomicBool,
 }
@@ -37,8 +37,8 @@ pub(super) struct Backlog {
 impl Default for Backlog {
     fn default() -> Self {
         Self {
-            unapplied: Gate::shedding(UNAPPLIED_BYTES_MAX),
-            unlogged: Gate::new(UNLOGGED_BYTES_MAX),
+            unapplied: Backpressure::shedding(UNAPPLIED_BYTES_MAX),
+            unlogged: Backpressure::new(UNLOGGED_BYTES_MAX),
             downstream: Mutex::default(),
             has_downstream: AtomicBool::new(false),
         }
@@ -47,14 +47,14 @@ impl Default for Backlog {
 
 impl Backlog {
     /// Throttles publishers on `backpressure` too, until it has capacity again.
-    pub(super) fn set_downstream(&self, gate: Arc<Gate>) {
+    pub(super) fn set_downstream(&self, backpressure: Arc<Backpressure>) {
         let mut downstream = self.downstream.lock();
-        *downstream = Some(gate);
+        *downstream = Some(backpressure);
         self.has_downstream.store(true, Ordering::Relaxed);
     }
 
     /// Returns the backpressure that further messages should wait on, if one is full.
-    pub(super) fn full_gate(&self) -> Option<Arc<Gate>> {
+    pub(super) fn active_backpressure(&self) -> Option<Arc<Backpressure>> {
         if self.unapplied.is_full() {
             return Some(Arc::clone(&self.unapplied));
         }
@@ -62,7 +62,10 @@ impl Backlog {
             return None;
         }
         let mut downstream = self.downstream.lock();
-        if downstream.take_if(|gate| !gate.is_full()).is_some() {
+        if downstream
+            .take_if(|backpressure| !backpressure.is_full())
+            .is_some()
+        {
             self.has_downstream.store(false, Ordering::Relaxed);
         }
         downstream.clone()
@@ -70,13 +73,13 @@ impl Backlog {
 
     /// Waits until the stream can accept more messages.
     pub(super) async fn wait(&self) {
-        while let Some(gate) = self.full_gate() {
-            gate.wait().await;
+        while let Some(backpressure) = self.active_backpressure() {
+            backpressure.wait().await;
         }
     }
 
     /// Releases all throttled senders, because the stream's task has ended.
-    pub(super) fn open(&self) {
+    pub(super) fn release(&self) {
         self.unapplied.set(0);
         self.unlogged.set(0);
     }
@@ -84,25 +87,25 @@ impl Backlog {
 
 impl Stream {
     /// Throttles the publisher that uses `dispatcher` if the stream cannot keep up.
-    pub(super) fn hold_publisher(&self, lane: &mut Lane) {
+    pub(super) fn throttle_publisher(&self, dispatcher: &mut Dispatcher) {
         // Check the backlog first: one large message fills the inbox, which has capacity again as soon as the task
         // takes it.
-        if let Some(gate) = self.backlog.full_gate() {
-            lane.wait_at(&gate);
-        } else if self.inbox.gate.is_full() {
-            lane.wait_at(&self.inbox.gate);
+        if let Some(backpressure) = self.backlog.active_backpressure() {
+            dispatcher.set_backpressure(&backpressure);
+        } else if self.inbox.backpressure.is_full() {
+            dispatcher.set_backpressure(&self.inbox.backpressure);
         }
     }
 
     /// Rejects a published message if the backlog exceeds [`OVERRUN_BYTES`] and the sender is not a local client.
     /// Returns whether the message was rejected.
-    pub(super) fn sheds_message(&self, message: &Routed<'_>) -> bool {
+    pub(super) fn shed_message(&self, message: &Routed<'_>) -> bool {
         if message.from.is_some() {
             return false;
         }
         let bytes = self
             .inbox
-            .gate
+            .backpressure
             .bytes()
             .saturating_add(self.backlog.unapplied.bytes());
         if (OVERRUN_BYTES..OVERRUN_BYTES + REFUSALS_BYTES).contains(&bytes) {
@@ -110,23 +113,26 @@ impl Stream {
                 reply: message.reply,
                 ..Routed::default()
             };
-            let refuse = |inbox: &mut Inbox| inbox.refuse(&reply, "size");
+            let refuse = |inbox: &mut Inbox| inbox.push_refusal(&reply, "size");
             self.inbox.push(weight(&reply), refuse);
         }
         bytes >= OVERRUN_BYTES
     }
 
     /// Whether to drop a pull, ack or get for the same reason. Clients retry pulls and gets, and consumers redeliver.
-    pub(super) fn sheds_request(&self, request: &Routed<'_>) -> bool {
-        request.from.is_none() && self.inbox.gate.bytes() >= OVERRUN_BYTES
+    pub(super) fn should_shed_request(&self, request: &Routed<'_>) -> bool {
+        request.from.is_none() && self.inbox.backpressure.bytes() >= OVERRUN_BYTES
     }
 
     /// Counts a closure's copy of `message` against the inbox until the result is dropped. Throttles the sender if the
     /// inbox is full.
-    pub(super) fn claim(&self, message: &Routed<'_>, lane: &mut Lane) -> Claim {
-        let claim = self.inbox.gate.claim(weight(message) + CALL_BYTES);
-        if self.inbox.gate.is_full() {
-            lane.wait_at(&self.inbox.gate);
+    pub(super) fn claim(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> ByteReservation {
+        let claim = self
+            .inbox
+            .backpressure
+            .reserve(weight(message) + CALL_OVERHEAD_BYTES);
+        if self.inbox.backpressure.is_full() {
+            dispatcher.set_backpressure(&self.inbox.backpressure);
         }
         claim
     }

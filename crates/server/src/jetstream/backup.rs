@@ -13,29 +13,29 @@ use tokio::task::JoinError;
 use tokio::time::timeout;
 
 use super::account::JsAccount;
-use super::wire::Wire;
+use super::outbox::Outbox;
 use crate::account::{Account, Watcher};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
 /// Timeout for the ack of a chunk.
-const ACK_WITHIN: Duration = Duration::from_secs(5);
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for interest in the deliver subject. Clients may subscribe only after they get the response.
-const INTEREST_WITHIN: Duration = Duration::from_secs(2);
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Options of a snapshot request.
 #[derive(Debug, Clone)]
-pub(super) struct Wanted {
-    pub(super) deliver: String,
-    pub(super) chunk: usize,
-    pub(super) window: usize,
+pub(super) struct SnapshotOptions {
+    pub(super) deliver_subject: String,
+    pub(super) chunk_bytes: usize,
+    pub(super) window_bytes: usize,
 }
 
 /// The flow control window: counts unacknowledged bytes.
 #[derive(Debug, Default)]
 struct Window {
-    flying: AtomicUsize,
+    in_flight: AtomicUsize,
     /// Notified when a chunk is acknowledged or the interest changes.
     changed: Notify,
 }
@@ -47,15 +47,15 @@ impl Watcher for Window {
 }
 
 impl Service for Window {
-    fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, _: &mut Dispatcher) -> bool {
         // …ACK.<stream>.<id>.<size>.<index>
         let size = natterjack_subject::tokens(message.subject).nth(5);
         let size = size.and_then(|s| std::str::from_utf8(s).ok()?.parse::<usize>().ok());
         let size = size.unwrap_or(0);
-        let less = |n: usize| Some(n.saturating_sub(size));
+        let subtract = |n: usize| Some(n.saturating_sub(size));
         let _before = self
-            .flying
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+            .in_flight
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         self.changed.notify_one();
         true
     }
@@ -81,108 +81,121 @@ impl Packing {
 }
 
 /// Sends the snapshot, followed by an end marker or an error status.
-pub(super) async fn send(name: &str, account: &JsAccount, wanted: &Wanted, packing: Packing) {
-    let mut wire = account.wire();
+pub(super) async fn send_snapshot(
+    name: &str,
+    account: &JsAccount,
+    options: &SnapshotOptions,
+    packing: Packing,
+) {
+    let mut outbox = account.outbox();
     let id = natterjack_subject::names::nuid(&mut rand::random);
-    let prefix = format!("$JS.SNAPSHOT.ACK.{name}.{id}");
+    let ack_prefix = format!("$JS.SNAPSHOT.ACK.{name}.{id}");
     let window = Arc::new(Window::default());
     let sub = Sub::service(
-        format!("{prefix}.>").as_bytes(),
+        format!("{ack_prefix}.>").as_bytes(),
         Arc::clone(&window) as Arc<dyn Service>,
     );
     account.account.subscribe(&sub);
-    let watching = rand::random();
+    let watch_key = rand::random();
     let watcher = Arc::clone(&window) as Arc<dyn Watcher>;
     account
         .account
-        .watch(wanted.deliver.as_bytes(), watching, watcher);
-    somebody(&account.account, &window, wanted).await;
-    let mut out = Outgoing {
-        wire: &mut wire,
+        .watch(options.deliver_subject.as_bytes(), watch_key, watcher);
+    wait_for_interest(&account.account, &window, options).await;
+    let mut sender = ChunkSender {
+        outbox: &mut outbox,
         window: &window,
-        wanted,
-        prefix,
+        options,
+        ack_prefix,
         index: 0,
-        ready: Vec::new(),
+        buffer: Vec::new(),
     };
-    match out.all(packing).await {
-        Ok(()) => out.end(),
-        Err(line) => {
-            let block = format!("NATS/1.0 {line}\r\n\r\n");
-            wire.send(wanted.deliver.as_bytes(), None, block.as_bytes(), &[]);
+    match sender.send_archive(packing).await {
+        Ok(()) => sender.finish(),
+        Err(status) => {
+            let block = format!("NATS/1.0 {status}\r\n\r\n");
+            outbox.send(options.deliver_subject.as_bytes(), None, block.as_bytes(), &[]);
         }
     }
-    wire.lane.flush();
-    account.account.unwatch(wanted.deliver.as_bytes(), watching);
+    outbox.dispatcher.flush();
+    account
+        .account
+        .unwatch(options.deliver_subject.as_bytes(), watch_key);
     account.account.unsubscribe_all(&[sub]);
 }
 
 /// Waits up to [`INTEREST_TIMEOUT`] for a subscription to exactly the deliver subject. A client with a wildcard inbox
 /// may create that subscription only after the response.
-async fn somebody(account: &Account, window: &Window, wanted: &Wanted) {
-    let heard = async {
-        while !account.is_subscribed(wanted.deliver.as_bytes(), None) {
+async fn wait_for_interest(account: &Account, window: &Window, options: &SnapshotOptions) {
+    let subscribed = async {
+        while !account.is_subscribed(options.deliver_subject.as_bytes(), None) {
             window.changed.notified().await;
         }
     };
-    let _nobody = timeout(INTEREST_WITHIN, heard).await;
+    let _timed_out = timeout(INTEREST_TIMEOUT, subscribed).await;
 }
 
-struct Outgoing<'a> {
-    wire: &'a mut Wire,
+struct ChunkSender<'a> {
+    outbox: &'a mut Outbox,
     window: &'a Window,
-    wanted: &'a Wanted,
-    prefix: String,
+    options: &'a SnapshotOptions,
+    ack_prefix: String,
     index: u64,
-    ready: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Outgoing<'_> {
-    fn is_heard(&self) -> bool {
-        self.wire.has_interest(self.wanted.deliver.as_bytes(), None)
+impl ChunkSender<'_> {
+    fn has_interest(&self) -> bool {
+        self.outbox
+            .has_interest(self.options.deliver_subject.as_bytes(), None)
     }
 
     /// Packs and sends the archive in full chunks. The remainder stays in `buffer`.
-    async fn all(&mut self, mut packing: Packing) -> Result<(), &'static str> {
+    async fn send_archive(&mut self, mut packing: Packing) -> Result<(), &'static str> {
         let mut from = Some(packing.snapshot.state().first_seq);
-        while let Some(at) = from {
-            let packed = packing.pack(at).await;
+        while let Some(seq) = from {
+            let packed = packing.pack(seq).await;
             (packing, from) = packed.map_err(|_| "500 Server Is Shutting Down")?;
-            self.ready.extend(packing.packer.take());
-            self.full_chunks().await?;
+            self.buffer.extend(packing.packer.take());
+            self.send_full_chunks().await?;
         }
-        self.ready.extend(packing.packer.finish());
-        self.full_chunks().await
+        self.buffer.extend(packing.packer.finish());
+        self.send_full_chunks().await
     }
 
-    async fn full_chunks(&mut self) -> Result<(), &'static str> {
-        let size = self.wanted.chunk;
-        let ready = std::mem::take(&mut self.ready);
-        let mut chunks = ready.chunks_exact(size);
+    async fn send_full_chunks(&mut self) -> Result<(), &'static str> {
+        let size = self.options.chunk_bytes;
+        let buffer = std::mem::take(&mut self.buffer);
+        let mut chunks = buffer.chunks_exact(size);
         for chunk in &mut chunks {
-            while self.is_heard() && self.window.flying.load(Ordering::Relaxed) + size > self.wanted.window {
-                if timeout(ACK_WITHIN, self.window.changed.notified()).await.is_err() {
+            while self.has_interest()
+                && self.window.in_flight.load(Ordering::Relaxed) + size > self.options.window_bytes
+            {
+                if timeout(ACK_TIMEOUT, self.window.changed.notified())
+                    .await
+                    .is_err()
+                {
                     return Err("408 No Flow Response");
                 }
             }
-            if !self.is_heard() {
+            if !self.has_interest() {
                 return Err("408 No Interest");
             }
-            self.window.flying.fetch_add(size, Ordering::Relaxed);
+            self.window.in_flight.fetch_add(size, Ordering::Relaxed);
             self.index += 1;
-            let reply = format!("{}.{size}.{}", self.prefix, self.index);
-            let to = self.wanted.deliver.as_bytes();
-            self.wire.send(to, Some(reply.as_bytes()), &[], chunk);
-            self.wire.lane.flush();
+            let reply = format!("{}.{size}.{}", self.ack_prefix, self.index);
+            let to = self.options.deliver_subject.as_bytes();
+            self.outbox.send(to, Some(reply.as_bytes()), &[], chunk);
+            self.outbox.dispatcher.flush();
         }
-        self.ready = chunks.remainder().to_vec();
+        self.buffer = chunks.remainder().to_vec();
         Ok(())
     }
 
-    fn end(&mut self) {
-        let to = self.wanted.deliver.as_bytes();
-        if !self.ready.is_empty() {
-            self.wire.send(to, None, &[], &self.ready);
+    fn finish(&mut self) {
+        let to = self.options.deliver_subject.as_bytes();
+        if !self.buffer.is_empty() {
+            self.outbox.send(to, None, &[], &self.buffer);
         }
         // As in nats-server, a single-chunk snapshot ends with an empty message that has no status.
         let status: &[u8] = if self.index == 0 {
@@ -190,6 +203,6 @@ impl Outgoing<'_> {
         } else {
             b"NATS/1.0 204\r\n\r\n"
         };
-        self.wire.send(to, None, status, &[]);
+        self.outbox.send(to, None, status, &[]);
     }
 }

@@ -5,25 +5,25 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use natterjack_jetstream::Environment;
-use natterjack_jetstream::stream::{Alone, Context, Streams};
+use natterjack_jetstream::stream::{Context, NoStreams, Streams};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_subject::sublist::{Sublist, Subscriber};
 use parking_lot::RwLockReadGuard;
 
 /// One of a stream's subjects.
 #[derive(Debug, Clone)]
-struct OwnedSubject {
+struct StreamSubject {
     group: u64,
     /// Position in the stream's subject list.
-    place: usize,
+    index: usize,
     subject: Box<[u8]>,
 }
 
-impl Subscriber for OwnedSubject {
+impl Subscriber for StreamSubject {
     type Id = (u64, usize);
 
     fn id(&self) -> Self::Id {
-        (self.group, self.place)
+        (self.group, self.index)
     }
 
     fn subject(&self) -> &[u8] {
@@ -35,28 +35,28 @@ impl Subscriber for OwnedSubject {
     }
 }
 
-fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = OwnedSubject> {
+fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = StreamSubject> {
     config
         .subjects
         .iter()
         .enumerate()
-        .map(move |(place, subject)| OwnedSubject {
+        .map(move |(index, subject)| StreamSubject {
             group,
-            place,
+            index,
             subject: subject.as_bytes().into(),
         })
 }
 
 /// The stream configs of an account, indexed by name and by subject, and the storage that they reserve.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(super) struct ConfigIndex {
     streams: HashMap<String, (u64, Arc<StreamConfig>)>,
-    subjects: Sublist<OwnedSubject>,
+    subjects: Sublist<StreamSubject>,
     /// Bytes reserved through `max_bytes`: by file streams, then by memory streams.
     reserved: [i128; 2],
 }
 
-impl Default for Directory {
+impl Default for ConfigIndex {
     fn default() -> Self {
         Self {
             streams: HashMap::new(),
@@ -66,15 +66,15 @@ impl Default for Directory {
     }
 }
 
-impl Directory {
+impl ConfigIndex {
     /// Inserts or replaces a stream's config.
-    pub(super) fn put(&mut self, group: u64, config: Arc<StreamConfig>) {
+    pub(super) fn insert(&mut self, group: u64, config: Arc<StreamConfig>) {
         self.remove(&config.name);
-        for kept in subjects(group, &config) {
+        for entry in subjects(group, &config) {
             // Old configs may have invalid subjects. Those overlap with nothing.
-            let _invalid = self.subjects.insert(kept);
+            let _invalid = self.subjects.insert(entry);
         }
-        self.reserved[place_of(config.storage)] += i128::from(config.max_bytes.max(0));
+        self.reserved[storage_index(config.storage)] += i128::from(config.max_bytes.max(0));
         self.streams.insert(config.name.clone(), (group, config));
     }
 
@@ -82,24 +82,28 @@ impl Directory {
         let Some((group, config)) = self.streams.remove(name) else {
             return;
         };
-        for kept in subjects(group, &config) {
-            self.subjects.remove(&kept);
+        for entry in subjects(group, &config) {
+            self.subjects.remove(&entry);
         }
-        self.reserved[place_of(config.storage)] -= i128::from(config.max_bytes.max(0));
+        self.reserved[storage_index(config.storage)] -= i128::from(config.max_bytes.max(0));
     }
 
     /// Bytes reserved by all streams with this storage type, other than the stream `except`.
     pub(super) fn reserved(&self, storage: Storage, except: &str) -> i128 {
-        let own = self.streams.get(except).filter(|(_, own)| own.storage == storage);
-        self.reserved[place_of(storage)] - own.map_or(0, |(_, own)| i128::from(own.max_bytes.max(0)))
+        let excluded = self
+            .streams
+            .get(except)
+            .filter(|(_, excluded)| excluded.storage == storage);
+        self.reserved[storage_index(storage)]
+            - excluded.map_or(0, |(_, excluded)| i128::from(excluded.max_bytes.max(0)))
     }
 }
 
-fn place_of(storage: Storage) -> usize {
+fn storage_index(storage: Storage) -> usize {
     usize::from(storage == Storage::Memory)
 }
 
-impl Streams for Directory {
+impl Streams for ConfigIndex {
     fn config(&self, name: &str) -> Option<&StreamConfig> {
         self.streams.get(name).map(|(_, config)| &**config)
     }
@@ -108,8 +112,8 @@ impl Streams for Directory {
         let except = self.streams.get(except).map(|(group, _)| *group);
         let mut found = false;
         for subject in subjects {
-            self.subjects.overlapping(subject.as_bytes(), &mut |kept| {
-                found |= Some(kept.group) != except;
+            self.subjects.overlapping(subject.as_bytes(), &mut |entry| {
+                found |= Some(entry.group) != except;
             });
         }
         found
@@ -123,7 +127,7 @@ impl Streams for Directory {
 /// A consistent view of an account's stream configs and limits. Holds a lock, so it must not live across an await.
 #[derive(Debug)]
 pub(super) struct Configs<'a> {
-    pub(super) directory: RwLockReadGuard<'a, Directory>,
+    pub(super) index: RwLockReadGuard<'a, ConfigIndex>,
     /// Whether JetStream is enabled; otherwise its streams are hidden.
     pub(super) is_enabled: bool,
     pub(super) environment: Arc<Environment>,
@@ -132,7 +136,7 @@ pub(super) struct Configs<'a> {
 impl Configs<'_> {
     /// The visible streams.
     pub(super) fn streams(&self) -> &dyn Streams {
-        if self.is_enabled { &*self.directory } else { &Alone }
+        if self.is_enabled { &*self.index } else { &NoStreams }
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&StreamConfig> {
@@ -163,26 +167,23 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_follows_its_streams() {
-        let mut directory = Directory::default();
+    fn the_index_tracks_inserts_updates_and_removals() {
+        let mut index = ConfigIndex::default();
         let overlaps =
-            |directory: &Directory, subject: &str, except| directory.overlaps(&[subject.to_owned()], except);
-        directory.put(2, config("A", &["a.>", "b"], 100));
-        directory.put(3, config("B", &["c.*"], -1));
-        assert!(overlaps(&directory, "*.x", "") && overlaps(&directory, "*.x", "A"));
-        assert!(overlaps(&directory, "b", "B") && !overlaps(&directory, "b", "A"));
-        assert!(!overlaps(&directory, "c.d.e", ""));
-        assert_eq!(directory.reserved(Storage::File, ""), 100);
-        assert_eq!(directory.reserved(Storage::File, "A"), 0);
-        directory.put(2, config("A", &["b"], 7));
-        assert!(!overlaps(&directory, "a.x", ""));
-        assert_eq!(directory.reserved(Storage::File, "B"), 7);
-        directory.remove("A");
-        directory.remove("A");
-        assert!(!overlaps(&directory, "b", "") && directory.config("A").is_none());
-        assert_eq!(
-            (directory.all().len(), directory.reserved(Storage::File, "")),
-            (1, 0)
-        );
+            |index: &ConfigIndex, subject: &str, except| index.overlaps(&[subject.to_owned()], except);
+        index.insert(2, config("A", &["a.>", "b"], 100));
+        index.insert(3, config("B", &["c.*"], -1));
+        assert!(overlaps(&index, "*.x", "") && overlaps(&index, "*.x", "A"));
+        assert!(overlaps(&index, "b", "B") && !overlaps(&index, "b", "A"));
+        assert!(!overlaps(&index, "c.d.e", ""));
+        assert_eq!(index.reserved(Storage::File, ""), 100);
+        assert_eq!(index.reserved(Storage::File, "A"), 0);
+        index.insert(2, config("A", &["b"], 7));
+        assert!(!overlaps(&index, "a.x", ""));
+        assert_eq!(index.reserved(Storage::File, "B"), 7);
+        index.remove("A");
+        index.remove("A");
+        assert!(!overlaps(&index, "b", "") && index.config("A").is_none());
+        assert_eq!((index.all().len(), index.reserved(Storage::File, "")), (1, 0));
     }
 }

@@ -18,18 +18,22 @@ const MAPPED: [(&str, &str); 9] = [
 
 /// Returns an account's mappings: the configured ones, those from the server's `domain` to the plain API, and those
 /// from the plain API to `account_domain`, where the account's JetStream runs.
-pub(crate) fn mappings(configured: &[Mapping], domain: &str, theirs: Option<&String>) -> Vec<Mapping> {
+pub(crate) fn mappings(
+    configured: &[Mapping],
+    domain: &str,
+    account_domain: Option<&String>,
+) -> Vec<Mapping> {
     let mut all = configured.to_vec();
     let mut add = |source: String, destination: String| {
         all.extend(Mapping::new(&source, &[(destination, 100, String::new())]));
     };
-    for (rest, destination) in MAPPED.iter().filter(|_| !domain.is_empty()) {
-        add(format!("$JS.{domain}.API.{rest}"), (*destination).to_owned());
+    for (suffix, destination) in MAPPED.iter().filter(|_| !domain.is_empty()) {
+        add(format!("$JS.{domain}.API.{suffix}"), (*destination).to_owned());
     }
     // A domain name with wildcards is accepted, but maps nothing.
-    if let Some(theirs) = theirs.filter(|name| !name.is_empty()) {
-        for (rest, source) in MAPPED {
-            add(source.to_owned(), format!("$JS.{theirs}.API.{rest}"));
+    if let Some(account_domain) = account_domain.filter(|name| !name.is_empty()) {
+        for (suffix, source) in MAPPED {
+            add(source.to_owned(), format!("$JS.{account_domain}.API.{suffix}"));
         }
     }
     all

@@ -9,10 +9,10 @@ use natterjack_config::Options;
 
 use super::timings::Timings;
 use crate::account::{Account, Accounts};
-use crate::live::Live;
+use crate::active_config::ActiveConfig;
 use crate::peers::Peers;
 use crate::route::Cluster;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 
 /// The server that JetStream runs in.
 pub(crate) trait Host: Debug + Send + Sync {
@@ -25,7 +25,7 @@ pub(crate) trait Host: Debug + Send + Sync {
     fn options(&self) -> &Options;
 
     /// The current configuration, including reloads.
-    fn live(&self) -> Arc<Live>;
+    fn active_config(&self) -> Arc<ActiveConfig>;
 
     fn accounts(&self) -> &Accounts;
 
@@ -43,13 +43,13 @@ pub(crate) trait Host: Debug + Send + Sync {
     fn clusters(&self) -> BTreeSet<String>;
 
     /// Whether a gateway leads to a foreign cluster: one with a separate meta group, such as a nats-server cluster.
-    fn has_other_lists(&self) -> bool;
+    fn has_foreign_clusters(&self) -> bool;
 
     /// The transport to the other JetStream servers, if there are any.
     fn peers(&self) -> Option<&Arc<Peers>>;
 
     /// Creates a dispatcher that publishes in `account`.
-    fn lane(self: Arc<Self>, account: &Arc<Account>) -> Lane;
+    fn dispatcher(self: Arc<Self>, account: &Arc<Account>) -> Dispatcher;
 
     /// Disables JetStream until the next start. Does not wait for the shutdown, which also ends the caller's task.
     fn disable_jetstream(self: Arc<Self>);
@@ -58,15 +58,15 @@ pub(crate) trait Host: Debug + Send + Sync {
     fn timings(&self) -> &Timings;
 
     /// Whether the system account has interest in `subject`.
-    fn is_heard(&self, subject: &[u8]) -> bool;
+    fn has_system_interest(&self, subject: &[u8]) -> bool;
 
     /// Publishes `json` in the system account.
-    fn publish(self: Arc<Self>, subject: &[u8], json: &[u8]);
+    fn publish_system(self: Arc<Self>, subject: &[u8], json: &[u8]);
 }
 
 /// Publishes an advisory in the system account. Calls `json` only if `subject` has interest.
-pub(super) fn advise(host: &Arc<dyn Host>, subject: &str, json: impl FnOnce() -> Vec<u8>) {
-    if host.is_heard(subject.as_bytes()) {
-        Arc::clone(host).publish(subject.as_bytes(), &json());
+pub(super) fn publish_advisory(host: &Arc<dyn Host>, subject: &str, json: impl FnOnce() -> Vec<u8>) {
+    if host.has_system_interest(subject.as_bytes()) {
+        Arc::clone(host).publish_system(subject.as_bytes(), &json());
     }
 }

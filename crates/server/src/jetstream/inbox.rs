@@ -7,19 +7,19 @@ use natterjack_store::{AppendError, Buffer};
 
 use super::stream_task::StreamTask;
 use crate::clock;
-use crate::mailbox::Pile;
+use crate::mailbox::MailboxQueue;
 use crate::router::message::Routed;
 
 /// Body size from which a shared body is referenced instead of copied.
 const SHARE_BYTES_MIN: usize = 8 * 1024;
 /// Size of the inbox's own buffer. Further messages go to buffers from a pool that all streams share.
-const OWN_BYTES_MAX: usize = 64 * 1024;
+const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// Capacity of the item list that is retained between rounds.
-const ITEMS_KEPT_MAX: usize = 4096;
+const ITEMS_CAPACITY_MAX: usize = 4096;
 
 /// Configured limits of queued messages, above which messages are rejected. Without limits, publishers are throttled.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct QueueLimits {
     pub(super) messages: usize,
     pub(super) bytes: usize,
 }
@@ -28,7 +28,7 @@ pub(super) struct Room {
 #[derive(Debug)]
 pub(super) struct Refused {
     /// Holds only the reply subject.
-    pub(super) kept: BufferedMessage,
+    pub(super) message: BufferedMessage,
     /// The exceeded limit, as nats-server's log names it.
     pub(super) limit: &'static str,
 }
@@ -87,8 +87,8 @@ impl std::fmt::Debug for Item {
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     pub(super) items: Vec<Item>,
-    own: Vec<u8>,
-    more: Vec<Buffer>,
+    inline: Vec<u8>,
+    pooled: Vec<Buffer>,
     /// Number of published messages.
     messages: usize,
     /// Total size of the published messages.
@@ -99,7 +99,7 @@ pub(super) struct Inbox {
     pub(super) received_ns: u64,
 }
 
-impl Pile for Inbox {
+impl MailboxQueue for Inbox {
     fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
@@ -112,27 +112,27 @@ pub(super) fn weight(message: &Routed<'_>) -> usize {
 
 impl Inbox {
     /// Returns the index of a buffer with room for `bytes`, and that buffer.
-    fn room_for(&mut self, bytes: usize) -> (Option<u32>, &mut Vec<u8>) {
-        if self.own.len() + bytes <= OWN_BYTES_MAX {
-            return (None, &mut self.own);
+    fn buffer_for(&mut self, bytes: usize) -> (Option<u32>, &mut Vec<u8>) {
+        if self.inline.len() + bytes <= INLINE_BYTES_MAX {
+            return (None, &mut self.inline);
         }
         let fits = |last: &Buffer| last.bytes.capacity() - last.bytes.len() >= bytes;
-        if !self.more.last().is_some_and(fits) {
-            self.more.push(Buffer::reused());
+        if !self.pooled.last().is_some_and(fits) {
+            self.pooled.push(Buffer::reused());
         }
-        let last = self.more.len() - 1;
-        self.more[last].bytes.reserve_exact(bytes);
-        (u32::try_from(last).ok(), &mut self.more[last].bytes)
+        let last = self.pooled.len() - 1;
+        self.pooled[last].bytes.reserve_exact(bytes);
+        (u32::try_from(last).ok(), &mut self.pooled[last].bytes)
     }
 
     /// Copies `message` into the buffers, without adding an item.
-    pub(super) fn keep(&mut self, message: &Routed<'_>) -> BufferedMessage {
+    pub(super) fn copy_message(&mut self, message: &Routed<'_>) -> BufferedMessage {
         self.bytes += weight(message);
         let shared = message.shared.filter(|b| b.len() >= SHARE_BYTES_MIN).cloned();
         let body = if shared.is_some() { &[] } else { message.body };
         let reply = message.reply.filter(|r| !r.is_empty());
         let (buffer, bytes) =
-            self.room_for(message.subject.len() + reply.map_or(0, <[u8]>::len) + body.len());
+            self.buffer_for(message.subject.len() + reply.map_or(0, <[u8]>::len) + body.len());
         let mut put = |part: &[u8]| {
             bytes.extend_from_slice(part);
             bytes.len() - part.len()..bytes.len()
@@ -149,24 +149,24 @@ impl Inbox {
     }
 
     /// Queues a published message, or its rejection if that would exceed `limits`.
-    pub(super) fn take_in(&mut self, message: &Routed<'_>, room: Room) {
+    pub(super) fn push_message(&mut self, message: &Routed<'_>, limits: QueueLimits) {
         let bytes = message.subject.len() + message.reply.map_or(0, <[u8]>::len) + message.body.len();
-        let limit = if self.messages >= room.messages {
+        let limit = if self.messages >= limits.messages {
             Some("len")
-        } else if self.message_bytes.saturating_add(bytes) > room.bytes {
+        } else if self.message_bytes.saturating_add(bytes) > limits.bytes {
             Some("size")
         } else {
             None
         };
         if let Some(limit) = limit {
             // The mailbox has counted the whole message, so the rejection must count for as much.
-            let rest = weight(message);
+            let full_weight = weight(message);
             let reply = Routed {
                 reply: message.reply,
                 ..Routed::default()
             };
-            self.refuse(&reply, limit);
-            self.bytes += rest - weight(&reply);
+            self.push_refusal(&reply, limit);
+            self.bytes += full_weight - weight(&reply);
             return;
         }
         if self.messages == 0 {
@@ -174,28 +174,33 @@ impl Inbox {
         }
         self.messages += 1;
         self.message_bytes += bytes;
-        let kept = self.keep(message);
-        self.items.push(Item::Publish(kept));
+        let buffered = self.copy_message(message);
+        self.items.push(Item::Publish(buffered));
     }
 
     /// Queues the rejection of a message. `reply` holds only that message's reply subject.
-    pub(super) fn refuse(&mut self, reply: &Routed<'_>, limit: &'static str) {
-        let kept = self.keep(reply);
-        self.items.push(Item::Refused(Refused { kept, limit }));
+    pub(super) fn push_refusal(&mut self, reply: &Routed<'_>, limit: &'static str) {
+        let buffered = self.copy_message(reply);
+        self.items.push(Item::Refused(Refused {
+            message: buffered,
+            limit,
+        }));
     }
 
     /// Returns a view of a buffered message.
-    pub(super) fn message<'a>(&'a self, kept: &'a BufferedMessage) -> Routed<'a> {
-        let bytes = kept.buffer.map_or(&self.own, |n| &self.more[n as usize].bytes);
+    pub(super) fn message<'a>(&'a self, buffered: &'a BufferedMessage) -> Routed<'a> {
+        let bytes = buffered
+            .buffer
+            .map_or(&self.inline, |n| &self.pooled[n as usize].bytes);
         Routed {
-            subject: &bytes[kept.subject.clone()],
-            reply: kept.reply.clone().map(|r| &bytes[r]),
-            headers_len: kept.headers_len,
-            body: kept
+            subject: &bytes[buffered.subject.clone()],
+            reply: buffered.reply.clone().map(|r| &bytes[r]),
+            headers_len: buffered.headers_len,
+            body: buffered
                 .shared
                 .as_deref()
-                .unwrap_or_else(|| &bytes[kept.body.clone()]),
-            shared: kept.shared.as_ref(),
+                .unwrap_or_else(|| &bytes[buffered.body.clone()]),
+            shared: buffered.shared.as_ref(),
             ..Routed::default()
         }
     }
@@ -204,9 +209,9 @@ impl Inbox {
     pub(super) fn clear(&mut self) {
         self.items.clear();
         (self.messages, self.message_bytes, self.bytes) = (0, 0, 0);
-        self.own.clear();
-        self.more.clear();
-        self.items.shrink_to(ITEMS_KEPT_MAX);
+        self.inline.clear();
+        self.pooled.clear();
+        self.items.shrink_to(ITEMS_CAPACITY_MAX);
     }
 }
 
@@ -225,13 +230,16 @@ mod tests {
             body,
             ..Routed::default()
         };
-        let kept: Vec<_> = bodies.iter().map(|body| inbox.keep(&routed(body))).collect();
-        for (kept, body) in kept.iter().zip(&bodies) {
-            let read = inbox.message(kept);
+        let buffered: Vec<_> = bodies
+            .iter()
+            .map(|body| inbox.copy_message(&routed(body)))
+            .collect();
+        for (buffered, body) in buffered.iter().zip(&bodies) {
+            let read = inbox.message(buffered);
             assert_eq!((read.subject, read.reply), (&b"a.b"[..], Some(&b"r"[..])));
             assert!(read.body == body);
         }
         inbox.clear();
-        assert!(inbox.more.is_empty() && inbox.own.capacity() <= 2 * OWN_BYTES_MAX);
+        assert!(inbox.pooled.is_empty() && inbox.inline.capacity() <= 2 * INLINE_BYTES_MAX);
     }
 }

@@ -12,7 +12,7 @@ use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::{is_subset, tokens};
 
 use crate::account::Account;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Sub, SubRef, Target};
 
@@ -58,7 +58,7 @@ pub(crate) fn may_be_stream(sub: &Sub) -> bool {
 }
 
 /// Returns the stream's name if `sub` is a leader marker.
-pub(crate) fn marked_stream(sub: &Sub) -> Option<&[u8]> {
+pub(crate) fn leader_marker_stream(sub: &Sub) -> Option<&[u8]> {
     pulled_stream(&sub.subject).filter(|_| sub.subject.ends_with(b".*") && may_be_stream(sub))
 }
 
@@ -69,48 +69,48 @@ pub(crate) fn has_leader(account: &Account, stream: &Assigned) -> bool {
     account.sublist.read().match_into(&subject, &mut found);
     found.plain.iter().any(|SubRef(sub)| {
         let has_ended = sub.closed.load(Ordering::Relaxed) || sub.withdrawn.load(Ordering::Relaxed);
-        !has_ended && marked_stream(sub) == Some(name.as_bytes())
+        !has_ended && leader_marker_stream(sub) == Some(name.as_bytes())
     })
 }
 
-fn has_successors(registry: &Registry, stream: &Assigned) -> bool {
+fn can_fail_over(registry: &Registry, stream: &Assigned) -> bool {
     stream.members.len() > 1 || registry.origin(stream.group).is_some()
 }
 
 /// Returns the assignment of the stream `name`, if another server can take over as its leader.
-pub(crate) fn replicated_stream(lane: &Lane, name: &[u8]) -> Option<Arc<Assigned>> {
+pub(crate) fn replicated_stream(dispatcher: &Dispatcher, name: &[u8]) -> Option<Arc<Assigned>> {
     let name = std::str::from_utf8(name).ok()?;
-    lane.server.jetstream()?.group()?.read(|registry| {
-        let stream = registry.stream(&lane.account.name, name)?;
-        has_successors(registry, stream).then(|| Arc::clone(stream))
+    dispatcher.server.jetstream()?.meta_group()?.read(|registry| {
+        let stream = registry.stream(&dispatcher.account.name, name)?;
+        can_fail_over(registry, stream).then(|| Arc::clone(stream))
     })
 }
 
 /// Returns the stream that should have received `message`, if that stream can elect a leader. Ignores publishes without
 /// a reply subject, so that publishing without subscribers stays cheap.
-pub(crate) fn awaited_stream(lane: &Lane, message: &Routed<'_>) -> Option<Arc<Assigned>> {
+pub(crate) fn awaited_stream(dispatcher: &Dispatcher, message: &Routed<'_>) -> Option<Arc<Assigned>> {
     let stream = if let Some(name) = consumer_stream(message.subject) {
-        replicated_stream(lane, name)?
+        replicated_stream(dispatcher, name)?
     } else {
         message.reply?;
         let matches = |filter: &String| is_subset(message.subject, filter.as_bytes());
-        lane.server.jetstream()?.group()?.read(|registry| {
-            let mut streams = registry.of_account(&lane.account.name);
+        dispatcher.server.jetstream()?.meta_group()?.read(|registry| {
+            let mut streams = registry.of_account(&dispatcher.account.name);
             streams.find(|s| s.config.subjects.iter().any(matches)).cloned()
         })?
     };
-    expects_leader(lane, &stream).then_some(stream)
+    expects_leader(dispatcher, &stream).then_some(stream)
 }
 
 /// Whether `stream` still exists, is replicated, and has a quorum online.
-pub(crate) fn expects_leader(lane: &Lane, stream: &Assigned) -> bool {
+pub(crate) fn expects_leader(dispatcher: &Dispatcher, stream: &Assigned) -> bool {
     let expects = || {
-        let jetstream = lane.server.jetstream()?;
+        let jetstream = dispatcher.server.jetstream()?;
         jetstream.account(&stream.account).filter(|a| a.is_enabled())?;
-        let meta = jetstream.group()?;
+        let meta = jetstream.meta_group()?;
         let stream = meta.read(|registry| {
             let stream = registry.group(stream.group)?;
-            has_successors(registry, stream).then(|| Arc::clone(stream))
+            can_fail_over(registry, stream).then(|| Arc::clone(stream))
         })?;
         let online = stream.members.iter().filter(|id| meta.peers.is_online(**id));
         Some(online.count() * 2 > stream.members.len())

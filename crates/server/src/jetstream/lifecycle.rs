@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::JetStream;
-use super::services;
 use super::stream::Stream;
+use super::subscriptions;
 
 impl JetStream {
     /// Stops JetStream and releases its subscriptions, tasks and directory lock, so that it can be started again.
-    pub(crate) async fn retire(&self) {
-        let mut serving = std::mem::take(&mut *self.serving.lock());
-        for (account, sub) in &serving.subs {
+    pub(crate) async fn shut_down(&self) {
+        let mut background = std::mem::take(&mut *self.background.lock());
+        for (account, sub) in &background.subs {
             account.unsubscribe(sub);
         }
         for account in self.accounts() {
@@ -22,22 +22,22 @@ impl JetStream {
             {
                 account.account.unsubscribe(&sub);
             }
-            for stream in account.held() {
-                services::silence(&stream, &account.account);
+            for stream in account.all_streams() {
+                subscriptions::unsubscribe_all(&stream, &account.account);
             }
         }
-        for task in &serving.tasks {
+        for task in &background.tasks {
             task.abort();
         }
-        for task in serving.tasks.drain(..) {
+        for task in background.tasks.drain(..) {
             let _aborted = task.await;
         }
         self.stop().await;
         for account in self.accounts() {
             let streams = std::mem::take(&mut *account.streams.write());
-            drop(std::mem::take(&mut *account.directory.write()));
+            drop(std::mem::take(&mut *account.local_configs.write()));
             for stream in streams.into_values() {
-                end(&stream).await;
+                end_stream_task(&stream).await;
             }
         }
         // Accounts refer back to JetStream, so this breaks a reference cycle.
@@ -47,8 +47,8 @@ impl JetStream {
 }
 
 /// Ends the task of a stream and keeps its files.
-async fn end(stream: &Arc<Stream>) {
+async fn end_stream_task(stream: &Arc<Stream>) {
     let (sender, receiver) = oneshot::channel();
-    stream.call(move |task| task.end(sender));
+    stream.submit(move |task| task.end(sender));
     drop(receiver.await);
 }

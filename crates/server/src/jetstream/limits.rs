@@ -12,7 +12,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 
-use super::inbox::Room;
+use super::inbox::QueueLimits;
 use super::{JetStream, JsAccount};
 use crate::account::GLOBAL_ACCOUNT;
 use crate::operator;
@@ -24,16 +24,16 @@ pub(super) fn batch_limits(options: &Options) -> BatchLimits {
         timeout_ns: options.batch_timeout_ns,
         ..BatchLimits::default()
     }
-    .with_rooms(
+    .with_open_limits(
         options.max_batch_inflight_per_stream,
         options.max_batch_inflight_total,
     )
 }
 
 /// The configured limits of queued messages per stream.
-pub(super) fn room(options: &Options) -> Room {
+pub(super) fn queue_limits(options: &Options) -> QueueLimits {
     let options = &options.jetstream;
-    Room {
+    QueueLimits {
         messages: options.max_buffered_messages.unwrap_or(usize::MAX),
         bytes: options.max_buffered_bytes.unwrap_or(usize::MAX),
     }
@@ -54,8 +54,8 @@ fn account_limits(limits: &AccountJetStream) -> Limits {
 
 /// The configured server-wide limits for streams and consumers.
 pub(super) fn server_limits(jetstream: &JetStream) -> ServerLimits {
-    let live = jetstream.host.live();
-    let options = &live.options.jetstream;
+    let config = jetstream.host.active_config();
+    let options = &config.options.jetstream;
     ServerLimits {
         duplicate_window_ns: i64::try_from(options.max_duplicate_window_ns).unwrap_or(i64::MAX),
         max_request_batch: options.max_request_batch,
@@ -66,12 +66,12 @@ pub(super) fn server_limits(jetstream: &JetStream) -> ServerLimits {
 
 /// Bytes of memory and file storage that are reserved for accounts.
 #[derive(Debug, Clone, Copy, Default)]
-struct Promised {
+struct Reservation {
     memory: u128,
     store: u128,
 }
 
-impl Promised {
+impl Reservation {
     /// The resources that `allowances` reserve. An unlimited account reserves nothing.
     fn of(allowances: &Allowances) -> Self {
         let bytes = |n: i64| u128::try_from(n).unwrap_or(0);
@@ -91,7 +91,7 @@ impl Promised {
     }
 }
 
-impl Sum for Promised {
+impl Sum for Reservation {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), |sum, one| Self {
             memory: sum.memory.saturating_add(one.memory),
@@ -100,7 +100,7 @@ impl Sum for Promised {
     }
 }
 
-fn not_enough(error: &ApiError) -> String {
+fn insufficient_resources_text(error: &ApiError) -> String {
     format!(
         "Error enabling jetstream on configured accounts: {} ({})",
         error.description, error.err_code
@@ -113,14 +113,14 @@ impl JetStream {
     ///
     /// # Errors
     /// 10028 or 10047.
-    fn check_promised(&self, promised: Promised) -> Result<(), ApiError> {
+    fn check_reservation(&self, reserved: Reservation) -> Result<(), ApiError> {
         if self.is_clustered() {
             return Ok(());
         }
-        if promised.memory > self.memory_max().into() {
+        if reserved.memory > self.memory_max().into() {
             return Err(errors::MEMORY_RESOURCES_EXCEEDED);
         }
-        if promised.store > self.store_max().into() {
+        if reserved.store > self.store_max().into() {
             return Err(errors::STORAGE_RESOURCES_EXCEEDED);
         }
         Ok(())
@@ -130,37 +130,38 @@ impl JetStream {
     ///
     /// # Errors
     /// A message for the log.
-    pub(super) fn check_reserved(&self) -> Result<(), String> {
+    pub(super) fn check_account_reservations(&self) -> Result<(), String> {
         let accounts = self.accounts();
         let allowances = accounts
             .iter()
             .filter_map(|a| self.allowances_of(&a.account.name));
-        let promised = allowances.map(|a| Promised::of(&a)).sum();
-        self.check_promised(promised).map_err(|error| not_enough(&error))
+        let reserved = allowances.map(|a| Reservation::of(&a)).sum();
+        self.check_reservation(reserved)
+            .map_err(|error| insufficient_resources_text(&error))
     }
 
     /// Applies the limits of the reloaded configuration.
     pub(crate) fn reconfigure(&self) {
-        self.take_room();
+        self.apply_server_limits();
         let limits = {
-            let mut held = self.batch_limits.lock();
-            *held = batch_limits(&self.host.live().options).in_place_of(&held);
-            held.clone()
+            let mut current = self.batch_limits.lock();
+            *current = batch_limits(&self.host.active_config().options).in_place_of(&current);
+            current.clone()
         };
         for account in self.accounts() {
-            account.change(|environment| environment.limits = server_limits(self));
-            for stream in account.held() {
+            account.update_environment(|environment| environment.limits = server_limits(self));
+            for stream in account.all_streams() {
                 let limits = limits.clone();
-                stream.call(move |task| task.group.set_batch_limits(limits));
+                stream.submit(move |task| task.group.set_batch_limits(limits));
             }
         }
         self.reconfigure_accounts();
     }
 
     /// Applies `max_file_store` and `max_memory_store` if they are configured. Defaults stay as measured at start-up.
-    fn take_room(&self) {
-        let live = self.host.live();
-        let options = &live.options.jetstream;
+    fn apply_server_limits(&self) {
+        let config = self.host.active_config();
+        let options = &config.options.jetstream;
         for (usage, max) in self
             .usage
             .iter()
@@ -176,37 +177,37 @@ impl JetStream {
     /// or if the configuration does not name it. In the first case nats-server also skips the remaining accounts, in
     /// random order (jetstream.go `configAllJetStreamAccounts`).
     fn reconfigure_accounts(&self) {
-        let live = self.host.live();
+        let config = self.host.active_config();
         let accounts = self.accounts();
-        let mut promised: Promised = accounts.iter().map(|a| a.promised()).sum();
+        let mut reserved: Reservation = accounts.iter().map(|a| a.reservation()).sum();
         for account in &accounts {
             let name = &*account.account.name;
-            let others = promised.without(account.promised());
+            let others = reserved.without(account.reservation());
             let Some(allowances) = self.allowances_of(name) else {
-                if live.options.accounts.iter().any(|a| a.name == name) {
-                    account.switch(false);
-                    promised = others;
+                if config.options.accounts.iter().any(|a| a.name == name) {
+                    account.set_enabled(false);
+                    reserved = others;
                 }
                 continue;
             };
-            let wanted = [others, Promised::of(&allowances)].into_iter().sum();
-            match self.check_promised(wanted) {
+            let required = [others, Reservation::of(&allowances)].into_iter().sum();
+            match self.check_reservation(required) {
                 Ok(()) => {
-                    account.allow(allowances);
-                    account.switch(true);
-                    promised = wanted;
+                    account.set_allowances(allowances);
+                    account.set_enabled(true);
+                    reserved = required;
                 }
-                Err(error) => tracing::error!("{}", not_enough(&error)),
+                Err(error) => tracing::error!("{}", insufficient_resources_text(&error)),
             }
         }
     }
 
     /// The configured limits of an account; `None` if JetStream is disabled for it.
     pub(super) fn allowances_of(&self, name: &str) -> Option<Allowances> {
-        let live = self.host.live();
-        let accounts = &live.options.accounts;
+        let config = self.host.active_config();
+        let accounts = &config.options.accounts;
         if let Some(account) = accounts.iter().find(|a| a.name == name) {
-            if let Some(tiers) = operator::tiers(&live, name) {
+            if let Some(tiers) = operator::tiers(&config, name) {
                 let limits = tiers
                     .iter()
                     .map(|(tier, limits)| (tier.clone(), account_limits(limits)));
@@ -223,37 +224,37 @@ impl JetStream {
 
 impl JsAccount {
     /// The resources reserved for the account; none while JetStream is disabled.
-    fn promised(&self) -> Promised {
+    fn reservation(&self) -> Reservation {
         if self.is_enabled() {
-            Promised::of(&self.environment.load().allowances)
+            Reservation::of(&self.environment.load().allowances)
         } else {
-            Promised::default()
+            Reservation::default()
         }
     }
 
     /// Sets the account's limits. Existing data stays.
-    fn allow(&self, allowances: Allowances) {
+    fn set_allowances(&self, allowances: Allowances) {
         if self.environment.load().allowances == allowances {
             return;
         }
         let usage = self.usage.lock();
         for (tier, limits) in allowances.each() {
-            let of_tier = usage.get(tier).into_iter().flatten();
-            for (usage, max) in of_tier.zip([limits.max_storage, limits.max_memory]) {
+            let tier_usage = usage.get(tier).into_iter().flatten();
+            for (usage, max) in tier_usage.zip([limits.max_storage, limits.max_memory]) {
                 usage.limit(u64::try_from(max).ok());
             }
         }
-        self.change(|environment| environment.allowances = allowances);
+        self.update_environment(|environment| environment.allowances = allowances);
         drop(usage);
         // A stream's tier may have been added or removed.
-        for stream in self.held() {
+        for stream in self.all_streams() {
             let charge = self.charge(&stream.config());
-            stream.call(move |task| task.group.set_charge(charge));
+            stream.submit(move |task| task.group.set_charge(charge));
         }
     }
 
     /// Replaces the account's environment with a changed copy.
-    fn change(&self, change: impl FnOnce(&mut Environment)) {
+    fn update_environment(&self, change: impl FnOnce(&mut Environment)) {
         let mut environment = (*self.environment.load_full()).clone();
         change(&mut environment);
         self.environment.store(Arc::new(environment));
@@ -272,30 +273,34 @@ impl JsAccount {
         let environment = self.environment.load();
         let (server, allowances) = (&environment.limits, &environment.allowances);
         let stream = group.stream().config();
-        let (retention, all, has_own_limit) = (
+        let (retention, stream_replicas, has_own_limit) = (
             stream.retention,
             stream.num_replicas.max(1),
             stream.max_consumers > 0,
         );
-        let replicas = |config: &ConsumerConfig| consumer::replicas(config, retention, all);
+        let replicas = |config: &ConsumerConfig| consumer::replicas(config, retention, stream_replicas);
         // Mirrors and sources must also work in accounts without an R1 tier.
-        let own = if config.direct { all } else { replicas(config) };
-        let account = allowances.limits(own)?;
+        let tier_replicas = if config.direct {
+            stream_replicas
+        } else {
+            replicas(config)
+        };
+        let account = allowances.limits(tier_replicas)?;
         let max_consumers = match account.max_consumers {
             ..=0 if has_own_limit => 0,
             ..=0 => server.default_max_consumers,
             // The stream compares the limit with its consumers of all tiers, so add those of the other tiers.
-            most if allowances.has_tiers() => {
+            max if allowances.has_tiers() => {
                 let consumers = group.consumers();
                 let configs = consumers.ids().filter_map(|id| consumers.config(id));
-                let others = configs.filter(|c| !c.direct && !c.sourcing && replicas(c) != own);
-                most.saturating_add_unsigned(others.count() as u64)
+                let others = configs.filter(|c| !c.direct && !c.sourcing && replicas(c) != tier_replicas);
+                max.saturating_add_unsigned(others.count() as u64)
             }
-            most => most,
+            max => max,
         };
-        let first = |a: i64, b: i64| if a > 0 { a } else { b };
+        let first_positive = |a: i64, b: i64| if a > 0 { a } else { b };
         Ok(ConsumerLimits {
-            max_ack_pending: first(account.max_ack_pending, server.max_ack_pending),
+            max_ack_pending: first_positive(account.max_ack_pending, server.max_ack_pending),
             max_request_batch: server.max_request_batch,
             max_consumers,
         })
@@ -306,26 +311,26 @@ impl JsAccount {
     ///
     /// # Errors
     /// nats-server's error for the exceeded limit.
-    pub(super) fn check_room(&self, config: &StreamConfig) -> Result<(), ApiError> {
+    pub(super) fn check_resources(&self, config: &StreamConfig) -> Result<(), ApiError> {
         self.environment
             .load()
             .allowances
             .check_reserved(config, self.configs().streams())?;
-        let (most, error) = match config.storage {
+        let (max, error) = match config.storage {
             Storage::File => (self.jetstream.store_max(), errors::STORAGE_RESOURCES_EXCEEDED),
             Storage::Memory => (self.jetstream.memory_max(), errors::MEMORY_RESOURCES_EXCEEDED),
         };
         let accounts = self.jetstream.accounts();
-        let held = accounts.iter().map(|account| {
+        let reserved = accounts.iter().map(|account| {
             let is_own = account.account.name == self.account.name;
             let except = if is_own { config.name.as_str() } else { "" };
             account
-                .directory
+                .local_configs
                 .read_recursive()
                 .reserved(config.storage, except)
         });
-        let wanted = held.sum::<i128>() + i128::from(config.max_bytes.max(1));
-        if wanted > i128::from(most).min(i64::MAX.into()) {
+        let required = reserved.sum::<i128>() + i128::from(config.max_bytes.max(1));
+        if required > i128::from(max).min(i64::MAX.into()) {
             return Err(error);
         }
         Ok(())

@@ -9,22 +9,22 @@
 //! peers.
 
 mod advisories;
-mod comparing;
+mod cluster_info;
 mod consumer_names;
-mod doomed;
+mod divergence;
 mod durables;
 mod group;
 mod handover;
-mod held;
-mod hubs;
-mod infos;
-mod leading;
+mod leadership;
+mod local_replicas;
+mod lost_hubs;
 mod node;
 mod quorum;
+mod remote_consumers;
 mod removal;
 pub(super) mod requests;
-mod restoring;
-mod serving;
+mod restore;
+mod tombstones;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -39,49 +39,53 @@ use tokio::sync::oneshot;
 
 use super::JetStream;
 use crate::peers::{Peers, Topic};
-use crate::spawn::vital;
+use crate::spawn::spawn_critical;
 pub(super) use advisories::{consumer_elected, consumer_quorum_lost, rescued};
-pub(crate) use comparing::Content;
+pub(crate) use cluster_info::{consumer_group_name, peer_infos};
+pub(super) use cluster_info::{consumer_replica_count, consumer_servers};
+pub(crate) use divergence::ReplicaDigest;
 pub(super) use durables::ChangedConsumers;
 pub(crate) use group::MetaGroup;
-pub(crate) use handover::{Encoded, MissedRequest};
-pub(crate) use infos::{consumer_group_name, replicas};
-pub(super) use infos::{consumer_servers, copies};
-pub(super) use quorum::Stranded;
-pub(crate) use requests::{Changed, ConsumerRequest, Uses};
-pub(super) use serving::report;
+pub(crate) use handover::{Base64Bytes, MissedRequest};
+pub(super) use quorum::QuorumLoss;
+pub(super) use remote_consumers::send_report;
+pub(crate) use requests::{ConsumerRequest, StreamChange, UsageReport};
 
 /// Number of changes after which the catalog is checkpointed.
-const CHANGES_MAX: u64 = 1_000;
+const CHECKPOINT_CHANGES: u64 = 1_000;
 /// Age of the oldest unsaved change at which the catalog is checkpointed.
-const AGE_MAX: Duration = Duration::from_secs(60);
+const CHECKPOINT_AGE: Duration = Duration::from_secs(60);
 
 /// Starts the meta group's local member, its request handlers, and the control plane's background tasks.
-async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
+async fn start_meta_group(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     jetstream.remove_orphaned_logs().await;
-    let (group, events) = match MetaGroup::start(&jetstream, peers).await {
+    let (meta, events) = match MetaGroup::start(&jetstream, peers).await {
         Ok(started) => started,
         Err(error) => {
             tracing::error!("JetStream meta layer is not running: {error}");
             return;
         }
     };
-    group.listen();
-    group.take_archives();
-    group.take_reports(Topic::Served, |task, from, report| task.take_report(from, report));
-    group.take_reports(Topic::Summary, |task, _, summary| task.group.on_summary(summary));
-    for (name, task) in natterjack_cluster::tasks(&group, events) {
-        jetstream.keep_task(vital(name, task));
+    meta.register_handlers();
+    meta.register_restore_handler();
+    meta.register_report_handler(Topic::ConsumerReport, |task, from, report| {
+        task.on_report(from, report)
+    });
+    meta.register_report_handler(Topic::GroupSummary, |task, _, summary| {
+        task.group.on_summary(summary)
+    });
+    for (name, task) in natterjack_cluster::tasks(&meta, events) {
+        jetstream.track_task(spawn_critical(name, task));
     }
-    jetstream.keep_task(vital(
+    jetstream.track_task(spawn_critical(
         "The task that records durable consumers",
-        durables::run(Arc::downgrade(&group)),
+        durables::run(Arc::downgrade(&meta)),
     ));
-    let sharing = usage::share(Arc::downgrade(&group), Arc::downgrade(&jetstream));
-    jetstream.keep_task(vital("The task that syncs account usage", sharing));
-    let naming = consumer_names::share(Arc::downgrade(&group));
-    jetstream.keep_task(vital("The task that syncs consumer names", naming));
-    let _first = jetstream.group.set(group);
+    let usage_task = usage::sync_loop(Arc::downgrade(&meta), Arc::downgrade(&jetstream));
+    jetstream.track_task(spawn_critical("The task that syncs account usage", usage_task));
+    let names_task = consumer_names::sync_loop(Arc::downgrade(&meta));
+    jetstream.track_task(spawn_critical("The task that syncs consumer names", names_task));
+    let _already_set = jetstream.meta_group.set(meta);
 }
 
 impl JetStream {
@@ -89,7 +93,7 @@ impl JetStream {
     ///
     /// # Errors
     /// A message for the log.
-    pub(super) fn join(self: &Arc<Self>) -> Result<(), String> {
+    pub(super) fn join_cluster(self: &Arc<Self>) -> Result<(), String> {
         let cluster = self.host.cluster();
         if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) && !self.host.extends_hub() {
             return Err(
@@ -97,55 +101,60 @@ impl JetStream {
                     .into(),
             );
         }
-        self.find_own()?;
+        self.find_standalone_streams()?;
         let peers = self.host.peers().ok_or("the other servers cannot be reached")?;
         tracing::info!("Creating JetStream metadata controller");
-        self.keep_task(tokio::spawn(take_part(Arc::clone(self), Arc::clone(peers))));
+        self.track_task(tokio::spawn(start_meta_group(
+            Arc::clone(self),
+            Arc::clone(peers),
+        )));
         Ok(())
     }
 }
 
 /// The catalog and its log.
 #[derive(Debug)]
-pub(super) struct MetaLog {
+pub(super) struct CatalogLog {
     log: Solo,
-    list: Mutex<List>,
+    state: Mutex<CatalogState>,
 }
 
 #[derive(Debug)]
-struct List {
-    meta: Meta,
+struct CatalogState {
+    catalog: Meta,
     /// Changes that were proposed but are not durable yet.
-    flying: BTreeSet<LogIndex>,
+    in_flight: BTreeSet<LogIndex>,
     /// The highest index that was applied or has failed.
-    last: LogIndex,
+    last_completed: LogIndex,
     /// Number of changes since the last checkpoint. `unsaved_since` is the time of the first.
-    changes: u64,
-    since: Option<Instant>,
+    unsaved_changes: u64,
+    unsaved_since: Option<Instant>,
 }
 
-impl List {
+impl CatalogState {
     /// The index up to which every change was applied or has failed. Some later changes may be applied too, which is
     /// safe because replaying them changes nothing.
-    fn settled(&self) -> LogIndex {
-        let first = self.flying.first();
-        first.map_or(self.last, |index| LogIndex(index.0 - 1))
+    fn completed_index(&self) -> LogIndex {
+        let first = self.in_flight.first();
+        first.map_or(self.last_completed, |index| LogIndex(index.0 - 1))
     }
 
-    fn land(&mut self, index: LogIndex) {
-        self.flying.remove(&index);
-        self.last = self.last.max(index);
-        self.changes += 1;
-        self.since.get_or_insert_with(Instant::now);
+    fn complete(&mut self, index: LogIndex) {
+        self.in_flight.remove(&index);
+        self.last_completed = self.last_completed.max(index);
+        self.unsaved_changes += 1;
+        self.unsaved_since.get_or_insert_with(Instant::now);
     }
 
-    fn is_due(&self, pinned: bool) -> bool {
-        let old = self.since.is_some_and(|since| since.elapsed() >= AGE_MAX);
-        self.changes >= CHANGES_MAX || old || (pinned && self.changes > 0)
+    fn is_checkpoint_due(&self, pins_journal: bool) -> bool {
+        let is_old = self
+            .unsaved_since
+            .is_some_and(|since| since.elapsed() >= CHECKPOINT_AGE);
+        self.unsaved_changes >= CHECKPOINT_CHANGES || is_old || (pins_journal && self.unsaved_changes > 0)
     }
 }
 
-impl MetaLog {
+impl CatalogLog {
     /// Reads the catalog from its checkpoint and log.
     ///
     /// # Errors
@@ -153,26 +162,26 @@ impl MetaLog {
     pub(super) fn open(store: &Store) -> std::io::Result<Self> {
         let mut log = store.group(META_GROUP)?;
         let checkpoint = log.checkpoint();
-        let mut meta = checkpoint
-            .and_then(|(_, state)| Meta::decode(state))
+        let mut catalog = checkpoint
+            .and_then(|(_, bytes)| Meta::decode(bytes))
             .unwrap_or_default();
-        let (mut changes, last) = (0, log.last_index());
+        let (mut unsaved_changes, last_completed) = (0, log.last_index());
         for entry in log.replay() {
-            changes += 1;
+            unsaved_changes += 1;
             if let EntryBody::Command(bytes) = &entry.body
                 && let Some(entry) = LocalEntry::decode(bytes)
             {
-                meta.apply_entry(entry);
+                catalog.apply_entry(entry);
             }
         }
         Ok(Self {
             log: Solo::durable(log),
-            list: Mutex::new(List {
-                meta,
-                flying: BTreeSet::new(),
-                last,
-                changes,
-                since: (changes > 0).then(Instant::now),
+            state: Mutex::new(CatalogState {
+                catalog,
+                in_flight: BTreeSet::new(),
+                last_completed,
+                unsaved_changes,
+                unsaved_since: (unsaved_changes > 0).then(Instant::now),
             }),
         })
     }
@@ -183,27 +192,27 @@ impl MetaLog {
     }
 
     /// Calls `reader` with the catalog locked.
-    pub(super) fn read<T>(&self, look: impl FnOnce(&Meta) -> T) -> T {
-        look(&self.list.lock().meta)
+    pub(super) fn read<T>(&self, reader: impl FnOnce(&Meta) -> T) -> T {
+        reader(&self.state.lock().catalog)
     }
 
     /// Applies a change without logging it. Only for changes that every restart repeats.
-    pub(super) fn forget(&self, change: Change) {
-        self.list.lock().meta.apply(change);
+    pub(super) fn apply_unlogged(&self, change: Change) {
+        self.state.lock().catalog.apply(change);
     }
 
     /// Logs and applies a change, and blocks the thread until it is durable. For use at start-up.
-    pub(super) fn change_at_start(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
+    pub(super) fn change_blocking(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
         let change = change.into();
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let done = Box::new(move |result: Result<(), AppendError>| drop(sender.send(result)));
         let proposed = self.log.propose(EntryBody::Command(change.encode()), false, done);
         let index = proposed.map_err(|e| e.to_string())?;
         let outcome = receiver.recv();
-        let mut list = self.list.lock();
-        list.land(index);
+        let mut state = self.state.lock();
+        state.complete(index);
         outcome.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-        list.meta.apply_entry(change);
+        state.catalog.apply_entry(change);
         Ok(())
     }
 
@@ -212,44 +221,44 @@ impl MetaLog {
         let (sender, receiver) = oneshot::channel();
         let body = EntryBody::Command(change.encode());
         let done = Box::new(move |result: Result<(), AppendError>| {
-            let _gone = sender.send(result.map_err(|e| e.to_string()));
+            let _receiver_dropped = sender.send(result.map_err(|e| e.to_string()));
         });
         let index = {
-            let mut list = self.list.lock();
+            let mut state = self.state.lock();
             let index = self.log.propose(body, false, done).map_err(|e| e.to_string())?;
-            list.flying.insert(index);
+            state.in_flight.insert(index);
             index
         };
         let outcome = receiver.await;
-        let mut list = self.list.lock();
-        list.land(index);
+        let mut state = self.state.lock();
+        state.complete(index);
         outcome.map_err(|e| e.to_string())??;
-        list.meta.apply_entry(change);
-        if list.is_due(false) {
-            self.write_down(&mut list);
+        state.catalog.apply_entry(change);
+        if state.is_checkpoint_due(false) {
+            self.write_checkpoint(&mut state);
         }
         Ok(())
     }
 
     /// Writes a checkpoint if the catalog has changed since the last one.
     pub(super) fn save(&self) {
-        let mut list = self.list.lock();
-        if list.changes > 0 {
-            self.write_down(&mut list);
+        let mut state = self.state.lock();
+        if state.unsaved_changes > 0 {
+            self.write_checkpoint(&mut state);
         }
     }
 
     /// Writes a checkpoint if the changes are many or old, or keep a journal file from being freed.
     pub(super) fn save_if_due(&self) {
-        let mut list = self.list.lock();
-        if list.is_due(self.log.is_pinning()) {
-            self.write_down(&mut list);
+        let mut state = self.state.lock();
+        if state.is_checkpoint_due(self.log.is_pinning()) {
+            self.write_checkpoint(&mut state);
         }
     }
 
-    fn write_down(&self, list: &mut List) {
-        self.log.save(list.settled(), &list.meta.encode());
-        (list.changes, list.since) = (0, None);
+    fn write_checkpoint(&self, state: &mut CatalogState) {
+        self.log.save(state.completed_index(), &state.catalog.encode());
+        (state.unsaved_changes, state.unsaved_since) = (0, None);
     }
 }
 
@@ -263,10 +272,10 @@ mod tests {
 
     use super::*;
 
-    fn open(disk: &SimDisk) -> (Store, MetaLog) {
+    fn open(disk: &SimDisk) -> (Store, CatalogLog) {
         let disk = Arc::new(disk.clone());
         let store = Store::open(disk, std::path::Path::new("/s"), &StoreOptions::default()).unwrap();
-        let log = MetaLog::open(&store).unwrap();
+        let log = CatalogLog::open(&store).unwrap();
         (store, log)
     }
 
@@ -281,38 +290,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_list_saved_amid_changes_has_all_of_them_in_the_end() {
+    async fn a_checkpoint_with_changes_in_flight_loses_none() {
         let disk = SimDisk::default();
         let (store, log) = open(&disk);
         for group in [2, 3] {
             log.change(create(group).into()).await.unwrap();
         }
         {
-            let mut list = log.list.lock();
+            let mut state = log.state.lock();
             // Simulate that the second change completed before the first.
-            list.flying.insert(LogIndex(1));
-            assert_eq!(list.settled(), LogIndex(0));
-            list.meta.apply(Change::Delete(GroupId(2)));
-            log.write_down(&mut list);
-            assert!(!list.is_due(true));
+            state.in_flight.insert(LogIndex(1));
+            assert_eq!(state.completed_index(), LogIndex(0));
+            state.catalog.apply(Change::Delete(GroupId(2)));
+            log.write_checkpoint(&mut state);
+            assert!(!state.is_checkpoint_due(true));
         }
         store.shutdown();
         let (store, log) = open(&disk);
-        let groups: Vec<u32> = log.read(|meta| meta.streams().map(|s| s.group.0).collect());
+        let groups: Vec<u32> = log.read(|catalog| catalog.streams().map(|s| s.group.0).collect());
         assert_eq!((groups, log.next_group()), (vec![2, 3], 4));
         store.shutdown();
     }
 
     #[test]
-    fn list_is_saved_when_it_pins_the_journal() {
+    fn a_checkpoint_is_due_when_the_catalog_pins_the_journal() {
         let disk = SimDisk::default();
         let (store, log) = open(&disk);
-        let mut list = log.list.lock();
-        assert!(!list.is_due(true));
-        list.land(LogIndex(1));
-        assert!(list.is_due(true) && !list.is_due(false));
-        list.changes = CHANGES_MAX;
-        assert!(list.is_due(false));
+        let mut state = log.state.lock();
+        assert!(!state.is_checkpoint_due(true));
+        state.complete(LogIndex(1));
+        assert!(state.is_checkpoint_due(true) && !state.is_checkpoint_due(false));
+        state.unsaved_changes = CHECKPOINT_CHANGES;
+        assert!(state.is_checkpoint_due(false));
         store.shutdown();
     }
 }

@@ -16,13 +16,13 @@ use super::{JetStream, strays};
 #[derive(Debug)]
 pub(crate) struct Misplaced {
     folder: PathBuf,
-    listed: Assignment,
+    expected: Assignment,
     labelled: Assignment,
 }
 
 impl fmt::Display for Misplaced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [labelled, listed] = [&self.labelled, &self.listed].map(|stream| {
+        let [labelled, expected] = [&self.labelled, &self.expected].map(|stream| {
             format!(
                 "'{} > {}' (created {})",
                 stream.account, stream.config.name, stream.created
@@ -31,50 +31,51 @@ impl fmt::Display for Misplaced {
         let folder = self.folder.display();
         write!(
             f,
-            "{folder}: holds stream {labelled}, but the catalog expects stream {listed}"
+            "{folder}: holds stream {labelled}, but the catalog expects stream {expected}"
         )
     }
 }
 
 /// The cataloged streams that use file storage and are not replicas.
-pub(crate) fn file_streams(meta: &Meta) -> impl Iterator<Item = &Assignment> {
-    let is_replica = |stream: &Assignment| meta.replicas().any(|(_, local)| local == stream.group);
-    meta.streams()
+pub(crate) fn file_streams(catalog: &Meta) -> impl Iterator<Item = &Assignment> {
+    let is_replica = |stream: &Assignment| catalog.replicas().any(|(_, local)| local == stream.group);
+    catalog
+        .streams()
         .filter(move |stream| stream.config.storage == Storage::File && !is_replica(stream))
 }
 
 /// Finds the misplaced folders of the store in `root`. Skips folders whose label is missing, damaged or encrypted.
-pub(crate) fn find(root: &Path, meta: &Meta) -> Vec<Misplaced> {
-    let check = |listed: &Assignment| {
-        let folder = stream_folder(root, listed.group);
+pub(crate) fn find(root: &Path, catalog: &Meta) -> Vec<Misplaced> {
+    let check = |expected: &Assignment| {
+        let folder = stream_folder(root, expected.group);
         let (_, labelled) = strays::read_label(&read_plain_label(&OsDisk, &folder)?)?;
-        (!strays::is_same(listed, &labelled)).then(|| Misplaced {
+        (!strays::is_same_stream(expected, &labelled)).then(|| Misplaced {
             folder,
-            listed: listed.clone(),
+            expected: expected.clone(),
             labelled,
         })
     };
-    file_streams(meta).filter_map(check).collect()
+    file_streams(catalog).filter_map(check).collect()
 }
 
 impl JetStream {
     /// Fails with a message for the log if a folder is misplaced. The folder is not quarantined automatically, since it
     /// may hold files of both streams.
-    pub(super) fn refuse_misplaced(&self) -> Result<(), String> {
-        let found = self.meta.read(|meta| find(&self.folder, meta));
+    pub(super) fn check_misplaced(&self) -> Result<(), String> {
+        let found = self.catalog.read(|catalog| find(&self.folder, catalog));
         if found.is_empty() {
             return Ok(());
         }
-        let free = u64::from(self.next.load(Ordering::Relaxed));
-        let advise = |(n, misplaced): (usize, &Misplaced)| {
+        let free_id = u64::from(self.next_group_id.load(Ordering::Relaxed));
+        let describe_fix = |(n, misplaced): (usize, &Misplaced)| {
             format!(
                 "{misplaced}: put the folder of {:?} back, or rename this one to {:08x}, which recovers {:?} and leaves the expected stream with only its messages in the journal",
-                misplaced.listed.config.name,
-                free + n as u64,
+                misplaced.expected.config.name,
+                free_id + n as u64,
                 misplaced.labelled.config.name
             )
         };
-        let lines: Vec<String> = found.iter().enumerate().map(advise).collect();
+        let lines: Vec<String> = found.iter().enumerate().map(describe_fix).collect();
         Err(lines.join("; "))
     }
 }

@@ -15,36 +15,36 @@ mod api;
 mod backlog;
 mod backup;
 mod configs;
+mod consumer_logs;
+mod consumer_routing;
 pub(crate) mod domain;
-mod group_logs;
+mod dynamic_accounts;
+mod group_network;
 mod host;
 mod inbox;
-mod late_accounts;
+pub(crate) mod inline_commit;
 pub(crate) mod leaderless;
 mod lifecycle;
 mod limits;
 mod maintenance;
+mod message_trace;
 mod meta;
+pub(crate) mod migration;
 pub(crate) mod misplaced;
-pub(crate) mod moved;
-mod own;
-mod reach;
+mod outbox;
 pub(crate) mod replicas;
 mod restore;
-mod role;
-pub(crate) mod rounds;
-mod services;
 mod source_task;
+mod standalone;
 pub(crate) mod storage;
 pub(crate) mod stored_replicas;
 mod strays;
 pub(crate) mod stream;
 mod stream_task;
+mod subscriptions;
+mod suspension;
 pub(crate) mod timings;
-mod traced;
 mod upstream;
-mod watch;
-mod wire;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -69,9 +69,9 @@ use tokio::task::JoinHandle;
 
 pub(crate) use account::JsAccount;
 pub(crate) use host::Host;
-use meta::MetaLog;
-pub(crate) use meta::{MetaGroup, consumer_group_name, replicas as members_of};
-use storage::{encryption, folder, lock, memory_budget, reserve, resources};
+use meta::CatalogLog;
+pub(crate) use meta::{MetaGroup, consumer_group_name, peer_infos};
+use storage::{encryption, folder, lock, memory_budget, reserve_bytes, resource_limits};
 use stream::Stream;
 use stream_task::{Log, StreamTask};
 
@@ -79,7 +79,7 @@ use crate::account::Account;
 use crate::clock;
 use crate::router::deferred::Deferrals;
 use crate::router::sub::Sub;
-use crate::spawn::vital;
+use crate::spawn::spawn_critical;
 
 /// The JetStream instance of a server.
 #[derive(Debug)]
@@ -91,25 +91,25 @@ pub(crate) struct JetStream {
     /// Bytes used by all streams: file storage, then memory storage.
     usage: [Arc<Usage>; 2],
     batch_limits: Mutex<BatchLimits>,
-    meta: Arc<MetaLog>,
+    catalog: Arc<CatalogLog>,
     /// The cluster's meta group. Set once its state has been read; never on a standalone server.
-    group: OnceLock<Arc<MetaGroup>>,
+    meta_group: OnceLock<Arc<MetaGroup>>,
     /// Streams from before this server joined its cluster that the meta group has not imported yet.
-    own: Mutex<Vec<Assignment>>,
-    next: AtomicU32,
+    pending_imports: Mutex<Vec<Assignment>>,
+    next_group_id: AtomicU32,
     accounts: Mutex<BTreeMap<Arc<str>, Arc<JsAccount>>>,
-    serving: Mutex<Serving>,
+    background: Mutex<Background>,
     lock: Mutex<Option<File>>,
 }
 
 /// Background tasks and API subscriptions, which end when JetStream shuts down.
 #[derive(Debug, Default)]
-struct Serving {
+struct Background {
     tasks: Vec<JoinHandle<()>>,
     subs: Vec<(Arc<Account>, Arc<Sub>)>,
 }
 
-fn options(storage: ApiStorage) -> StreamOptions {
+fn stream_options(storage: ApiStorage) -> StreamOptions {
     StreamOptions {
         storage: match storage {
             ApiStorage::File => Storage::File,
@@ -125,9 +125,9 @@ impl JetStream {
     /// # Errors
     /// A message for the log, if the directory cannot be used.
     pub(crate) fn open(host: Arc<dyn Host>) -> Result<Arc<Self>, String> {
-        let folder = folder(&host.live().options);
+        let folder = folder(&host.active_config().options);
         let lock = lock(&folder)?;
-        restore::remove_strays(&folder);
+        restore::remove_staging_files(&folder);
         let sync = match host.options().jetstream.sync {
             Sync::Always => SyncMode::Always,
             Sync::Interval(ns) => SyncMode::Interval(std::time::Duration::from_nanos(ns)),
@@ -135,29 +135,30 @@ impl JetStream {
         let settings = StoreOptions {
             sync,
             encryption: encryption(host.options()),
-            memory_bytes_max: memory_budget(&host.live().options),
-            reserve_bytes: reserve(&folder),
+            memory_bytes_max: memory_budget(&host.active_config().options),
+            reserve_bytes: reserve_bytes(&folder),
             journal_files_max: storage::journal_files_max(&folder),
             ..StoreOptions::default()
         };
         let store = Store::open(Arc::new(OsDisk), &folder, &settings).map_err(|e| e.to_string())?;
-        let meta = MetaLog::open(&store).map_err(|e| e.to_string())?;
-        let (memory_max, store_max) = resources(&host.live().options, &folder);
+        let catalog = CatalogLog::open(&store).map_err(|e| e.to_string())?;
+        let (memory_max, store_max) = resource_limits(&host.active_config().options, &folder);
         // The journal may hold entries of a stream that is not in the catalog, if a stop interrupted its restore.
-        let next = AtomicU32::new(meta.next_group().max(store.next_group().0));
+        let next_group_id = AtomicU32::new(catalog.next_group().max(store.next_group().0));
         Ok(Arc::new(Self {
             folder,
             store,
-            usage: [store_max, memory_max]
-                .map(|max| Arc::new(Usage::new(Some(max), errors::INSUFFICIENT_RESOURCES).crossed_once())),
-            batch_limits: Mutex::new(limits::batch_limits(&host.live().options)),
+            usage: [store_max, memory_max].map(|max| {
+                Arc::new(Usage::new(Some(max), errors::INSUFFICIENT_RESOURCES).allow_one_overrun())
+            }),
+            batch_limits: Mutex::new(limits::batch_limits(&host.active_config().options)),
             host,
-            next,
-            meta: Arc::new(meta),
-            group: OnceLock::new(),
-            own: Mutex::default(),
+            next_group_id,
+            catalog: Arc::new(catalog),
+            meta_group: OnceLock::new(),
+            pending_imports: Mutex::default(),
             accounts: Mutex::default(),
-            serving: Mutex::default(),
+            background: Mutex::default(),
             lock: Mutex::new(Some(lock)),
         }))
     }
@@ -167,32 +168,35 @@ impl JetStream {
     /// # Errors
     /// A message for the log, if the store cannot be read or a stream's folder belongs to another stream.
     pub(crate) fn start(self: &Arc<Self>) -> Result<(), String> {
-        self.refuse_misplaced()?;
-        rounds::borrow(&self.store);
+        self.check_misplaced()?;
+        inline_commit::start(&self.store);
         for account in self.host.accounts().all() {
             if *account.name != *self.host.system_account() && !account.is_placeholder.load(Ordering::Acquire)
             {
                 let limits = self.allowances_of(&account.name);
-                self.bring_up(account, limits);
+                self.add_account(account, limits);
             }
         }
-        self.check_reserved()?;
+        self.check_account_reservations()?;
         if self.is_clustered() {
-            self.join()?;
+            self.join_cluster()?;
         } else {
-            self.restore()?;
+            self.recover_streams()?;
         }
-        let upkeep = vital("The store maintenance task", maintenance::keep(Arc::downgrade(self)));
-        self.serving.lock().tasks.push(upkeep);
-        if self.host.live().trust.is_some() {
-            let fetching = late_accounts::fetch_needed(Arc::downgrade(self));
-            self.keep_task(vital("The task that fetches accounts", fetching));
+        let maintenance_task = spawn_critical(
+            "The store maintenance task",
+            maintenance::run(Arc::downgrade(self)),
+        );
+        self.background.lock().tasks.push(maintenance_task);
+        if self.host.active_config().trust.is_some() {
+            let fetching = dynamic_accounts::fetch_loop(Arc::downgrade(self));
+            self.track_task(spawn_critical("The task that fetches accounts", fetching));
         }
         for account in self.accounts() {
-            self.open_api(account);
+            self.start_api(account);
         }
         if let Some(account) = self.host.accounts().get(self.host.system_account()) {
-            api::system::open(self, &account);
+            api::system::start(self, &account);
         }
         Ok(())
     }
@@ -204,65 +208,67 @@ impl JetStream {
     }
 
     /// The meta group, once its state has been read.
-    pub(crate) fn group(&self) -> Option<&Arc<MetaGroup>> {
-        self.group.get()
+    pub(crate) fn meta_group(&self) -> Option<&Arc<MetaGroup>> {
+        self.meta_group.get()
     }
 
     /// Registers `task` to be aborted when JetStream shuts down.
-    fn keep_task(&self, task: JoinHandle<()>) {
-        self.serving.lock().tasks.push(task);
+    fn track_task(&self, task: JoinHandle<()>) {
+        self.background.lock().tasks.push(task);
     }
 
     /// Records the assigned config, so that new streams are validated against it.
-    fn note(&self, assigned: &Assigned) {
+    fn record_assignment(&self, assigned: &Assigned) {
         if let Some(account) = self.account(&assigned.account) {
             let config = Arc::new(assigned.config.clone());
-            account.assigned.write().put(assigned.group, config);
+            account.assigned_configs.write().insert(assigned.group, config);
         }
     }
 
     /// Removes the config of a deleted stream from that validation.
-    fn strike(&self, assigned: &Assigned) {
+    fn remove_assignment(&self, assigned: &Assigned) {
         if let Some(account) = self.account(&assigned.account) {
-            account.assigned.write().remove(&assigned.config.name);
+            account.assigned_configs.write().remove(&assigned.config.name);
         }
     }
 
-    fn bring_up(self: &Arc<Self>, account: Arc<Account>, limits: Option<Allowances>) -> Arc<JsAccount> {
+    fn add_account(self: &Arc<Self>, account: Arc<Account>, limits: Option<Allowances>) -> Arc<JsAccount> {
         let name = Arc::clone(&account.name);
         if self.is_clustered() {
-            Deferrals::enable(&Arc::clone(&self.host).lane(&account));
+            Deferrals::enable(&Arc::clone(&self.host).dispatcher(&account));
         }
         let js = Arc::new(JsAccount::new(self, account, limits));
         self.accounts.lock().insert(name, Arc::clone(&js));
         js
     }
 
-    fn open_api(&self, account: Arc<JsAccount>) {
-        let (service, mailbox) = api::Api::new(&account);
-        let _first = account.requests.set(Arc::clone(&mailbox));
+    fn start_api(&self, account: Arc<JsAccount>) {
+        let (service, mailbox) = api::ApiService::new(&account);
+        let _already_set = account.api_queue.set(Arc::clone(&mailbox));
         let sub = Sub::service(b"$JS.API.>", Arc::new(service));
-        let heard = Arc::clone(&account.account);
-        api::listen_templates(&account, &mailbox);
-        let task = vital("The JetStream API", api::serve(account, mailbox));
-        self.serve(heard, sub, task);
+        let core_account = Arc::clone(&account.account);
+        api::subscribe_templates(&account, &mailbox);
+        let task = spawn_critical("The JetStream API", api::serve(account, mailbox));
+        self.register_service(core_account, sub, task);
     }
 
     /// Subscribes `sub` in `account`, and tracks it and its handler `task` until JetStream shuts down.
-    fn serve(&self, account: Arc<Account>, sub: Arc<Sub>, task: JoinHandle<()>) {
+    fn register_service(&self, account: Arc<Account>, sub: Arc<Sub>, task: JoinHandle<()>) {
         account.subscribe(&sub);
-        let mut serving = self.serving.lock();
-        serving.subs.push((account, sub));
-        serving.tasks.push(task);
+        let mut background = self.background.lock();
+        background.subs.push((account, sub));
+        background.tasks.push(task);
     }
 
-    fn restore(self: &Arc<Self>) -> Result<(), String> {
-        let known = self.meta.read(|meta| meta.streams().cloned().collect::<Vec<_>>());
-        let mut kept = vec![META_GROUP];
+    fn recover_streams(self: &Arc<Self>) -> Result<(), String> {
+        let assignments = self
+            .catalog
+            .read(|catalog| catalog.streams().cloned().collect::<Vec<_>>());
+        let mut retained = vec![META_GROUP];
         // Replicas are retained, but opened only once the meta group confirms that they are still assigned here.
-        kept.extend(
-            self.meta
-                .read(|meta| meta.replicas().map(|(_, local)| local).collect::<Vec<_>>()),
+        retained.extend(
+            self.catalog
+                .read(|catalog| catalog.replicas().map(|(_, local)| local).collect::<Vec<_>>()),
         );
         if let replicas @ 1.. = self.stored_replicas().len() {
             tracing::error!(
@@ -271,13 +277,13 @@ impl JetStream {
             );
         }
         let folders = self.store.streams().map_err(|e| e.to_string())?;
-        for assignment in known {
+        for assignment in assignments {
             // Memory streams do not survive a restart.
             if assignment.config.storage == ApiStorage::Memory {
-                self.meta.forget(Change::Delete(assignment.group));
+                self.catalog.apply_unlogged(Change::Delete(assignment.group));
                 continue;
             }
-            kept.push(assignment.group);
+            retained.push(assignment.group);
             let Some(account) = self.account(&assignment.account) else {
                 tracing::warn!(
                     "Account {:?} is not loaded: its stream {:?} stays on disk, and is served once the account is added",
@@ -295,28 +301,30 @@ impl JetStream {
                     assignment.group.0
                 );
             }
-            self.restore_stream(&account, &assignment)?;
+            self.recover_stream(&account, &assignment)?;
         }
-        self.take_in_strays(&mut kept)?;
-        self.store.retain(&kept).map_err(|e| e.to_string())
+        self.adopt_strays(&mut retained)?;
+        self.store.retain(&retained).map_err(|e| e.to_string())
     }
 
     /// Opens a stored stream, starts its task and adds it to its account.
-    fn restore_stream(self: &Arc<Self>, account: &JsAccount, assignment: &Assignment) -> Result<(), String> {
+    fn recover_stream(self: &Arc<Self>, account: &JsAccount, assignment: &Assignment) -> Result<(), String> {
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         tracing::info!("  Starting restore for stream '{account_name} > {name}'");
-        let since = std::time::Instant::now();
-        let (stream, task) = self.reopen(account, assignment)?;
-        let messages = crate::banner::count(stream.state.lock().messages);
-        let took = since.elapsed().as_millis();
-        tracing::info!("  Restored {messages} messages for stream '{account_name} > {name}' in {took}ms");
-        vital("A stream", task.run());
-        account.add(stream);
+        let started_at = std::time::Instant::now();
+        let (stream, task) = self.open_stream(account, assignment)?;
+        let messages = crate::banner::format_count(stream.state.lock().messages);
+        let elapsed_ms = started_at.elapsed().as_millis();
+        tracing::info!(
+            "  Restored {messages} messages for stream '{account_name} > {name}' in {elapsed_ms}ms"
+        );
+        spawn_critical("A stream", task.run());
+        account.add_stream(stream);
         Ok(())
     }
 
     /// Creates a stream in the store. `label` identifies the stream in its folder.
-    fn make(
+    fn create_stream(
         self: &Arc<Self>,
         account: &JsAccount,
         assignment: &Assignment,
@@ -324,7 +332,7 @@ impl JetStream {
     ) -> Result<(Arc<Stream>, StreamTask), String> {
         let options = StreamOptions {
             label,
-            ..options(assignment.config.storage)
+            ..stream_options(assignment.config.storage)
         };
         let (log, store) = self
             .store
@@ -334,25 +342,25 @@ impl JetStream {
             ApiStorage::File => Solo::durable(log),
             ApiStorage::Memory => Solo::volatile(),
         };
-        let names = account.names(&assignment.config.name);
+        let names = account.subject_names(&assignment.config.name);
         let group = StreamGroup::new(assignment.config.clone(), assignment.created, store, names);
-        Ok(self.own(account, assignment, group, log))
+        Ok(self.build_stream_task(account, assignment, group, log))
     }
 
     /// Opens a stream that exists in the store.
-    fn reopen(
+    fn open_stream(
         self: &Arc<Self>,
         account: &JsAccount,
         assignment: &Assignment,
     ) -> Result<(Arc<Stream>, StreamTask), String> {
-        let options = options(assignment.config.storage);
+        let options = stream_options(assignment.config.storage);
         let opened = self.store.open_stream(assignment.group, &options);
         let (log, store) = opened.map_err(|e| e.to_string())?;
-        Ok(self.resume(account, assignment, log, store))
+        Ok(self.replay_stream(account, assignment, log, store))
     }
 
     /// Rebuilds a stream's state from its last checkpoint and the log entries after it.
-    fn resume(
+    fn replay_stream(
         self: &Arc<Self>,
         account: &JsAccount,
         assignment: &Assignment,
@@ -360,9 +368,9 @@ impl JetStream {
         store: Box<dyn MsgStore>,
     ) -> (Arc<Stream>, StreamTask) {
         let now = clock::now();
-        let kept = log.checkpoint().cloned();
-        let checkpoint = kept.as_ref().map(|(at, state)| (*at, state.as_ref()));
-        let names = account.names(&assignment.config.name);
+        let saved = log.checkpoint().cloned();
+        let checkpoint = saved.as_ref().map(|(at, state)| (*at, state.as_ref()));
+        let names = account.subject_names(&assignment.config.name);
         let (config, created) = (assignment.config.clone(), assignment.created);
         let mut group = StreamGroup::restore(config, created, store, names, checkpoint, now);
         for entry in log.replay() {
@@ -374,10 +382,10 @@ impl JetStream {
             group.store().set_label(strays::label(assignment));
             strays::relabel(&mut group);
         }
-        self.own(account, assignment, group, Solo::durable(log))
+        self.build_stream_task(account, assignment, group, Solo::durable(log))
     }
 
-    fn own(
+    fn build_stream_task(
         self: &Arc<Self>,
         account: &JsAccount,
         assignment: &Assignment,
@@ -385,20 +393,20 @@ impl JetStream {
         log: Solo,
     ) -> (Arc<Stream>, StreamTask) {
         let mut group = group;
-        self.outfit(account, &mut group);
+        self.apply_limits(account, &mut group);
         let stream = Arc::new(Stream::new(
             group.stream().config().clone(),
             assignment,
             false,
-            account.long_form(),
-            limits::room(self.host.options()),
+            account.ack_v2_prefix(),
+            limits::queue_limits(self.host.options()),
         ));
-        let task = StreamTask::new(&stream, group, Log::Solo(log), account.wire());
+        let task = StreamTask::new(&stream, group, Log::Solo(log), account.outbox());
         (stream, task)
     }
 
     /// Applies the batch limits and the storage limits to a stream.
-    fn outfit(&self, account: &JsAccount, group: &mut StreamGroup) {
+    fn apply_limits(&self, account: &JsAccount, group: &mut StreamGroup) {
         group.set_batch_limits(self.batch_limits.lock().clone());
         group.set_charge(account.charge(group.stream().config()));
     }
@@ -414,13 +422,13 @@ impl JetStream {
     }
 
     /// Allocates the store id of a new stream or log.
-    fn next_group(&self) -> GroupId {
-        GroupId(self.next.fetch_add(1, Ordering::Relaxed))
+    fn allocate_group_id(&self) -> GroupId {
+        GroupId(self.next_group_id.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Durably applies a change to the catalog.
-    async fn change(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
-        self.meta.change(change.into()).await
+    async fn update_catalog(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
+        self.catalog.change(change.into()).await
     }
 
     pub(crate) fn account(&self, name: &str) -> Option<Arc<JsAccount>> {
@@ -432,9 +440,9 @@ impl JetStream {
     }
 
     /// Waits until the published state of every stream includes all acknowledged messages.
-    pub(crate) async fn shown(&self) {
+    pub(crate) async fn wait_for_state(&self) {
         for account in self.accounts() {
-            account.shown().await;
+            account.wait_for_state().await;
         }
     }
 
@@ -458,11 +466,11 @@ impl JetStream {
 
     /// Stops all streams and raft members, makes everything durable, and closes the store.
     pub(crate) async fn stop(&self) {
-        let streams: Vec<Arc<Stream>> = self.accounts().iter().flat_map(|a| a.held()).collect();
+        let streams: Vec<Arc<Stream>> = self.accounts().iter().flat_map(|a| a.all_streams()).collect();
         // Stop the streams concurrently.
         let stopping: Vec<oneshot::Receiver<()>> = streams
             .iter()
-            .map(|stream| stream.begin(StreamTask::stop))
+            .map(|stream| stream.submit_with_result(StreamTask::stop))
             .collect();
         for stopped in stopping {
             // An error only means that the stream's task has ended already.
@@ -472,9 +480,9 @@ impl JetStream {
         let members = streams.iter().flat_map(|stream| stream.all_members());
         let stopping: Vec<_> = members.map(|member| async move { member.stop().await }).collect();
         futures_util::future::join_all(stopping).await;
-        self.meta.save();
-        if let Some(group) = self.group() {
-            group.stop().await;
+        self.catalog.save();
+        if let Some(meta) = self.meta_group() {
+            meta.stop().await;
         }
         let store = self.store.clone();
         let _joined = tokio::task::spawn_blocking(move || store.shutdown()).await;

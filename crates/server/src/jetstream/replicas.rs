@@ -9,28 +9,26 @@ use natterjack_cluster::driver::{RaftDriver, ReplicaDriver, is_stream};
 use natterjack_cluster::reconcile::{Loaded, Opening, Source};
 use natterjack_jetstream::meta::{Assignment, LocalEntry};
 use natterjack_raft::Member;
-use natterjack_raft::member::{Lack, ServerId, Status};
+use natterjack_raft::member::{NeedsSnapshot, ServerId, Status};
 use natterjack_store::{GroupId, MemberLog, MsgStore};
 
 use super::account::JsAccount;
-use super::reach::{self, AmongPeers, GroupNetwork};
+use super::group_network::{self, GroupNetwork, PeerNetwork};
+use super::outbox::Outbox;
 use super::stream::Stream;
-use super::stream_task::{Log, Part, ShownGroup, StreamTask};
-use super::wire::Wire;
+use super::stream_task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use super::{JetStream, limits, strays};
 use crate::clock;
-use crate::spawn::{aside, vital};
+use crate::spawn::{run_blocking, spawn_critical};
 
 /// This server's role for a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// The stream is not replicated.
-    Alone,
+    Standalone,
     /// This server leads the stream and serves its clients.
-    Leading {
-        term: u64,
-    },
-    Following {
+    Leader { term: u64 },
+    Follower {
         /// The leader, if one is known.
         leader: Option<ServerId>,
     },
@@ -39,41 +37,42 @@ pub(crate) enum Role {
 impl Stream {
     /// This server's role. An elected server counts as the leader once it has applied all earlier committed entries.
     pub(crate) fn role(&self) -> Role {
-        match self.leads.load(Ordering::Acquire) {
-            _ if !self.is_replica => Role::Alone,
-            0 => Role::Following {
-                leader: self.replicas().leader,
+        match self.leader_term.load(Ordering::Acquire) {
+            _ if !self.is_replica => Role::Standalone,
+            0 => Role::Follower {
+                leader: self.raft_status().leader,
             },
-            term => Role::Leading { term },
+            term => Role::Leader { term },
         }
     }
 
     /// Whether this server serves the stream's clients, as its raft leader or as a standalone server.
-    pub(crate) fn serves(&self) -> bool {
-        !self.is_replica || self.leads.load(Ordering::Acquire) != 0
+    pub(crate) fn is_leader(&self) -> bool {
+        !self.is_replica || self.leader_term.load(Ordering::Acquire) != 0
     }
 
     /// Status of the local raft member; the default status without one.
-    pub(crate) fn replicas(&self) -> Status {
+    pub(crate) fn raft_status(&self) -> Status {
         self.member().map(|member| member.status()).unwrap_or_default()
     }
 
     /// The snapshot that this replica needs or is installing, because the log entries that it lacks were purged.
-    pub(crate) fn lack(&self) -> Option<Lack> {
-        let taking = *self.lacks.lock();
-        taking.or_else(|| self.member()?.lacks())
+    pub(crate) fn needed_snapshot(&self) -> Option<NeedsSnapshot> {
+        let installing = *self.pending_snapshot.lock();
+        installing.or_else(|| self.member()?.needs_snapshot())
     }
 
     /// The reason for `/healthz`, if this replica or one of its consumer groups has not caught up with its leader since
     /// it started.
-    pub(crate) fn catching_up(&self) -> Option<String> {
+    pub(crate) fn catch_up_reason(&self) -> Option<String> {
         if self.member().is_some_and(|member| !member.has_caught_up()) {
             return Some("stream catching up".to_owned());
         }
         // The member of a new consumer has missed nothing, and must not fail a health check during its first election.
-        let is_behind =
-            |member: &Arc<Member>| (member.has_restarted() || member.doubts()) && !member.has_caught_up();
-        let groups = self.groups.lock();
+        let is_behind = |member: &Arc<Member>| {
+            (member.has_restarted() || member.is_recovering()) && !member.has_caught_up()
+        };
+        let groups = self.consumer_groups.lock();
         let group = groups
             .iter()
             .find(|group| group.member.as_ref().is_some_and(is_behind))?;
@@ -81,8 +80,8 @@ impl Stream {
     }
 
     /// Whether this replica may not vote, because its disk may have lost data.
-    pub(super) fn doubts(&self) -> bool {
-        self.member().is_some_and(|member| member.doubts())
+    pub(super) fn is_recovering(&self) -> bool {
+        self.member().is_some_and(|member| member.is_recovering())
     }
 
     /// The local member of the stream's raft group. It is replaced if its log fails.
@@ -92,20 +91,20 @@ impl Stream {
 
     /// The local members of the stream's group and of its consumers' groups.
     pub(super) fn all_members(&self) -> Vec<Arc<Member>> {
-        let groups = self.groups.lock();
-        let of_consumers = groups.iter().filter_map(|group| group.member.clone());
-        of_consumers.chain(self.member()).collect()
+        let groups = self.consumer_groups.lock();
+        let consumer_members = groups.iter().filter_map(|group| group.member.clone());
+        consumer_members.chain(self.member()).collect()
     }
 
     /// Status of the local member of a consumer's `own_group`, or else of the stream's member.
-    pub(super) fn status_of(&self, own: Option<&ShownGroup>) -> Status {
-        let member = own.and_then(|own| own.member.as_ref());
-        member.map_or_else(|| self.replicas(), |member| member.status())
+    pub(super) fn consumer_raft_status(&self, own_group: Option<&ConsumerGroupInfo>) -> Status {
+        let member = own_group.and_then(|own_group| own_group.member.as_ref());
+        member.map_or_else(|| self.raft_status(), |member| member.status())
     }
 
     /// The raft group of the consumer `name`, if it has its own.
-    pub(crate) fn consumer_group(&self, name: &str) -> Option<ShownGroup> {
-        self.groups
+    pub(crate) fn consumer_group(&self, name: &str) -> Option<ConsumerGroupInfo> {
+        self.consumer_groups
             .lock()
             .iter()
             .find(|group| group.consumer == name)
@@ -114,14 +113,14 @@ impl Stream {
 }
 
 /// Logs why a replica is incomplete, and the consequence.
-fn report_damage(assignment: &Assignment, why: &str, is_alone: bool) {
-    let then = if is_alone {
+fn report_damage(assignment: &Assignment, why: &str, is_only_replica: bool) {
+    let consequence = if is_only_replica {
         "no other server has the stream, so messages may be lost"
     } else {
         "it does not vote until it has recovered the rest from its peers"
     };
     tracing::error!(
-        "The replica of stream '{} > {}' is incomplete because {why}: {then}",
+        "The replica of stream '{} > {}' is incomplete because {why}: {consequence}",
         assignment.account,
         assignment.config.name
     );
@@ -129,16 +128,16 @@ fn report_damage(assignment: &Assignment, why: &str, is_alone: bool) {
 
 impl JsAccount {
     /// Starts a local replica, from stored data or empty, and adds its stream to the account.
-    pub(super) async fn host(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
+    pub(super) async fn start_replica(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
         let peers = self.jetstream.host.peers().ok_or("this server has no cluster")?;
-        let network = AmongPeers {
+        let network = PeerNetwork {
             servers: opening.servers.clone(),
-            ..AmongPeers::new(peers, opening.assigned.group)
+            ..PeerNetwork::new(peers, opening.assigned.group)
         };
-        self.host_at(opening, Arc::new(network)).await
+        self.start_replica_on(opening, Arc::new(network)).await
     }
 
-    async fn host_at(
+    async fn start_replica_on(
         self: &Arc<Self>,
         opening: &Opening,
         network: Arc<dyn GroupNetwork>,
@@ -151,19 +150,19 @@ impl JsAccount {
             config: assigned.config.clone(),
             template: String::new(),
         };
-        let (source, log, messages) = jetstream.open_replica(opening, &mut assignment).await?;
+        let (source, log, messages) = jetstream.open_replica_files(opening, &mut assignment).await?;
         let loaded = opening.load(
             source,
             log,
             messages,
-            self.names(&assigned.config.name),
+            self.subject_names(&assigned.config.name),
             clock::now(),
         );
         let Loaded {
             mut group,
             log,
-            mark,
-            forms,
+            applied_state,
+            bootstrap_members: forms,
             damage,
             is_rebuilt,
         } = loaded.map_err(|e| e.to_string())?;
@@ -171,9 +170,15 @@ impl JsAccount {
             report_damage(&assignment, why, opening.is_sole());
         }
         let config = group.stream().config().clone();
-        jetstream.outfit(self, &mut group);
-        let room = limits::room(jetstream.host.options());
-        let stream = Arc::new(Stream::new(config, &assignment, true, self.long_form(), room));
+        jetstream.apply_limits(self, &mut group);
+        let queue_limits = limits::queue_limits(jetstream.host.options());
+        let stream = Arc::new(Stream::new(
+            config,
+            &assignment,
+            true,
+            self.ack_v2_prefix(),
+            queue_limits,
+        ));
         stream
             .has_gap
             .store(opening.is_sole() && damage.is_some(), Ordering::Relaxed);
@@ -181,26 +186,29 @@ impl JsAccount {
         let raft = RaftDriver::start(
             network.clone(),
             log,
-            mark,
-            reach::sink(&stream, StreamTask::on_event),
+            applied_state,
+            group_network::event_sink(&stream, StreamTask::on_raft_event),
         );
         let driver = ReplicaDriver::new(raft.await.map_err(|e| e.to_string())?, &mut group, opening.me);
         let member = Arc::clone(driver.member());
         *stream.member.lock() = Some(Arc::clone(&member));
-        let part = Part {
+        let replication = Replication {
             driver,
             network,
             account: Arc::downgrade(self),
         };
-        let wire = Wire::new(&jetstream.host, &self.account);
-        let task = StreamTask::new(&stream, group, Log::Member(Box::new(part)), wire);
-        vital("A stream", task.run());
-        self.add(Arc::clone(&stream));
+        let outbox = Outbox::new(&jetstream.host, &self.account);
+        let task = StreamTask::new(&stream, group, Log::Member(Box::new(replication)), outbox);
+        spawn_critical("A stream", task.run());
+        self.add_stream(Arc::clone(&stream));
         if let Some(members) = forms
-            && let Err(error) = member.form(&members).await
+            && let Err(error) = member.bootstrap(&members).await
         {
             // The replica stays open, and the reconciler recreates a stream that has no data.
-            tracing::warn!("The raft group of stream {:?} could not be initialised: {error}", stream.name);
+            tracing::warn!(
+                "The raft group of stream {:?} could not be initialised: {error}",
+                stream.name
+            );
         }
         Ok(stream)
     }
@@ -208,31 +216,31 @@ impl JsAccount {
 
 impl JetStream {
     /// Opens or creates the files of a replica, and sets `assignment.group` to its store id.
-    async fn open_replica(
+    async fn open_replica_files(
         &self,
         opening: &Opening,
         assignment: &mut Assignment,
     ) -> Result<(Source, MemberLog, Box<dyn MsgStore>), String> {
         let group = opening.assigned.group;
-        let stored = self.meta.read(|meta| meta.replica(group));
+        let stored = self.catalog.read(|catalog| catalog.replica(group));
         let source = opening
-            .source(stored, self.own_group(assignment))
-            .unwrap_or_else(|| Source::New(self.next_group()));
+            .source(stored, self.pending_import_id(assignment))
+            .unwrap_or_else(|| Source::New(self.allocate_group_id()));
         assignment.group = source.id();
         if stored.is_none() {
-            self.change(LocalEntry::Host(group, source.id())).await?;
+            self.update_catalog(LocalEntry::Host(group, source.id())).await?;
         }
         let (mut options, is_new) = (
-            super::options(assignment.config.storage),
+            super::stream_options(assignment.config.storage),
             matches!(source, Source::New(_)),
         );
         if is_new {
             options.label = strays::replica_label(group, assignment);
         }
-        let (log, messages) = aside(!is_new, || opening.open_files(&self.store, source, &options))
+        let (log, messages) = run_blocking(!is_new, || opening.open_files(&self.store, source, &options))
             .map_err(|e| e.to_string())?;
         if let Some((Some(_), stored)) = strays::read_label(messages.label())
-            && !strays::is_same(&stored, assignment)
+            && !strays::is_same_stream(&stored, assignment)
         {
             return Err(format!(
                 "folder {:08x} has stream '{} > {}' of another cluster: stop this server and move its store away",
@@ -244,8 +252,8 @@ impl JetStream {
 
     /// Raft group ids of the stream replicas in the catalog.
     pub(super) fn stored_replicas(&self) -> Vec<u64> {
-        self.meta.read(|local| {
-            local
+        self.catalog.read(|catalog| {
+            catalog
                 .replicas()
                 .map(|(group, _)| group)
                 .filter(|group| is_stream(*group))

@@ -16,52 +16,52 @@ use tokio::time::timeout;
 use super::account::JsAccount;
 use super::stream::Stream;
 use crate::clock;
-use crate::mailbox::{Mailbox, Pile};
-use crate::moving::backup;
-use crate::router::lane::Lane;
+use crate::mailbox::{Mailbox, MailboxQueue};
+use crate::migrate::legacy_backup;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
 /// Timeout for the next chunk.
-const CHUNK_WITHIN: Duration = Duration::from_secs(5);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of unwritten chunks above which the sender is throttled.
 const CHUNKS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Name prefix of staging files.
-const STAGED: &str = "restore-";
+const STAGING_PREFIX: &str = "restore-";
 /// Maximum number of archive entries that are read at a time.
-const TAKE_MAX: usize = 256;
+const BATCH_MESSAGES: usize = 256;
 /// Size at which such a batch ends.
-const TAKE_BYTES_MAX: usize = 4 * 1024 * 1024;
+const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// Received chunks: reply subject and data.
 #[derive(Debug, Default)]
 pub(super) struct Chunks(Vec<(Vec<u8>, Vec<u8>)>);
 
-impl Pile for Chunks {
+impl MailboxQueue for Chunks {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
 #[derive(Debug)]
-struct Intake(Arc<Mailbox<Chunks>>);
+struct ChunkService(Arc<Mailbox<Chunks>>);
 
-impl Service for Intake {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+impl Service for ChunkService {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let reply = message.reply.unwrap_or_default().to_vec();
         let chunk = (reply, message.payload().to_vec());
-        let full = self
+        let is_full = self
             .0
             .push(message.body.len() + 64, |chunks| chunks.0.push(chunk));
-        if full {
-            lane.wait_at(&self.0.gate);
+        if is_full {
+            dispatcher.set_backpressure(&self.0.backpressure);
         }
         true
     }
 }
 
 /// Receives the chunks of a restore.
-pub(super) struct Incoming {
+pub(super) struct ArchiveReceiver {
     /// The subject that the client sends chunks to.
     pub(super) subject: String,
     mailbox: Arc<Mailbox<Chunks>>,
@@ -70,22 +70,22 @@ pub(super) struct Incoming {
 }
 
 /// Subscribes to the chunks for a restore of stream `name`.
-pub(super) fn listen(account: &JsAccount, name: &str) -> Incoming {
+pub(super) fn subscribe(account: &JsAccount, name: &str) -> ArchiveReceiver {
     let id = natterjack_subject::names::nuid(&mut rand::random);
     let subject = format!("$JS.SNAPSHOT.RESTORE.{name}.{id}");
     let mailbox = Arc::new(Mailbox::new(CHUNKS_BYTES_MAX));
-    let sub = Sub::service(subject.as_bytes(), Arc::new(Intake(Arc::clone(&mailbox))));
+    let sub = Sub::service(subject.as_bytes(), Arc::new(ChunkService(Arc::clone(&mailbox))));
     account.account.subscribe(&sub);
-    Incoming {
+    ArchiveReceiver {
         subject,
         mailbox,
         sub,
-        path: account.jetstream.folder.join(format!("{STAGED}{id}")),
+        path: account.jetstream.folder.join(format!("{STAGING_PREFIX}{id}")),
     }
 }
 
 /// A completely received archive.
-pub(super) struct Taken {
+pub(super) struct ReceivedArchive {
     /// The staging file.
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
@@ -93,56 +93,57 @@ pub(super) struct Taken {
     pub(super) reply: Vec<u8>,
 }
 
-impl Incoming {
+impl ArchiveReceiver {
     /// Writes chunks to the staging file until the empty final chunk. Returns `None` on a timeout or an I/O error.
-    pub(super) async fn take(&self, account: &JsAccount) -> Option<Taken> {
+    pub(super) async fn receive(&self, account: &JsAccount) -> Option<ReceivedArchive> {
         let mut bytes = 0;
-        let mut wire = account.wire();
+        let mut outbox = account.outbox();
         let mut chunks = Chunks::default();
         let mut file = File::create(&self.path).ok()?;
         loop {
-            timeout(CHUNK_WITHIN, self.mailbox.arrived()).await.ok()?;
+            timeout(CHUNK_TIMEOUT, self.mailbox.wait_for_items()).await.ok()?;
             self.mailbox.take(&mut chunks);
             for (reply, chunk) in chunks.0.drain(..) {
-                self.mailbox.settle(chunk.len() + 64);
+                self.mailbox.release(chunk.len() + 64);
                 if chunk.is_empty() {
                     file.sync_data().ok()?;
                     let path = self.path.clone();
-                    return Some(Taken { path, bytes, reply });
+                    return Some(ReceivedArchive { path, bytes, reply });
                 }
                 bytes += chunk.len() as u64;
                 file.write_all(&chunk).ok()?;
                 if !reply.is_empty() {
-                    wire.send(&reply, None, &[], &[]);
+                    outbox.send(&reply, None, &[], &[]);
                 }
             }
-            wire.lane.flush();
+            outbox.dispatcher.flush();
         }
     }
 
     /// Unsubscribes and removes the staging file.
-    pub(super) fn end(&self, account: &JsAccount) {
+    pub(super) fn close(&self, account: &JsAccount) {
         account.account.unsubscribe_all(&[Arc::clone(&self.sub)]);
         self.mailbox.close();
-        let _gone = std::fs::remove_file(&self.path);
+        let _ignored = std::fs::remove_file(&self.path);
     }
 }
 
 /// Removes the staging files of interrupted restores from the store's folder.
-pub(super) fn remove_strays(folder: &Path) {
+pub(super) fn remove_staging_files(folder: &Path) {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let is_stray = |name: &std::ffi::OsStr| name.to_str().is_some_and(|name| name.starts_with(STAGED));
-    for entry in entries.filter(|entry| is_stray(&entry.file_name())) {
+    let is_staging_file =
+        |name: &std::ffi::OsStr| name.to_str().is_some_and(|name| name.starts_with(STAGING_PREFIX));
+    for entry in entries.filter(|entry| is_staging_file(&entry.file_name())) {
         // If this fails, the file only wastes space.
-        let _left = std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path()));
+        let _ignored = std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path()));
     }
 }
 
 /// Reads the next batch of archive entries.
-fn some_entries(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, ApiError> {
+fn read_batch(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, ApiError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    while entries.len() < TAKE_MAX
-        && bytes < TAKE_BYTES_MAX
+    while entries.len() < BATCH_MESSAGES
+        && bytes < BATCH_BYTES
         && let Some(entry) = unpacker.next_entry().map_err(errors::stream_restore)?
     {
         bytes += entry.headers.len() + entry.payload.len();
@@ -152,22 +153,22 @@ fn some_entries(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, 
 }
 
 /// The stream that an archive is restored into, on this server or on another.
-pub(super) trait Filled: Sync {
+pub(super) trait RestoreTarget: Sync {
     /// Stores messages, in order.
-    fn take(&self, messages: Vec<Entry>) -> impl Future<Output = Result<(), ApiError>> + Send;
+    fn store_messages(&self, messages: Vec<Entry>) -> impl Future<Output = Result<(), ApiError>> + Send;
 
     /// Sets the stream's last sequence, stores the consumers, and waits until everything is durable.
-    fn end(
+    fn finish(
         &self,
-        last: u64,
+        last_seq: u64,
         consumers: Vec<(String, Vec<u8>)>,
     ) -> impl Future<Output = Result<(), ApiError>> + Send;
 }
 
 /// Restores the archive in `path` into a new stream.
-pub(super) async fn fill(stream: &impl Filled, path: PathBuf) -> Result<(), ApiError> {
+pub(super) async fn restore_archive(target: &impl RestoreTarget, path: PathBuf) -> Result<(), ApiError> {
     let opened = tokio::task::spawn_blocking(move || {
-        backup::convert(&path).map_err(errors::stream_restore)?;
+        legacy_backup::convert(&path).map_err(errors::stream_restore)?;
         File::open(path).map_err(errors::stream_restore)
     });
     let file = opened.await.map_err(errors::stream_restore)??;
@@ -176,11 +177,11 @@ pub(super) async fn fill(stream: &impl Filled, path: PathBuf) -> Result<(), ApiE
     let mut consumers = Vec::new();
     loop {
         let read = tokio::task::spawn_blocking(move || {
-            let entries = some_entries(&mut unpacker);
+            let entries = read_batch(&mut unpacker);
             (unpacker, entries)
         });
-        let (back, entries) = read.await.map_err(errors::stream_restore)?;
-        unpacker = back;
+        let (returned, entries) = read.await.map_err(errors::stream_restore)?;
+        unpacker = returned;
         let mut messages = Vec::new();
         let entries = entries?;
         if entries.is_empty() {
@@ -196,30 +197,30 @@ pub(super) async fn fill(stream: &impl Filled, path: PathBuf) -> Result<(), ApiE
                 consumers.push((name.to_owned(), entry.payload));
             }
         }
-        stream.take(messages).await?;
+        target.store_messages(messages).await?;
     }
-    stream.end(state.last_seq, consumers).await
+    target.finish(state.last_seq, consumers).await
 }
 
-impl Filled for Arc<Stream> {
-    async fn take(&self, messages: Vec<Entry>) -> Result<(), ApiError> {
-        take_messages(self, messages).await
+impl RestoreTarget for Arc<Stream> {
+    async fn store_messages(&self, messages: Vec<Entry>) -> Result<(), ApiError> {
+        append_messages(self, messages).await
     }
 
-    async fn end(&self, last: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
-        settled(self).await?;
-        ask(self, move |task| {
-            task.group.unpack_end(last, &consumers, clock::now())
+    async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
+        wait_until_durable(self).await?;
+        try_execute(self, move |task| {
+            task.group.unpack_end(last_seq, &consumers, clock::now())
         })
         .await?;
-        settled(self).await
+        wait_until_durable(self).await
     }
 }
 
 /// Waits until the stream has no entries in flight, so that all its messages are durable.
-pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
+pub(super) async fn wait_until_durable(stream: &Stream) -> Result<(), ApiError> {
     loop {
-        match stream.ask(|task| task.group.is_settled()).await {
+        match stream.execute(|task| task.group.is_settled()).await {
             Some(true) => return Ok(()),
             Some(false) => {
                 clock::pause(Duration::from_millis(2)).await;
@@ -229,17 +230,17 @@ pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
     }
 }
 
-pub(super) async fn take_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>) -> Result<(), ApiError> {
+pub(super) async fn append_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>) -> Result<(), ApiError> {
     while !messages.is_empty() {
         // Each sequence gap closes the current batch, so a full batch alone does not indicate a backlog.
         stream.backlog.wait().await;
-        let rest = ask(stream, move |task| {
-            let mut taken = 0;
-            while taken < messages.len() && !task.group.batch_is_full() {
-                task.group.unpack_message(&messages[taken])?;
-                taken += 1;
+        let rest = try_execute(stream, move |task| {
+            let mut appended = 0;
+            while appended < messages.len() && !task.group.batch_is_full() {
+                task.group.unpack_message(&messages[appended])?;
+                appended += 1;
             }
-            messages.drain(..taken);
+            messages.drain(..appended);
             Ok(messages)
         });
         messages = rest.await?;
@@ -250,9 +251,12 @@ pub(super) async fn take_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>
     Ok(())
 }
 
-async fn ask<T: Send + 'static>(
+async fn try_execute<T: Send + 'static>(
     stream: &Arc<Stream>,
     call: impl FnOnce(&mut super::stream_task::StreamTask) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    stream.ask(call).await.unwrap_or(Err(errors::STREAM_NOT_FOUND))
+    stream
+        .execute(call)
+        .await
+        .unwrap_or(Err(errors::STREAM_NOT_FOUND))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_jetstream::Effects as _;
-use natterjack_jetstream::source::{Arrived, Ask, Page, RemoteSource, Request, Start};
+use natterjack_jetstream::source::{Page, PageRequest, RemoteSource, Request, SourceEvent, Start};
 use natterjack_jsapi::advisory::ClientInfo;
 use natterjack_jsapi::{headers, json};
 use natterjack_proto::headers::{Headers, finish, push};
@@ -15,24 +15,24 @@ use natterjack_subject::names::random_name;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::account::JsAccount;
+use super::outbox::Outbox;
 use super::stream::Stream;
 use super::stream_task::StreamTask;
-use super::wire::Wire;
 use crate::account::Account;
 use crate::clock;
-use crate::mailbox::{Mailbox, Pile};
-use crate::router::lane::Lane;
+use crate::mailbox::{Mailbox, MailboxQueue};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
 /// Time without deliveries or heartbeats after which the consumer is recreated. Also the timeout for the API response.
-const STALE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a retry if the origin's API has no subscribers.
-const UNHEARD: Duration = Duration::from_secs(1);
+const NO_RESPONDERS_DELAY: Duration = Duration::from_secs(1);
 /// While idle: interval of the checks whether the stream still has this origin.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the checks whether stored messages are durable.
-const SETTLE: Duration = Duration::from_millis(5);
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bytes of queued deliveries above which their sender is throttled.
 const DELIVERED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bytes that a delivery counts for in addition to its body.
@@ -60,53 +60,53 @@ impl Delivered {
 /// Queued messages from the origin.
 #[derive(Debug, Default)]
 struct OriginQueue {
-    answer: Option<Delivered>,
+    response: Option<Delivered>,
     delivered: Vec<Delivered>,
-    before: usize,
+    delivered_before_response: usize,
 }
 
-impl Pile for OriginQueue {
+impl MailboxQueue for OriginQueue {
     fn is_empty(&self) -> bool {
-        self.answer.is_none() && self.delivered.is_empty()
+        self.response.is_none() && self.delivered.is_empty()
     }
 }
 
 /// Queues either API responses or deliveries.
 #[derive(Debug)]
-struct Intake {
+struct OriginService {
     mailbox: Arc<Mailbox<OriginQueue>>,
-    of_answers: bool,
+    is_response: bool,
 }
 
-impl Intake {
-    fn subscription(mailbox: &Arc<Mailbox<OriginQueue>>, subject: &str, of_answers: bool) -> Arc<Sub> {
+impl OriginService {
+    fn subscription(mailbox: &Arc<Mailbox<OriginQueue>>, subject: &str, is_response: bool) -> Arc<Sub> {
         let mailbox = Arc::clone(mailbox);
-        Sub::service(subject.as_bytes(), Arc::new(Self { mailbox, of_answers }))
+        Sub::service(subject.as_bytes(), Arc::new(Self { mailbox, is_response }))
     }
 }
 
-impl Service for Intake {
-    fn takes_deliveries(&self) -> bool {
+impl Service for OriginService {
+    fn accepts_consumer_deliveries(&self) -> bool {
         true
     }
 
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let delivered = Delivered {
             subject: message.subject.into(),
             reply: message.reply.unwrap_or_default().into(),
             headers_len: message.headers_len,
             body: message.body.into(),
         };
-        let full = self.mailbox.push(delivered.bytes(), |post| {
-            if self.of_answers {
-                post.answer = Some(delivered);
-                post.before = post.delivered.len();
+        let is_full = self.mailbox.push(delivered.bytes(), |queue| {
+            if self.is_response {
+                queue.response = Some(delivered);
+                queue.delivered_before_response = queue.delivered.len();
             } else {
-                post.delivered.push(delivered);
+                queue.delivered.push(delivered);
             }
         });
-        if full {
-            lane.wait_at(&self.mailbox.gate);
+        if is_full {
+            dispatcher.set_backpressure(&self.mailbox.backpressure);
         }
         true
     }
@@ -121,14 +121,14 @@ fn reply_subject() -> String {
 
 /// A request to the API of an origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ApiCall {
+pub(super) struct OriginRequest {
     pub(super) request: Request,
     /// Whether the origin is in a foreign cluster: one behind a gateway that has a separate meta group.
-    pub(super) is_abroad: bool,
+    pub(super) is_foreign: bool,
 }
 
-impl ApiCall {
-    pub(super) fn tell(&self, account: &JsAccount) {
+impl OriginRequest {
+    pub(super) fn send_without_waiting(&self, account: &JsAccount) {
         self.send(account, &reply_subject());
     }
 
@@ -136,32 +136,32 @@ impl ApiCall {
     fn send(&self, account: &JsAccount, reply: &str) -> bool {
         let request = &self.request;
         let subject = request.subject.as_bytes();
-        let home = api_account(account, self.is_abroad);
-        let mut wire = Wire::new(&account.jetstream.host, &home);
-        if self.is_abroad {
-            let headers = on_behalf(account, &request.headers);
-            wire.ask_on_behalf(subject, reply.as_bytes(), &headers, &request.body);
-            wire.lane.flush();
+        let target_account = api_account(account, self.is_foreign);
+        let mut outbox = Outbox::new(&account.jetstream.host, &target_account);
+        if self.is_foreign {
+            let headers = with_request_info(account, &request.headers);
+            outbox.request_on_behalf(subject, reply.as_bytes(), &headers, &request.body);
+            outbox.dispatcher.flush();
             return true;
         }
-        let heard = wire.has_interest(subject, None);
-        wire.send(subject, Some(reply.as_bytes()), &request.headers, &request.body);
-        wire.lane.flush();
-        heard
+        let has_interest = outbox.has_interest(subject, None);
+        outbox.send(subject, Some(reply.as_bytes()), &request.headers, &request.body);
+        outbox.dispatcher.flush();
+        has_interest
     }
 }
 
 /// The account in which to reach an origin's API. For a foreign cluster that is the system account, since service
 /// imports there do not apply to messages from a gateway.
-fn api_account(account: &JsAccount, is_abroad: bool) -> Arc<Account> {
+fn api_account(account: &JsAccount, is_foreign: bool) -> Arc<Account> {
     let host = &account.jetstream.host;
-    let system = is_abroad.then(|| host.accounts().get(host.system_account()));
+    let system = is_foreign.then(|| host.accounts().get(host.system_account()));
     system.flatten().unwrap_or_else(|| Arc::clone(&account.account))
 }
 
 /// Returns the header `block` with a `Nats-Request-Info` header that names the requesting account.
-fn on_behalf(account: &JsAccount, block: &[u8]) -> Vec<u8> {
-    let asker = ClientInfo {
+fn with_request_info(account: &JsAccount, block: &[u8]) -> Vec<u8> {
+    let requester = ClientInfo {
         acc: account.account.name.to_string(),
         server: account.jetstream.host.name().to_owned(),
         kind: "JetStream".into(),
@@ -169,7 +169,7 @@ fn on_behalf(account: &JsAccount, block: &[u8]) -> Vec<u8> {
     };
     let mut headers = Vec::with_capacity(block.len() + 128);
     Headers::new(block).copy_without(&mut headers, |name| name == headers::REQUEST_INFO.as_bytes());
-    push(&mut headers, headers::REQUEST_INFO, &json::to_vec(&asker));
+    push(&mut headers, headers::REQUEST_INFO, &json::to_vec(&requester));
     finish(&mut headers);
     headers
 }
@@ -180,7 +180,7 @@ pub(super) struct SourceTask<'a> {
     pub(super) account: &'a JsAccount,
     pub(super) key: &'a str,
     /// Whether the origin is in a foreign cluster.
-    pub(super) is_abroad: bool,
+    pub(super) is_foreign: bool,
 }
 
 /// Sequences of a delivered message.
@@ -194,114 +194,119 @@ struct Position {
 
 /// Acks that are owed to the origin.
 #[derive(Debug, Default)]
-struct OwedAcks {
+struct PendingAcks {
     /// Messages that are not durable yet.
     unsynced: VecDeque<Position>,
     /// The last durable message.
     synced: Position,
     /// Unanswered flow control requests: the reply subject, and the consumer sequence that must be durable first.
-    asked: VecDeque<(Vec<u8>, u64)>,
+    flow_requests: VecDeque<(Vec<u8>, u64)>,
 }
 
 impl SourceTask<'_> {
     /// Creates the consumer for `page_request`, and stores its deliveries until they stop. Returns `None` if the local
     /// stream has ended.
-    pub(super) async fn run(&self, ask: &Ask) -> Option<()> {
+    pub(super) async fn run(&self, page_request: &PageRequest) -> Option<()> {
         let config = self.stream.config();
-        let Some((_, stored)) = self.look().await? else {
+        let Some((_, stored)) = self.progress().await? else {
             return Some(());
         };
-        let mut source = RemoteSource::resuming(ask, stored, self.account.copier(&config), &mut rand::random);
+        let mut source = RemoteSource::resuming(
+            page_request,
+            stored,
+            self.account.sourcing_stream(&config),
+            &mut rand::random,
+        );
         let mailbox = Arc::new(Mailbox::new(DELIVERED_BYTES_MAX));
-        let deliveries = Intake::subscription(&mailbox, source.deliver_subject(), false);
+        let deliveries = OriginService::subscription(&mailbox, source.deliver_subject(), false);
         self.account.account.subscribe(&deliveries);
         let mut early = Vec::new();
-        let answered = loop {
-            let answered = self.request(&source, &mailbox, &mut early).await;
-            let answer = answered.as_ref().and_then(|queue| queue.answer.as_ref());
-            if !answer.is_some_and(|answer| source.fall_back(answer.parts().1, &mut rand::random)) {
-                break answered;
+        let responded = loop {
+            let responded = self.create_consumer(&source, &mailbox, &mut early).await;
+            let response = responded.as_ref().and_then(|queue| queue.response.as_ref());
+            if !response.is_some_and(|response| source.fall_back(response.parts().1, &mut rand::random)) {
+                break responded;
             }
             // Discard responses from other servers of the origin's cluster, which may have rejected the same request.
-            collect(&mailbox);
+            drain(&mailbox);
         };
-        let done = self.cross(source, &mailbox, answered, early).await;
+        let result = self.handle_response(source, &mailbox, responded, early).await;
         self.account.account.unsubscribe(&deliveries);
         mailbox.close();
-        done
+        result
     }
 
     /// Sends the consumer request of `source`, and waits for the response. Deliveries that arrive earlier go to
     /// `early`.
-    async fn request(
+    async fn create_consumer(
         &self,
         source: &RemoteSource,
         mailbox: &Arc<Mailbox<OriginQueue>>,
         early: &mut Vec<Delivered>,
     ) -> Option<OriginQueue> {
-        let (reply, home) = (reply_subject(), api_account(self.account, self.is_abroad));
-        let answers = Intake::subscription(mailbox, &reply, true);
-        home.subscribe(&answers);
-        let call = ApiCall {
+        let (reply, target_account) = (reply_subject(), api_account(self.account, self.is_foreign));
+        let responses = OriginService::subscription(mailbox, &reply, true);
+        target_account.subscribe(&responses);
+        let call = OriginRequest {
             request: source.request().clone(),
-            is_abroad: self.is_abroad,
+            is_foreign: self.is_foreign,
         };
         let wait = if call.send(self.account, &reply) {
-            STALE
+            STALL_TIMEOUT
         } else {
-            UNHEARD
+            NO_RESPONDERS_DELAY
         };
-        let answered = answered(mailbox, wait, early).await;
-        home.unsubscribe(&answers);
-        answered
+        let responded = wait_for_response(mailbox, wait, early).await;
+        target_account.unsubscribe(&responses);
+        responded
     }
 
-    async fn cross(
+    async fn handle_response(
         &self,
         mut source: RemoteSource,
         mailbox: &Mailbox<OriginQueue>,
-        answered: Option<OriginQueue>,
+        responded: Option<OriginQueue>,
         mut early: Vec<Delivered>,
     ) -> Option<()> {
-        let mut wire = self.account.wire();
+        let mut outbox = self.account.outbox();
         let Some(OriginQueue {
-            answer: Some(answer),
+            response: Some(response),
             mut delivered,
-            before,
-        }) = answered
+            delivered_before_response: before,
+        }) = responded
         else {
-            let key = self.is_abroad.then(|| self.key.to_owned());
-            let unheard = move |task: &mut StreamTask| {
+            let key = self.is_foreign.then(|| self.key.to_owned());
+            let report_missing = move |task: &mut StreamTask| {
                 if let Some(key) = key {
                     task.group.upstream_missing(&key, clock::now());
                 }
             };
-            return self.stream.ask(unheard).await;
+            return self.stream.execute(report_missing).await;
         };
         // An existing consumer may deliver old messages until its reset takes effect, so drop what precedes the
         // response.
-        let first = if source.is_given() {
+        let first = if source.is_preconfigured() {
             delivered.split_off(before)
         } else {
             early.append(&mut delivered);
             early
         };
         let before = source.identity().to_owned();
-        let (block, body) = answer.parts();
+        let (block, body) = response.parts();
         match source.on_answer(block, body) {
-            Ok(()) => self.take(&mut wire, mailbox, source, first).await,
+            Ok(()) => self.consume(&mut outbox, mailbox, source, first).await,
             // The origin was recreated, so the earlier sequences no longer apply.
             Err(_) if before != source.identity() => {
                 let page = Page {
                     identity: source.identity().to_owned(),
                     ..Page::default()
                 };
-                self.hand_over(page).await.map(drop)
+                self.store_page(page).await.map(drop)
             }
             Err(error) => {
                 let key = self.key.to_owned();
                 self.stream
-                    .ask(move |task| task.group.upstream_failed(&key, error, clock::now()))
+                    .execute(move |task| task.group.upstream_failed(&key, error, clock::now()))
                     .await
             }
         }
@@ -309,140 +314,148 @@ impl SourceTask<'_> {
 
     /// Stores `page` in the stream. Returns the origin's last accepted sequence and the last durable one. The inner
     /// value is `None` if the stream no longer has this origin.
-    async fn hand_over(&self, page: Page) -> Option<Option<(u64, u64)>> {
+    async fn store_page(&self, page: Page) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
-        let followed = self.stream.ask(move |task| {
-            task.take_page(&key, &page);
-            task.group.followed(&key)
+        let progress = self.stream.execute(move |task| {
+            task.store_page(&key, &page);
+            task.group.upstream_progress(&key)
         });
-        followed.await
+        progress.await
     }
 
-    async fn look(&self) -> Option<Option<(u64, u64)>> {
+    async fn progress(&self) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
-        self.stream.ask(move |task| task.group.followed(&key)).await
+        self.stream
+            .execute(move |task| task.group.upstream_progress(&key))
+            .await
     }
 
-    async fn take(
+    async fn consume(
         &self,
-        wire: &mut Wire,
+        outbox: &mut Outbox,
         mailbox: &Mailbox<OriginQueue>,
         mut source: RemoteSource,
         first: Vec<Delivered>,
     ) -> Option<()> {
-        let mut owed = OwedAcks::default();
-        let mut taken = 0;
+        let mut acks = PendingAcks::default();
+        let mut stored_seq = 0;
         let mut delivered = first;
-        let mut silent = Duration::ZERO;
-        let mut is_news = true;
-        while silent < STALE {
-            let followed = if is_news {
+        let mut idle_time = Duration::ZERO;
+        let mut has_deliveries = true;
+        while idle_time < STALL_TIMEOUT {
+            let progress = if has_deliveries {
                 // A delivery was lost, so return and request the messages again.
-                let Some(page) = read(&mut source, &delivered, taken, &mut owed) else {
+                let Some(page) = to_page(&mut source, &delivered, stored_seq, &mut acks) else {
                     return Some(());
                 };
-                self.hand_over(page).await?
+                self.store_page(page).await?
             } else {
-                self.look().await?
+                self.progress().await?
             };
-            let last = owed.unsynced.back().map_or(0, |last| last.seq);
+            let last = acks.unsynced.back().map_or(0, |last| last.seq);
             // The origin was removed from the config or has an error. The next request shows which.
-            let Some((now_taken, safe)) = followed.filter(|(taken, _)| *taken >= last) else {
+            let Some((new_stored_seq, durable_seq)) = progress.filter(|(stored_seq, _)| *stored_seq >= last)
+            else {
                 return Some(());
             };
-            taken = now_taken;
+            stored_seq = new_stored_seq;
             // Withholding flow control replies pauses the origin.
-            if self.stream.backlog.full_gate().is_none() {
-                owed.tell(wire, &source, safe);
+            if self.stream.backlog.active_backpressure().is_none() {
+                acks.send_due(outbox, &source, durable_seq);
             }
-            let wait = if owed.unsynced.is_empty() && owed.asked.is_empty() {
-                LOOK_EVERY
+            let wait = if acks.unsynced.is_empty() && acks.flow_requests.is_empty() {
+                IDLE_POLL_INTERVAL
             } else {
-                SETTLE
+                SYNC_POLL_INTERVAL
             };
-            is_news = timeout(wait, mailbox.arrived()).await.is_ok();
-            if !is_news {
-                if source.is_renamed(self.account.copier(&self.stream.config())) {
+            has_deliveries = timeout(wait, mailbox.wait_for_items()).await.is_ok();
+            if !has_deliveries {
+                if source.is_renamed(self.account.sourcing_stream(&self.stream.config())) {
                     return Some(());
                 }
-                silent += wait;
+                idle_time += wait;
                 continue;
             }
-            silent = Duration::ZERO;
-            delivered = collect(mailbox).delivered;
+            idle_time = Duration::ZERO;
+            delivered = drain(mailbox).delivered;
         }
         Some(())
     }
 }
 
-fn collect(mailbox: &Mailbox<OriginQueue>) -> OriginQueue {
-    let mut post = OriginQueue::default();
-    mailbox.take(&mut post);
-    let all = post.delivered.iter().chain(&post.answer);
-    mailbox.settle(all.map(Delivered::bytes).sum());
-    post
+fn drain(mailbox: &Mailbox<OriginQueue>) -> OriginQueue {
+    let mut queue = OriginQueue::default();
+    mailbox.take(&mut queue);
+    let all = queue.delivered.iter().chain(&queue.response);
+    mailbox.release(all.map(Delivered::bytes).sum());
+    queue
 }
 
 /// Waits up to `wait` for the API response. Deliveries that arrive earlier go to `early`.
-async fn answered(
+async fn wait_for_response(
     mailbox: &Mailbox<OriginQueue>,
     wait: Duration,
     early: &mut Vec<Delivered>,
 ) -> Option<OriginQueue> {
-    let until = Instant::now() + wait;
+    let deadline = Instant::now() + wait;
     loop {
-        timeout_at(until, mailbox.arrived()).await.ok()?;
-        let post = collect(mailbox);
-        if post.answer.is_some() {
-            return Some(post);
+        timeout_at(deadline, mailbox.wait_for_items()).await.ok()?;
+        let queue = drain(mailbox);
+        if queue.response.is_some() {
+            return Some(queue);
         }
-        early.extend(post.delivered);
+        early.extend(queue.delivered);
     }
 }
 
 /// Converts deliveries to a page, or returns `None` if one was lost. `stored_seq` is the last sequence that the stream
 /// has accepted.
-fn read(source: &mut RemoteSource, delivered: &[Delivered], taken: u64, owed: &mut OwedAcks) -> Option<Page> {
+fn to_page(
+    source: &mut RemoteSource,
+    delivered: &[Delivered],
+    stored_seq: u64,
+    acks: &mut PendingAcks,
+) -> Option<Page> {
     let mut page = Page {
-        start: (taken > 0).then_some(Start::Seq(taken + 1)),
+        start: (stored_seq > 0).then_some(Start::Seq(stored_seq + 1)),
         identity: source.identity().to_owned(),
         behind: source.take_behind(),
         ..Page::default()
     };
-    for one in delivered {
-        let (block, payload) = one.parts();
-        match source.on_delivery(&one.subject, &one.reply, block, payload) {
-            Arrived::Message {
+    for delivery in delivered {
+        let (block, payload) = delivery.parts();
+        match source.on_delivery(&delivery.subject, &delivery.reply, block, payload) {
+            SourceEvent::Message {
                 message,
                 consumer_seq,
                 pending,
             } => {
-                owed.unsynced.push_back(Position {
+                acks.unsynced.push_back(Position {
                     consumer_seq,
                     seq: message.seq().0,
                 });
                 page.pending = pending;
                 page.messages.push(message);
             }
-            Arrived::Flow(subject) => {
-                let covered = owed.unsynced.back().unwrap_or(&owed.synced).consumer_seq;
-                owed.asked.push_back((subject, covered));
+            SourceEvent::Flow(subject) => {
+                let covered = acks.unsynced.back().unwrap_or(&acks.synced).consumer_seq;
+                acks.flow_requests.push_back((subject, covered));
             }
-            Arrived::Beat => {}
-            Arrived::Lost => return None,
+            SourceEvent::Beat => {}
+            SourceEvent::Lost => return None,
         }
     }
     Some(page)
 }
 
-impl OwedAcks {
+impl PendingAcks {
     /// Replies to the flow control requests whose messages are durable, that is, at or below `durable_seq`.
-    fn tell(&mut self, wire: &mut Wire, source: &RemoteSource, safe: u64) {
-        while let Some(at) = self.unsynced.pop_front_if(|at| at.seq <= safe) {
+    fn send_due(&mut self, outbox: &mut Outbox, source: &RemoteSource, durable_seq: u64) {
+        while let Some(at) = self.unsynced.pop_front_if(|at| at.seq <= durable_seq) {
             self.synced = at;
         }
         let at = self.synced.consumer_seq;
-        while let Some((subject, _)) = self.asked.pop_front_if(|(_, covered)| *covered <= at) {
+        while let Some((subject, _)) = self.flow_requests.pop_front_if(|(_, covered)| *covered <= at) {
             let mut block = Vec::new();
             if source.acks() {
                 let Position { consumer_seq, seq } = self.synced;
@@ -453,8 +466,8 @@ impl OwedAcks {
                 );
                 block.extend_from_slice(lines.as_bytes());
             }
-            wire.send(&subject, None, &block, &[]);
+            outbox.send(&subject, None, &block, &[]);
         }
-        wire.lane.flush();
+        outbox.dispatcher.flush();
     }
 }

@@ -10,7 +10,7 @@ use natterjack_store::{Cipher, Encryption, Key};
 use rustix::io::Errno;
 
 /// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
-const RESERVE_SHARE: u64 = 32;
+const RESERVE_DIVISOR: u64 = 32;
 const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
@@ -27,7 +27,7 @@ pub(super) fn folder(options: &Options) -> PathBuf {
 pub(super) fn lock(folder: &Path) -> Result<File, String> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
-        Err(error) if error.kind() == ErrorKind::NotFound => make(folder)?,
+        Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
         _ => return Err("storage directory is not a directory".into()),
     }
     let path = folder.join("LOCK");
@@ -68,7 +68,7 @@ fn sync_folder(folder: &Path) -> Result<(), String> {
     })
 }
 
-fn make(folder: &Path) -> Result<(), String> {
+fn create_folder(folder: &Path) -> Result<(), String> {
     std::fs::create_dir_all(folder).map_err(|error| {
         let why = match error.kind() {
             ErrorKind::NotFound => "no such file or directory".to_owned(),
@@ -104,12 +104,12 @@ pub(crate) fn encryption(options: &Options) -> Option<Encryption> {
 }
 
 /// Disk space used by all files under `folder`, bytes. Skips unreadable files.
-fn taken(folder: &Path) -> u64 {
+fn disk_usage(folder: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(folder) else {
         return 0;
     };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => taken(&entry.path()),
+        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
         // `st_blocks` counts 512-byte units, regardless of the disk's block size.
         Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
@@ -119,8 +119,8 @@ fn taken(folder: &Path) -> u64 {
 
 /// Bytes to reserve for when the disk of `folder` is full. To free deleted messages, a busy stream must first copy up
 /// to 12 MiB from memory to segments. Small disks reserve less.
-pub(super) fn reserve(folder: &Path) -> u64 {
-    (disk_size(folder).unwrap_or(0) / RESERVE_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+pub(super) fn reserve_bytes(folder: &Path) -> u64 {
+    (disk_size(folder).unwrap_or(0) / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
 
 fn disk_size(folder: &Path) -> Option<u64> {
@@ -144,7 +144,7 @@ pub(super) fn is_short_of_space(folder: &Path) -> bool {
 
 /// The memory and file storage limits. They default to 75% of the machine's memory, and to 75% of the disk space that
 /// is free or already used by the store.
-pub(super) fn resources(options: &Options, folder: &Path) -> (u64, u64) {
+pub(super) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
     let configured = &options.jetstream;
     let memory = configured
         .max_memory_bytes
@@ -152,7 +152,7 @@ pub(super) fn resources(options: &Options, folder: &Path) -> (u64, u64) {
     let disk = configured.max_store_bytes.unwrap_or_else(|| {
         rustix::fs::statvfs(folder).map_or(1 << 40, |s| {
             let free = s.f_bavail.saturating_mul(s.f_frsize);
-            free.saturating_add(taken(folder)) / 4 * 3
+            free.saturating_add(disk_usage(folder)) / 4 * 3
         })
     });
     (memory, disk)
@@ -163,13 +163,13 @@ fn machine_memory() -> u64 {
     let machine = rustix::system::sysinfo().totalram;
     let limit = std::env::var("GOMEMLIMIT").ok();
     limit
-        .and_then(|text| go_bytes(&text))
+        .and_then(|text| parse_go_bytes(&text))
         .map_or(machine, |limit| limit.min(machine))
 }
 
 /// Parses a size as the Go runtime parses `GOMEMLIMIT`: an integer with an optional suffix `B`, `KiB`, `MiB`, `GiB` or
 /// `TiB`. Returns `None` for `off` and for invalid text.
-fn go_bytes(text: &str) -> Option<u64> {
+fn parse_go_bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let shift = match &text[digits.len()..] {
         "" | "B" => 0,
@@ -183,27 +183,27 @@ fn go_bytes(text: &str) -> Option<u64> {
 }
 
 /// The default memory budget is the available memory divided by this.
-const BUDGET_SHARE: u64 = 16;
+const BUDGET_DIVISOR: u64 = 16;
 
 /// Memory budget for the indexes of all file streams, bytes.
 pub(super) fn memory_budget(options: &Options) -> usize {
     let configured = options.jetstream.memory_budget_bytes;
     let budget = configured.unwrap_or_else(|| {
-        let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let machine = machine_memory();
-        let limit = limit_files(&groups)
+        let limit = cgroup_limit_files(&cgroups)
             .iter()
             .filter_map(|path| parse_limit(&std::fs::read_to_string(path).ok()?))
             .min();
-        machine.min(limit.unwrap_or(machine)) / BUDGET_SHARE
+        machine.min(limit.unwrap_or(machine)) / BUDGET_DIVISOR
     });
     usize::try_from(budget).unwrap_or(usize::MAX)
 }
 
 /// Paths of the memory limit files of this process's cgroup and its ancestors, for cgroup v2 and v1.
-fn limit_files(groups: &str) -> Vec<PathBuf> {
+fn cgroup_limit_files(cgroups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for line in groups.lines() {
+    for line in cgroups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (root, name) = match fields.next() {
             Some("") => ("/sys/fs/cgroup", "memory.max"),
@@ -233,9 +233,9 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_file_system_without_folder_sync_is_named() {
-        let told = sync_folder(Path::new("/proc/self")).unwrap_err();
-        assert!(told.contains("cannot sync folders"), "{told}");
+    fn a_file_system_without_folder_sync_is_reported() {
+        let error = sync_folder(Path::new("/proc/self")).unwrap_err();
+        assert!(error.contains("cannot sync folders"), "{error}");
         assert_eq!(sync_folder(&std::env::temp_dir()), Ok(()));
     }
 
@@ -251,14 +251,14 @@ mod tests {
             ("", None),
             ("99999999999TiB", None),
         ] {
-            assert_eq!(go_bytes(text), bytes, "{text}");
+            assert_eq!(parse_go_bytes(text), bytes, "{text}");
         }
     }
 
     #[test]
-    fn limits_of_all_groups_above_count() {
-        let names = |groups: &str| -> Vec<String> {
-            let files = limit_files(groups);
+    fn limits_of_parent_cgroups_apply() {
+        let names = |cgroups: &str| -> Vec<String> {
+            let files = cgroup_limit_files(cgroups);
             files.iter().map(|f| f.display().to_string()).collect()
         };
         assert_eq!(

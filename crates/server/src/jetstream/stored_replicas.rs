@@ -7,10 +7,10 @@ use natterjack_jetstream::filestore::StreamMeta;
 use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Entry, Registry};
 use natterjack_jetstream::{Silent, StreamGroup};
 use natterjack_jsapi::stream::Storage;
-use natterjack_raft::member::{JournalLog, LogStorage as _, Mark};
+use natterjack_raft::member::{AppliedState, JournalLog, LogStorage as _};
 use natterjack_store::{Committed, EntryBody, GroupId, LogBody, LogIndex, MemberLog, MsgStore};
 
-use super::moved::StoredStream;
+use super::migration::StoredStream;
 use super::{JetStream, strays};
 use crate::clock;
 
@@ -20,11 +20,11 @@ const READ_BYTES: usize = 1 << 20;
 /// A replica in the store, with every entry of its log applied.
 pub(crate) struct StoredReplica {
     pub(crate) account: String,
-    pub(crate) kept: StoredStream,
+    pub(crate) stream: StoredStream,
     /// Number of the stream's peers, including this server.
     pub(crate) servers: usize,
     /// Number of trailing messages that this server did not know to be committed. Its peers may have different ones.
-    pub(crate) open: u64,
+    pub(crate) uncommitted: u64,
     /// Why messages may be missing, if they may.
     pub(crate) gap: Option<String>,
     /// Keeps the files open that `stream` refers to.
@@ -35,18 +35,18 @@ pub(crate) struct StoredReplica {
 #[derive(Default)]
 pub(crate) struct StoredReplicas {
     /// Replicas in this store.
-    pub(crate) here: Vec<StoredReplica>,
+    pub(crate) local: Vec<StoredReplica>,
     /// Account and name of the file streams that have no replica in this store.
-    pub(crate) elsewhere: Vec<(String, String)>,
+    pub(crate) remote: Vec<(String, String)>,
     /// Replicas that cannot be read, with the reason.
     pub(crate) unreadable: Vec<String>,
 }
 
 /// Calls `visit` for each entry of `log` after index `at` that has a body, in order.
-pub(super) fn read_behind(
+pub(super) fn read_entries_after(
     log: &MemberLog,
     at: LogIndex,
-    each: &mut dyn FnMut(LogIndex, EntryBody),
+    visit: &mut dyn FnMut(LogIndex, EntryBody),
 ) -> io::Result<()> {
     let end = log.last().map_or(at, |last| last.index).next();
     let mut next = at.next();
@@ -56,7 +56,7 @@ pub(super) fn read_behind(
         next = last.at.index.next();
         for record in records {
             if let LogBody::Entry(body) = record.body {
-                each(record.at.index, body);
+                visit(record.at.index, body);
             }
         }
     }
@@ -64,19 +64,21 @@ pub(super) fn read_behind(
 }
 
 /// Rebuilds the meta state from this server's checkpoint and log.
-fn registry(log: &MemberLog) -> io::Result<Registry> {
+fn read_registry(log: &MemberLog) -> io::Result<Registry> {
     let (mut registry, mut at) = (Registry::default(), LogIndex(0));
     if let Some((applied, state)) = log.checkpoint() {
-        let (state, mark) = Mark::decode(state)?;
+        let (state, applied_state) = AppliedState::decode(state)?;
         registry = Registry::decode(&state).unwrap_or_default();
-        at = mark.and_then(|mark| mark.at).map_or(*applied, |at| at.index);
+        at = applied_state
+            .and_then(|applied_state| applied_state.at)
+            .map_or(*applied, |at| at.index);
     }
     if log.damage().is_none() {
-        read_behind(log, at, &mut |index, body| {
+        read_entries_after(log, at, &mut |index, body| {
             if let EntryBody::Command(bytes) = body
                 && let Some(entry) = Entry::decode(&bytes)
             {
-                let _may_be_void = registry.apply(index.0, entry);
+                let _may_be_rejected = registry.apply(index.0, entry);
             }
         })?;
     }
@@ -84,22 +86,22 @@ fn registry(log: &MemberLog) -> io::Result<Registry> {
 }
 
 /// Reads the replica in `log` and `store`. `assigned_stream` is its entry in the meta state.
-fn read(
+fn read_replica(
     log: MemberLog,
     store: Box<dyn MsgStore>,
-    known: Option<Assignment>,
+    assigned_stream: Option<Assignment>,
 ) -> Result<StoredReplica, String> {
     let label = strays::read_label(store.label()).map(|(_, assignment)| assignment);
-    let found = known.or(label).ok_or("its stream is unknown")?;
+    let found = assigned_stream.or(label).ok_or("its stream is unknown")?;
     let now = clock::now();
     let checkpoint = log.checkpoint().cloned();
     let split = checkpoint
         .as_ref()
-        .map(|(at, state)| Ok((*at, Mark::decode(state)?)));
+        .map(|(at, state)| Ok((*at, AppliedState::decode(state)?)));
     let split = split.transpose().map_err(|error: io::Error| error.to_string())?;
-    let (state, mark) = match split {
-        Some((at, (state, mark))) => (Some((at, state)), mark.unwrap_or_default()),
-        None => (None, Mark::default()),
+    let (state, applied_state) = match split {
+        Some((at, (state, applied_state))) => (Some((at, state)), applied_state.unwrap_or_default()),
+        None => (None, AppliedState::default()),
     };
     let names = Names {
         stream: found.config.name.clone(),
@@ -107,22 +109,22 @@ fn read(
     };
     let from = state.as_ref().map(|(at, state)| (*at, state.as_ref()));
     let mut group = StreamGroup::restore_replica(found.config, found.created, store, names, from, now);
-    let at = mark.at.map_or(LogIndex(0), |at| at.index);
+    let at = applied_state.at.map_or(LogIndex(0), |at| at.index);
     let purged = log.purged().map_or(LogIndex(0), |purged| purged.index);
-    let mut servers = mark.members.all().len();
+    let mut servers = applied_state.members.all().len();
     let mut gap = log.damage().map(str::to_owned);
     if gap.is_none() && purged > at && servers > 0 {
         gap = Some("it was being copied from another server".into());
     }
-    let mut open = 0;
+    let mut uncommitted = 0;
     if gap.is_none() {
         let mut apply = |index, body: EntryBody| {
             if let EntryBody::Messages(batch) = &body {
-                open += u64::from(batch.count);
+                uncommitted += u64::from(batch.count);
             }
             group.replay(&Committed { index, body }, now, &mut Silent);
         };
-        read_behind(&log, at.max(purged), &mut apply).map_err(|error| error.to_string())?;
+        read_entries_after(&log, at.max(purged), &mut apply).map_err(|error| error.to_string())?;
         let log = JournalLog::open(log).map_err(|error| error.to_string())?;
         if log.doubts() {
             gap = Some("its server had lost data, and had not recovered it yet".into());
@@ -132,7 +134,7 @@ fn read(
     servers = servers.max(usize::try_from(group.stream().config().num_replicas).unwrap_or(1));
     let (state, snapshot) = group.pin();
     let config = group.stream().config().clone();
-    let kept = StoredStream {
+    let stream = StoredStream {
         meta: StreamMeta {
             created: found.created,
             config,
@@ -144,9 +146,9 @@ fn read(
     };
     Ok(StoredReplica {
         account: found.account,
-        kept,
+        stream,
         servers,
-        open: if servers > 1 { open } else { 0 },
+        uncommitted: if servers > 1 { uncommitted } else { 0 },
         gap,
         _group: group,
     })
@@ -158,21 +160,24 @@ impl JetStream {
     /// # Errors
     /// The meta state cannot be read.
     pub(crate) fn read_replicas(&self) -> io::Result<StoredReplicas> {
-        let registry = registry(&self.store.member_group(CLUSTER_GROUP)?)?;
+        let registry = read_registry(&self.store.member_group(CLUSTER_GROUP)?)?;
         let stored = self.store.streams()?;
-        let here: Vec<(u64, GroupId)> = self.meta.read(|meta| meta.replicas().collect());
+        let local_replicas: Vec<(u64, GroupId)> = self.catalog.read(|catalog| catalog.replicas().collect());
         let mut found = StoredReplicas::default();
         for assigned in registry.streams() {
-            let is_here = here
+            let is_local = local_replicas
                 .iter()
                 .any(|(group, local)| *group == assigned.group && stored.contains(local));
-            if !is_here && assigned.config.storage == Storage::File {
+            if !is_local && assigned.config.storage == Storage::File {
                 let stream = (assigned.account.clone(), assigned.config.name.clone());
-                found.elsewhere.push(stream);
+                found.remote.push(stream);
             }
         }
-        for (group, local) in here.into_iter().filter(|(_, local)| stored.contains(local)) {
-            let known = registry.group(group).map(|assigned| Assignment {
+        for (group, local) in local_replicas
+            .into_iter()
+            .filter(|(_, local)| stored.contains(local))
+        {
+            let assigned_stream = registry.group(group).map(|assigned| Assignment {
                 account: assigned.account.clone(),
                 group: local,
                 created: assigned.created,
@@ -181,17 +186,17 @@ impl JetStream {
             });
             let opened = self
                 .store
-                .open_member_stream(local, &super::options(Storage::File));
+                .open_member_stream(local, &super::stream_options(Storage::File));
             let read = opened
                 .map_err(|error| error.to_string())
-                .and_then(|(log, store)| read(log, store, known));
+                .and_then(|(log, store)| read_replica(log, store, assigned_stream));
             match read {
-                Ok(replica) => found.here.push(replica),
+                Ok(replica) => found.local.push(replica),
                 Err(why) => found.unreadable.push(format!("folder {:08x}: {why}", local.0)),
             }
         }
-        found.here.sort_by(|a, b| {
-            (&a.account, &a.kept.meta.config.name).cmp(&(&b.account, &b.kept.meta.config.name))
+        found.local.sort_by(|a, b| {
+            (&a.account, &a.stream.meta.config.name).cmp(&(&b.account, &b.stream.meta.config.name))
         });
         Ok(found)
     }

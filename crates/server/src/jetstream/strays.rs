@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 
 use super::JetStream;
 use super::account::JsAccount;
-use crate::spawn::vital;
+use crate::spawn::spawn_critical;
 
 /// Encodes the label of a standalone stream's folder.
 pub(super) fn label(assignment: &Assignment) -> bytes::Bytes {
@@ -43,7 +43,7 @@ pub(super) fn read_label(label: &[u8]) -> Option<(Option<u64>, Assignment)> {
 }
 
 /// Whether two entries describe the same stream. A recreated stream has the same name but a different creation time.
-pub(super) fn is_same(one: &Assignment, other: &Assignment) -> bool {
+pub(super) fn is_same_stream(one: &Assignment, other: &Assignment) -> bool {
     (&one.account, &one.config.name, one.created) == (&other.account, &other.config.name, other.created)
 }
 
@@ -57,76 +57,76 @@ pub(super) fn relabel(group: &mut StreamGroup) {
 
 impl JetStream {
     /// Adopts or quarantines each stored stream that is not in `known`, and adds the adopted ones to `known`.
-    pub(super) fn take_in_strays(self: &Arc<Self>, known: &mut Vec<GroupId>) -> Result<(), String> {
+    pub(super) fn adopt_strays(self: &Arc<Self>, known: &mut Vec<GroupId>) -> Result<(), String> {
         for stray in self.store.strays(known).map_err(|e| e.to_string())? {
-            match self.take_in(&stray) {
+            match self.adopt_stray(&stray) {
                 Ok(name) => {
                     known.push(stray.id);
-                    tracing::warn!(
-                        "Stream {name} was in the store but not in the catalog: it is adopted"
-                    );
+                    tracing::warn!("Stream {name} was in the store but not in the catalog: it is adopted");
                 }
-                Err(why) => self.leave_aside(&stray, &why)?,
+                Err(why) => self.quarantine(&stray, &why)?,
             }
         }
         Ok(())
     }
 
     /// Quarantines a stray stream that cannot be adopted, and logs why.
-    pub(super) fn leave_aside(&self, stray: &Stray, why: &str) -> Result<(), String> {
-        let aside = self.store.set_aside(stray, why).map_err(|e| e.to_string())?;
-        if let Some(aside) = aside {
-            let name = self.identify(stray).map_or_else(
+    pub(super) fn quarantine(&self, stray: &Stray, why: &str) -> Result<(), String> {
+        let destination = self.store.quarantine(stray, why).map_err(|e| e.to_string())?;
+        if let Some(destination) = destination {
+            let name = self.identify_stray(stray).map_or_else(
                 |_| "without a name".to_owned(),
                 |known| format!("'{} > {}'", known.account, known.config.name),
             );
             tracing::error!(
                 "Stream {name} with {} messages is not adopted because {why}: it is quarantined in {}",
                 stray.messages,
-                aside.display()
+                destination.display()
             );
         }
         Ok(())
     }
 
     /// Opens a stray stream and adds it to the catalog. Returns a description for the log.
-    fn take_in(self: &Arc<Self>, stray: &Stray) -> Result<String, String> {
-        let assignment = self.identify(stray)?;
+    fn adopt_stray(self: &Arc<Self>, stray: &Stray) -> Result<String, String> {
+        let assignment = self.identify_stray(stray)?;
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         let account = self
             .account(account_name)
             .ok_or_else(|| format!("its account {account_name:?} is not loaded"))?;
-        if let Some(why) = in_the_way(&account, &assignment) {
+        if let Some(why) = find_conflict(&account, &assignment) {
             return Err(why);
         }
-        let opened = self.store.adopt_stream(stray, &super::options(Storage::File));
+        let opened = self
+            .store
+            .adopt_stream(stray, &super::stream_options(Storage::File));
         let (log, store) = opened.map_err(|e| e.to_string())?;
-        let (stream, task) = self.resume(&account, &assignment, log, store);
-        let messages = crate::banner::count(stream.state.lock().messages);
+        let (stream, task) = self.replay_stream(&account, &assignment, log, store);
+        let messages = crate::banner::format_count(stream.state.lock().messages);
         let text = format!("'{account_name} > {name}' with {messages} messages");
-        if let Err(error) = self.meta.change_at_start(Change::Create(Box::new(assignment))) {
+        if let Err(error) = self.catalog.change_blocking(Change::Create(Box::new(assignment))) {
             // The stream works anyway, and the next start adopts it again.
             tracing::warn!("Stream {text} could not be added to the catalog: {error}");
         }
-        vital("A stream", task.run());
-        account.add(stream);
+        spawn_critical("A stream", task.run());
+        account.add_stream(stream);
         Ok(text)
     }
 
     /// Identifies a stray stream from its label and checkpoint.
-    pub(super) fn identify(&self, stray: &Stray) -> Result<Assignment, String> {
-        let kept = stray
+    pub(super) fn identify_stray(&self, stray: &Stray) -> Result<Assignment, String> {
+        let saved = stray
             .checkpoint
             .as_ref()
-            .and_then(|(_, state)| StreamGroup::kept_config(state));
+            .and_then(|(_, state)| StreamGroup::checkpoint_config(state));
         if let Some((_, mut assignment)) = read_label(&stray.label) {
             assignment.group = stray.id;
-            if let Some((config, _)) = kept {
+            if let Some((config, _)) = saved {
                 assignment.config = config;
             }
             return Ok(assignment);
         }
-        let (config, created) = kept.ok_or("its stream is unknown")?;
+        let (config, created) = saved.ok_or("its stream is unknown")?;
         // Earlier versions wrote no label. With a single account, the stream must belong to it.
         let accounts = self.accounts();
         let mut enabled = accounts.iter().filter(|account| account.is_enabled());
@@ -146,24 +146,31 @@ impl JetStream {
     /// them.
     pub(super) async fn disown(&self, group: GroupId) -> Result<(), String> {
         let store = self.store.clone();
-        let done = spawn_blocking(move || store.disown(group)).await;
-        done.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+        let result = spawn_blocking(move || store.disown(group)).await;
+        result.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
     }
 }
 
 /// Describes the name or subject conflict that prevents adding a stream to the account, if there is one.
-fn in_the_way(account: &JsAccount, assignment: &Assignment) -> Option<String> {
+fn find_conflict(account: &JsAccount, assignment: &Assignment) -> Option<String> {
     let config = &assignment.config;
-    for other in account.held() {
+    for other in account.all_streams() {
         if other.name == config.name {
             return Some(format!("another stream is named {:?}", config.name));
         }
-        let theirs = other.config();
+        let other_config = other.config();
         let subjects = config.subjects.iter();
-        let mut pairs = subjects.flat_map(|own| theirs.subjects.iter().map(move |their| (own, their)));
-        if let Some((own, _)) = pairs.find(|(own, their)| collides(own.as_bytes(), their.as_bytes())) {
+        let mut pairs = subjects.flat_map(|subject| {
+            other_config
+                .subjects
+                .iter()
+                .map(move |other_subject| (subject, other_subject))
+        });
+        if let Some((subject, _)) =
+            pairs.find(|(subject, other_subject)| collides(subject.as_bytes(), other_subject.as_bytes()))
+        {
             return Some(format!(
-                "subject {own:?} of stream {:?} is taken by stream {:?}",
+                "subject {subject:?} of stream {:?} is taken by stream {:?}",
                 config.name, other.name
             ));
         }
@@ -179,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_tell_replicas_from_streams_of_one_server() {
+    fn labels_distinguish_replicas_from_standalone_streams() {
         let assignment = Assignment {
             account: "A".into(),
             group: GroupId(7),
@@ -187,8 +194,8 @@ mod tests {
             config: StreamConfig::default(),
             template: String::new(),
         };
-        let alone = read_label(&label(&assignment));
-        assert_eq!(alone, Some((None, assignment.clone())));
+        let standalone = read_label(&label(&assignment));
+        assert_eq!(standalone, Some((None, assignment.clone())));
         let replica = read_label(&replica_label(u64::MAX, &assignment));
         assert_eq!(replica, Some((Some(u64::MAX), assignment)));
         assert_eq!(read_label(b""), None);

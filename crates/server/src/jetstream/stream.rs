@@ -5,25 +5,25 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use natterjack_jetstream::SeenConsumer;
+use natterjack_jetstream::ConsumerView;
 use natterjack_jetstream::consumer::{Consumers, Reason};
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::stream::{SourceInfo, StreamConfig, StreamState};
 use natterjack_raft::Member;
-use natterjack_raft::member::Lack;
+use natterjack_raft::member::NeedsSnapshot;
 use natterjack_store::{GroupId, LogIndex};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, oneshot};
 
 use super::backlog::Backlog;
-use super::inbox::{Call, Inbox, Item, Room};
+use super::inbox::{Call, Inbox, Item, QueueLimits};
 use super::meta::ChangedConsumers;
-use super::stream_task::{ShownGroup, StreamTask};
+use super::stream_task::{ConsumerGroupInfo, StreamTask};
 use crate::account::Watcher;
 use crate::clock;
-use crate::mailbox::{Gate, Mailbox};
+use crate::mailbox::{Backpressure, Mailbox};
 use crate::router::sub::Sub;
 
 /// Inbox size above which publishers are throttled.
@@ -31,10 +31,10 @@ const INBOX_BYTES: usize = 4 * 1024 * 1024;
 
 /// What the stream's subscriptions need to know about a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Named {
-    pub(super) acks: bool,
+pub(crate) struct ConsumerRoute {
+    pub(super) expects_acks: bool,
     /// Whether this server serves the consumer.
-    pub(super) is_here: bool,
+    pub(super) is_local: bool,
 }
 
 /// Shared handle of a stream. Its [`StreamTask`] owns the stream's state.
@@ -45,23 +45,23 @@ pub(crate) struct Stream {
     pub(crate) group: GroupId,
     pub(crate) created: GoTime,
     /// The `<domain>.<account hash>` tokens of v2 ack and flow control subjects.
-    pub(super) long_form: String,
+    pub(super) ack_v2_prefix: String,
     /// The config as it is stored.
     pub(crate) config: RwLock<Arc<StreamConfig>>,
     /// The consumers by name.
-    pub(crate) consumers: RwLock<HashMap<Box<[u8]>, Named>>,
+    pub(crate) consumers: RwLock<HashMap<Box<[u8]>, ConsumerRoute>>,
     /// Whether the consumer names have changed since they were last recorded for the other servers.
-    pub(super) has_new_names: AtomicBool,
+    pub(super) consumer_names_changed: AtomicBool,
     pub(super) changed_consumers: Mutex<ChangedConsumers>,
     /// Whether other servers serve some of the consumers.
-    pub(super) has_away: AtomicBool,
+    pub(super) has_remote_consumers: AtomicBool,
     /// The raft groups of the consumers that have their own.
-    pub(crate) groups: Mutex<Vec<ShownGroup>>,
+    pub(crate) consumer_groups: Mutex<Vec<ConsumerGroupInfo>>,
     pub(super) inbox: Mailbox<Inbox>,
     pub(super) backlog: Backlog,
     /// Wakes the task when a background job of the stream's store has ended.
     pub(super) job_ended: Notify,
-    pub(super) room: Room,
+    pub(super) queue_limits: QueueLimits,
     pub(super) subs: Mutex<Vec<Arc<Sub>>>,
     /// The state as of the task's last round.
     pub(crate) state: Mutex<StreamState>,
@@ -70,25 +70,25 @@ pub(crate) struct Stream {
     /// Whether this is the stream's only replica and may have lost an unknown number of messages.
     pub(super) has_gap: AtomicBool,
     /// Whether messages were acknowledged since `state` was published.
-    pub(super) has_told: AtomicBool,
+    pub(super) is_state_stale: AtomicBool,
     /// Number of messages received so far.
     pub(crate) published: AtomicU64,
     /// Notifies local mirrors and sources of new messages.
-    pub(super) waiting_mirrors: Notify,
+    pub(super) new_messages: Notify,
     /// Keys of the origins that have a running copy task.
-    pub(super) following: Mutex<HashSet<String>>,
+    pub(super) active_origins: Mutex<HashSet<String>>,
     /// For a mirror: whether it has caught up with its origin.
     pub(super) is_caught_up: AtomicBool,
     /// Whether this replica is too far behind its leader to answer direct gets.
-    pub(super) lags: AtomicBool,
+    pub(super) is_lagging: AtomicBool,
     /// Whether the stream belongs to a raft group of the cluster.
     pub(super) is_replica: bool,
     /// The local member of that raft group.
     pub(super) member: Mutex<Option<Arc<Member>>>,
     /// The snapshot that this replica is installing from a peer.
-    pub(super) lacks: Mutex<Option<Lack>>,
+    pub(super) pending_snapshot: Mutex<Option<NeedsSnapshot>>,
     /// The term in which this server leads; 0 on a follower and for a standalone stream.
-    pub(super) leads: AtomicU64,
+    pub(super) leader_term: AtomicU64,
     /// Held during a leadership handover.
     pub(super) handover: tokio::sync::Mutex<()>,
     /// Whether this leader has stopped accepting messages for a handover.
@@ -104,38 +104,38 @@ impl Stream {
         config: StreamConfig,
         assignment: &Assignment,
         is_replica: bool,
-        long_form: String,
-        room: Room,
+        ack_v2_prefix: String,
+        queue_limits: QueueLimits,
     ) -> Self {
         Self {
             name: config.name.clone(),
             group: assignment.group,
             created: assignment.created,
-            long_form,
+            ack_v2_prefix,
             config: RwLock::new(Arc::new(config)),
             consumers: RwLock::default(),
             changed_consumers: Mutex::default(),
-            has_new_names: AtomicBool::new(false),
-            has_away: AtomicBool::new(false),
-            groups: Mutex::default(),
-            inbox: Mailbox::behind(Gate::shedding(INBOX_BYTES)),
+            consumer_names_changed: AtomicBool::new(false),
+            has_remote_consumers: AtomicBool::new(false),
+            consumer_groups: Mutex::default(),
+            inbox: Mailbox::with_backpressure(Backpressure::shedding(INBOX_BYTES)),
             backlog: Backlog::default(),
             job_ended: Notify::new(),
-            room,
+            queue_limits,
             subs: Mutex::default(),
             state: Mutex::default(),
             is_verified: AtomicBool::new(false),
             has_gap: AtomicBool::new(false),
-            has_told: AtomicBool::new(false),
+            is_state_stale: AtomicBool::new(false),
             published: AtomicU64::new(0),
-            waiting_mirrors: Notify::new(),
-            following: Mutex::default(),
+            new_messages: Notify::new(),
+            active_origins: Mutex::default(),
             is_caught_up: AtomicBool::new(false),
-            lags: AtomicBool::new(false),
+            is_lagging: AtomicBool::new(false),
             is_replica,
             member: Mutex::default(),
-            lacks: Mutex::default(),
-            leads: AtomicU64::new(0),
+            pending_snapshot: Mutex::default(),
+            leader_term: AtomicU64::new(0),
             handover: tokio::sync::Mutex::default(),
             is_draining: AtomicBool::new(false),
             has_moving_consumers: AtomicBool::new(false),
@@ -148,106 +148,106 @@ impl Stream {
     }
 
     /// Queues `call` to run in the stream's task, in order with all other events.
-    pub(super) fn call(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
+    pub(super) fn submit(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
         let call: Call = Box::new(call);
         self.inbox.push(0, |inbox| inbox.items.push(Item::Call(call)));
     }
 
     /// Like [`Self::submit`], but `read` also waits for the in-flight messages that a client may expect to see.
-    pub(super) fn read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
-        self.call(move |task| task.read(read));
+    pub(super) fn submit_read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
+        self.submit(move |task| task.read(read));
     }
 
     /// Runs `call` in the stream's task and waits for its result. Returns `None` if the task has ended.
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(super) async fn execute<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> Option<T> {
-        self.begin(call).await.ok()
+        self.submit_with_result(call).await.ok()
     }
 
     /// Queues `call` immediately, and returns a receiver for its result.
-    pub(super) fn begin<T: Send + 'static>(
+    pub(super) fn submit_with_result<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
-        self.call(move |task| {
-            let _gone = sender.send(call(task));
+        self.submit(move |task| {
+            let _receiver_dropped = sender.send(call(task));
         });
         receiver
     }
 
     /// Like [`Self::submit_read`], but waits for the result.
-    pub(super) async fn ask_read<T: Send + 'static>(
+    pub(super) async fn execute_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        self.read(move |task| {
-            let _gone = sender.send(read(task));
+        self.submit_read(move |task| {
+            let _receiver_dropped = sender.send(read(task));
         });
         receiver.await.ok()
     }
 
     /// Like [`Self::execute_read`], but a follower first waits until it has applied `entry`, up to the timeout of
     /// direct gets.
-    pub(super) async fn ask_after<T: Send + 'static>(
+    pub(super) async fn execute_after<T: Send + 'static>(
         &self,
         entry: LogIndex,
         read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        self.call(move |task| {
+        self.submit(move |task| {
             task.read_after(Some(entry), move |task| {
-                let _gone = sender.send(read(task));
+                let _receiver_dropped = sender.send(read(task));
             });
         });
         receiver.await.ok()
     }
 
     /// Waits until `state` includes all acknowledged messages.
-    pub(crate) async fn shown(&self) {
-        if self.has_told.load(Ordering::Acquire) {
-            self.ask(|task| task.show()).await;
+    pub(crate) async fn wait_for_state(&self) {
+        if self.is_state_stale.load(Ordering::Acquire) {
+            self.execute(|task| task.publish_state()).await;
         }
     }
 
     /// Whether other servers serve some of the consumers.
-    pub(super) fn has_away(&self) -> bool {
-        self.has_away.load(Ordering::Relaxed)
+    pub(super) fn has_remote_consumers(&self) -> bool {
+        self.has_remote_consumers.load(Ordering::Relaxed)
     }
 
     /// Number of items in the inbox.
-    pub(crate) fn waiting(&self) -> usize {
-        self.inbox.look(|inbox| inbox.items.len())
+    pub(crate) fn queued_events(&self) -> usize {
+        self.inbox.peek(|inbox| inbox.items.len())
     }
 
     /// All consumers as this replica knows them, regardless of which server serves them.
-    pub(crate) async fn seen_consumers(&self) -> Vec<SeenConsumer> {
-        let seen = self.ask(|task| task.group.seen_consumers(clock::now()));
-        seen.await.unwrap_or_default()
+    pub(crate) async fn known_consumers(&self) -> Vec<ConsumerView> {
+        let known = self.execute(|task| task.group.consumer_views(clock::now()));
+        known.await.unwrap_or_default()
     }
 
     /// The same, each with the time since which this server serves it, if it does.
-    pub(crate) async fn seen_consumers_since(&self) -> Vec<(SeenConsumer, Option<GoTime>)> {
-        let seen = self.ask(|task| {
-            let seen = task.group.seen_consumers(clock::now());
+    pub(crate) async fn known_consumers_with_since(&self) -> Vec<(ConsumerView, Option<GoTime>)> {
+        let known = self.execute(|task| {
+            let known = task.group.consumer_views(clock::now());
             let consumers = task.group.consumers();
-            let with_since = |one: SeenConsumer| {
-                let id = consumers.lookup(&one.info.name);
-                let here = id.filter(|id| consumers.served_by(*id).is_none());
-                (one, here.map(|id| consumers.served_since(id)))
+            let with_since = |consumer: ConsumerView| {
+                let id = consumers.lookup(&consumer.info.name);
+                let local_id = id.filter(|id| consumers.served_by(*id).is_none());
+                (consumer, local_id.map(|id| consumers.served_since(id)))
             };
-            seen.into_iter().map(with_since).collect()
+            known.into_iter().map(with_since).collect()
         });
-        seen.await.unwrap_or_default()
+        known.await.unwrap_or_default()
     }
 
     /// Infos of the consumers that this server serves.
     pub(crate) async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
-        let infos = self.ask(|task| {
-            let ids = served_here(task.group.consumers());
+        let infos = self.execute(|task| {
+            let ids = local_consumer_ids(task.group.consumers());
             let now = clock::now();
             ids.iter()
                 .filter_map(|id| task.group.consumer_info(*id, now))
@@ -258,7 +258,7 @@ impl Stream {
 }
 
 /// Ids of the consumers that this server serves. Only the serving server knows a consumer's clients and pending count.
-fn served_here(consumers: &Consumers) -> Vec<u32> {
+fn local_consumer_ids(consumers: &Consumers) -> Vec<u32> {
     consumers
         .ids()
         .filter(|id| consumers.served_by(*id).is_none())
@@ -267,7 +267,7 @@ fn served_here(consumers: &Consumers) -> Vec<u32> {
 
 /// A consumer with an undelivered message.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct BackloggedConsumer {
     pub(crate) info: ConsumerInfo,
     /// Timestamp of the next message to deliver, nanoseconds since 1970.
     pub(crate) next_ns: i64,
@@ -277,28 +277,28 @@ pub(crate) struct Waiting {
 
 impl Stream {
     /// Progress of the stream's mirror and sources.
-    pub(crate) async fn origins(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
-        let info = self.ask(|task| task.group.info(clock::now())).await;
+    pub(crate) async fn source_infos(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
+        let info = self.execute(|task| task.group.info(clock::now())).await;
         info.map_or_else(Default::default, |info| (info.mirror, info.sources))
     }
 
     /// The locally served consumers whose next message is at least `min_age_ns` old.
-    pub(crate) async fn waiting_consumers(&self, least_ns: i64) -> Vec<Waiting> {
-        let found = self.ask(move |task| {
-            let ids = served_here(task.group.consumers());
+    pub(crate) async fn backlogged_consumers(&self, min_age_ns: i64) -> Vec<BackloggedConsumer> {
+        let found = self.execute(move |task| {
+            let ids = local_consumer_ids(task.group.consumers());
             let now = clock::now();
-            let waiting = |id: &u32| {
+            let backlogged = |id: &u32| {
                 let next_ns = task.group.next_ts_ns(*id)?;
-                if now.wall_ns.saturating_sub(next_ns) < least_ns {
+                if now.wall_ns.saturating_sub(next_ns) < min_age_ns {
                     return None;
                 }
-                Some(Waiting {
+                Some(BackloggedConsumer {
                     info: task.group.consumer_info(*id, now)?,
                     next_ns,
                     reasons: task.group.consumers().explain(*id, now),
                 })
             };
-            ids.iter().filter_map(waiting).collect()
+            ids.iter().filter_map(backlogged).collect()
         });
         found.await.unwrap_or_default()
     }
@@ -306,12 +306,12 @@ impl Stream {
 
 /// Notifies a stream's task that the interest in a deliver subject may have changed.
 #[derive(Debug)]
-pub(super) struct Listeners {
+pub(super) struct InterestWatcher {
     pub(super) stream: Arc<Stream>,
     pub(super) consumer: u32,
 }
 
-impl Watcher for Listeners {
+impl Watcher for InterestWatcher {
     fn on_change(&self) {
         let item = Item::Interest(self.consumer);
         self.stream.inbox.push(0, |inbox| inbox.items.push(item));

@@ -7,17 +7,17 @@
 
 mod backlog;
 mod checkpoints;
-mod creations;
-mod current;
-mod direct;
-mod groups;
+mod consumer_creation;
+mod consumer_groups;
+mod direct_get;
+mod follower_reads;
 mod lease;
 mod log;
 mod overload;
-mod part;
 mod pulls;
 mod reads;
-mod served;
+mod remote_consumers;
+mod replication;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -30,63 +30,63 @@ use natterjack_store::LogIndex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use self::creations::Creations;
-use self::current::HeldGets;
-use self::groups::Groups;
-pub(crate) use self::groups::ShownGroup;
-use self::lease::Unleased;
+use self::consumer_creation::CreationQueue;
+pub(crate) use self::consumer_groups::ConsumerGroupInfo;
+use self::consumer_groups::ConsumerGroups;
+use self::follower_reads::DeferredGets;
+use self::lease::LeaseWaiters;
 pub(super) use self::log::Log;
-pub(super) use self::part::Part;
 use self::pulls::Pulls;
-use self::reads::Read;
-pub(super) use self::served::ServedBy;
+use self::reads::DeferredRead;
+pub(super) use self::remote_consumers::ServedBy;
+pub(super) use self::replication::Replication;
 use super::inbox::{BufferedMessage, Inbox, Item};
 use super::leaderless::REPEATED_PULL;
+use super::outbox::Outbox;
 use super::stream::Stream;
-use super::wire::Wire;
 use crate::clock;
 use crate::router::message::no_responders;
-use crate::spawn::{LONG_BYTES, aside};
+use crate::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 
 /// Maximum number of messages that consumers deliver in one round.
 const ROUND_MESSAGES: usize = 1024;
 /// Interval of the checks whether an overloaded store has caught up.
-const BEHIND: Duration = Duration::from_millis(1);
+const OVERLOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Number of tokens in a v1 flow control subject.
 const FLOW_TOKENS: usize = 5;
 
 /// Receives the outcome of a proposed command.
-pub(super) type Then = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
+pub(super) type Continuation = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
 
 /// The state of a stream's task.
 pub(crate) struct StreamTask {
     pub(super) stream: Arc<Stream>,
     pub(super) group: StreamGroup,
-    pub(super) wire: Wire,
+    pub(super) outbox: Outbox,
     log: Log,
-    flying: VecDeque<LogIndex>,
-    waiting: HashMap<Ticket, Then>,
+    in_flight: VecDeque<LogIndex>,
+    continuations: HashMap<Ticket, Continuation>,
     next_ticket: u64,
-    reads: VecDeque<Read>,
-    held_gets: HeldGets,
-    unleased: Unleased,
-    creations: Creations,
-    groups: Groups,
+    reads: VecDeque<DeferredRead>,
+    deferred_gets: DeferredGets,
+    lease_waiters: LeaseWaiters,
+    creations: CreationQueue,
+    consumer_groups: ConsumerGroups,
     pulls: Pulls,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
     pub(super) fast_batches: Vec<u8>,
     /// The watched deliver subjects, by consumer.
     pub(super) watched: HashMap<u32, Vec<u8>>,
     upkeep_at: u64,
-    upkept_at: u64,
+    last_upkeep_at: u64,
     /// Earliest time at which rejected messages are logged again.
-    say_at: u64,
+    next_overload_log_at: u64,
     wants_checkpoint: bool,
     /// Whether JetStream is disabled for the account, or is shutting down.
-    pub(super) is_off: bool,
+    pub(super) is_disabled: bool,
     /// Whether this is a replica that does not lead the stream.
-    pub(super) follows: bool,
+    pub(super) is_follower: bool,
     ended: Option<oneshot::Sender<Ended>>,
 }
 
@@ -97,37 +97,37 @@ pub(super) struct Ended {
 }
 
 impl StreamTask {
-    pub(super) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut wire: Wire) -> Self {
-        let follows = matches!(log, Log::Member(_));
-        stream.lags.store(follows, Ordering::Relaxed);
-        wire.moved_pulls = follows.then(Vec::new);
+    pub(super) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
+        let is_follower = matches!(log, Log::Member(_));
+        stream.is_lagging.store(is_follower, Ordering::Relaxed);
+        outbox.moved_pulls = is_follower.then(Vec::new);
         let mut task = Self {
             stream: Arc::clone(stream),
             group,
-            wire,
-            groups: Groups::new(&log),
+            outbox,
+            consumer_groups: ConsumerGroups::new(&log),
             log,
-            flying: VecDeque::new(),
-            waiting: HashMap::new(),
+            in_flight: VecDeque::new(),
+            continuations: HashMap::new(),
             next_ticket: 1,
             reads: VecDeque::new(),
-            held_gets: HeldGets::default(),
-            unleased: Unleased::default(),
-            creations: Creations::default(),
+            deferred_gets: DeferredGets::default(),
+            lease_waiters: LeaseWaiters::default(),
+            creations: CreationQueue::default(),
             pulls: Pulls::default(),
             fast_batches: Vec::new(),
             watched: HashMap::new(),
             upkeep_at: 0,
-            upkept_at: 0,
-            say_at: 0,
+            last_upkeep_at: 0,
+            next_overload_log_at: 0,
             wants_checkpoint: false,
-            is_off: false,
-            follows,
+            is_disabled: false,
+            is_follower,
             ended: None,
         };
-        task.know_consumers();
-        task.listen_to_store();
-        task.show();
+        task.init_consumers();
+        task.register_store_waker();
+        task.publish_state();
         task
     }
 
@@ -137,8 +137,8 @@ impl StreamTask {
         let mut backlog = VecDeque::new();
         loop {
             // While the store is overloaded, messages stay in the inbox, which throttles their publishers.
-            if self.flying.is_empty() && self.group.store().is_behind() {
-                self.catch_up().await;
+            if self.in_flight.is_empty() && self.group.store().is_behind() {
+                self.wait_for_store().await;
                 continue;
             }
             let mut inbox = backlog.pop_front().unwrap_or_else(|| {
@@ -146,7 +146,7 @@ impl StreamTask {
                 self.stream.inbox.take(&mut inbox);
                 inbox
             });
-            let more = self.round(&mut inbox) || !backlog.is_empty();
+            let has_more = self.run_round(&mut inbox) || !backlog.is_empty();
             spare = inbox;
             if self.ended.is_some() {
                 break;
@@ -156,33 +156,33 @@ impl StreamTask {
                 continue;
             }
             if self.group.store().is_behind() {
-                let _either = timeout(BEHIND, self.stream.inbox.arrived()).await;
+                let _timed_out = timeout(OVERLOAD_POLL_INTERVAL, self.stream.inbox.wait_for_items()).await;
                 continue;
             }
-            if more {
+            if has_more {
                 tokio::task::yield_now().await;
                 continue;
             }
             let now = clock::mono();
             let due = [
                 self.deadline_ns(clock::now()),
-                self.held_gets.deadline_ns(),
+                self.deferred_gets.deadline_ns(),
                 self.groups_deadline_ns(),
             ];
             let due = due.into_iter().flatten().min().unwrap_or(u64::MAX);
             let wait = Duration::from_nanos(due.min(self.upkeep_at).saturating_sub(now));
             // May wake slightly late: stream timers have nanosecond resolution, Tokio's have milliseconds.
-            let _either = timeout(wait, self.stream.inbox.arrived()).await;
+            let _timed_out = timeout(wait, self.stream.inbox.wait_for_items()).await;
         }
         self.stream.inbox.close();
-        self.stream.backlog.open();
+        self.stream.backlog.release();
         // A role change may have subscribed again since `end` was called.
-        super::services::silence(&self.stream, &self.wire.lane.account);
+        super::subscriptions::unsubscribe_all(&self.stream, &self.outbox.dispatcher.account);
         let Self {
             group, log, ended, ..
         } = self;
         if let Some(ended) = ended {
-            let _gone = ended.send(Ended { group, log });
+            let _receiver_dropped = ended.send(Ended { group, log });
         }
     }
 
@@ -190,103 +190,104 @@ impl StreamTask {
     pub(super) fn end(&mut self, ended: oneshot::Sender<Ended>) {
         self.stop_offering_pulls();
         self.release_gets(u64::MAX);
-        self.read_all();
+        self.run_all_reads();
         self.ended = Some(ended);
         self.unwatch_all();
         self.leave_groups();
     }
 
-    pub(super) fn key(&self, consumer: u32) -> u64 {
+    pub(super) fn watch_key(&self, consumer: u32) -> u64 {
         u64::from(self.stream.group.0) << 32 | u64::from(consumer)
     }
 
     /// Runs one round. Returns whether another round should follow immediately.
-    fn round(&mut self, inbox: &mut Inbox) -> bool {
+    fn run_round(&mut self, inbox: &mut Inbox) -> bool {
         let bytes = inbox.bytes;
         let now = clock::now();
         let mut published = 0;
         let replicas = self.group.stream().config().num_replicas;
-        self.wire
+        self.outbox
             .stopwatch
             .begin(replicas, now.wall_ns, inbox.received_ns);
         if !inbox.items.is_empty() {
-            self.stir();
+            self.schedule_upkeep();
         }
         let mut items = std::mem::take(&mut inbox.items);
         for item in items.drain(..) {
             match item {
                 // The leader receives the message too.
-                Item::Publish(_) | Item::Refused(_) if self.follows => {}
-                Item::Publish(kept) => {
+                Item::Publish(_) | Item::Refused(_) if self.is_follower => {}
+                Item::Publish(buffered) => {
                     published += 1;
-                    self.publish(inbox, &kept, now);
+                    self.on_publish(inbox, &buffered, now);
                 }
-                Item::Refused(refused) => self.turn_away(inbox, &refused, now),
-                Item::Pull(kept) => self.pull(inbox, &kept),
-                Item::Ack(kept) => self.ack(inbox, &kept, now),
-                Item::Flow(kept) => self.flow(inbox, &kept, now),
-                Item::Committed(result) => self.committed(&result, now),
-                Item::Interest(id) => self.look(id, now),
+                Item::Refused(refused) => self.reject_overflow(inbox, &refused, now),
+                Item::Pull(buffered) => self.on_pull(inbox, &buffered),
+                Item::Ack(buffered) => self.on_ack(inbox, &buffered, now),
+                Item::Flow(buffered) => self.on_flow_reply(inbox, &buffered, now),
+                Item::Committed(result) => self.on_committed(&result, now),
+                Item::Interest(id) => self.check_interest(id, now),
                 Item::Call(call) => call(self),
             }
         }
         inbox.items = items;
         inbox.clear();
-        self.note_backlog();
-        self.stream.inbox.settle(bytes);
+        self.update_backpressure();
+        self.stream.inbox.release(bytes);
         if self.deadline_ns(now).is_some_and(|at| at <= now.mono_ns) {
-            self.group.on_tick(now, &mut self.wire);
+            self.group.on_tick(now, &mut self.outbox);
         }
         self.release_gets(now.mono_ns);
-        self.tend_groups(now);
-        self.settle_consumers();
-        let more = !self.is_off && self.group.run(now, &mut self.wire, ROUND_MESSAGES);
+        self.maintain_groups(now);
+        self.sync_consumers();
+        let has_more = !self.is_disabled && self.group.run(now, &mut self.outbox, ROUND_MESSAGES);
         self.run_groups(now);
         // Check this before the upkeep below. If that ends an overload, no other event would trigger writing the
         // proposals.
-        let is_held_back = self.group.store().is_behind();
-        self.pump(now);
+        let is_overloaded = self.group.store().is_behind();
+        self.write_proposals(now);
         self.offer_pulls();
         self.share_pulls();
         // The log may have rejected proposals.
-        self.note_backlog();
+        self.update_backpressure();
         if published > 0 {
             self.stream.published.fetch_add(published, Ordering::Relaxed);
         }
         // Publish the state before flushing the acks, since a client may query the account's usage immediately.
-        self.show();
-        self.wire.lane.flush();
-        self.wire.stopwatch.end(self.wire.host.timings());
+        self.publish_state();
+        self.outbox.dispatcher.flush();
+        self.outbox.stopwatch.end(self.outbox.host.timings());
         if now.mono_ns >= self.upkeep_at {
             self.upkeep(now);
             // The upkeep may have found damage.
-            self.show();
+            self.publish_state();
             let is_verified = self.group.store().is_verified();
             self.stream.is_verified.store(is_verified, Ordering::Relaxed);
         }
-        more || is_held_back
+        has_more || is_overloaded
     }
 
-    pub(super) fn show(&self) {
+    pub(super) fn publish_state(&self) {
         let state = self.group.state();
         let last = state.last_seq;
-        let before = std::mem::replace(&mut *self.stream.state.lock(), state);
-        self.stream.has_told.store(false, Ordering::Release);
-        if before.last_seq != last {
-            self.stream.waiting_mirrors.notify_waiters();
+        let previous = std::mem::replace(&mut *self.stream.state.lock(), state);
+        self.stream.is_state_stale.store(false, Ordering::Release);
+        if previous.last_seq != last {
+            self.stream.new_messages.notify_waiters();
         }
     }
 
-    fn publish(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
-        let message = inbox.message(kept);
-        if self.is_off {
+    fn on_publish(&mut self, inbox: &Inbox, buffered: &BufferedMessage, now: Now) {
+        let message = inbox.message(buffered);
+        if self.is_disabled {
             // The message was queued before the stream unsubscribed, and the store may be closed.
             let reply = message.reply.unwrap_or_default();
-            self.wire.send(reply, None, &no_responders(message.subject), &[]);
+            self.outbox
+                .send(reply, None, &no_responders(message.subject), &[]);
             return;
         }
         if self.group.batch_is_full() {
-            self.pump(now);
+            self.write_proposals(now);
         }
         let incoming = Incoming {
             subject: message.subject,
@@ -294,52 +295,52 @@ impl StreamTask {
             headers: message.headers(),
             payload: message.payload(),
         };
-        let is_long = self.group.gathered_bytes() >= LONG_BYTES && !incoming.headers.is_empty();
-        aside(is_long, || self.group.publish(now, &incoming, &mut self.wire));
+        let is_slow = self.group.open_batch_bytes() >= BLOCKING_BYTES_MIN && !incoming.headers.is_empty();
+        run_blocking(is_slow, || self.group.publish(now, &incoming, &mut self.outbox));
     }
 
     /// Stores a page of messages from an origin.
-    pub(super) fn take_page(&mut self, key: &str, page: &natterjack_jetstream::source::Page) {
+    pub(super) fn store_page(&mut self, key: &str, page: &natterjack_jetstream::source::Page) {
         self.group.take_page(key, clock::now(), page);
         let is_caught_up = self.group.is_caught_up();
-        let before = self.stream.is_caught_up.swap(is_caught_up, Ordering::Relaxed);
-        if before != is_caught_up && !self.is_off && self.stream.config().mirror_direct {
-            super::services::listen(&self.stream, &self.wire.lane.account);
+        let previous = self.stream.is_caught_up.swap(is_caught_up, Ordering::Relaxed);
+        if previous != is_caught_up && !self.is_disabled && self.stream.config().mirror_direct {
+            super::subscriptions::update(&self.stream, &self.outbox.dispatcher.account);
         }
     }
 
     /// Looks up the consumer that token `token_index` of `subject` names.
-    fn consumer_in(&mut self, subject: &[u8], at: usize) -> Option<u32> {
-        let name = natterjack_subject::tokens(subject).nth(at)?;
+    fn consumer_in(&mut self, subject: &[u8], token_index: usize) -> Option<u32> {
+        let name = natterjack_subject::tokens(subject).nth(token_index)?;
         self.group.consumers().lookup(std::str::from_utf8(name).ok()?)
     }
 
-    fn pull(&mut self, inbox: &Inbox, kept: &BufferedMessage) {
-        let message = inbox.message(kept);
+    fn on_pull(&mut self, inbox: &Inbox, buffered: &BufferedMessage) {
+        let message = inbox.message(buffered);
         let (Some(reply), Some(id)) = (message.reply, self.consumer_in(message.subject, 6)) else {
             return;
         };
-        if self.misses(id, &message, false) {
+        if self.divert_if_remote(id, &message, false) {
             return;
         }
         if message.headers() == REPEATED_PULL && !self.group.consumers().may_repeat_pull(id, reply) {
             return;
         }
         if !has_api_level(message.headers()) {
-            self.refuse_level(reply);
+            self.refuse_api_level(reply);
             return;
         }
         let body = message.payload();
-        if self.follows && parse_pull(body).is_ok_and(|pull| pull.no_wait) {
+        if self.is_follower && parse_pull(body).is_ok_and(|pull| pull.no_wait) {
             // The client may have the leader's ack for a message that this follower has not applied yet.
             let (reply, body) = (reply.to_vec(), body.to_vec());
-            return self.read_current(move |task| task.take_pull(id, &reply, &body));
+            return self.read_when_current(move |task| task.dispatch_pull(id, &reply, &body));
         }
-        self.take_pull(id, reply, body);
+        self.dispatch_pull(id, reply, body);
     }
 
-    fn ack(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
-        let message = inbox.message(kept);
+    fn on_ack(&mut self, inbox: &Inbox, buffered: &BufferedMessage, now: Now) {
+        let message = inbox.message(buffered);
         let Some(ack) = AckSubject::parse(message.subject) else {
             return;
         };
@@ -347,40 +348,40 @@ impl StreamTask {
         let Some(id) = self.group.consumers().lookup(name) else {
             return;
         };
-        if self.misses(id, &message, true) {
+        if self.divert_if_remote(id, &message, true) {
             return;
         }
         let body = (message.payload(), message.reply);
-        self.group.on_ack(id, now, &ack, body, &mut self.wire);
+        self.group.on_ack(id, now, &ack, body, &mut self.outbox);
     }
 
-    fn flow(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
-        let message = inbox.message(kept);
+    fn on_flow_reply(&mut self, inbox: &Inbox, buffered: &BufferedMessage, now: Now) {
+        let message = inbox.message(buffered);
         // A v2 subject has the domain and the account hash before the stream.
-        let long = natterjack_subject::tokens(message.subject).count() > FLOW_TOKENS;
-        if let Some(id) = self.consumer_in(message.subject, if long { 5 } else { 3 }) {
+        let is_v2 = natterjack_subject::tokens(message.subject).count() > FLOW_TOKENS;
+        if let Some(id) = self.consumer_in(message.subject, if is_v2 { 5 } else { 3 }) {
             self.group
-                .on_flow_reply(id, now, message.subject, message.headers(), &mut self.wire);
+                .on_flow_reply(id, now, message.subject, message.headers(), &mut self.outbox);
         }
     }
 
     /// Writes proposals to the log, unless the store is overloaded.
-    fn pump(&mut self, now: Now) {
+    fn write_proposals(&mut self, now: Now) {
         if !self.group.store().is_behind() {
-            self.pump_all(now);
+            self.force_write_proposals(now);
         }
     }
 
-    fn pump_all(&mut self, now: Now) {
+    fn force_write_proposals(&mut self, now: Now) {
         // Refresh the time, which is stale after a long round.
         let now = Now {
             mono_ns: clock::mono(),
             ..now
         };
-        if let Log::Member(part) = &mut self.log {
-            let refused = part.propose(&mut self.group, now, &mut self.wire);
+        if let Log::Member(replication) = &mut self.log {
+            let refused = replication.propose(&mut self.group, now, &mut self.outbox);
             self.resolve(refused);
-            return self.report(now);
+            return self.send_report(now);
         }
         while let Log::Solo(log) = &self.log
             && let Some(proposal) = self.group.take_proposal(now)
@@ -393,42 +394,42 @@ impl StreamTask {
             });
             match log.propose(proposal.body.clone(), proposal.relaxed, done) {
                 Ok(index) => {
-                    self.flying.push_back(index);
+                    self.in_flight.push_back(index);
                     self.group.proposed(index, proposal);
                 }
                 Err(error) => {
-                    let outcome = self.group.refused(proposal, &error.to_string(), &mut self.wire);
+                    let outcome = self.group.refused(proposal, &error.to_string(), &mut self.outbox);
                     self.resolve(outcome);
                 }
             }
         }
     }
 
-    fn committed(&mut self, result: &Result<(), natterjack_store::AppendError>, now: Now) {
-        let Some(index) = self.flying.pop_front() else {
+    fn on_committed(&mut self, result: &Result<(), natterjack_store::AppendError>, now: Now) {
+        let Some(index) = self.in_flight.pop_front() else {
             return;
         };
         let outcome = match result {
             Ok(()) => {
-                self.stream.has_told.store(true, Ordering::Release);
-                let is_long = self.group.is_next_long();
-                aside(is_long, || self.group.committed(index, now, &mut self.wire))
+                self.stream.is_state_stale.store(true, Ordering::Release);
+                let is_slow = self.group.is_next_long();
+                run_blocking(is_slow, || self.group.committed(index, now, &mut self.outbox))
             }
-            Err(error) => self.group.failed(index, &error.to_string(), &mut self.wire),
+            Err(error) => self.group.failed(index, &error.to_string(), &mut self.outbox),
         };
         if let Log::Solo(log) = &self.log
-            && self.flying.is_empty()
+            && self.in_flight.is_empty()
         {
             log.resume();
         }
         self.resolve(outcome);
-        self.read_on();
+        self.run_ready_reads();
     }
 
     fn resolve(&mut self, outcomes: impl IntoIterator<Item = (Ticket, Outcome)>) {
         for (ticket, outcome) in self.group.take_completed().into_iter().chain(outcomes) {
-            if let Some(then) = self.waiting.remove(&ticket) {
-                then(self, outcome);
+            if let Some(continuation) = self.continuations.remove(&ticket) {
+                continuation(self, outcome);
             }
         }
     }
@@ -437,21 +438,24 @@ impl StreamTask {
     pub(super) fn propose(
         &mut self,
         command: natterjack_jetstream::Command,
-        then: impl FnOnce(&mut Self, Outcome) + Send + 'static,
+        continuation: impl FnOnce(&mut Self, Outcome) + Send + 'static,
     ) {
         // A follower does not respond; the client retries.
-        if self.follows {
+        if self.is_follower {
             return;
         }
-        let ticket = self.ticket(then);
+        let ticket = self.ticket(continuation);
         self.group.propose(command, Some(ticket));
     }
 
     /// Creates a ticket whose outcome is passed to `continuation`.
-    pub(super) fn ticket(&mut self, then: impl FnOnce(&mut Self, Outcome) + Send + 'static) -> Ticket {
+    pub(super) fn ticket(
+        &mut self,
+        continuation: impl FnOnce(&mut Self, Outcome) + Send + 'static,
+    ) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        self.waiting.insert(ticket, Box::new(then));
+        self.continuations.insert(ticket, Box::new(continuation));
         ticket
     }
 }

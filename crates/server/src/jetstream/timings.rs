@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// Upper bounds of the buckets, from a fast disk to a consumer that is a minute behind.
-pub(crate) const BOUNDS: [Duration; 18] = [
+pub(crate) const BUCKET_BOUNDS: [Duration; 18] = [
     Duration::from_micros(50),
     Duration::from_micros(100),
     Duration::from_micros(250),
@@ -30,10 +30,10 @@ pub(crate) const BOUNDS: [Duration; 18] = [
 const REPLICAS_MAX: usize = 5;
 
 /// One count per bucket, and one for everything above the last bound.
-type Counts<T> = [T; BOUNDS.len() + 1];
+type Counts<T> = [T; BUCKET_BOUNDS.len() + 1];
 
-fn place(took_ns: u64) -> usize {
-    BOUNDS.partition_point(|bound| bound.as_nanos() < u128::from(took_ns))
+fn bucket_index(elapsed_ns: u64) -> usize {
+    BUCKET_BOUNDS.partition_point(|bound| bound.as_nanos() < u128::from(elapsed_ns))
 }
 
 /// A histogram of durations.
@@ -44,8 +44,8 @@ pub(crate) struct Histogram {
 }
 
 impl Histogram {
-    fn add(&self, place: usize, count: u64, sum_ns: u64) {
-        self.counts[place].fetch_add(count, Relaxed);
+    fn add(&self, bucket: usize, count: u64, sum_ns: u64) {
+        self.counts[bucket].fetch_add(count, Relaxed);
         self.sum_ns.fetch_add(sum_ns, Relaxed);
     }
 
@@ -77,7 +77,7 @@ pub(super) struct Stopwatch {
     /// Monotonic time at which the round's first message arrived; 0 between rounds.
     pub(super) received_ns: u64,
     /// Bucket of the deliveries that have not been added yet.
-    place: usize,
+    bucket: usize,
     count: u64,
     sum_ns: u64,
 }
@@ -85,43 +85,48 @@ pub(super) struct Stopwatch {
 impl Stopwatch {
     /// Starts a round.
     pub(super) fn begin(&mut self, replicas: i64, now_ns: i64, received_ns: u64) {
-        let most = REPLICAS_MAX - 1;
-        self.replicas = usize::try_from(replicas - 1).unwrap_or(0).min(most);
+        let max_index = REPLICAS_MAX - 1;
+        self.replicas = usize::try_from(replicas - 1).unwrap_or(0).min(max_index);
         (self.now_ns, self.received_ns) = (now_ns, received_ns);
     }
 
     /// Ends a round.
-    pub(super) fn end(&mut self, into: &Timings) {
+    pub(super) fn end(&mut self, timings: &Timings) {
         self.received_ns = 0;
-        self.settle(into);
+        self.flush(timings);
     }
 
     /// Records a committed entry and its publish acks.
-    pub(super) fn stored(&self, into: &Timings, stored: &natterjack_jetstream::Stored, now_ns: u64) {
-        let took = now_ns.saturating_sub(stored.proposed_ns);
-        into.commit[self.replicas].add(place(took), 1, took);
+    pub(super) fn record_commit(
+        &self,
+        timings: &Timings,
+        stored: &natterjack_jetstream::Stored,
+        now_ns: u64,
+    ) {
+        let elapsed = now_ns.saturating_sub(stored.proposed_ns);
+        timings.commit[self.replicas].add(bucket_index(elapsed), 1, elapsed);
         if stored.received_ns > 0 && stored.told > 0 {
-            let took = now_ns.saturating_sub(stored.received_ns);
-            let sum = took.saturating_mul(stored.told);
-            into.publish[self.replicas].add(place(took), stored.told, sum);
+            let elapsed = now_ns.saturating_sub(stored.received_ns);
+            let sum = elapsed.saturating_mul(stored.told);
+            timings.publish[self.replicas].add(bucket_index(elapsed), stored.told, sum);
         }
     }
 
     /// Records the first delivery of a message by a consumer.
-    pub(super) fn sent(&mut self, into: &Timings, ts_ns: i64) {
-        let took = u64::try_from(self.now_ns.saturating_sub(ts_ns)).unwrap_or(0);
-        let place = place(took);
-        if place != self.place {
-            self.settle(into);
-            self.place = place;
+    pub(super) fn record_delivery(&mut self, timings: &Timings, ts_ns: i64) {
+        let elapsed = u64::try_from(self.now_ns.saturating_sub(ts_ns)).unwrap_or(0);
+        let bucket = bucket_index(elapsed);
+        if bucket != self.bucket {
+            self.flush(timings);
+            self.bucket = bucket;
         }
         self.count += 1;
-        self.sum_ns = self.sum_ns.saturating_add(took);
+        self.sum_ns = self.sum_ns.saturating_add(elapsed);
     }
 
-    fn settle(&mut self, into: &Timings) {
+    fn flush(&mut self, timings: &Timings) {
         if self.count > 0 {
-            into.delivery[self.replicas].add(self.place, self.count, self.sum_ns);
+            timings.delivery[self.replicas].add(self.bucket, self.count, self.sum_ns);
             (self.count, self.sum_ns) = (0, 0);
         }
     }
@@ -136,7 +141,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn times_are_counted_by_their_bounds() {
+    fn durations_are_counted_in_their_buckets() {
         let timings = Timings::default();
         let mut watch = Stopwatch::default();
         watch.begin(3, 100 * MS.cast_signed(), 5 * MS);
@@ -145,15 +150,15 @@ mod tests {
             received_ns: 5 * MS,
             proposed_ns: 9 * MS,
         };
-        watch.stored(&timings, &stored, 10 * MS);
+        watch.record_commit(&timings, &stored, 10 * MS);
         for age in [1, 1, 90] {
-            watch.sent(&timings, (100 - age) * MS.cast_signed());
+            watch.record_delivery(&timings, (100 - age) * MS.cast_signed());
         }
         watch.end(&timings);
         let read = |histograms: &[Histogram; REPLICAS_MAX]| {
             let (counts, sum) = histograms[2].read();
             let found = counts.iter().enumerate().filter(|(_, count)| **count > 0);
-            let found = found.map(|(at, count)| (BOUNDS[at].as_micros(), *count));
+            let found = found.map(|(at, count)| (BUCKET_BOUNDS[at].as_micros(), *count));
             (found.collect::<Vec<_>>(), sum.as_millis())
         };
         assert_eq!(read(&timings.publish), (vec![(5000, 7)], 35));
@@ -166,7 +171,7 @@ mod tests {
         let timings = Timings::default();
         let mut watch = Stopwatch::default();
         watch.begin(0, i64::MAX, 0);
-        watch.sent(&timings, 0);
+        watch.record_delivery(&timings, 0);
         watch.end(&timings);
         let (counts, _) = timings.delivery[0].read();
         assert_eq!(counts.last(), Some(&1));

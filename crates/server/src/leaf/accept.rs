@@ -23,36 +23,36 @@ use tokio::time::timeout;
 
 use super::errors::SAME_CLUSTER;
 use super::rules::Rules;
-use super::task::{self, Terms, opened};
+use super::task::{self, Terms, open_link};
 use super::{LeafNodes, compression, extension};
 use crate::account::Account;
 use crate::conn::CloseReason;
 use crate::conn::io::Io;
 use crate::listen::{Incoming, Listener};
-use crate::login::revalidate::Watch;
+use crate::login::revalidate::RevalidationTask;
 use crate::login::{Admitted, Denied, Login};
 use crate::router::trace::supports_tracing;
-use crate::server::Server;
-use crate::server_link::{Heard, Refused, ServerLink};
-use crate::spawn::contained;
+use crate::server::Broker;
+use crate::server_link::{HandshakeOp, Refused, ServerLink};
+use crate::spawn::spawn_isolated;
 use crate::unauthenticated::Slot;
 use crate::{clock, log, system};
 
 /// Accepts leaf nodes until the server shuts down.
-pub(super) async fn accept(server: Arc<Server>, leafs: Arc<LeafNodes>, mut listener: Listener) {
+pub(super) async fn accept(server: Arc<Broker>, leafs: Arc<LeafNodes>, mut listener: Listener) {
     loop {
         let Incoming {
             stream,
             address,
-            is_surplus,
+            uses_reserved_fd: is_surplus,
         } = listener.next().await;
         if is_surplus {
             drop(stream);
-            listener.pause_for_store().await;
+            listener.back_off_for_reserved_fd().await;
             continue;
         }
         let limits = &server.options.limits;
-        if !server.unauthenticated.fits(address.ip(), limits) {
+        if !server.unauthenticated.has_capacity(address.ip(), limits) {
             continue;
         }
         let _unsupported = stream.set_nodelay(true);
@@ -61,29 +61,29 @@ pub(super) async fn accept(server: Arc<Server>, leafs: Arc<LeafNodes>, mut liste
 }
 
 /// Serves a leaf node at `address`.
-pub(super) fn admit(server: &Arc<Server>, leafs: &Arc<LeafNodes>, io: Io, address: SocketAddr) {
+pub(super) fn admit(server: &Arc<Broker>, leafs: &Arc<LeafNodes>, io: Io, address: SocketAddr) {
     if server.lame_duck.load(Ordering::Relaxed) {
         return io.shutdown();
     }
     let (server, leafs) = (Arc::clone(server), Arc::clone(leafs));
-    contained(serve(server, leafs, io, address), || {});
+    spawn_isolated(serve(server, leafs, io, address), || {});
 }
 
-async fn serve(server: Arc<Server>, leafs: Arc<LeafNodes>, io: Io, address: SocketAddr) {
+async fn serve(server: Arc<Broker>, leafs: Arc<LeafNodes>, io: Io, address: SocketAddr) {
     let slot = Slot::take(&server, address.ip());
-    let mut link = opened(&server, io, address, leafs.options.auth_timeout_ns);
+    let mut link = open_link(&server, io, address, leafs.options.auth_timeout_ns);
     let label = link.conn.label();
     tracing::info!("{label} - Leafnode connection created");
-    link.early_max = server.options.limits.pre_auth_bytes_max;
+    link.handshake_bytes_max = server.options.limits.pre_auth_bytes_max;
     let nonce = natterjack_auth::nkey::nonce(rand::random());
-    let terms = Box::pin(shake(&server, &leafs, &mut link, &nonce)).await;
+    let terms = Box::pin(handshake(&server, &leafs, &mut link, &nonce)).await;
     drop(slot);
     match terms {
         // Boxed, so that an unauthenticated connection holds no memory for this future.
         Ok(terms) => drop(Box::pin(task::run(server, leafs, link, terms, None)).await),
         Err(refused) => {
             link.refuse(refused);
-            task::log_end(&link.conn, None);
+            task::log_closed(&link.conn, None);
             Box::pin(link.finish(&server)).await;
         }
     }
@@ -104,7 +104,7 @@ async fn is_tls_first(leafs: &LeafNodes, link: &ServerLink) -> bool {
 }
 
 /// Runs the TLS handshake if leaf nodes use TLS. A WebSocket connection has already had its own.
-async fn encrypt(leafs: &LeafNodes, link: &ServerLink, is_first: bool) -> Result<(), Refused> {
+async fn tls_handshake(leafs: &LeafNodes, link: &ServerLink, is_first: bool) -> Result<(), Refused> {
     if link.conn.io.websocket().is_some() {
         return Ok(());
     }
@@ -116,19 +116,19 @@ async fn encrypt(leafs: &LeafNodes, link: &ServerLink, is_first: bool) -> Result
     tracing::debug!("{label} - Starting TLS leafnode server handshake");
     match endpoint.accept(&stream, &[]).await {
         Ok(session) => {
-            link.conn.io.encrypt(session, is_first);
+            link.conn.io.enable_tls(session, is_first);
             Ok(())
         }
         Err(failure) => {
             let text = failure.text(stream.local_addr().ok(), link.conn.address);
             tracing::error!("{label} - TLS leafnode handshake error: {text}");
-            Err(Refused::silently(CloseReason::TlsHandshakeFailure))
+            Err(Refused::silent(CloseReason::TlsHandshakeFailure))
         }
     }
 }
 
-async fn shake(
-    server: &Arc<Server>,
+async fn handshake(
+    server: &Arc<Broker>,
     leafs: &LeafNodes,
     link: &mut ServerLink,
     nonce: &str,
@@ -136,7 +136,7 @@ async fn shake(
     // Boxed, like the login below, so that an idle connection holds no memory for these futures.
     let is_first = Box::pin(is_tls_first(leafs, link)).await;
     if is_first {
-        Box::pin(encrypt(leafs, link, true)).await?;
+        Box::pin(tls_handshake(leafs, link, true)).await?;
     }
     let mut info = leafs.info(server, link.conn.io.local_address());
     info.client_id = link.conn.id;
@@ -145,103 +145,107 @@ async fn shake(
         // WebSocket has its own compression. Some leaf nodes would compress its frames a second time.
         Compression::Off.name().clone_into(&mut info.compression);
     }
-    tell(link, &info);
+    send_info(link, &info);
     if !is_first {
-        Box::pin(encrypt(leafs, link, false)).await?;
+        Box::pin(tls_handshake(leafs, link, false)).await?;
     }
     let deadline = clock::mono() + leafs.options.auth_timeout_ns;
-    let late = Refused::saying("Authentication Timeout", CloseReason::AuthenticationTimeout);
-    let violation = |_| Refused::silently(CloseReason::ProtocolViolation);
+    let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
+    let violation = |_| Refused::silent(CloseReason::ProtocolViolation);
     let connect = loop {
-        match link.hear(deadline, &late).await? {
-            Heard::Connect(json) => break json,
+        match link.read_handshake_op(deadline, &on_timeout).await? {
+            HandshakeOp::Connect(json) => break json,
             // A leaf node that wants compression sends INFO first, and gets another INFO in response.
-            Heard::Info(json) => {
+            HandshakeOp::Info(json) => {
                 let theirs = LeafInfo::parse(&json).map_err(violation)?.compression;
                 let own = match link.conn.io.websocket() {
                     Some(_) => Compression::Off,
-                    None => compression(&server.live.load().leafnodes, None),
+                    None => compression(&server.config.load().leafnodes, None),
                 };
                 let mode = own.agreed(&theirs);
                 let mut line = Vec::new();
                 info.encode(&mut line);
                 link.compress(mode, line);
             }
-            Heard::Error(text) => {
+            HandshakeOp::Error(text) => {
                 tracing::error!("{} - Leafnode Error '{text}'", link.conn.label());
-                return Err(Refused::not_logged_in());
+                return Err(Refused::unauthenticated());
             }
-            Heard::Other => return Err(Refused::not_logged_in()),
+            HandshakeOp::Other => return Err(Refused::unauthenticated()),
         }
     };
     let connect = LeafConnect::parse(&connect).map_err(violation)?;
-    check(server, leafs, link, &connect)?;
-    Box::pin(enter(server, leafs, link, &connect, info)).await
+    validate_connect(server, leafs, link, &connect)?;
+    Box::pin(authenticate(server, leafs, link, &connect, info)).await
 }
 
-fn tell(link: &ServerLink, info: &LeafInfo) {
+fn send_info(link: &ServerLink, info: &LeafInfo) {
     let mut line = Vec::new();
     info.encode(&mut line);
-    link.say(&line);
+    link.send(&line);
     link.flush();
 }
 
 /// Rejects clients, gateways, and leaf nodes with an invalid or identical cluster name or too old a version.
-fn check(
-    server: &Server,
+fn validate_connect(
+    server: &Broker,
     leafs: &LeafNodes,
     link: &ServerLink,
     connect: &LeafConnect,
 ) -> Result<(), Refused> {
     if !connect.lang.is_empty() {
         let text = "attempted to connect to leaf node port";
-        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     if !connect.gateway.is_empty() {
         let gateway = quote(connect.gateway.as_bytes());
         let text = format!("Rejecting connection from gateway {gateway} on the leafnode port");
-        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     if connect.cluster.contains(' ') {
         let text = "cluster name cannot contain spaces";
-        return Err(Refused::saying(text, CloseReason::ProtocolViolation));
+        return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
     }
     let own = server.cluster.get().map(|cluster| cluster.name());
     if !connect.cluster.is_empty() && own.as_ref() == Some(&connect.cluster) {
-        return Err(Refused::saying(SAME_CLUSTER, CloseReason::ClusterNamesIdentical));
+        return Err(Refused::with_error(
+            SAME_CLUSTER,
+            CloseReason::ClusterNamesIdentical,
+        ));
     }
-    let least = &leafs.options.min_version;
-    if let Some(wanted) = version(least)
+    let min_version = &leafs.options.min_version;
+    if let Some(wanted) = version(min_version)
         && version(&connect.version).is_none_or(|theirs| theirs < wanted)
     {
         // Old nats-server versions apply the right reconnect delay only if an INFO has identified the sender of the
         // error.
-        tell(link, &leafs.info(server, link.conn.io.local_address()));
-        let text = format!("connection rejected since minimum version required is {least:?}");
-        return Err(Refused::saying(text, CloseReason::MinimumVersionRequired));
+        send_info(link, &leafs.info(server, link.conn.io.local_address()));
+        let text = format!("connection rejected since minimum version required is {min_version:?}");
+        return Err(Refused::with_error(text, CloseReason::MinimumVersionRequired));
     }
     Ok(())
 }
 
 /// Whether `account` has reached its limit of leaf nodes, counted over all servers.
-fn is_full(server: &Server, account: &Account) -> bool {
-    let most = account.limits.lock().max_leaf_nodes;
-    let held =
-        || (account.leafs.all().len() as u64).saturating_add(account.elsewhere.count(server).leaf_nodes);
-    most.is_some_and(|most| held() >= most)
+fn is_at_leaf_limit(server: &Broker, account: &Account) -> bool {
+    let limit = account.limits.lock().max_leaf_nodes;
+    let count = || {
+        (account.leafs.all().len() as u64).saturating_add(account.remote_connections.count(server).leaf_nodes)
+    };
+    limit.is_some_and(|limit| count() >= limit)
 }
 
 /// The credentials in the `CONNECT` of a leaf node.
 fn credentials(connect: &LeafConnect) -> Connect {
-    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let non_empty = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     Connect {
-        user: given(&connect.user),
-        pass: given(&connect.pass),
-        auth_token: given(&connect.auth_token),
-        nkey: given(&connect.nkey),
-        sig: given(&connect.sig),
-        jwt: given(&connect.jwt),
-        proxy_sig: given(&connect.proxy_sig),
+        user: non_empty(&connect.user),
+        pass: non_empty(&connect.pass),
+        auth_token: non_empty(&connect.auth_token),
+        nkey: non_empty(&connect.nkey),
+        sig: non_empty(&connect.sig),
+        jwt: non_empty(&connect.jwt),
+        proxy_sig: non_empty(&connect.proxy_sig),
         name: connect.name.clone(),
         version: connect.version.clone(),
         ..Connect::default()
@@ -249,21 +253,21 @@ fn credentials(connect: &LeafConnect) -> Connect {
 }
 
 /// Reports a failed login to the log, the leaf node and the system account.
-fn refuse(server: &Arc<Server>, link: &ServerLink, client: Connect, denied: &Denied) -> Refused {
+fn refuse(server: &Arc<Broker>, link: &ServerLink, client: Connect, denied: &Denied) -> Refused {
     let conn = &link.conn;
     let who = log::client::credentials(&client);
     tracing::error!("{} - authentication error{who}", conn.label());
-    conn.facts.lock().connect = client;
-    link.say(b"-ERR 'Authorization Violation'\r\n");
+    conn.state.lock().connect = client;
+    link.send(b"-ERR 'Authorization Violation'\r\n");
     denied.notify_callout(server, conn);
-    system::on_refused(server, conn, denied.reason);
-    system::on_stranger_gone(server, conn, denied.reason);
-    Refused::silently(denied.reason)
+    system::on_auth_error(server, conn, denied.reason);
+    system::on_closed_without_account(server, conn, denied.reason);
+    Refused::silent(denied.reason)
 }
 
 /// Authenticates the leaf node into its user's account, and sends it its permissions.
-async fn enter(
-    server: &Arc<Server>,
+async fn authenticate(
+    server: &Arc<Broker>,
     leafs: &LeafNodes,
     link: &mut ServerLink,
     connect: &LeafConnect,
@@ -276,9 +280,12 @@ async fn enter(
         Ok(admitted) => admitted,
         Err(denied) => return Err(refuse(server, link, login.credentials(), &denied)),
     };
-    if is_full(server, &account) {
+    if is_at_leaf_limit(server, &account) {
         let text = "maximum account active connections exceeded";
-        return Err(Refused::saying(text, CloseReason::MaxAccountConnectionsExceeded));
+        return Err(Refused::with_error(
+            text,
+            CloseReason::MaxAccountConnectionsExceeded,
+        ));
     }
     let rules = Rules::new(grant.identity.permissions.as_deref().cloned().unwrap_or_default());
     info.nonce.clear();
@@ -289,17 +296,17 @@ async fn enter(
     (info.import, info.export) = rules.encode();
     info.nj_extends = extension::accepts(server, &account, connect);
     info.nj_queue_permissions = rules.has_queue_entries();
-    tell(link, &info);
+    send_info(link, &info);
     {
-        let mut facts = link.conn.facts.lock();
-        facts.connect = login.shown(&grant);
-        facts.account = Arc::clone(&account);
-        (facts.admission, facts.approval) = (grant.admission, grant.approval);
+        let mut state = link.conn.state.lock();
+        state.connect = login.reported_connect(&grant);
+        state.account = Arc::clone(&account);
+        (state.admission, state.approval) = (grant.admission, grant.approval);
     }
     let identity = grant.identity;
     link.conn
-        .permit(identity.user.clone(), identity.permissions.clone());
-    link.watch = Some(Watch::accepted(login, identity));
+        .set_permissions(identity.user.clone(), identity.permissions.clone());
+    link.watch = Some(RevalidationTask::accepted(login, identity));
     let denied = connect.deny_pub.iter().map(String::as_str);
     Ok(Terms {
         account,

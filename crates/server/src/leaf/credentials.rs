@@ -32,16 +32,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_has_its_home_folder_and_variables_expanded() {
+    fn home_and_variables_are_expanded() {
         let variable = |name: &str| ["HOME", "KEYS"].contains(&name).then(|| format!("/{name}"));
-        for (path, wanted) in [
+        for (path, expected) in [
             ("~/a.creds", "/HOME/a.creds"),
             ("$KEYS/a.creds", "/KEYS/a.creds"),
             ("${KEYS}2/é.creds", "/KEYS2/é.creds"),
             ("a/~/$SYS.creds$", "a/~/$SYS.creds$"),
             ("${KEYS", "${KEYS"),
         ] {
-            assert_eq!(expand(path, variable), wanted);
+            assert_eq!(expand(path, variable), expected);
         }
     }
 }

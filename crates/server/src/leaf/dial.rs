@@ -16,15 +16,15 @@ use tokio::time::timeout;
 
 use super::LeafNodes;
 use super::solicit::Solicited;
-use super::task::{self, Discovered, opened};
+use super::task::{self, DiscoveryCallback, open_link};
 use super::websocket::tunnel;
 use crate::clock;
 use crate::conn::io::Io;
 use crate::dial::{self, TlsNames};
-use crate::login::revalidate::Watch;
+use crate::login::revalidate::RevalidationTask;
 use crate::operator;
-use crate::server::Server;
-use crate::server_link::worded;
+use crate::server::Broker;
+use crate::server_link::dial_error_text;
 use crate::tls::Endpoint;
 
 /// Most hub addresses remembered from the hub's INFO.
@@ -83,11 +83,11 @@ impl Urls {
 }
 
 /// Maintains the connection to the hub of `remote` until shutdown.
-pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Remote) {
+pub(super) async fn reconnect_loop(server: Arc<Broker>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
     let tls_names = TlsNames::default();
-    let (mut failed, mut is_reconnect) = (0, false);
-    let mut absence = Absence::default();
+    let (mut failures, mut is_reconnect) = (0, false);
+    let mut outage = HubOutage::default();
     leafs.extension.await_decision(&server, &remote).await;
     loop {
         let url = urls.lock().next();
@@ -99,106 +99,110 @@ pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Rem
             remote: &remote,
             urls: &urls,
             tls_names: &tls_names,
-            absence: &mut absence,
+            outage: &mut outage,
         };
-        let reached = attempt.run(&url).await;
-        let pause = match reached {
-            Ok(pause) => {
-                (failed, is_reconnect) = (0, true);
-                pause
+        let result = attempt.run(&url).await;
+        let delay = match result {
+            Ok(delay) => {
+                (failures, is_reconnect) = (0, true);
+                delay
             }
             Err(error) => {
-                absence.begin(&server, &remote);
-                failed += 1;
+                outage.begin(&server, &remote);
+                failures += 1;
                 if server
-                    .live
+                    .config
                     .load()
                     .presentation
-                    .reports_failure(failed, is_reconnect)
+                    .reports_failure(failures, is_reconnect)
                 {
                     let address = url.address();
                     tracing::error!(
-                        "Error trying to connect as leafnode to remote server {address:?} (attempt {failed}): {error}"
+                        "Error trying to connect as leafnode to remote server {address:?} (attempt {failures}): {error}"
                     );
                 }
                 None
             }
         };
-        let pause = pause.unwrap_or_else(|| {
-            let usual = Duration::from_nanos(leafs.options.reconnect_ns);
+        let delay = delay.unwrap_or_else(|| {
+            let base = Duration::from_nanos(leafs.options.reconnect_ns);
             // Jitter keeps many leaf nodes from reconnecting to one hub at once.
-            usual + usual.mul_f64(rand::random::<f64>())
+            base + base.mul_f64(rand::random::<f64>())
         });
-        clock::pause(pause).await;
+        clock::pause(delay).await;
     }
 }
 
 /// Tracks a lost hub connection. While it is down, other servers lead the account's streams, if the remote is
 /// configured to migrate them.
 #[derive(Debug, Default)]
-struct Absence {
+struct HubOutage {
     /// At most one task, which is aborted when the hub is connected again.
-    begun: JoinSet<()>,
+    task: JoinSet<()>,
 }
 
-impl Absence {
-    fn begin(&mut self, server: &Arc<Server>, remote: &Remote) {
-        let Some(delay_ns) = remote.migrate_after_ns.filter(|_| self.begun.is_empty()) else {
+impl HubOutage {
+    fn begin(&mut self, server: &Arc<Broker>, remote: &Remote) {
+        let Some(delay_ns) = remote.migrate_after_ns.filter(|_| self.task.is_empty()) else {
             return;
         };
         let (server, account) = (Arc::clone(server), remote.local_account().to_owned());
-        self.begun.spawn(async move {
+        self.task.spawn(async move {
             clock::pause(Duration::from_nanos(delay_ns)).await;
             let Some(peers) = server.peers.get() else { return };
-            let _mark = peers.lose_hub(&account);
+            let _guard = peers.mark_hub_lost(&account);
             tracing::info!("Lost the hub of account {account:?}: moving its stream leaders to other servers");
             pending::<()>().await;
         });
     }
 
     fn end(&mut self) {
-        self.begun = JoinSet::new();
+        self.task = JoinSet::new();
     }
 }
 
 /// Connects to `address`, waiting up to `wait_ns` nanoseconds for each of its IP addresses.
-async fn reach(address: &str, wait_ns: u64) -> Result<(Io, SocketAddr), String> {
-    let stream = dial::connect(address, Duration::from_nanos(wait_ns)).await;
-    let stream = stream.map_err(|error| format!("dial tcp {address}: {}", worded(&error)))?;
+async fn connect_tcp(address: &str, timeout_ns: u64) -> Result<(Io, SocketAddr), String> {
+    let stream = dial::connect(address, Duration::from_nanos(timeout_ns)).await;
+    let stream = stream.map_err(|error| format!("dial tcp {address}: {}", dial_error_text(&error)))?;
     let peer = stream.peer_addr().map_err(|error| error.to_string())?;
     let _unsupported = stream.set_nodelay(true);
     Ok((Io::tcp(stream), peer))
 }
 
 /// Runs the TLS handshake with the proxy at `peer`, whose certificate must name `host`.
-async fn secure(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), String> {
-    let endpoint = Endpoint::of_client(tls)?;
+async fn proxy_tls_handshake(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), String> {
+    let endpoint = Endpoint::for_outbound(tls)?;
     let stream = io.socket().ok_or("the connection is closed")?;
     let session = endpoint.connect(&stream, host).await;
     let session = session.map_err(|failure| failure.text(stream.local_addr().ok(), peer))?;
-    io.encrypt(session, true);
+    io.enable_tls(session, true);
     Ok(())
 }
 
 /// Connects to `address` through `proxy`.
-async fn through(proxy: &Proxy, address: &str, usual_ns: u64) -> Result<(Io, SocketAddr), String> {
-    let wait_ns = match proxy.timeout_ns {
-        0 => usual_ns,
+async fn connect_via_proxy(
+    proxy: &Proxy,
+    address: &str,
+    default_ns: u64,
+) -> Result<(Io, SocketAddr), String> {
+    let timeout_ns = match proxy.timeout_ns {
+        0 => default_ns,
         own => own,
     };
-    let reached = reach(&proxy.address, wait_ns).await;
-    let (io, peer) = reached.map_err(|why| format!("failed to connect to proxy: {why}"))?;
+    let result = connect_tcp(&proxy.address, timeout_ns).await;
+    let (io, peer) = result.map_err(|reason| format!("failed to connect to proxy: {reason}"))?;
     if let Some(tls) = &proxy.tls {
-        let secured = secure(&io, tls, proxy.host(), peer).await;
-        secured.map_err(|why| format!("proxy TLS handshake failed: {why}"))?;
+        let result = proxy_tls_handshake(&io, tls, proxy.host(), peer).await;
+        result.map_err(|reason| format!("proxy TLS handshake failed: {reason}"))?;
     }
-    let connected = timeout(Duration::from_nanos(wait_ns), tunnel(&io, proxy, address)).await;
+    let connected = timeout(Duration::from_nanos(timeout_ns), tunnel(&io, proxy, address)).await;
     connected.map_err(|_| "proxy CONNECT failed: i/o timeout".to_owned())??;
     Ok((io, peer))
 }
 
 /// Waits until this server's cluster name changes.
-async fn renamed(renames: Option<watch::Receiver<()>>) {
+async fn cluster_renamed(renames: Option<watch::Receiver<()>>) {
     match renames {
         Some(mut renames) => drop(renames.changed().await),
         None => pending().await,
@@ -207,12 +211,12 @@ async fn renamed(renames: Option<watch::Receiver<()>>) {
 
 /// One attempt to connect to a hub.
 struct Attempt<'a> {
-    server: &'a Arc<Server>,
+    server: &'a Arc<Broker>,
     leafs: &'a Arc<LeafNodes>,
     remote: &'a Remote,
     urls: &'a Arc<Mutex<Urls>>,
     tls_names: &'a TlsNames,
-    absence: &'a mut Absence,
+    outage: &'a mut HubOutage,
 }
 
 impl Attempt<'_> {
@@ -221,7 +225,7 @@ impl Attempt<'_> {
     async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, String> {
         let (server, remote) = (self.server, self.remote);
         let name = remote.local_account();
-        operator::ensure(server, name).await;
+        operator::ensure_account(server, name).await;
         let Some(account) = server.accounts.get(name) else {
             return Err(format!(
                 "Unable to lookup account {name} for solicited leafnode connection"
@@ -229,22 +233,22 @@ impl Attempt<'_> {
         };
         let address = url.address();
         tracing::debug!("Trying to connect as leafnode to remote server on {address:?}");
-        let wait_ns = match remote.dial_timeout_ns {
+        let timeout_ns = match remote.dial_timeout_ns {
             0 => self.leafs.options.dial_timeout_ns,
             own => own,
         };
         let proxy = remote.proxy.as_ref().filter(|_| url.websocket.is_some());
         let (io, peer) = match proxy {
-            None => reach(&address, wait_ns).await?,
-            Some(proxy) => through(proxy, &address, wait_ns).await?,
+            None => connect_tcp(&address, timeout_ns).await?,
+            Some(proxy) => connect_via_proxy(proxy, &address, timeout_ns).await?,
         };
-        let mut link = opened(server, io, peer, u64::MAX / 2);
+        let mut link = open_link(server, io, peer, u64::MAX / 2);
         link.rtt_thresholds = remote.rtt_thresholds;
         tracing::info!(
             "{} - Leafnode connection created for account: {name}",
             link.conn.label()
         );
-        link.conn.facts.lock().account = Arc::clone(&account);
+        link.conn.state.lock().account = Arc::clone(&account);
         let mut solicited = Solicited {
             server,
             remote,
@@ -253,40 +257,41 @@ impl Attempt<'_> {
             tls_names: self.tls_names,
             account: &account,
             link: &mut link,
-            pause: None,
+            reconnect_delay: None,
         };
         let renames = server.cluster.get().map(|cluster| cluster.renamed.subscribe());
-        let joins = self.leafs.extension.watch();
-        let shaken = solicited.shake().await;
-        let pause = solicited.pause;
-        match shaken {
+        let extension_watch = self.leafs.extension.watch();
+        let handshake = solicited.handshake().await;
+        let delay = solicited.reconnect_delay;
+        match handshake {
             Ok((terms, info)) => {
-                self.absence.end();
-                let discovered = self.discovered();
-                discovered(&info);
+                self.outage.end();
+                let on_info = self.discovery_callback();
+                on_info(&info);
                 let (leafs, hub) = (Arc::clone(self.leafs), remote.clone());
-                link.watch =
-                    Watch::dialled(server, &link.conn, move || Some(leafs.current(&hub)?.tls?.pinned));
+                link.watch = RevalidationTask::dialled(server, &link.conn, move || {
+                    Some(leafs.current(&hub)?.tls?.pinned)
+                });
                 let (server, leafs) = (Arc::clone(server), Arc::clone(self.leafs));
                 tokio::select! {
-                    pause = task::run(server, leafs, link, terms, Some(discovered)) => Ok(pause),
+                    delay = task::run(server, leafs, link, terms, Some(on_info)) => Ok(delay),
                     // Reconnect: the hub suppresses echoes by the cluster name in CONNECT.
-                    () = renamed(renames) => Ok(None),
-                    () = joins.outdates(&info) => Ok(Some(Duration::ZERO)),
+                    () = cluster_renamed(renames) => Ok(None),
+                    () = extension_watch.wait_until_outdated(&info) => Ok(Some(Duration::ZERO)),
                 }
             }
             Err(refused) => {
-                self.absence.begin(server, remote);
+                self.outage.begin(server, remote);
                 link.refuse(refused);
-                task::log_end(&link.conn, None);
+                task::log_closed(&link.conn, None);
                 link.finish(server).await;
-                Ok(pause)
+                Ok(delay)
             }
         }
     }
 
     /// Returns the callback that records the addresses in the hub's INFO, unless the configuration ignores them.
-    fn discovered(&self) -> Discovered {
+    fn discovery_callback(&self) -> DiscoveryCallback {
         let urls = Arc::clone(self.urls);
         let is_ignored = self.remote.ignore_discovered;
         let is_by_websocket = self.remote.is_by_websocket();

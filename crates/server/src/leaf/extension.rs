@@ -20,13 +20,13 @@ use tokio::time::timeout;
 
 use crate::account::Account;
 use crate::clock;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// How long the links of other accounts wait for that of the system account. A link that connects too early reconnects.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the meta group's membership to be loaded from the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-const STORE_POLL: Duration = Duration::from_millis(10);
+const STORE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
@@ -46,15 +46,15 @@ pub(crate) struct Extension {
 }
 
 /// Watches for hubs whose JetStream this server starts to extend.
-pub(super) struct Joins {
+pub(super) struct ExtensionWatch {
     before: State,
     state: watch::Receiver<State>,
 }
 
-impl Joins {
+impl ExtensionWatch {
     /// Completes when this server starts to extend the cluster of `hub`, if the link was opened too early to carry the
     /// JetStream API. Otherwise never completes.
-    pub(super) async fn outdates(mut self, hub: &LeafInfo) {
+    pub(super) async fn wait_until_outdated(mut self, hub: &LeafInfo) {
         let is_settled = hub.nj_extends || self.before.extends(&hub.cluster);
         if is_settled
             || self
@@ -68,13 +68,13 @@ impl Joins {
     }
 }
 
-fn has_hint(server: &Server, hint: &str) -> bool {
+fn has_hint(server: &Broker, hint: &str) -> bool {
     server.options.jetstream.extension_hint.eq_ignore_ascii_case(hint)
 }
 
 /// Whether `server` can be part of a JetStream cluster. A server without JetStream opts in with a domain or
 /// `extension_hint`, and only forwards requests.
-fn can_share(server: &Server) -> bool {
+fn can_share(server: &Broker) -> bool {
     let jetstream = &server.options.jetstream;
     let has_members = if jetstream.enabled {
         server
@@ -90,13 +90,13 @@ fn can_share(server: &Server) -> bool {
 }
 
 /// Whether this server, as a hub, lets leaf nodes extend its JetStream.
-pub(super) fn offers(server: &Server) -> bool {
+pub(super) fn offers(server: &Broker) -> bool {
     can_share(server) && (server.peers.get().is_some() || !server.options.jetstream.enabled)
 }
 
 /// Whether the link that `connect` opens to this hub carries the JetStream API. Streams belong to accounts by name, so
 /// the account must have the same name on both sides.
-pub(super) fn accepts(server: &Server, account: &Account, connect: &LeafConnect) -> bool {
+pub(super) fn accepts(server: &Broker, account: &Account, connect: &LeafConnect) -> bool {
     connect.nj_extends
         && offers(server)
         && connect.domain == server.options.jetstream.domain
@@ -105,18 +105,18 @@ pub(super) fn accepts(server: &Server, account: &Account, connect: &LeafConnect)
 
 /// Whether this server is a voter of a meta group, which it must not leave for the hub's. `None` until the store is
 /// loaded.
-fn is_voter(server: &Server) -> Option<bool> {
+fn is_voter(server: &Broker) -> Option<bool> {
     let Some(jetstream) = server.jetstream() else {
         return Some(false);
     };
-    let group = jetstream.group()?;
+    let group = jetstream.meta_group()?;
     let status = group.status();
-    let is_read = status.doubts || !status.members.all().is_empty();
-    is_read.then(|| status.members.is_voter(group.peers.me()))
+    let is_loaded = status.doubts || !status.members.all().is_empty();
+    is_loaded.then(|| status.members.is_voter(group.peers.me()))
 }
 
 impl Extension {
-    pub(super) fn new(server: &Server, remotes: &[Remote]) -> Self {
+    pub(super) fn new(server: &Broker, remotes: &[Remote]) -> Self {
         let links_system = remotes
             .iter()
             .any(|remote| !remote.disabled && remote.local_account() == server.system_account());
@@ -148,25 +148,25 @@ impl Extension {
     }
 
     /// Waits until it is known whether the handshake with `remote` should request the extension.
-    pub(super) async fn await_decision(&self, server: &Server, remote: &Remote) {
+    pub(super) async fn await_decision(&self, server: &Broker, remote: &Remote) {
         if *self.state.borrow() != State::Undecided {
             return;
         }
         if remote.local_account() != server.system_account() {
             let mut state = self.state.subscribe();
-            let _late = timeout(
+            let _timed_out = timeout(
                 DECISION_TIMEOUT,
                 state.wait_for(|state| *state != State::Undecided),
             )
             .await;
             return;
         }
-        let store_is_read = async {
+        let store_loaded = async {
             while is_voter(server).is_none() {
-                clock::pause(STORE_POLL).await;
+                clock::pause(STORE_POLL_INTERVAL).await;
             }
         };
-        let _late = timeout(STORE_TIMEOUT, store_is_read).await;
+        let _timed_out = timeout(STORE_TIMEOUT, store_loaded).await;
         if is_voter(server) == Some(true) {
             self.state.send_replace(State::Separate);
         } else if server.jetstream().is_some() {
@@ -177,7 +177,7 @@ impl Extension {
     }
 
     /// Whether to request the JetStream API of `account` from the hub that sent `offer`.
-    pub(super) fn requests(&self, server: &Server, account: &Account, offer: &LeafInfo) -> bool {
+    pub(super) fn requests(&self, server: &Broker, account: &Account, offer: &LeafInfo) -> bool {
         if !self.is_configured || !offer.nj_extends || offer.domain != server.options.jetstream.domain {
             return false;
         }
@@ -195,9 +195,9 @@ impl Extension {
     }
 
     /// Updates the state from a hub's `response` on a link of the system account.
-    pub(super) fn decide(&self, server: &Server, answer: &LeafInfo) {
+    pub(super) fn decide(&self, server: &Broker, response: &LeafInfo) {
         let has_changed = self.state.send_if_modified(|state| {
-            let next = state.after(answer.nj_extends.then_some(&answer.cluster));
+            let next = state.after(response.nj_extends.then_some(&response.cluster));
             std::mem::replace(state, next.clone()) != next
         });
         if has_changed && !self.may_extend() && has_hint(server, "will_extend") {
@@ -209,8 +209,8 @@ impl Extension {
     }
 
     /// Starts watching for hubs whose JetStream this server extends.
-    pub(super) fn watch(&self) -> Joins {
-        Joins {
+    pub(super) fn watch(&self) -> ExtensionWatch {
+        ExtensionWatch {
             before: self.state.borrow().clone(),
             state: self.state.subscribe(),
         }

@@ -14,11 +14,11 @@ use crate::account::Account;
 use crate::conn::write::Queued;
 use crate::conn::{CloseReason, Conn};
 use crate::router::message::{Routed, Via};
-use crate::server_link::{self, current_level, say};
+use crate::server_link::{self, current_level, send_protocol};
 
 /// Prefixes of reply subjects that only servers generate. The other servers of a leaf node's cluster may have no return
 /// path for them.
-const REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
+const SERVER_REPLY_PREFIXES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
 
 /// A connection to a leaf node or to a hub, after its handshake.
 #[derive(Debug)]
@@ -60,13 +60,17 @@ impl Leaf {
     /// Whether `message`, which is routed on `to`, is to be sent to the remote subscribers in `queue`. No message
     /// returns to the server or cluster it came from. A hub gets only the messages of this server and its leaf nodes,
     /// since the other servers of the cluster have their own connections.
-    pub(crate) fn takes(&self, to: &[u8], queue: Option<&[u8]>, message: &Routed<'_>) -> bool {
-        let concerns_it = match message.via {
-            Via::Here | Via::Gateway => true,
-            Via::Route { .. } => !self.is_spoke || REPLIES.iter().any(|prefix| to.starts_with(prefix)),
+    pub(crate) fn should_forward(&self, to: &[u8], queue: Option<&[u8]>, message: &Routed<'_>) -> bool {
+        let is_eligible = match message.via {
+            Via::Local | Via::Gateway => true,
+            Via::Route { .. } => {
+                !self.is_spoke || SERVER_REPLY_PREFIXES.iter().any(|prefix| to.starts_with(prefix))
+            }
             Via::Leaf(from) => !std::ptr::eq(&**from, self),
         };
-        concerns_it && !message.is_of(Some(self.remote_cluster.as_bytes())) && self.rules.sends(to, queue)
+        is_eligible
+            && !message.is_from_leaf_cluster(Some(self.remote_cluster.as_bytes()))
+            && self.rules.may_send(to, queue)
     }
 
     /// Applies a reloaded compression `mode`. Turning compression on or off closes the connection, since it needs a new
@@ -87,7 +91,7 @@ impl Leaf {
     pub(super) fn announce(&self, key: &[u8], count: usize) {
         let mut line = Vec::with_capacity(key.len() + 16);
         let (subject, queue) = match memchr::memchr(b' ', key) {
-            Some(blank) => (&key[..blank], Some(&key[blank + 1..])),
+            Some(space) => (&key[..space], Some(&key[space + 1..])),
             None => (key, None),
         };
         if count > 0 {
@@ -100,15 +104,15 @@ impl Leaf {
         } else {
             route::unsub(&mut line, Sender::Leaf, subject, queue);
         }
-        say(&self.conn, &line);
+        send_protocol(&self.conn, &line);
     }
 
     /// Queues `message` as [`server_link::forward`] does.
-    pub(crate) fn pass_on(&self, to: &[u8], queues: &[u8], message: &Routed<'_>) -> (Queued, bool) {
+    pub(crate) fn forward(&self, to: &[u8], queues: &[u8], message: &Routed<'_>) -> (Queued, bool) {
         if let Some(reply) = message.reply.filter(|_| self.rules.may_respond()) {
-            self.conn.note_request(reply);
+            self.conn.allow_reply(reply);
         }
         self.account.leafs.sent.add_one(message.body.len());
-        server_link::pass_on(&self.conn, Sender::Leaf, to, queues, message)
+        server_link::forward(&self.conn, Sender::Leaf, to, queues, message)
     }
 }

@@ -33,8 +33,8 @@ use tokio::task::AbortHandle;
 use crate::conn::CloseReason;
 use crate::conn::io::Io;
 use crate::listen;
-use crate::server::{GIT_COMMIT, GO_VERSION, Server};
-use crate::server_link::say;
+use crate::server::{Broker, GIT_COMMIT, GO_VERSION};
+use crate::server_link::send_protocol;
 use crate::tls::Endpoint;
 use extension::Extension;
 use link::Leaf;
@@ -80,7 +80,7 @@ struct Hubs {
 }
 
 /// Sets up leaf nodes and hubs of `server` from `options`.
-pub(crate) fn prepare(server: &Server, options: leafnodes::LeafNodes, tls: Option<Endpoint>) {
+pub(crate) fn init(server: &Broker, options: leafnodes::LeafNodes, tls: Option<Endpoint>) {
     let leafs = LeafNodes {
         hubs: Mutex::new(Hubs {
             remotes: options.remotes.clone(),
@@ -93,14 +93,14 @@ pub(crate) fn prepare(server: &Server, options: leafnodes::LeafNodes, tls: Optio
         tls: ArcSwapOption::from_pointee(tls),
         links: Mutex::default(),
     };
-    let _first = server.leafnodes.set(Arc::new(leafs));
+    let _already_set = server.leafnodes.set(Arc::new(leafs));
 }
 
 /// Starts the leaf node listener and dials the hubs.
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     let Some(leafs) = server.leafnodes.get() else {
         return Ok(());
     };
@@ -108,8 +108,8 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     if port != 0 {
         let listener = listen::bind("Leafnode", host, port)
             .map_err(|e| format!("Error listening on leafnode port: {port} - {e}"))?;
-        let _first = leafs.listening.set(listener.address);
-        let address = listen::join(host, listener.address.port());
+        let _already_set = leafs.listening.set(listener.address);
+        let address = listen::join_host_port(host, listener.address.port());
         tracing::info!("Listening for leafnode connections on {address}");
         tokio::spawn(accept::accept(Arc::clone(server), Arc::clone(leafs), listener));
     }
@@ -120,12 +120,12 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
 }
 
 fn warn_if_insecure(options: &leafnodes::LeafNodes) {
-    let of_remotes = options.remotes.iter().flat_map(|remote| &remote.tls);
-    crate::remote::warn_if_insecure("leafnodes", of_remotes.chain(&options.tls));
+    let remote_tls = options.remotes.iter().flat_map(|remote| &remote.tls);
+    crate::remote::warn_if_insecure("leafnodes", remote_tls.chain(&options.tls));
 }
 
 /// Serves a leaf node at `address` after its WebSocket handshake.
-pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr) {
+pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr) {
     let leafs = server.leafnodes.get();
     let Some(leafs) = leafs.filter(|leafs| leafs.listening.get().is_some()) else {
         tracing::error!("Not configured to accept leaf node connections");
@@ -135,7 +135,7 @@ pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr) {
 }
 
 /// Applies the reloaded `leafnodes` block `fresh`: updates compression, disconnects removed hubs, and dials new ones.
-pub(crate) fn follow(server: &Arc<Server>, fresh: leafnodes::LeafNodes, changes: &leafnodes::Hubs) {
+pub(crate) fn reload(server: &Arc<Broker>, fresh: leafnodes::LeafNodes, changes: &leafnodes::Hubs) {
     let Some(leafs) = server.leafnodes.get() else {
         return;
     };
@@ -155,19 +155,19 @@ pub(crate) fn follow(server: &Arc<Server>, fresh: leafnodes::LeafNodes, changes:
             }
         }
     }
-    let is_gone = |remote: &Remote| {
+    let is_removed = |remote: &Remote| {
         let mut removed = changes.removed.iter();
         removed.any(|other| other.is_same_hub(remote))
     };
     let mut hubs = leafs.hubs.lock();
     (hubs.remotes, hubs.compression) = (fresh.remotes, fresh.compression);
-    let (gone, stay): (Vec<_>, Vec<_>) = std::mem::take(&mut hubs.tasks)
+    let (removed, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut hubs.tasks)
         .into_iter()
-        .partition(|(remote, _)| is_gone(remote));
-    hubs.tasks = stay;
+        .partition(|(remote, _)| is_removed(remote));
+    hubs.tasks = kept;
     drop(hubs);
     // Dropping a task closes its connection and removes its subscriptions.
-    gone.iter().for_each(|(_, task)| task.abort());
+    removed.iter().for_each(|(_, task)| task.abort());
     leafs.connect(server, changes.added.iter().cloned());
 }
 
@@ -194,9 +194,9 @@ impl LeafNodes {
         now.changes(fresh)
     }
 
-    fn connect(self: &Arc<Self>, server: &Arc<Server>, remotes: impl Iterator<Item = Remote>) {
+    fn connect(self: &Arc<Self>, server: &Arc<Broker>, remotes: impl Iterator<Item = Remote>) {
         let start = |remote: Remote| {
-            let dialing = dial::keep(Arc::clone(server), Arc::clone(self), remote.clone());
+            let dialing = dial::reconnect_loop(Arc::clone(server), Arc::clone(self), remote.clone());
             (remote, tokio::spawn(dialing).abort_handle())
         };
         let started: Vec<_> = remotes.map(start).collect();
@@ -228,21 +228,21 @@ impl LeafNodes {
     pub(crate) fn url(&self, local: Option<SocketAddr>) -> Option<String> {
         self.listening.get().filter(|_| !self.options.no_advertise)?;
         let (host, port) = self.address(local);
-        Some(listen::join(&host, port))
+        Some(listen::join_host_port(&host, port))
     }
 
     /// Sends the cluster's current addresses to its leaf nodes.
-    pub(crate) fn tell_addresses(&self, server: &Server) {
+    pub(crate) fn send_addresses(&self, server: &Broker) {
         for leaf in self.links().iter().filter(|leaf| !leaf.is_spoke) {
             let mut line = Vec::new();
             self.info(server, leaf.conn.io.local_address()).encode(&mut line);
-            say(&leaf.conn, &line);
+            send_protocol(&leaf.conn, &line);
         }
     }
 
     /// The `INFO` for a leaf node; `local` is this server's end of the connection.
-    fn info(&self, server: &Server, local: Option<SocketAddr>) -> LeafInfo {
-        let live = server.live.load();
+    fn info(&self, server: &Broker, local: Option<SocketAddr>) -> LeafInfo {
+        let config = server.config.load();
         let mut info = LeafInfo::new(server.id.clone(), server.name.clone());
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
         (info.git_commit, info.go) = (GIT_COMMIT.into(), GO_VERSION.into());
@@ -253,17 +253,17 @@ impl LeafNodes {
         let tls = self.tls.load();
         info.tls_required = tls.is_some();
         info.tls_verify = tls.as_ref().is_some_and(|tls| tls.options.verify);
-        info.max_payload = i64::try_from(live.options.limits.max_payload_bytes).unwrap_or(i64::MAX);
+        info.max_payload = i64::try_from(config.options.limits.max_payload_bytes).unwrap_or(i64::MAX);
         info.jetstream = server.jetstream().is_some();
         info.cluster = server.cluster_name();
-        info.domain.clone_from(&live.options.jetstream.domain);
+        info.domain.clone_from(&config.options.jetstream.domain);
         let cluster = server.cluster.get();
         info.ws_connect_urls = cluster.map_or_else(Vec::new, |cluster| cluster.websocket_urls());
-        info.compression = compression(&live.leafnodes, None).name().into();
+        info.compression = compression(&config.leafnodes, None).name().into();
         info.api_lvl = API_LEVEL.unsigned_abs();
         info.info_on_connect = true;
         info.nj_extends = extension::offers(server);
-        let address = listen::join(&info.host, info.port);
+        let address = listen::join_host_port(&info.host, info.port);
         info.ip.clone_from(&address);
         let own = Some(address).filter(|_| !self.options.no_advertise);
         let others = cluster.map_or_else(Vec::new, |cluster| cluster.leafnode_urls());
@@ -290,17 +290,17 @@ impl LeafNodes {
         drop(links);
         if let Some(before) = before {
             tracing::warn!("{} - Replacing connection from same server", leaf.conn.label());
-            say(&before.conn, b"-ERR 'Duplicate Remote LeafNode Connection'\r\n");
+            send_protocol(&before.conn, b"-ERR 'Duplicate Remote LeafNode Connection'\r\n");
             before.conn.close(CloseReason::DuplicateRemoteLeafNode);
         }
     }
 
     fn remove(&self, leaf: &Arc<Leaf>) {
-        self.links.lock().retain(|held| !Arc::ptr_eq(held, leaf));
+        self.links.lock().retain(|other| !Arc::ptr_eq(other, leaf));
     }
 
     /// Closes all connections to leaf nodes and hubs.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn close_all(&self) {
         for leaf in self.links() {
             leaf.conn.close(CloseReason::ServerShutdown);
         }

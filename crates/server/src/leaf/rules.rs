@@ -5,10 +5,10 @@ use natterjack_auth::{Permissions, Rule, SubjectRules};
 use natterjack_proto::route::SubjectPermission;
 use natterjack_subject::is_literal;
 
-use crate::server_link::announced;
+use crate::server_link::encode_permissions;
 
 /// Prefix of loop detection subjects.
-pub(super) const LOOP: &[u8] = b"$LDS.";
+pub(super) const LOOP_PREFIX: &[u8] = b"$LDS.";
 /// The server's own JetStream API.
 const API: &str = "$JS.API.>";
 /// JetStream subjects that are denied between separate JetStream systems.
@@ -26,7 +26,7 @@ pub(crate) struct Rules {
     /// `agreed` plus this server's own deny entries.
     enforced: Permissions,
     /// `enforced` plus the reply subjects, if the remote server has `allow_responses`.
-    wanted: Option<Permissions>,
+    with_responses: Option<Permissions>,
     /// The permissions for requests to this server's JetStream API, if it accepts them despite its own deny entries.
     api: Option<Permissions>,
     /// Set for a hub that closes the connection on interest in a literal subject that only a queue group entry allows.
@@ -47,19 +47,19 @@ fn allows(permissions: &Permissions, action: Action, subject: &[u8], queue: Opti
 impl Rules {
     /// The rules for a server with these permissions.
     pub(crate) fn new(permissions: Permissions) -> Self {
-        let wanted = permissions.responses.map(|_| {
-            let mut wanted = permissions.clone();
-            wanted
+        let with_responses = permissions.responses.map(|_| {
+            let mut with_responses = permissions.clone();
+            with_responses
                 .publish
                 .allow
                 .iter_mut()
                 .for_each(|allow| allow.extend(parse(RESPONSES)));
-            wanted
+            with_responses
         });
         Self {
             agreed: permissions.clone(),
             enforced: permissions,
-            wanted,
+            with_responses,
             api: None,
             ignores_queue_entries: false,
         }
@@ -68,13 +68,13 @@ impl Rules {
     /// Also denies sending on the subjects `outgoing`, and accepting on `incoming`.
     pub(crate) fn denying<'a>(
         mut self,
-        out: impl IntoIterator<Item = &'a str>,
-        into: impl IntoIterator<Item = &'a str>,
+        outgoing: impl IntoIterator<Item = &'a str>,
+        incoming: impl IntoIterator<Item = &'a str>,
     ) -> Self {
-        let into = parse(into);
-        self.enforced.subscribe.deny.extend(parse(out));
-        for permissions in self.wanted.iter_mut().chain([&mut self.enforced]) {
-            permissions.publish.deny.extend_from_slice(&into);
+        let incoming = parse(incoming);
+        self.enforced.subscribe.deny.extend(parse(outgoing));
+        for permissions in self.with_responses.iter_mut().chain([&mut self.enforced]) {
+            permissions.publish.deny.extend_from_slice(&incoming);
         }
         self
     }
@@ -87,16 +87,16 @@ impl Rules {
 
     /// Whether the other server may answer requests on subjects that it cannot publish to.
     pub(crate) const fn may_respond(&self) -> bool {
-        self.wanted.is_some()
+        self.with_responses.is_some()
     }
 
     /// Whether this server may send a message on `subject` to the remote subscribers in `queue`.
-    pub(crate) fn sends(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    pub(crate) fn may_send(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         allows(&self.enforced, Action::Deliver, subject, queue)
     }
 
     /// Whether this server accepts messages on `subject`.
-    pub(crate) fn takes(&self, subject: &[u8]) -> bool {
+    pub(crate) fn may_receive(&self, subject: &[u8]) -> bool {
         let api = self.api.as_ref().filter(|_| subject.starts_with(b"$JS.API."));
         allows(api.unwrap_or(&self.enforced), Action::Publish, subject, None)
     }
@@ -107,15 +107,15 @@ impl Rules {
     }
 
     /// Whether this server may announce interest in `subject`.
-    pub(crate) fn asks(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    pub(crate) fn may_announce(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let api = self
             .api
             .as_ref()
             .filter(|_| subject == API.as_bytes() && queue.is_none());
-        let wanted = api.or(self.wanted.as_ref()).unwrap_or(&self.enforced);
+        let permissions = api.or(self.with_responses.as_ref()).unwrap_or(&self.enforced);
         let is_risky = self.ignores_queue_entries && queue.is_some() && is_literal(subject);
-        allows(wanted, Action::Announce, subject, queue)
-            && (!is_risky || allows(wanted, Action::Announce, subject, None))
+        allows(permissions, Action::Announce, subject, queue)
+            && (!is_risky || allows(permissions, Action::Announce, subject, None))
     }
 
     /// Whether a rejected message on `subject` shows that the remote server ignores its permissions. That server cannot
@@ -143,7 +143,10 @@ impl Rules {
         {
             allow.extend(parse(RESPONSES));
         }
-        (announced(&self.agreed.subscribe), announced(&publish))
+        (
+            encode_permissions(&self.agreed.subscribe),
+            encode_permissions(&publish),
+        )
     }
 
     /// Whether the other server may subscribe to some subjects in certain queue groups only.
@@ -164,7 +167,7 @@ impl Rules {
 
 /// The JetStream setup of one side of a connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Side<'a> {
+pub(crate) struct JetStreamSide<'a> {
     /// The JetStream domain.
     pub(crate) domain: &'a str,
     /// Whether JetStream is enabled.
@@ -173,40 +176,40 @@ pub(crate) struct Side<'a> {
 
 /// The subjects to deny between two separate JetStream systems.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct SeparateSubjects {
+pub(crate) struct IsolationRules {
     /// Subjects denied in both directions.
-    pub(crate) both: Vec<&'static str>,
+    pub(crate) deny_both_ways: Vec<&'static str>,
     /// API of the server's own domain; the server announces no interest in it.
-    pub(crate) own: Option<String>,
+    pub(crate) own_api: Option<String>,
     /// Line to log if the domains differ or the local server has no JetStream.
-    pub(crate) line: Option<String>,
+    pub(crate) log_line: Option<String>,
 }
 
 /// Returns the subjects to deny between the `local` JetStream and that of `remote_domain`. Follows nats-server's
 /// `addLeafNodeConnection`.
-pub(crate) fn apart(here: Side<'_>, there: &str) -> SeparateSubjects {
-    let has_domains = !here.has_jetstream || here.domain != there;
-    SeparateSubjects {
-        both: JETSTREAM.to_vec(),
-        own: (!here.domain.is_empty()).then(|| format!("$JS.{}.API.>", here.domain)),
-        line: has_domains.then(|| {
+pub(crate) fn isolation_rules(local: JetStreamSide<'_>, remote_domain: &str) -> IsolationRules {
+    let has_domains = !local.has_jetstream || local.domain != remote_domain;
+    IsolationRules {
+        deny_both_ways: JETSTREAM.to_vec(),
+        own_api: (!local.domain.is_empty()).then(|| format!("$JS.{}.API.>", local.domain)),
+        log_line: has_domains.then(|| {
             format!(
-                "JetStream using domains: local {:?}, remote {there:?}",
-                here.domain
+                "JetStream using domains: local {:?}, remote {remote_domain:?}",
+                local.domain
             )
         }),
     }
 }
 
 /// Parses the permissions in a remote server's INFO. Invalid entries are ignored.
-fn decode(told: Option<&SubjectPermission>) -> SubjectRules {
-    let Some(told) = told else {
+fn decode(permission: Option<&SubjectPermission>) -> SubjectRules {
+    let Some(permission) = permission else {
         return SubjectRules::default();
     };
     let rules = |texts: &[String]| parse(texts.iter().map(String::as_str));
     SubjectRules {
-        allow: (!told.allow.is_empty()).then(|| rules(&told.allow)),
-        deny: rules(&told.deny),
+        allow: (!permission.allow.is_empty()).then(|| rules(&permission.allow)),
+        deny: rules(&permission.deny),
     }
 }
 
@@ -227,16 +230,29 @@ mod tests {
         // nats-server sends this for a user that may publish to p.> and subscribe to s.>, but not to s.x.
         let import = permission(&["s.>", "_INBOX.>"], &["s.x"]);
         let export = permission(&["p.>"], &[]);
-        assert_eq!(announced(&decode(Some(&import))).as_ref(), Some(&import));
-        assert_eq!(announced(&SubjectRules::default()), None);
+        assert_eq!(encode_permissions(&decode(Some(&import))).as_ref(), Some(&import));
+        assert_eq!(encode_permissions(&SubjectRules::default()), None);
         let rules = Rules::decode(Some(&import), Some(&export)).denying(["p.secret"], ["s.secret"]);
-        let sends = |subject: &str| rules.sends(subject.as_bytes(), None);
-        assert!(sends("p.a") && !sends("$JS.ACK.S.c.1.1.1.1.0") && !sends("_R_.x"));
-        assert!(!sends("q.a") && !sends("p.secret") && !sends("_INBOX.a"));
-        let takes = |subject: &str| rules.takes(subject.as_bytes());
-        assert!(takes("s.a") && takes("_INBOX.a") && !takes("s.x") && !takes("p.a") && !takes("s.secret"));
-        let asks = |subject: &str| rules.asks(subject.as_bytes(), None);
-        assert!(asks("s.a") && asks("s.*") && asks(">") && asks("$LDS.x") && !asks("s.x") && !asks("a.*"));
+        let may_send = |subject: &str| rules.may_send(subject.as_bytes(), None);
+        assert!(may_send("p.a") && !may_send("$JS.ACK.S.c.1.1.1.1.0") && !may_send("_R_.x"));
+        assert!(!may_send("q.a") && !may_send("p.secret") && !may_send("_INBOX.a"));
+        let may_receive = |subject: &str| rules.may_receive(subject.as_bytes());
+        assert!(
+            may_receive("s.a")
+                && may_receive("_INBOX.a")
+                && !may_receive("s.x")
+                && !may_receive("p.a")
+                && !may_receive("s.secret")
+        );
+        let may_announce = |subject: &str| rules.may_announce(subject.as_bytes(), None);
+        assert!(
+            may_announce("s.a")
+                && may_announce("s.*")
+                && may_announce(">")
+                && may_announce("$LDS.x")
+                && !may_announce("s.x")
+                && !may_announce("a.*")
+        );
     }
 
     #[test]
@@ -250,7 +266,7 @@ mod tests {
         let rules = Rules::new(permissions).denying(["a.own"], ["a.own"]);
         assert!(rules.is_publish_violation(b"b") && rules.is_subscribe_violation(b"b", Some(b"q")));
         for subject in ["a.own", "$JS.ACK.S.c.1.1.1.1.0", "$MQTT.msgs.b"].map(str::as_bytes) {
-            assert!(!rules.takes(subject) && !rules.is_publish_violation(subject));
+            assert!(!rules.may_receive(subject) && !rules.is_publish_violation(subject));
             assert!(!rules.accepts_interest(subject, None) && !rules.is_subscribe_violation(subject, None));
         }
         let admins = Some(&b"admins"[..]);
@@ -260,21 +276,24 @@ mod tests {
     }
 
     #[test]
-    fn jetstream_stays_on_its_side() {
-        let with = |domain| Side {
+    fn separate_jetstreams_are_isolated() {
+        let with = |domain| JetStreamSide {
             domain,
             has_jetstream: true,
         };
         let both = vec!["$JS.API.>", "$KV.>", "$OBJ.>"];
-        let same = apart(with(""), "");
-        assert_eq!((&same.both, same.own, same.line), (&both, None, None));
-        let other = apart(with("L"), "H");
-        assert_eq!(other.own.as_deref(), Some("$JS.L.API.>"));
-        let line = "JetStream using domains: local \"L\", remote \"H\"";
-        assert_eq!(other.line.as_deref(), Some(line));
-        let none = apart(Side::default(), "");
+        let same = isolation_rules(with(""), "");
         assert_eq!(
-            none.line.as_deref(),
+            (&same.deny_both_ways, same.own_api, same.log_line),
+            (&both, None, None)
+        );
+        let other = isolation_rules(with("L"), "H");
+        assert_eq!(other.own_api.as_deref(), Some("$JS.L.API.>"));
+        let line = "JetStream using domains: local \"L\", remote \"H\"";
+        assert_eq!(other.log_line.as_deref(), Some(line));
+        let none = isolation_rules(JetStreamSide::default(), "");
+        assert_eq!(
+            none.log_line.as_deref(),
             Some("JetStream using domains: local \"\", remote \"\"")
         );
     }

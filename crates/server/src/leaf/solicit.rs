@@ -24,16 +24,16 @@ use crate::conn::CloseReason;
 use crate::conn::io::s2::Level;
 use crate::dial::TlsNames;
 use crate::router::trace::supports_tracing;
-use crate::server::Server;
-use crate::server_link::{Heard, Refused, ServerLink, level};
+use crate::server::Broker;
+use crate::server_link::{HandshakeOp, Refused, ServerLink, initial_level};
 use crate::tls::renewal;
 
 /// How long to wait for the hub's response to CONNECT, in nanoseconds.
-const ANSWER_NS: u64 = 2_000_000_000;
+const RESPONSE_TIMEOUT_NS: u64 = 2_000_000_000;
 
 /// A handshake in progress.
 pub(super) struct Solicited<'a> {
-    pub(super) server: &'a Arc<Server>,
+    pub(super) server: &'a Arc<Broker>,
     pub(super) remote: &'a Remote,
     pub(super) extension: &'a Extension,
     /// The URL this server dialled.
@@ -42,59 +42,59 @@ pub(super) struct Solicited<'a> {
     pub(super) account: &'a Arc<Account>,
     pub(super) link: &'a mut ServerLink,
     /// Reconnect delay, if longer than the default.
-    pub(super) pause: Option<Duration>,
+    pub(super) reconnect_delay: Option<Duration>,
 }
 
 impl Solicited<'_> {
     /// Waits for an INFO, and logs errors that come before it.
-    async fn info(&mut self, wait_ns: u64, late: &Refused) -> Result<LeafInfo, Refused> {
-        let deadline = clock::mono() + wait_ns;
+    async fn read_info(&mut self, timeout_ns: u64, on_timeout: &Refused) -> Result<LeafInfo, Refused> {
+        let deadline = clock::mono() + timeout_ns;
         loop {
-            match self.link.hear(deadline, late).await? {
-                Heard::Info(json) => {
-                    let violation = |_| Refused::silently(CloseReason::ProtocolViolation);
+            match self.link.read_handshake_op(deadline, on_timeout).await? {
+                HandshakeOp::Info(json) => {
+                    let violation = |_| Refused::silent(CloseReason::ProtocolViolation);
                     return LeafInfo::parse(&json).map_err(violation);
                 }
-                Heard::Error(text) => self.on_error(&text),
-                Heard::Connect(_) | Heard::Other => {
-                    return Err(Refused::silently(CloseReason::ProtocolViolation));
+                HandshakeOp::Error(text) => self.on_error(&text),
+                HandshakeOp::Connect(_) | HandshakeOp::Other => {
+                    return Err(Refused::silent(CloseReason::ProtocolViolation));
                 }
             }
         }
     }
 
     fn on_error(&mut self, text: &str) {
-        self.pause = log_error(&self.link.conn, text).or(self.pause);
+        self.reconnect_delay = log_error(&self.link.conn, text).or(self.reconnect_delay);
     }
 
     /// Runs the TLS handshake.
-    async fn encrypt(&self, is_first: bool) -> Result<(), Refused> {
+    async fn tls_handshake(&self, is_first: bool) -> Result<(), Refused> {
         let conn = &self.link.conn;
         let failed = |text: String| {
             tracing::error!("{} - TLS leafnode handshake error: {text}", conn.label());
-            Refused::silently(CloseReason::TlsHandshakeFailure)
+            Refused::silent(CloseReason::TlsHandshakeFailure)
         };
         if self.link.has_unread() {
             // Bytes between INFO and the handshake could come from an attacker in the middle, not from the hub.
             return Err(failed("unencrypted data received after INFO".into()));
         }
         let Some(stream) = conn.io.socket() else {
-            return Err(Refused::silently(CloseReason::ClientClosed));
+            return Err(Refused::silent(CloseReason::ClientClosed));
         };
-        let usual = Tls::default();
+        let default = Tls::default();
         let endpoint =
-            renewal::remote(self.server, self.remote.tls.as_ref().unwrap_or(&usual)).map_err(failed)?;
+            renewal::remote(self.server, self.remote.tls.as_ref().unwrap_or(&default)).map_err(failed)?;
         tracing::debug!("{} - Starting TLS leafnode client handshake", conn.label());
         let name = self
             .tls_names
             .choose(&self.url.host, self.url.port, &self.remote.urls);
-        let session = endpoint.connect_by(conn.io.raw(&stream), &name).await;
-        if session.as_ref().is_err_and(|failure| failure.is_about_name()) {
+        let session = endpoint.connect_raw(conn.io.raw(&stream), &name).await;
+        if session.as_ref().is_err_and(|failure| failure.is_name_mismatch()) {
             self.tls_names.reject(self.url);
         }
         let session =
             session.map_err(|failure| failed(failure.text(stream.local_addr().ok(), conn.address)))?;
-        conn.io.encrypt(session, is_first);
+        conn.io.enable_tls(session, is_first);
         Ok(())
     }
 
@@ -113,17 +113,20 @@ impl Solicited<'_> {
             Ok(opening) => opening,
             Err(_) => Err("i/o timeout".to_owned()),
         };
-        let opening = opening.map_err(|why| {
-            tracing::error!("{} - Error soliciting websocket connection: {why}", conn.label());
-            Refused::silently(CloseReason::ReadError)
+        let opening = opening.map_err(|reason| {
+            tracing::error!(
+                "{} - Error soliciting websocket connection: {reason}",
+                conn.label()
+            );
+            Refused::silent(CloseReason::ReadError)
         })?;
-        conn.io.frame(opening);
+        conn.io.enable_websocket(opening);
         Ok(())
     }
 
-    fn connect(&self, nonce: &str) -> Result<LeafConnect, String> {
+    fn build_connect(&self, nonce: &str) -> Result<LeafConnect, String> {
         let (server, remote) = (self.server, self.remote);
-        let options = &server.live.load().options;
+        let options = &server.config.load().options;
         let cluster = server.cluster.get().map(|cluster| cluster.name());
         let mut connect = LeafConnect::default();
         connect.version = NATS_SERVER_VERSION.into();
@@ -137,7 +140,7 @@ impl Solicited<'_> {
         connect.jetstream = server.jetstream().is_some();
         connect.deny_pub.clone_from(&remote.deny_imports);
         connect.isolate = remote.request_isolation;
-        let mode = self.link.compression.and_then(level);
+        let mode = self.link.compression.and_then(initial_level);
         connect.compress_mode = mode.map_or("off", Level::name).into();
         connect.remote_account = self.account.name.to_string();
         connect.protocol = PROTOCOL.unsigned_abs().into();
@@ -163,7 +166,7 @@ impl Solicited<'_> {
     }
 
     /// Runs the handshake. Returns the negotiated terms and the hub's last INFO.
-    pub(super) async fn shake(&mut self) -> Result<(Terms, LeafInfo), Refused> {
+    pub(super) async fn handshake(&mut self) -> Result<(Terms, LeafInfo), Refused> {
         let wants_tls = self.url.tls || self.remote.tls.is_some();
         let tls = self.remote.tls.as_ref();
         let is_first = match &self.url.websocket {
@@ -171,32 +174,34 @@ impl Solicited<'_> {
             None => tls.is_some_and(|tls| tls.handshake != Handshake::AfterInfo),
         };
         if is_first {
-            self.encrypt(true).await?;
+            self.tls_handshake(true).await?;
         }
         if let Some(path) = &self.url.websocket {
             self.open_websocket(path).await?;
         }
-        let late = Refused::silently(CloseReason::ReadError);
-        let first = self.info(self.remote.first_info_timeout_ns, &late).await?;
+        let on_timeout = Refused::silent(CloseReason::ReadError);
+        let first = self
+            .read_info(self.remote.first_info_timeout_ns, &on_timeout)
+            .await?;
         if !first.is_of_leafnode_port() {
             let label = self.link.conn.label();
             tracing::error!("{label} - attempted to connect to wrong port");
-            return Err(Refused::silently(CloseReason::IncorrectPort));
+            return Err(Refused::silent(CloseReason::IncorrectPort));
         }
         let first = if self.url.websocket.is_some() {
             // A WebSocket has its own TLS and compression.
             first
         } else {
             if (wants_tls || first.tls_required) && !is_first {
-                self.encrypt(false).await?;
+                self.tls_handshake(false).await?;
             }
-            self.compress(first).await?
+            self.negotiate_compression(first).await?
         };
         let has_headers = first.headers && !self.server.options.no_header_support;
         self.link.conn.set_headers(has_headers);
-        let mut connect = self.connect(&first.nonce).map_err(|text| {
+        let mut connect = self.build_connect(&first.nonce).map_err(|text| {
             tracing::error!("{} - {text}", self.link.conn.label());
-            Refused::silently(CloseReason::AuthenticationFailure)
+            Refused::silent(CloseReason::AuthenticationFailure)
         })?;
         connect.nj_extends = self.extension.requests(self.server, self.account, &first);
         let mut line = Vec::new();
@@ -206,7 +211,7 @@ impl Solicited<'_> {
         self.link.flush();
         tracing::debug!("{} - Remote leafnode connect msg sent", self.link.conn.label());
         let mut info = if first.info_on_connect {
-            self.answer().await?
+            self.read_connect_response().await?
         } else {
             first
         };
@@ -219,10 +224,10 @@ impl Solicited<'_> {
     }
 
     /// Turns compression on if both sides want it. The hub then repeats its INFO.
-    async fn compress(&mut self, first: LeafInfo) -> Result<LeafInfo, Refused> {
-        let own = compression(&self.server.live.load().leafnodes, Some(self.remote));
+    async fn negotiate_compression(&mut self, first: LeafInfo) -> Result<LeafInfo, Refused> {
+        let own = compression(&self.server.config.load().leafnodes, Some(self.remote));
         let mode = own.agreed(&first.compression);
-        if level(mode).is_none() {
+        if initial_level(mode).is_none() {
             return Ok(first);
         }
         let mut info = LeafInfo::default();
@@ -231,25 +236,28 @@ impl Solicited<'_> {
         let mut line = Vec::new();
         info.encode(&mut line);
         // The last uncompressed line.
-        self.link.say(&line);
+        self.link.send(&line);
         self.link.flush();
         if self.link.conn.outbound.pending() > 0 {
-            return Err(Refused::silently(CloseReason::WriteError));
+            return Err(Refused::silent(CloseReason::WriteError));
         }
         self.link.compress(mode, Vec::new());
-        let stale = Refused::silently(CloseReason::StaleConnection);
-        self.info(ANSWER_NS, &stale).await
+        let stale = Refused::silent(CloseReason::StaleConnection);
+        self.read_info(RESPONSE_TIMEOUT_NS, &stale).await
     }
 
-    async fn answer(&mut self) -> Result<LeafInfo, Refused> {
-        let stale = Refused::silently(CloseReason::StaleConnection);
+    async fn read_connect_response(&mut self) -> Result<LeafInfo, Refused> {
+        let stale = Refused::silent(CloseReason::StaleConnection);
         loop {
-            let info = self.info(ANSWER_NS, &stale).await.inspect_err(|refused| {
-                if *refused == stale {
-                    let label = self.link.conn.label();
-                    tracing::debug!("{label} - Stale Leaf Node Connection - Closing");
-                }
-            })?;
+            let info = self
+                .read_info(RESPONSE_TIMEOUT_NS, &stale)
+                .await
+                .inspect_err(|refused| {
+                    if *refused == stale {
+                        let label = self.link.conn.label();
+                        tracing::debug!("{label} - Stale Leaf Node Connection - Closing");
+                    }
+                })?;
             if info.connect_info {
                 return Ok(info);
             }
@@ -269,7 +277,7 @@ impl Solicited<'_> {
             remote: Some(self.remote.clone()),
             is_spoke: !self.remote.hub,
             shares_jetstream: info.nj_extends,
-            is_isolated: self.remote.isolate || self.server.live.load().leafnodes.isolate,
+            is_isolated: self.remote.isolate || self.server.config.load().leafnodes.isolate,
             rules: rules.denying(
                 exports.iter().map(String::as_str),
                 imports.iter().map(String::as_str),

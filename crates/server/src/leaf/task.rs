@@ -16,23 +16,23 @@ use natterjack_proto::leaf::LeafInfo;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, Interest, RouteOp, Scope};
 
-use super::errors::{log_error, loop_detected, pause_after};
+use super::errors::{log_error, loop_detected, reconnect_delay_for};
 use super::link::{Leaf, LeafSub};
-use super::rules::{LOOP, Rules, Side, apart};
+use super::rules::{JetStreamSide, LOOP_PREFIX, Rules, isolation_rules};
 use super::{LeafNodes, compression};
 use crate::account::Account;
 use crate::account::uncounted::is_counted;
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, Kind};
-use crate::gateway::replies::{Origin, PREFIX};
+use crate::gateway::replies::{GatewayReply, PREFIX};
 use crate::login::limits::{max_payload, max_subscriptions};
 use crate::peers::tunnel;
-use crate::router::lane::{Lane, Mapped};
+use crate::router::dispatcher::{Dispatcher, Mapped};
 use crate::router::message::Via;
 use crate::router::sub::Sub;
 use crate::router::trace::Link;
-use crate::server::Server;
-use crate::server_link::{Refused, ServerLink, Speaker, converse, line_of, routed, unquoted};
+use crate::server::Broker;
+use crate::server_link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, to_routed, unquoted};
 use crate::{mqtt, remote, system};
 
 /// The terms negotiated in a handshake.
@@ -53,43 +53,43 @@ pub(super) struct Terms {
 }
 
 /// Callback that records the addresses in a hub's INFO.
-pub(super) type Discovered = Box<dyn Fn(&LeafInfo) + Send>;
+pub(super) type DiscoveryCallback = Box<dyn Fn(&LeafInfo) + Send>;
 
 struct Task {
-    server: Arc<Server>,
+    server: Arc<Broker>,
     leafs: Arc<LeafNodes>,
     link: ServerLink,
     leaf: Arc<Leaf>,
-    lane: Lane,
+    dispatcher: Dispatcher,
     /// The claims of the leaf node's token, in operator mode.
     admission: Option<Arc<Admission>>,
     /// Subscriptions of the other server, by their `LS+` arguments without the weight.
     subs: HashMap<Box<[u8]>, Arc<Sub>>,
     /// Reconnect delay, if longer than the default.
-    pause: Option<Duration>,
-    discovered: Option<Discovered>,
-    is_over: bool,
+    reconnect_delay: Option<Duration>,
+    on_info: Option<DiscoveryCallback>,
+    is_unregistered: bool,
 }
 
 /// Creates the link for a new leaf node connection, whose handshake may take `timeout_ns`.
-pub(super) fn opened(server: &Arc<Server>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
+pub(super) fn open_link(server: &Arc<Broker>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
     let limits = &server.options.limits;
-    let block = Arc::clone(&server.live.load().leafnodes);
+    let block = Arc::clone(&server.config.load().leafnodes);
     let timers = remote::Timers {
         ping_interval_ns: limits.ping_interval_ns,
         ping_max: limits.ping_max,
         handshake_ns: timeout_ns,
-        writes: block.writes,
+        writes: block.write_policy,
     };
-    let mut link = remote::connected(server, io, address, Kind::Leaf, timers);
+    let mut link = remote::open_link(server, io, address, Kind::Leaf, timers);
     link.rtt_thresholds = block.rtt_thresholds;
     link.parser.scope = Scope::LeafNode;
     link
 }
 
 /// Logs that a connection closed; `remote` is the other server, if its name is known.
-pub(super) fn log_end(conn: &Conn, remote: Option<&str>) {
-    let reason = conn.facts.lock().reason.unwrap_or(CloseReason::ClientClosed);
+pub(super) fn log_closed(conn: &Conn, remote: Option<&str>) {
+    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
     let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
     tracing::info!(
         "{} - Leafnode connection closed: {}{remote}",
@@ -99,8 +99,8 @@ pub(super) fn log_end(conn: &Conn, remote: Option<&str>) {
 }
 
 /// Strips all gateway reply prefixes from `reply`, which leaves the subject that a response is delivered to.
-fn behind_origin(mut reply: &[u8]) -> &[u8] {
-    while let Some(origin) = Origin::parse(reply) {
+fn strip_gateway_prefixes(mut reply: &[u8]) -> &[u8] {
+    while let Some(origin) = GatewayReply::parse(reply) {
         reply = origin.reply;
     }
     reply
@@ -108,8 +108,8 @@ fn behind_origin(mut reply: &[u8]) -> &[u8] {
 
 /// Adds the deny rules that isolate the two servers' JetStream systems, unless JetStream is extended or the account
 /// uses that of the remote side.
-fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
-    let live = server.live.load();
+fn isolate_jetstream(server: &Broker, conn: &Conn, terms: &Terms) -> Rules {
+    let config = server.config.load();
     let (account, label) = (&*terms.account.name, conn.label());
     let mut rules = terms.rules.clone();
     let is_system = account == server.system_account();
@@ -122,8 +122,8 @@ fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
         }
         return rules;
     }
-    let here = Side {
-        domain: &live.options.jetstream.domain,
+    let local = JetStreamSide {
+        domain: &config.options.jetstream.domain,
         has_jetstream: server.jetstream().is_some(),
     };
     if is_system {
@@ -133,19 +133,19 @@ fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
         } else {
             terms.cluster.as_str()
         };
-        let of = if cluster.is_empty() {
+        let origin = if cluster.is_empty() {
             terms.name.clone()
         } else {
             format!("{}/{cluster}", terms.name)
         };
-        tracing::info!("{label} - System account connected from {of}");
-        let why = if here.domain == terms.domain {
+        tracing::info!("{label} - System account connected from {origin}");
+        let reason = if local.domain == terms.domain {
             "both servers keep their own"
         } else {
             "domains differ"
         };
-        tracing::info!("{label} - JetStream not extended, {why}");
-    } else if live
+        tracing::info!("{label} - JetStream not extended, {reason}");
+    } else if config
         .options
         .default_domains
         .get(account)
@@ -156,37 +156,41 @@ fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
         );
         return rules;
     }
-    if here.has_jetstream && !terms.is_spoke && !is_system {
+    if local.has_jetstream && !terms.is_spoke && !is_system {
         // The leaf node decides whether it uses the hub's JetStream, by an empty `default_js_domain`.
         rules = rules.offering_api();
     }
-    let apart = apart(here, &terms.domain);
-    match &apart.line {
+    let isolation = isolation_rules(local, &terms.domain);
+    match &isolation.log_line {
         Some(line) => tracing::info!("{label} - {line}"),
         None => {
-            let both = apart.both.join(" ");
+            let both = isolation.deny_both_ways.join(" ");
             tracing::debug!("{label} - Adding deny [{both}] for account {account:?}");
         }
     }
-    if let Some(own) = &apart.own {
+    if let Some(own) = &isolation.own_api {
         tracing::debug!("{label} - Adding deny {own:?} for outgoing messages to account {account:?}");
     }
-    let out = apart.both.iter().copied().chain(apart.own.as_deref());
-    let rules = rules.denying(mqtt::kept_here(&live, account).iter().copied(), []);
-    rules.denying(out, apart.both.iter().copied())
+    let outgoing = isolation
+        .deny_both_ways
+        .iter()
+        .copied()
+        .chain(isolation.own_api.as_deref());
+    let rules = rules.denying(mqtt::local_only_subjects(&config, account).iter().copied(), []);
+    rules.denying(outgoing, isolation.deny_both_ways.iter().copied())
 }
 
 /// Serves the connection until it closes. Returns the reconnect delay if it is longer than the default.
 pub(super) async fn run(
-    server: Arc<Server>,
+    server: Arc<Broker>,
     leafs: Arc<LeafNodes>,
     mut link: ServerLink,
     terms: Terms,
-    discovered: Option<Discovered>,
+    on_info: Option<DiscoveryCallback>,
 ) -> Option<Duration> {
-    let rules = separated(&server, &link.conn, &terms);
+    let rules = isolate_jetstream(&server, &link.conn, &terms);
     link.deadline = None;
-    link.probe();
+    link.send_first_ping();
     let leaf = Arc::new(Leaf {
         conn: Arc::clone(&link.conn),
         account: Arc::clone(&terms.account),
@@ -195,61 +199,61 @@ pub(super) async fn run(
         remote_account: terms.remote_account,
         is_spoke: terms.is_spoke,
         is_isolated: terms.is_isolated,
-        compression: compression(&server.live.load().leafnodes, terms.remote.as_ref()).into(),
+        compression: compression(&server.config.load().leafnodes, terms.remote.as_ref()).into(),
         remote: terms.remote,
         rules,
         subscriptions: 0.into(),
     });
     leafs.add(&leaf);
-    leaf.conn.joined.store(true, Ordering::Relaxed);
+    leaf.conn.is_logged_in.store(true, Ordering::Relaxed);
     terms.account.leafs.attach(&terms.account, &leaf);
     link.flush();
     system::on_connected(&server, &leaf.conn);
-    let admission = leaf.conn.facts.lock().admission.clone();
+    let admission = leaf.conn.state.lock().admission.clone();
     let mut task = Task {
         admission,
-        lane: Lane::new(&server, &terms.account),
+        dispatcher: Dispatcher::new(&server, &terms.account),
         subs: HashMap::new(),
-        pause: None,
-        is_over: false,
+        reconnect_delay: None,
+        is_unregistered: false,
         server,
         leafs,
         link,
         leaf,
-        discovered,
+        on_info,
     };
-    converse(&mut task).await;
-    task.leave();
+    read_loop(&mut task).await;
+    task.unregister();
     task.link.finish(&task.server).await;
-    task.pause
+    task.reconnect_delay
 }
 
-impl Speaker for Task {
+impl LinkHandler for Task {
     fn link(&mut self) -> &mut ServerLink {
         &mut self.link
     }
 
     fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
         match op {
-            RouteOp::Sub(interest) => return self.on_interest(interest),
-            RouteOp::Unsub(interest) => self.on_interest_gone(interest),
+            RouteOp::Sub(interest) => return self.on_sub(interest),
+            RouteOp::Unsub(interest) => self.on_unsub(interest),
             RouteOp::Message(message) => return self.on_message(message, shared),
-            RouteOp::Ping => self.link.say(encode::PONG),
+            RouteOp::Ping => self.link.send(encode::PONG),
             RouteOp::Pong => self.on_pong(),
             RouteOp::Info { json } => {
-                if let (Some(discovered), Ok(info)) = (&self.discovered, LeafInfo::parse(json)) {
-                    discovered(&info);
+                if let (Some(on_info), Ok(info)) = (&self.on_info, LeafInfo::parse(json)) {
+                    on_info(&info);
                 }
             }
             RouteOp::Err { text } => self.on_error(&unquoted(text)),
-            RouteOp::Connect { .. } => return Err(Refused::silently(CloseReason::ProtocolViolation)),
+            RouteOp::Connect { .. } => return Err(Refused::silent(CloseReason::ProtocolViolation)),
             _ => {}
         }
         Ok(())
     }
 
-    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send {
-        std::iter::once(&mut self.lane)
+    fn dispatchers(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send {
+        std::iter::once(&mut self.dispatcher)
     }
 }
 
@@ -265,51 +269,51 @@ impl Task {
     }
 
     fn on_error(&mut self, text: &str) {
-        self.pause = log_error(&self.link.conn, text).or(self.pause);
+        self.reconnect_delay = log_error(&self.link.conn, text).or(self.reconnect_delay);
     }
 
     /// Handles a denied publish or subscription. A leaf node that violates the hub's permissions is disconnected;
     /// anything else is only dropped.
-    fn refused(
+    fn on_denied(
         &mut self,
-        doing: &str,
-        what: &str,
+        action: &str,
+        kind: &str,
         subject: &[u8],
         is_violation: bool,
     ) -> Result<(), Refused> {
         let (subject, label) = (quote(subject), self.link.conn.label());
         if self.leaf.is_spoke || !is_violation {
-            tracing::debug!("{label} - Permissions Violation for {doing} {subject}");
+            tracing::debug!("{label} - Permissions Violation for {action} {subject}");
             return Ok(());
         }
-        tracing::error!("{label} - {what} Violation on {subject} - Check other side configuration");
-        self.pause = pause_after("Permissions Violation").map(|(pause, _)| pause);
-        let text = format!("Permissions Violation for {doing} {subject}");
-        Err(Refused::saying(text, CloseReason::ProtocolViolation))
+        tracing::error!("{label} - {kind} Violation on {subject} - Check other side configuration");
+        self.reconnect_delay = reconnect_delay_for("Permissions Violation").map(|(delay, _)| delay);
+        let text = format!("Permissions Violation for {action} {subject}");
+        Err(Refused::with_error(text, CloseReason::ProtocolViolation))
     }
 
-    fn on_interest(&mut self, interest: &Interest<'_>) -> Result<(), Refused> {
+    fn on_sub(&mut self, interest: &Interest<'_>) -> Result<(), Refused> {
         let subject = interest.subject;
-        let account = &self.lane.account;
-        if subject.starts_with(LOOP) && *subject == *account.leafs.own_loop() {
+        let account = &self.dispatcher.account;
+        if subject.starts_with(LOOP_PREFIX) && *subject == *account.leafs.loop_subject() {
             let text = loop_detected(&account.name);
-            self.pause = pause_after(&text).map(|(pause, _)| pause);
-            return Err(Refused::saying(text, CloseReason::ProtocolViolation));
+            self.reconnect_delay = reconnect_delay_for(&text).map(|(delay, _)| delay);
+            return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
         }
-        let key = line_of(interest);
+        let key = interest_key(interest);
         if let Some(sub) = self.subs.get(&key) {
-            sub.reweigh(interest.weight);
-            account.leafs.joined(sub);
+            sub.set_weight(interest.weight);
+            account.leafs.on_subscribe(sub);
             return Ok(());
         }
         let (rules, queue) = (&self.leaf.rules, interest.queue);
         if !rules.accepts_interest(subject, queue) {
             let is_violation = rules.is_subscribe_violation(subject, queue);
-            return self.refused("Subscription to", "Subscription", subject, is_violation);
+            return self.on_denied("Subscription to", "Subscription", subject, is_violation);
         }
-        if self.has_most_subscriptions() {
+        if self.is_at_subscription_limit() {
             tracing::error!("{} - maximum subscriptions exceeded", self.link.conn.label());
-            self.link.say(b"-ERR 'maximum subscriptions exceeded'\r\n");
+            self.link.send(b"-ERR 'maximum subscriptions exceeded'\r\n");
             return Ok(());
         }
         let remote = LeafSub {
@@ -323,16 +327,16 @@ impl Task {
                 .fetch_add(is_counted(&sub).into(), Ordering::Relaxed);
             self.subs.insert(key, sub);
         } else {
-            self.link.say(b"-ERR 'Invalid Subscription'\r\n");
+            self.link.send(b"-ERR 'Invalid Subscription'\r\n");
         }
         Ok(())
     }
 
     /// Whether a leaf node has reached the subscription limit of the server, its account or its token.
-    fn has_most_subscriptions(&self) -> bool {
+    fn is_at_subscription_limit(&self) -> bool {
         let server = self.server.options.limits.max_subscriptions;
-        let most = max_subscriptions(server, &self.lane.account, self.admission.as_deref());
-        !self.leaf.is_spoke && most.is_some_and(|most| self.subs.len() as u64 >= most)
+        let limit = max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref());
+        !self.leaf.is_spoke && limit.is_some_and(|limit| self.subs.len() as u64 >= limit)
     }
 
     /// Rejects a leaf node's message that exceeds the payload limit of the server, its account or its token.
@@ -341,20 +345,20 @@ impl Task {
         if self.leaf.is_spoke {
             return Ok(());
         }
-        let server = self.server.live.load().options.limits.max_payload_bytes;
-        let most = max_payload(server, &self.lane.account, self.admission.as_deref());
-        if len <= most {
+        let server = self.server.config.load().options.limits.max_payload_bytes;
+        let limit = max_payload(server, &self.dispatcher.account, self.admission.as_deref());
+        if len <= limit {
             return Ok(());
         }
         let label = self.link.conn.label();
-        tracing::error!("{label} - maximum payload exceeded: {len} vs {most}");
-        self.link.say(b"-ERR 'Maximum Payload Violation'\r\n");
-        Err(Refused::silently(CloseReason::MaxPayloadExceeded))
+        tracing::error!("{label} - maximum payload exceeded: {len} vs {limit}");
+        self.link.send(b"-ERR 'Maximum Payload Violation'\r\n");
+        Err(Refused::silent(CloseReason::MaxPayloadExceeded))
     }
 
-    fn on_interest_gone(&mut self, interest: &Interest<'_>) {
-        if let Some(sub) = self.subs.remove(&line_of(interest)) {
-            self.lane.account.unsubscribe(&sub);
+    fn on_unsub(&mut self, interest: &Interest<'_>) {
+        if let Some(sub) = self.subs.remove(&interest_key(interest)) {
+            self.dispatcher.account.unsubscribe(&sub);
             self.leaf
                 .subscriptions
                 .fetch_sub(is_counted(&sub).into(), Ordering::Relaxed);
@@ -363,70 +367,72 @@ impl Task {
 
     /// Whether a message on `subject` is a response that `allow_responses` permits. Uses up that permission.
     fn is_response(&self, subject: &[u8]) -> bool {
-        let reply = Origin::parse(subject).map_or(subject, |origin| origin.reply);
-        self.link.conn.may_answer(reply)
+        let reply = GatewayReply::parse(subject).map_or(subject, |origin| origin.reply);
+        self.link.conn.use_reply_permission(reply)
     }
 
     fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
         let subject = message.subject;
         self.check_size(message.body.len())?;
-        if !self.leaf.rules.takes(subject) && !self.is_response(subject) {
+        if !self.leaf.rules.may_receive(subject) && !self.is_response(subject) {
             let is_violation = self.leaf.rules.is_publish_violation(subject);
-            return self.refused("Publish to", "Publish", subject, is_violation);
+            return self.on_denied("Publish to", "Publish", subject, is_violation);
         }
         self.leaf.account.leafs.received.add_one(message.body.len());
-        let mapped = self.lane.mapped(subject);
-        let mut routed = routed(message, shared, Via::Leaf(&self.leaf));
+        let mapped = self.dispatcher.apply_mappings(subject);
+        let mut routed = to_routed(message, shared, Via::Leaf(&self.leaf));
         // The response would be a JetStream API request that bypasses the link's permissions.
-        routed.reply = routed.reply.filter(|reply| !is_api_request(behind_origin(reply)));
+        routed.reply = routed
+            .reply
+            .filter(|reply| !is_api_request(strip_gateway_prefixes(reply)));
         // Recording a gateway reply subject diverts later messages on it to this connection, which must be allowed to
         // receive them.
         if routed
             .reply
-            .is_some_and(|reply| reply.starts_with(PREFIX) && self.leaf.rules.sends(reply, None))
+            .is_some_and(|reply| reply.starts_with(PREFIX) && self.leaf.rules.may_send(reply, None))
         {
-            self.lane.note_asker(&mut routed);
+            self.dispatcher.record_gateway_reply(&mut routed);
         }
         let to = match &mapped {
             Mapped::Unchanged => subject,
             Mapped::Dropped => return Ok(()),
             Mapped::To(to) => {
-                routed = routed.renamed(subject, to);
+                routed = routed.with_subject(subject, to);
                 // The remote server cannot know the queue groups of the mapped subject.
                 routed.groups = routed.groups.filter(|groups| groups.iter().next().is_some());
                 to
             }
         };
-        self.lane
+        self.dispatcher
             .route_inbound(Link::Leaf(&self.leaf), subject, to, &routed);
         Ok(())
     }
 
     /// Removes the connection and its subscriptions from the account.
-    fn leave(&mut self) {
-        if std::mem::replace(&mut self.is_over, true) {
+    fn unregister(&mut self) {
+        if std::mem::replace(&mut self.is_unregistered, true) {
             return;
         }
-        let account = Arc::clone(&self.lane.account);
+        let account = Arc::clone(&self.dispatcher.account);
         account.leafs.detach(&self.leaf);
         self.leafs.remove(&self.leaf);
         let mut subs: Vec<_> = std::mem::take(&mut self.subs).into_values().collect();
         account.unsubscribe_all(&subs);
-        self.lane.flush();
+        self.dispatcher.flush();
         let conn = &self.link.conn;
-        log_end(conn, Some(&self.leaf.remote_name));
-        let reason = conn.facts.lock().reason.unwrap_or(CloseReason::ClientClosed);
+        log_closed(conn, Some(&self.leaf.remote_name));
+        let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
         system::on_closed(&self.server, conn, reason);
         subs.retain(|sub| is_counted(sub));
-        self.server.remember_closed(conn, subs);
+        self.server.record_closed(conn, subs);
     }
 }
 
 impl Drop for Task {
     fn drop(&mut self) {
         // Also unregisters after a panic.
-        if !self.is_over {
-            self.leave();
+        if !self.is_unregistered {
+            self.unregister();
             self.link.conn.io.shutdown();
         }
     }

@@ -1,26 +1,26 @@
 //! WebSocket connections to hubs, and the HTTP proxies in between.
 
 use natterjack_config::leafnodes::Proxy;
-use natterjack_proto::ws::{Dial, put_tunnel, tunnelled};
+use natterjack_proto::ws::{Dial, parse_tunnel_response, put_tunnel};
 
 use crate::conn::io::Io;
-use crate::conn::io::websocket::Opening;
+use crate::conn::io::websocket::UpgradeParams;
 
 /// Longest HTTP response accepted, in bytes.
-const ANSWER_BYTES_MAX: usize = 16 * 1024;
+const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
 /// Writes `request`, then reads into `input` until `parse` finds a complete response at its start.
-async fn ask<T>(
+async fn http_request<T>(
     io: &Io,
     request: &[u8],
     input: &mut Vec<u8>,
-    look: impl Fn(&[u8]) -> Result<Option<T>, String>,
+    parse: impl Fn(&[u8]) -> Result<Option<T>, String>,
 ) -> Result<T, String> {
-    io.write_whole(request).await.map_err(|error| error.to_string())?;
-    while input.len() < ANSWER_BYTES_MAX {
-        io.read_onto(input).await.map_err(|error| error.to_string())?;
-        if let Some(answer) = look(input)? {
-            return Ok(answer);
+    io.write_all(request).await.map_err(|error| error.to_string())?;
+    while input.len() < RESPONSE_BYTES_MAX {
+        io.read_append(input).await.map_err(|error| error.to_string())?;
+        if let Some(response) = parse(input)? {
+            return Ok(response);
         }
     }
     Err("the HTTP response is too long".into())
@@ -30,18 +30,18 @@ async fn ask<T>(
 ///
 /// # Errors
 /// Returns the message to log.
-pub(super) async fn open(io: &Io, dial: &Dial) -> Result<Opening, String> {
+pub(super) async fn open(io: &Io, dial: &Dial) -> Result<UpgradeParams, String> {
     let (mut request, mut input) = (Vec::new(), Vec::new());
     dial.encode(&mut request);
-    let answered = |input: &[u8]| dial.answered(input).map_err(str::to_owned);
-    let opened = ask(io, &request, &mut input, answered).await?;
+    let parse_response = |input: &[u8]| dial.parse_response(input).map_err(str::to_owned);
+    let opened = http_request(io, &request, &mut input, parse_response).await?;
     input.drain(..opened.len);
-    Ok(Opening {
+    Ok(UpgradeParams {
         is_compressed: opened.is_compressed,
         is_unmasked: opened.is_unmasked,
         is_dialled: true,
-        ahead: input,
-        ..Opening::default()
+        buffered: input,
+        ..UpgradeParams::default()
     })
 }
 
@@ -58,8 +58,8 @@ pub(super) async fn tunnel(io: &Io, proxy: &Proxy, address: &str) -> Result<(), 
         password.map(|password| (proxy.user.as_str(), password)),
     );
     let mut input = Vec::new();
-    let len = ask(io, &request, &mut input, tunnelled).await;
-    let len = len.map_err(|why| format!("proxy CONNECT failed: {why}"))?;
+    let len = http_request(io, &request, &mut input, parse_tunnel_response).await;
+    let len = len.map_err(|reason| format!("proxy CONNECT failed: {reason}"))?;
     if input.len() > len {
         return Err("proxy CONNECT failed: unexpected data after the response".into());
     }

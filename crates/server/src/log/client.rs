@@ -5,7 +5,7 @@ use natterjack_auth::jwt::Admission;
 use natterjack_proto::quote::quote;
 use natterjack_proto::{ClientOp, Connect, ParseError, Publish, ServerError};
 
-use crate::conn::Facts;
+use crate::conn::ConnState;
 
 /// Replaces secrets.
 const REDACTED: &str = "[REDACTED]";
@@ -23,7 +23,7 @@ const STATES: [(&[u8], usize); 8] = [
     (b"INFO", 71),
 ];
 /// The parser state after a payload.
-const STATE_OF_PAYLOAD_END: usize = 41;
+const PAYLOAD_END_STATE: usize = 41;
 
 /// The suffix that identifies a logged-in client in log lines: ` - "v1.2:go:shop" - "ACCOUNT/user:NAME"`. `user` is
 /// used if CONNECT names none.
@@ -45,7 +45,7 @@ pub(crate) fn identity(connect: &Connect, account: &str, user: Option<&str>) -> 
 }
 
 /// Like [`identity`], for a client that logged in with a JWT.
-pub(crate) fn identity_by_token(connect: &Connect, admission: &Admission) -> String {
+pub(crate) fn jwt_identity(connect: &Connect, admission: &Admission) -> String {
     let account = &admission.tenant.claims;
     let user = admission.identity.user.as_deref().unwrap_or_default();
     let unnamed = Connect {
@@ -54,20 +54,20 @@ pub(crate) fn identity_by_token(connect: &Connect, admission: &Admission) -> Str
         auth_token: None,
         ..connect.clone()
     };
-    let who = format!("{}/{}/jwt:{user}", account.subject, account.name);
-    format!("{} - {}", identity(&unnamed, "", None), quote(who.as_bytes()))
+    let name = format!("{}/{}/jwt:{user}", account.subject, account.name);
+    format!("{} - {}", identity(&unnamed, "", None), quote(name.as_bytes()))
 }
 
-fn given(text: &Option<String>) -> Option<&str> {
+fn non_empty(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
 fn user_of(connect: &Connect, user: Option<&str>) -> Option<String> {
-    if let Some(key) = given(&connect.nkey) {
+    if let Some(key) = non_empty(&connect.nkey) {
         Some(format!("nkey:{key}"))
-    } else if let Some(name) = given(&connect.user) {
+    } else if let Some(name) = non_empty(&connect.user) {
         Some(format!("user:{name}"))
-    } else if given(&connect.auth_token).is_some() {
+    } else if non_empty(&connect.auth_token).is_some() {
         Some("token".into())
     } else {
         user.map(|name| format!("user:{name}"))
@@ -76,11 +76,11 @@ fn user_of(connect: &Connect, user: Option<&str>) -> Option<String> {
 
 /// Describes the credentials of a rejected login.
 pub(crate) fn credentials(connect: &Connect) -> String {
-    if let Some(key) = given(&connect.nkey) {
+    if let Some(key) = non_empty(&connect.nkey) {
         format!(" - Nkey {}", quote(key.as_bytes()))
-    } else if let Some(name) = given(&connect.user) {
+    } else if let Some(name) = non_empty(&connect.user) {
         format!(" - User {}", quote(name.as_bytes()))
-    } else if given(&connect.auth_token).is_some() {
+    } else if non_empty(&connect.auth_token).is_some() {
         format!(" - Token \"{REDACTED}\"")
     } else {
         String::new()
@@ -88,10 +88,10 @@ pub(crate) fn credentials(connect: &Connect) -> String {
 }
 
 /// Names the user of a connection, such as `User "a"`.
-pub(crate) fn user(facts: &Facts) -> String {
-    let name = facts.user.as_deref().unwrap_or("N/A");
-    match credentials(&facts.connect).strip_prefix(" - ") {
-        _ if facts.admission.is_some() => format!("JWT User {name:?}"),
+pub(crate) fn user(state: &ConnState) -> String {
+    let name = state.user.as_deref().unwrap_or("N/A");
+    match credentials(&state.connect).strip_prefix(" - ") {
+        _ if state.admission.is_some() => format!("JWT User {name:?}"),
         Some(credentials) => credentials.to_owned(),
         None => format!("User {name:?}"),
     }
@@ -110,7 +110,7 @@ pub(crate) fn received(op: &ClientOp<'_>) -> String {
             Some(queue) => words(&[b"SUB", subject, queue, sid]),
             None => words(&[b"SUB", subject, sid]),
         },
-        ClientOp::Unsub { sid, max: most } => format!("{}{}", words(&[b"UNSUB", sid]), max(most)),
+        ClientOp::Unsub { sid, max: limit } => format!("{}{}", words(&[b"UNSUB", sid]), max(limit)),
         ClientOp::Connect { json } => format!("CONNECT {}", redacted(&String::from_utf8_lossy(json))),
         ClientOp::Ping => "PING".into(),
         ClientOp::Pong => "PONG".into(),
@@ -142,8 +142,8 @@ pub(crate) fn redacted(json: &str) -> String {
         // stay valid.
         let lower = text.to_ascii_lowercase();
         for (at, _) in lower.rmatch_indices(&name) {
-            let behind = text.get(at + name.len()..).unwrap_or_default();
-            let value = behind.trim_start().strip_prefix(':').map(str::trim_start);
+            let rest = text.get(at + name.len()..).unwrap_or_default();
+            let value = rest.trim_start().strip_prefix(':').map(str::trim_start);
             let Some(inside) = value.and_then(|value| value.strip_prefix('"')) else {
                 continue;
             };
@@ -167,7 +167,7 @@ pub(crate) fn sent(bytes: &[u8]) -> Option<String> {
     let line = String::from_utf8_lossy(bytes.trim_ascii_end());
     let text = line.strip_prefix('+').unwrap_or(&line);
     match text.strip_prefix("-ERR ") {
-        Some(why) => Some(format!("-ERR {}", why.trim_matches('\''))),
+        Some(reason) => Some(format!("-ERR {}", reason.trim_matches('\''))),
         None if text.starts_with("INFO") => None,
         None => Some(text.to_owned()),
     }
@@ -204,7 +204,7 @@ pub(crate) fn violation(error: &ServerError, sid: &[u8]) -> Option<String> {
 pub(crate) fn parse_error(error: &ParseError, bytes: &[u8]) -> Option<String> {
     match error {
         ParseError::UnknownOperation { at, proto } => {
-            let state = state(bytes, *at);
+            let state = parser_state(bytes, *at);
             Some(format!(
                 "Client parser ERROR, state={state}, i={at}: proto='{proto}...'"
             ))
@@ -215,7 +215,7 @@ pub(crate) fn parse_error(error: &ParseError, bytes: &[u8]) -> Option<String> {
 }
 
 /// The state that nats-server's parser would be in at byte `at` of an operation.
-fn state(bytes: &[u8], at: usize) -> usize {
+fn parser_state(bytes: &[u8], at: usize) -> usize {
     let read = bytes.get(..at).unwrap_or_default();
     if read.is_empty() {
         return 0;
@@ -229,11 +229,11 @@ fn state(bytes: &[u8], at: usize) -> usize {
         return if begins(b"PING") { 32 + at } else { 35 + at };
     }
     let verb = STATES.iter().find(|(verb, _)| begins(verb));
-    verb.map_or(STATE_OF_PAYLOAD_END, |(_, first)| first + at - 1)
+    verb.map_or(PAYLOAD_END_STATE, |(_, first)| first + at - 1)
 }
 
 /// The control line of an operation with invalid arguments, for tracing.
-pub(crate) fn refused_line(error: &ParseError, bytes: &[u8]) -> Option<String> {
+pub(crate) fn invalid_line(error: &ParseError, bytes: &[u8]) -> Option<String> {
     if matches!(
         error,
         ParseError::UnknownOperation { .. } | ParseError::ControlLine
@@ -245,19 +245,19 @@ pub(crate) fn refused_line(error: &ParseError, bytes: &[u8]) -> Option<String> {
 }
 
 /// Formats headers and payload, truncated to `limit` bytes (0 for no limit). `only_headers` omits the payload.
-pub(crate) fn payload(headers: &[u8], payload: &[u8], most: usize, only_headers: bool) -> Option<String> {
-    let whole = match only_headers {
+pub(crate) fn payload(headers: &[u8], payload: &[u8], limit: usize, only_headers: bool) -> Option<String> {
+    let bytes = match only_headers {
         true => headers.strip_suffix(b"\r\n\r\n").unwrap_or(headers).to_vec(),
         false => [headers, payload].concat(),
     };
-    if whole.is_empty() {
+    if bytes.is_empty() {
         return None;
     }
-    if most == 0 || whole.len() <= most {
-        return Some(format!("MSG_PAYLOAD: [{}]", quote(&whole)));
+    if limit == 0 || bytes.len() <= limit {
+        return Some(format!("MSG_PAYLOAD: [{}]", quote(&bytes)));
     }
-    let cut = [&whole[..most], b"..."].concat();
-    Some(format!("MSG_PAYLOAD: [{}]", quote(&cut)))
+    let truncated = [&bytes[..limit], b"..."].concat();
+    Some(format!("MSG_PAYLOAD: [{}]", quote(&truncated)))
 }
 
 #[cfg(test)]
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn parser_states_are_those_of_nats_server() {
+    fn parser_states_match_nats_server() {
         for (bytes, at, wanted) in [
             (&b"GET /"[..], 0, 0),
             (b"PUB\r\n", 3, 31),
@@ -309,16 +309,21 @@ mod tests {
             (b"PONX", 3, 38),
             (b"PUB a 2\r\nabcd", 11, 41),
         ] {
-            assert_eq!(state(bytes, at), wanted, "{}", String::from_utf8_lossy(bytes));
+            assert_eq!(
+                parser_state(bytes, at),
+                wanted,
+                "{}",
+                String::from_utf8_lossy(bytes)
+            );
         }
     }
 
     #[test]
-    fn long_payloads_are_cut() {
-        let shown = |most, only| payload(b"NATS/1.0\r\n\r\n", b"hello", most, only).unwrap();
-        assert_eq!(shown(0, false), r#"MSG_PAYLOAD: ["NATS/1.0\r\n\r\nhello"]"#);
-        assert_eq!(shown(4, false), r#"MSG_PAYLOAD: ["NATS..."]"#);
-        assert_eq!(shown(0, true), r#"MSG_PAYLOAD: ["NATS/1.0"]"#);
+    fn long_payloads_are_truncated() {
+        let format = |limit, only| payload(b"NATS/1.0\r\n\r\n", b"hello", limit, only).unwrap();
+        assert_eq!(format(0, false), r#"MSG_PAYLOAD: ["NATS/1.0\r\n\r\nhello"]"#);
+        assert_eq!(format(4, false), r#"MSG_PAYLOAD: ["NATS..."]"#);
+        assert_eq!(format(0, true), r#"MSG_PAYLOAD: ["NATS/1.0"]"#);
         assert_eq!(payload(b"", b"hello", 0, true), None);
     }
 }

@@ -10,7 +10,7 @@ use jiff::Zoned;
 /// Owner and group may read the file, as with nats-server.
 const MODE: u32 = 0o640;
 /// Number of date and time fields, down to the second, in the name of a backup.
-const STAMP_NUMBERS: usize = 6;
+const TIMESTAMP_FIELDS: usize = 6;
 
 /// Log rotation settings.
 #[derive(Debug, Clone, Copy)]
@@ -23,13 +23,13 @@ pub(super) struct Rotation {
 
 /// A step of a rotation, to be logged in the new file.
 #[derive(Debug, PartialEq)]
-pub(super) enum Rotated {
+pub(super) enum RotationEvent {
     /// The old file was renamed to this path.
     Saved(PathBuf),
     /// An old backup was removed.
     Purged(String),
     /// An old backup could not be removed.
-    Kept(PathBuf, String),
+    PurgeFailed(PathBuf, String),
 }
 
 /// An open log file.
@@ -62,19 +62,19 @@ impl LogFile {
 
     /// Writes a line.
     pub(super) fn write(&mut self, line: &str) {
-        let _nobody_to_tell = self.file.write_all(line.as_bytes());
+        let _ignored = self.file.write_all(line.as_bytes());
         self.written += line.len() as u64;
     }
 
     /// Whether the file exceeds the size limit.
-    pub(super) const fn is_large(&self, rotation: Rotation) -> bool {
+    pub(super) const fn needs_rotation(&self, rotation: Rotation) -> bool {
         rotation.size_limit_bytes > 0 && self.written > rotation.size_limit_bytes
     }
 
     /// Renames the file with the timestamp `now`, starts a new one, and purges the oldest backups. A file that was
     /// deleted or moved in the meantime is just replaced. If no new file can be created, the next attempt waits for
     /// another size limit's worth of output, and a deleted file is truncated, since it would grow unnoticed.
-    pub(super) fn rotate(&mut self, rotation: Rotation, now: &Zoned) -> Vec<Rotated> {
+    pub(super) fn rotate(&mut self, rotation: Rotation, now: &Zoned) -> Vec<RotationEvent> {
         let mut name = self.path.clone().into_os_string();
         name.push(now.strftime(".%Y.%m.%d.%H.%M.%S.%9f").to_string());
         let saved = PathBuf::from(name);
@@ -83,26 +83,26 @@ impl LogFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
         };
-        let fresh = moved.and_then(|moved| Ok((moved, Self::open(&self.path)?)));
-        let Ok((moved, fresh)) = fresh else {
+        let new_file = moved.and_then(|moved| Ok((moved, Self::open(&self.path)?)));
+        let Ok((moved, new_file)) = new_file else {
             self.written = 0;
             if self.file.metadata().is_ok_and(|file| file.nlink() == 0) {
-                let _grows_on = self.file.set_len(0);
+                let _ignored = self.file.set_len(0);
             }
             return Vec::new();
         };
-        *self = fresh;
-        let mut done = Vec::new();
+        *self = new_file;
+        let mut events = Vec::new();
         if moved {
-            done.push(Rotated::Saved(saved));
+            events.push(RotationEvent::Saved(saved));
         }
         if rotation.max_files > 0 {
-            self.purge(rotation.max_files - 1, &mut done);
+            self.purge(rotation.max_files - 1, &mut events);
         }
-        done
+        events
     }
 
-    fn purge(&self, kept: u64, done: &mut Vec<Rotated>) {
+    fn purge(&self, keep: u64, events: &mut Vec<RotationEvent>) {
         let folder = match self.path.parent() {
             Some(folder) if !folder.as_os_str().is_empty() => folder,
             _ => Path::new("."),
@@ -113,34 +113,34 @@ impl LogFile {
         let names: Vec<String> = files
             .filter_map(|entry| entry.file_name().into_string().ok())
             .collect();
-        for name in surplus(names, &base, usize::try_from(kept).unwrap_or(usize::MAX)) {
+        for name in backups_to_purge(names, &base, usize::try_from(keep).unwrap_or(usize::MAX)) {
             let path = folder.join(&name);
-            done.push(match std::fs::remove_file(&path) {
-                Ok(()) => Rotated::Purged(name),
-                Err(error) => Rotated::Kept(path, error.to_string()),
+            events.push(match std::fs::remove_file(&path) {
+                Ok(()) => RotationEvent::Purged(name),
+                Err(error) => RotationEvent::PurgeFailed(path, error.to_string()),
             });
         }
     }
 }
 
 /// Returns the backups of the log `base` among `names`, oldest first, except for the newest `keep`.
-fn surplus(names: Vec<String>, base: &str, kept: usize) -> Vec<String> {
+fn backups_to_purge(names: Vec<String>, base: &str, keep: usize) -> Vec<String> {
     let mut saved: Vec<String> = names
         .into_iter()
         .filter(|name| {
             let stamp = name.strip_prefix(base).and_then(|rest| rest.strip_prefix('.'));
-            stamp.is_some_and(is_stamp)
+            stamp.is_some_and(is_timestamp)
         })
         .collect();
     saved.sort_unstable();
-    saved.truncate(saved.len().saturating_sub(kept));
+    saved.truncate(saved.len().saturating_sub(keep));
     saved
 }
 
 /// Whether `text` is the timestamp of a backup: a valid date and time, with an optional fraction of a second.
-fn is_stamp(text: &str) -> bool {
-    let parts: Vec<&str> = text.splitn(STAMP_NUMBERS + 1, '.').collect();
-    let Some((numbers, fraction)) = parts.split_at_checked(STAMP_NUMBERS) else {
+fn is_timestamp(text: &str) -> bool {
+    let parts: Vec<&str> = text.splitn(TIMESTAMP_FIELDS + 1, '.').collect();
+    let Some((numbers, fraction)) = parts.split_at_checked(TIMESTAMP_FIELDS) else {
         return false;
     };
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
@@ -162,7 +162,7 @@ mod tests {
     ];
 
     #[test]
-    fn only_dated_names_of_this_log_count() {
+    fn only_timestamped_backups_of_this_log_are_purged() {
         let others = [
             "n.log",
             "n.log.x",
@@ -180,14 +180,14 @@ mod tests {
                 .chain(OLDEST_FIRST.iter().rev())
                 .map(|n| (*n).to_owned())
         };
-        assert_eq!(surplus(names().collect(), "n.log", 0), OLDEST_FIRST);
-        assert_eq!(surplus(names().collect(), "n.log", 2), OLDEST_FIRST[..1]);
-        assert!(surplus(names().collect(), "n.log", 3).is_empty());
-        assert!(surplus(names().collect(), "n.log", usize::MAX).is_empty());
+        assert_eq!(backups_to_purge(names().collect(), "n.log", 0), OLDEST_FIRST);
+        assert_eq!(backups_to_purge(names().collect(), "n.log", 2), OLDEST_FIRST[..1]);
+        assert!(backups_to_purge(names().collect(), "n.log", 3).is_empty());
+        assert!(backups_to_purge(names().collect(), "n.log", usize::MAX).is_empty());
     }
 
     #[test]
-    fn a_large_file_is_set_aside_and_the_oldest_removed() {
+    fn a_large_file_is_rotated_and_the_oldest_backup_purged() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("n.log");
         let mut log = LogFile::open(&path).unwrap();
@@ -200,20 +200,23 @@ mod tests {
             time.parse::<Zoned>().unwrap()
         };
         log.write("1234");
-        assert!(!log.is_large(rotation), "the limit itself is allowed");
+        assert!(!log.needs_rotation(rotation), "the limit itself is allowed");
         log.write("5");
-        assert!(log.is_large(rotation));
+        assert!(log.needs_rotation(rotation));
         let saved = |second| {
             folder
                 .path()
                 .join(format!("n.log.2026.11.21.17.26.0{second}.500000000"))
         };
-        assert_eq!(log.rotate(rotation, &at(1)), [Rotated::Saved(saved(1))]);
+        assert_eq!(log.rotate(rotation, &at(1)), [RotationEvent::Saved(saved(1))]);
         assert_eq!(std::fs::read(saved(1)).unwrap(), b"12345");
-        assert!(!log.is_large(rotation));
+        assert!(!log.needs_rotation(rotation));
         log.write("67890");
-        let purged = Rotated::Purged("n.log.2026.11.21.17.26.01.500000000".to_owned());
-        assert_eq!(log.rotate(rotation, &at(2)), [Rotated::Saved(saved(2)), purged]);
+        let purged = RotationEvent::Purged("n.log.2026.11.21.17.26.01.500000000".to_owned());
+        assert_eq!(
+            log.rotate(rotation, &at(2)),
+            [RotationEvent::Saved(saved(2)), purged]
+        );
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }
 
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_number_all_are_kept() {
+    fn without_max_files_all_backups_are_kept() {
         let folder = tempfile::tempdir().unwrap();
         let mut log = LogFile::open(&folder.path().join("n.log")).unwrap();
         let rotation = Rotation {

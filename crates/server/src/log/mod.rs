@@ -26,7 +26,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 
 use crate::configuration::file_error;
-use file::{LogFile, Rotated, Rotation};
+use file::{LogFile, Rotation, RotationEvent};
 use syslog::Syslog;
 
 /// The `tracing` target of fatal errors, after which the server exits.
@@ -80,36 +80,36 @@ enum Sink {
 }
 
 /// The process-wide logger.
-static INSTALLED: OnceLock<Lines> = OnceLock::new();
+static LOGGER: OnceLock<Logger> = OnceLock::new();
 /// Whether protocol tracing is on; checked for each operation.
-static TRACES: AtomicBool = AtomicBool::new(false);
+static TRACE_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Whether protocol tracing is on.
-pub(crate) fn traces() -> bool {
-    TRACES.load(Ordering::Relaxed)
+pub(crate) fn is_trace_enabled() -> bool {
+    TRACE_ENABLED.load(Ordering::Relaxed)
 }
 
 /// Formats headers and payload for protocol tracing, if the settings show any of them.
 pub(crate) fn payload(headers: &[u8], payload: &[u8]) -> Option<String> {
-    let settings = INSTALLED.get()?.settings.load();
-    let (most, only_headers) = (settings.max_traced_message_bytes, settings.trace_headers);
-    client::payload(headers, payload, most, only_headers)
+    let settings = LOGGER.get()?.settings.load();
+    let (max, only_headers) = (settings.max_traced_message_bytes, settings.trace_headers);
+    client::payload(headers, payload, max, only_headers)
 }
 
 /// Rate-limited lines, and when each was last logged.
-static SAID: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+static RECENT_LINES: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 /// Maximum number of tracked lines.
-const SAID_MAX: usize = 1024;
+const RECENT_LINES_MAX: usize = 1024;
 
 /// Whether `text` may be logged: at most once per second. For lines that a busy client would repeat endlessly.
-pub(crate) fn is_news(text: &str) -> bool {
+pub(crate) fn passes_rate_limit(text: &str) -> bool {
     let now = Instant::now();
-    let mut said = SAID.lock();
-    said.retain(|_, at| now.duration_since(*at) < Duration::from_secs(1));
-    if said.len() >= SAID_MAX || said.contains_key(text) {
+    let mut recent = RECENT_LINES.lock();
+    recent.retain(|_, at| now.duration_since(*at) < Duration::from_secs(1));
+    if recent.len() >= RECENT_LINES_MAX || recent.contains_key(text) {
         return false;
     }
-    said.insert(text.to_owned(), now);
+    recent.insert(text.to_owned(), now);
     true
 }
 
@@ -118,26 +118,26 @@ pub(crate) fn is_news(text: &str) -> bool {
 /// # Errors
 /// The destination cannot be opened; nothing is changed then.
 pub(crate) fn configure(settings: &Logging, presentation: &Presentation) -> Result<(), String> {
-    let Some(lines) = INSTALLED.get() else {
+    let Some(logger) = LOGGER.get() else {
         return Ok(());
     };
     let destination = Destination::of(settings, presentation)?;
-    if **lines.destination.load() != destination {
+    if **logger.destination.load() != destination {
         let sink = destination.open()?;
-        *lines.sink.lock() = sink;
-        lines.destination.store(Arc::new(destination));
+        *logger.sink.lock() = sink;
+        logger.destination.store(Arc::new(destination));
     }
-    lines.settings.store(Arc::new(settings.clone()));
-    lines.is_json.store(presentation.json_log, Ordering::Relaxed);
-    TRACES.store(settings.trace, Ordering::Relaxed);
+    logger.settings.store(Arc::new(settings.clone()));
+    logger.is_json.store(presentation.json_log, Ordering::Relaxed);
+    TRACE_ENABLED.store(settings.trace, Ordering::Relaxed);
     tracing::callsite::rebuild_interest_cache();
     Ok(())
 }
 
 /// Waits briefly for queued lines to reach syslog before the process exits.
 pub(crate) fn flush() {
-    if let Some(lines) = INSTALLED.get()
-        && let Sink::Syslog(syslog) = &*lines.sink.lock()
+    if let Some(logger) = LOGGER.get()
+        && let Sink::Syslog(syslog) = &*logger.sink.lock()
     {
         syslog.flush();
     }
@@ -145,9 +145,9 @@ pub(crate) fn flush() {
 
 /// Reopens the log file, which `logrotate` may have moved, and logs that.
 pub(crate) fn reopen() {
-    let Some(lines) = INSTALLED.get() else { return };
+    let Some(logger) = LOGGER.get() else { return };
     // Logging while holding the sink's lock would deadlock.
-    let path = match &*lines.sink.lock() {
+    let path = match &*logger.sink.lock() {
         Sink::File(file) => Some(file.path().to_owned()),
         Sink::Stderr | Sink::Syslog(_) => None,
     };
@@ -156,7 +156,7 @@ pub(crate) fn reopen() {
     };
     match LogFile::open(&path) {
         Ok(file) => {
-            *lines.sink.lock() = Sink::File(file);
+            *logger.sink.lock() = Sink::File(file);
             tracing::info!("File log re-opened");
         }
         Err(error) => tracing::error!("Unable to re-open the log file: {error}"),
@@ -165,7 +165,7 @@ pub(crate) fn reopen() {
 
 /// Formats log lines and writes them to the configured sink.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub(crate) struct Logger {
     pid: u32,
     settings: ArcSwap<Logging>,
     is_json: AtomicBool,
@@ -173,7 +173,7 @@ pub(crate) struct Lines {
     sink: Mutex<Sink>,
 }
 
-impl Lines {
+impl Logger {
     /// Creates a logger for `settings` and `presentation`.
     ///
     /// # Errors
@@ -200,17 +200,17 @@ impl Lines {
 
     /// Installs this as the process-wide logger.
     pub(crate) fn install(self) {
-        TRACES.store(self.settings.load().trace, Ordering::Relaxed);
+        TRACE_ENABLED.store(self.settings.load().trace, Ordering::Relaxed);
         // A second server in the same process shares the first one's logger.
-        let _first = INSTALLED.set(self);
-        let subscriber = tracing_subscriber::registry().with(Installed);
-        let _first = tracing::subscriber::set_global_default(subscriber);
+        let _already_set = LOGGER.set(self);
+        let subscriber = tracing_subscriber::registry().with(LoggerLayer);
+        let _already_set = tracing::subscriber::set_global_default(subscriber);
     }
 
-    fn line(&self, label: &str, text: &str) -> String {
+    fn format_line(&self, label: &str, text: &str) -> String {
         let settings = self.settings.load();
         if self.is_json.load(Ordering::Relaxed) {
-            return self.object(&settings, label, text);
+            return self.format_json(&settings, label, text);
         }
         let mut line = String::with_capacity(text.len() + 48);
         let _infallible = write!(line, "[{}] ", self.pid);
@@ -223,7 +223,7 @@ impl Lines {
     }
 
     /// The line as a JSON object.
-    fn object(&self, settings: &Logging, label: &str, text: &str) -> String {
+    fn format_json(&self, settings: &Logging, label: &str, text: &str) -> String {
         let mut line = Map::new();
         if settings.time {
             let now = Self::now(settings)
@@ -239,7 +239,7 @@ impl Lines {
     }
 
     fn write(&self, label: &str, text: &str) {
-        let line = &self.line(label, text);
+        let line = &self.format_line(label, text);
         let mut sink = self.sink.lock();
         match &mut *sink {
             Sink::Syslog(syslog) if self.is_json.load(Ordering::Relaxed) => {
@@ -248,7 +248,7 @@ impl Lines {
             // A syslog record already has the time, process and level.
             Sink::Syslog(syslog) => syslog.send(label, text),
             Sink::Stderr => {
-                let _nobody_to_tell = io::stderr().lock().write_all(line.as_bytes());
+                let _ignored = io::stderr().lock().write_all(line.as_bytes());
             }
             Sink::File(file) => {
                 file.write(line);
@@ -257,7 +257,7 @@ impl Lines {
                     size_limit_bytes: settings.size_limit_bytes,
                     max_files: settings.max_files,
                 };
-                if file.is_large(rotation) {
+                if file.needs_rotation(rotation) {
                     self.rotate(file, rotation);
                 }
             }
@@ -266,15 +266,17 @@ impl Lines {
 
     /// Rotates the file and logs that in the new one. Backup names always use local time.
     fn rotate(&self, file: &mut LogFile, rotation: Rotation) {
-        for done in file.rotate(rotation, &Zoned::now()) {
-            let line = match done {
-                Rotated::Saved(path) => self.line("INF", &format!("Rotated log, backup saved as {path:?}")),
-                Rotated::Purged(name) => self.line("INF", &format!("Purged log file {name:?}")),
-                Rotated::Kept(path, error) => {
+        for event in file.rotate(rotation, &Zoned::now()) {
+            let line = match event {
+                RotationEvent::Saved(path) => {
+                    self.format_line("INF", &format!("Rotated log, backup saved as {path:?}"))
+                }
+                RotationEvent::Purged(name) => self.format_line("INF", &format!("Purged log file {name:?}")),
+                RotationEvent::PurgeFailed(path, error) => {
                     let text = format!(
                         "Unable to remove backup log file {path:?} ({error}), will attempt next rotation"
                     );
-                    self.line("ERR", &text)
+                    self.format_line("ERR", &text)
                 }
             };
             file.write(&line);
@@ -282,9 +284,9 @@ impl Lines {
     }
 }
 
-struct Text(String);
+struct MessageVisitor(String);
 
-impl Visit for Text {
+impl Visit for MessageVisitor {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
             self.0.push_str(value);
@@ -312,26 +314,26 @@ fn label(metadata: &Metadata<'_>) -> &'static str {
 }
 
 /// The `tracing` layer that forwards events to the installed logger.
-struct Installed;
+struct LoggerLayer;
 
-impl<S: Subscriber> Layer<S> for Installed {
+impl<S: Subscriber> Layer<S> for LoggerLayer {
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        let Some(lines) = INSTALLED.get() else {
+        let Some(logger) = LOGGER.get() else {
             return false;
         };
         metadata.target().starts_with("natterjack")
             && match *metadata.level() {
-                Level::DEBUG => lines.settings.load().debug,
-                Level::TRACE => traces(),
+                Level::DEBUG => logger.settings.load().debug,
+                Level::TRACE => is_trace_enabled(),
                 _ => true,
             }
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let Some(lines) = INSTALLED.get() else { return };
-        let mut text = Text(String::new());
+        let Some(logger) = LOGGER.get() else { return };
+        let mut text = MessageVisitor(String::new());
         event.record(&mut text);
-        lines.write(label(event.metadata()), &text.0);
+        logger.write(label(event.metadata()), &text.0);
     }
 }
 
@@ -345,8 +347,8 @@ mod tests {
             time_utc: true,
             ..Logging::default()
         };
-        let lines = Lines::new(&settings, &Presentation::default()).unwrap();
-        let line = lines.line("INF", "Server is ready");
+        let logger = Logger::new(&settings, &Presentation::default()).unwrap();
+        let line = logger.format_line("INF", "Server is ready");
         let parts: Vec<&str> = line.split(' ').collect();
         assert_eq!(parts[0], format!("[{}]", std::process::id()));
         assert_eq!((parts[1].len(), parts[2].len()), (10, 15), "{line}");
@@ -354,15 +356,15 @@ mod tests {
     }
 
     #[test]
-    fn a_line_may_be_an_object() {
+    fn a_line_can_be_json() {
         let settings = Logging {
             time_utc: true,
             ..Logging::default()
         };
         let mut presentation = Presentation::default();
         presentation.json_log = true;
-        let lines = Lines::new(&settings, &presentation).unwrap();
-        let line = lines.line("WRN", "a \"quoted\"\nword");
+        let logger = Logger::new(&settings, &presentation).unwrap();
+        let line = logger.format_line("WRN", "a \"quoted\"\nword");
         assert_eq!(line.lines().count(), 1, "{line}");
         let line: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(

@@ -83,7 +83,7 @@ impl Syslog {
         self.shared
             .queued_bytes
             .fetch_add(record.len(), Ordering::Relaxed);
-        let _thread_is_gone = self.queue.send(record);
+        let _ignored = self.queue.send(record);
     }
 
     /// Waits a short time for the queue to be sent.

@@ -16,7 +16,7 @@ pub(crate) fn time_left(expiry: Expiry) -> Option<Duration> {
 }
 
 /// The error for a connection whose `expiry` has passed.
-pub(crate) const fn expired(expiry: Expiry) -> ServerError {
+pub(crate) const fn expiry_error(expiry: Expiry) -> ServerError {
     if expiry.of_account {
         ServerError::AccountAuthenticationExpired
     } else {
@@ -25,16 +25,26 @@ pub(crate) const fn expired(expiry: Expiry) -> ServerError {
 }
 
 /// The lowest of the server's, the account's and the JWT's payload limits, bytes.
-pub(crate) fn max_payload(of_server: usize, account: &Account, token: Option<&Admission>) -> usize {
-    let of_account = account.limits.lock().max_payload;
-    let of_token = token.and_then(|token| usize::try_from(token.max_payload?).ok());
-    of_account.into_iter().chain(of_token).fold(of_server, usize::min)
+pub(crate) fn max_payload(server_limit: usize, account: &Account, token: Option<&Admission>) -> usize {
+    let account_limit = account.limits.lock().max_payload;
+    let jwt_limit = token.and_then(|token| usize::try_from(token.max_payload?).ok());
+    account_limit
+        .into_iter()
+        .chain(jwt_limit)
+        .fold(server_limit, usize::min)
 }
 
 /// The lowest of the server's, the account's and the JWT's subscription limits. A server limit of 0 is unlimited.
-pub(crate) fn max_subscriptions(of_server: u64, account: &Account, token: Option<&Admission>) -> Option<u64> {
-    let of_server = Some(of_server).filter(|most| *most > 0);
-    let of_account = account.limits.lock().max_subscriptions;
-    let of_token = token.and_then(|token| token.max_subscriptions);
-    [of_server, of_account, of_token].into_iter().flatten().min()
+pub(crate) fn max_subscriptions(
+    server_limit: u64,
+    account: &Account,
+    token: Option<&Admission>,
+) -> Option<u64> {
+    let server_limit = Some(server_limit).filter(|max| *max > 0);
+    let account_limit = account.limits.lock().max_subscriptions;
+    let jwt_limit = token.and_then(|token| token.max_subscriptions);
+    [server_limit, account_limit, jwt_limit]
+        .into_iter()
+        .flatten()
+        .min()
 }

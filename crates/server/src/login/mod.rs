@@ -23,22 +23,22 @@ use natterjack_auth::Credentials;
 use natterjack_auth::jwt::callout::{Approval, Service};
 use natterjack_auth::jwt::{Admission, Moment, Refusal};
 use natterjack_auth::listener::{Attempt, Denial, Evidence, Grant, Listener, Step};
-use natterjack_auth::proxy::Passage;
+use natterjack_auth::proxy::ProxyStatus;
 use natterjack_proto::{Connect, ServerError};
 use tokio::time::timeout;
 
 use crate::account::Account;
-use crate::callout::applicant::{Applicant, home};
-use crate::conn::{CloseReason, Conn, named_by};
-use crate::live::Live;
-use crate::server::Server;
+use crate::active_config::ActiveConfig;
+use crate::callout::authorize::{CalloutClient, target_account};
+use crate::conn::{CloseReason, Conn, user_name};
+use crate::server::Broker;
 use crate::{clock, operator, system};
-use listeners::Port;
+use listeners::ListenerSettings;
 
 /// A connection with the credentials that it presented.
 #[derive(Debug)]
 pub(crate) struct Login {
-    server: Arc<Server>,
+    server: Arc<Broker>,
     conn: Arc<Conn>,
     pub(crate) presented: Connect,
     /// The nonce that the connection was asked to sign.
@@ -91,15 +91,15 @@ impl Denied {
     }
 
     /// Publishes an authentication error event in the auth callout's account, if there is one.
-    pub(crate) fn notify_callout(&self, server: &Arc<Server>, conn: &Conn) {
+    pub(crate) fn notify_callout(&self, server: &Arc<Broker>, conn: &Conn) {
         if let Some((account, reason)) = &self.callout {
-            system::on_refused_by(server, conn, account, reason);
+            system::on_callout_auth_error(server, conn, account, reason);
         }
     }
 }
 
 /// Waits for `future` until `deadline`, monotonic nanoseconds.
-async fn before<T>(deadline: Option<u64>, future: impl Future<Output = T>) -> Result<T, Denied> {
+async fn with_deadline<T>(deadline: Option<u64>, future: impl Future<Output = T>) -> Result<T, Denied> {
     let Some(deadline) = deadline else {
         return Ok(future.await);
     };
@@ -108,12 +108,12 @@ async fn before<T>(deadline: Option<u64>, future: impl Future<Output = T>) -> Re
 }
 
 /// An empty field counts as absent, as in nats-server.
-fn given(text: &Option<String>) -> Option<&str> {
+fn non_empty(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
 impl Login {
-    pub(crate) fn new(server: &Arc<Server>, conn: &Arc<Conn>, presented: Connect, nonce: &str) -> Self {
+    pub(crate) fn new(server: &Arc<Broker>, conn: &Arc<Conn>, presented: Connect, nonce: &str) -> Self {
         Self {
             server: Arc::clone(server),
             conn: Arc::clone(conn),
@@ -138,14 +138,16 @@ impl Login {
             }
             match step {
                 Step::Admit(grant) => return self.admit(grant),
-                Step::Check(check) => {
+                Step::CheckPassword(check) => {
                     let result = self.server.password_checks.submit(check.clone());
-                    let identity = before(deadline, result).await?.map_err(|_| Denied::timeout())?;
+                    let identity = with_deadline(deadline, result)
+                        .await?
+                        .map_err(|_| Denied::timeout())?;
                     self.evidence.password = Some((check, identity.is_some()));
                 }
-                Step::Ask(service, token) => {
+                Step::Callout(service, token) => {
                     // Boxed, so that logins without a callout have a small future.
-                    let approval = Box::pin(self.ask(service, token)).await?;
+                    let approval = Box::pin(self.run_callout(service, token)).await?;
                     self.evidence.approval = Some(Arc::new(approval));
                 }
                 Step::Refuse(denial) => {
@@ -156,54 +158,58 @@ impl Login {
                     let missing = missing.filter(|account| fetched.as_deref() != Some(*account));
                     let Some(fetch) = missing.and_then(|account| operator::fetch(&self.server, account))
                     else {
-                        return Err(self.refuse(&denial));
+                        return Err(self.deny(&denial));
                     };
                     fetched = missing.map(str::to_owned);
-                    before(deadline, operator::ended(fetch)).await?;
+                    with_deadline(deadline, operator::wait_for_fetch(fetch)).await?;
                 }
             }
         }
     }
 
     fn step(&mut self) -> Result<Step, Denied> {
-        let live = self.server.live_for(&self.conn);
-        let port = Port::of(&self.server, &live, &self.conn);
+        let config = self.server.config_for(&self.conn);
+        let settings = ListenerSettings::for_conn(&self.server, &config, &self.conn);
         let peer = self.conn.io.tls().map(|tls| tls.peer.as_ref());
-        let endpoint = port.endpoint();
+        let endpoint = settings.endpoint();
         if let (Some(endpoint), Some(peer)) = (endpoint, peer)
-            && !endpoint.accepts(peer)
+            && !endpoint.passes_pins(peer)
         {
-            return Err(revalidate::unpinned(&self.conn));
+            return Err(revalidate::deny_unpinned(&self.conn));
         }
         let is_verified = endpoint.is_some_and(|tls| tls.options.verify);
         let presented = &self.presented;
         let attempt = Attempt {
             kind: self.conn.connection_type(),
             credentials: Credentials {
-                user: given(&presented.user),
-                password: given(&presented.pass),
-                token: given(&presented.auth_token),
-                nkey: given(&presented.nkey),
-                signature: given(&presented.sig),
+                user: non_empty(&presented.user),
+                password: non_empty(&presented.pass),
+                token: non_empty(&presented.auth_token),
+                nkey: non_empty(&presented.nkey),
+                signature: non_empty(&presented.sig),
                 nonce: &self.nonce,
-                other: given(&presented.jwt).is_some(),
+                other: non_empty(&presented.jwt).is_some(),
             },
             jwt: presented.jwt.as_deref(),
-            proxy_signature: given(&presented.proxy_sig),
+            proxy_signature: non_empty(&presented.proxy_sig),
             certificate: peer.flatten().filter(|_| is_verified).map(|peer| &peer.names),
-            address: Some(self.conn.client().ip()),
+            address: Some(self.conn.client_address().ip()),
         };
         let listener = Listener {
-            users: &port.users,
-            trust: live.trust.as_deref().filter(|_| port.is_shared),
-            callout: live.logins.callout.as_ref().filter(|_| port.is_shared),
-            proxies: &port.proxies,
-            home: &|name| home(&live, name),
+            users: &settings.users,
+            trust: config.trust.as_deref().filter(|_| settings.uses_server_auth),
+            callout: config
+                .logins
+                .callout
+                .as_ref()
+                .filter(|_| settings.uses_server_auth),
+            proxies: &settings.proxies,
+            target_account: &|name| target_account(&config, name),
         };
         let now = Moment::at(clock::unix_s(), &clock::second_of_day);
         let step = listener.log_in(&attempt, &mut self.evidence, &now);
-        if let Passage::Trusted(key) = &self.evidence.passage {
-            self.conn.facts.lock().proxy = Some(key.clone());
+        if let ProxyStatus::Trusted(key) = &self.evidence.proxy {
+            self.conn.state.lock().proxy = Some(key.clone());
         }
         Ok(step)
     }
@@ -211,7 +217,7 @@ impl Login {
     fn admit(&self, mut grant: Grant) -> Result<Admitted, Denied> {
         let identity = &mut grant.identity;
         if grant.approval.is_some() && identity.user.is_none() {
-            identity.user = named_by(&self.credentials(), None);
+            identity.user = user_name(&self.credentials(), None);
         } else if identity.user.is_none()
             && let Some(account) = listeners::default_account(&self.server, &self.conn)
         {
@@ -219,7 +225,7 @@ impl Login {
         }
         // Old clients may name an account in CONNECT, which current nats-server versions reject.
         let names_account = !self.presented.account.is_empty() || self.presented.new_account;
-        match self.server.accounts.configured(&identity.account) {
+        match self.server.accounts.get_configured(&identity.account) {
             Some(account) if !names_account => Ok(Admitted { grant, account }),
             _ => Err(Denied::violation(CloseReason::AuthenticationFailure)),
         }
@@ -233,12 +239,12 @@ impl Login {
         }
         let label = self.conn.label();
         let peer = self.conn.io.tls().and_then(|tls| tls.peer.as_ref());
-        if peer.is_some_and(|peer| peer.shown.len() > 1) {
+        if peer.is_some_and(|peer| peer.chain.len() > 1) {
             tracing::debug!("{label} - Multiple peer certificates found, selecting first");
         }
-        let Some((user, by)) = certified else { return };
-        tracing::debug!("{label} - Using {by} for auth [{user:?}]");
-        if let Some(sent) = given(&self.presented.user).filter(|sent| sent != user) {
+        let Some((user, source)) = certified else { return };
+        tracing::debug!("{label} - Using {source} for auth [{user:?}]");
+        if let Some(sent) = non_empty(&self.presented.user).filter(|sent| sent != user) {
             tracing::warn!("User {sent:?} found in connect proto, but user required from cert");
         }
     }
@@ -253,7 +259,7 @@ impl Login {
     }
 
     /// The CONNECT as monitoring and the log show it after `grant`: an auth callout replaces the credentials.
-    pub(crate) fn shown(&self, grant: &Grant) -> Connect {
+    pub(crate) fn reported_connect(&self, grant: &Grant) -> Connect {
         let mut connect = self.credentials();
         if let Some(approval) = &grant.approval {
             connect.jwt = None;
@@ -267,48 +273,50 @@ impl Login {
 
     /// Sends one auth callout request. If the response names an unknown account, fetches that account and validates the
     /// response again.
-    async fn ask(&self, service: Service, token: Option<Arc<Admission>>) -> Result<Approval, Denied> {
-        let refused = || Denied::violation(CloseReason::AuthenticationFailure);
-        let inquiry =
-            self.as_applicant(|applicant| applicant.inquire(service, token.as_deref(), &self.credentials()));
-        let mut inquiry = inquiry.ok_or_else(refused)?;
-        let answer = inquiry.answer().await;
-        let judge = || self.as_applicant(|applicant| applicant.judge(&inquiry, answer.as_deref()));
-        let mut judged = judge();
-        let missing = judged
+    async fn run_callout(&self, service: Service, token: Option<Arc<Admission>>) -> Result<Approval, Denied> {
+        let auth_failure = || Denied::violation(CloseReason::AuthenticationFailure);
+        let callout = self.with_callout_client(|client| {
+            client.send_request(service, token.as_deref(), &self.credentials())
+        });
+        let mut callout = callout.ok_or_else(auth_failure)?;
+        let response = callout.response().await;
+        let validate =
+            || self.with_callout_client(|client| client.validate_response(&callout, response.as_deref()));
+        let mut result = validate();
+        let missing = result
             .as_ref()
             .err()
-            .and_then(|rejection| rejection.missing.as_deref());
+            .and_then(|rejection| rejection.missing_account.as_deref());
         if let Some(fetch) = missing.and_then(|account| operator::fetch(&self.server, account)) {
-            operator::ended(fetch).await;
-            judged = judge();
+            operator::wait_for_fetch(fetch).await;
+            result = validate();
         }
-        judged.map_err(|rejection| {
+        result.map_err(|rejection| {
             if !rejection.text.is_empty() {
                 tracing::warn!("{}", rejection.text);
             }
             Denied {
-                callout: Some((inquiry.question.service().account().to_owned(), rejection.text)),
-                ..refused()
+                callout: Some((callout.question.service().account().to_owned(), rejection.text)),
+                ..auth_failure()
             }
         })
     }
 
-    fn as_applicant<T>(&self, act: impl FnOnce(&Applicant<'_>) -> T) -> T {
-        let live = self.server.live_for(&self.conn);
-        let port = Port::of(&self.server, &live, &self.conn);
-        act(&Applicant {
+    fn with_callout_client<T>(&self, action: impl FnOnce(&CalloutClient<'_>) -> T) -> T {
+        let config = self.server.config_for(&self.conn);
+        let settings = ListenerSettings::for_conn(&self.server, &config, &self.conn);
+        action(&CalloutClient {
             server: &self.server,
-            live: &live,
+            config: &config,
             conn: &self.conn,
             nonce: &self.nonce,
-            endpoint: port.endpoint(),
-            is_proxied: self.evidence.passage.is_trusted(),
+            endpoint: settings.endpoint(),
+            is_proxied: self.evidence.proxy.is_trusted(),
         })
     }
 
     /// Logs `denial`, and chooses the error for it.
-    fn refuse(&self, denial: &Denial) -> Denied {
+    fn deny(&self, denial: &Denial) -> Denied {
         let label = self.conn.label();
         match denial {
             Denial::Credentials => {}
@@ -316,7 +324,10 @@ impl Login {
             _ => tracing::debug!("{label} - {denial}"),
         }
         if matches!(denial, Denial::Token(Refusal::Pinned(_))) {
-            self.server.counters.unpinned.fetch_add(1, Ordering::Relaxed);
+            self.server
+                .counters
+                .pinned_account_failures
+                .fetch_add(1, Ordering::Relaxed);
         }
         let mut denied = match (denial, self.is_revalidation) {
             (Denial::UntrustedProxy, _) => return Denied::violation(CloseReason::ProxyNotTrusted),
@@ -334,8 +345,8 @@ impl Login {
             }
             _ => Denied::violation(CloseReason::AuthenticationFailure),
         };
-        let live = self.server.live_for(&self.conn);
-        if let Some(account) = self.callout_account(&live) {
+        let config = self.server.config_for(&self.conn);
+        if let Some(account) = self.callout_account(&config) {
             let reason = match denial {
                 Denial::ProxyRequired => "Proxy connection required",
                 _ => denied.reason.text(),
@@ -346,9 +357,9 @@ impl Login {
     }
 
     /// The account of the configured auth callout, if this connection's listener uses it.
-    fn callout_account(&self, live: &Live) -> Option<String> {
-        let callout = live.logins.callout.as_ref()?;
-        let is_used = Port::of(&self.server, live, &self.conn).is_shared;
+    fn callout_account(&self, config: &ActiveConfig) -> Option<String> {
+        let callout = config.logins.callout.as_ref()?;
+        let is_used = ListenerSettings::for_conn(&self.server, config, &self.conn).uses_server_auth;
         is_used.then(|| callout.account.clone())
     }
 }

@@ -13,18 +13,18 @@ use natterjack_proto::{Connect, encode};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use super::limits::{expired, time_left};
+use super::limits::{expiry_error, time_left};
 use super::{Denied, Login};
 use crate::conn::{CloseReason, Conn};
-use crate::server::Server;
-use crate::server_link::{Refused, ServerLink, say};
+use crate::server::Broker;
+use crate::server_link::{Refused, ServerLink, send_protocol};
 use crate::tls::passes_pins;
 
 /// Maximum wait for an expiry before the wall clock, which may be adjusted, is read again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Revalidates all connections against the active configuration. Call it after the whole change is applied.
-pub(crate) fn all(server: &Server) {
+pub(crate) fn all(server: &Broker) {
     for conn in server.connections() {
         conn.outbound.wake.notify_one();
     }
@@ -33,15 +33,15 @@ pub(crate) fn all(server: &Server) {
 
 /// The task that revalidates a connection to another server. Dropping this aborts the task.
 #[derive(Debug)]
-pub(crate) struct Watch(AbortHandle);
+pub(crate) struct RevalidationTask(AbortHandle);
 
-impl Drop for Watch {
+impl Drop for RevalidationTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Watch {
+impl RevalidationTask {
     /// Closes an accepted connection once its `login` fails, expires, or no longer yields the account and permissions
     /// of `identity`. A leaf node learns those only in the handshake, so it has to reconnect for new ones.
     pub(crate) fn accepted(mut login: Login, identity: Identity) -> Self {
@@ -57,7 +57,7 @@ impl Watch {
     /// Closes an outbound connection once its certificate is no longer in the current `pinned_certs`, which `pinned`
     /// returns.
     pub(crate) fn dialled(
-        server: &Server,
+        server: &Broker,
         conn: &Arc<Conn>,
         pinned: impl Fn() -> Option<BTreeSet<String>> + Send + 'static,
     ) -> Option<Self> {
@@ -67,7 +67,7 @@ impl Watch {
             loop {
                 let peer = conn.io.tls().and_then(|tls| tls.peer.as_ref());
                 if !passes_pins(&pinned().unwrap_or_default(), peer) {
-                    return close(&conn, &unpinned(&conn));
+                    return close(&conn, &deny_unpinned(&conn));
                 }
                 if changes.changed().await.is_err() {
                     return;
@@ -93,15 +93,15 @@ async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
             return Denied::violation(CloseReason::AuthenticationFailure);
         }
         loop {
-            let left = match grant.expires().map(|expiry| time_left(expiry).ok_or(expiry)) {
+            let remaining = match grant.expires().map(|expiry| time_left(expiry).ok_or(expiry)) {
                 None => WAIT_MAX,
-                Some(Ok(left)) => left.min(WAIT_MAX),
+                Some(Ok(remaining)) => remaining.min(WAIT_MAX),
                 Some(Err(expiry)) => {
-                    return Denied::new(Some(expired(expiry)), CloseReason::AuthenticationExpired);
+                    return Denied::new(Some(expiry_error(expiry)), CloseReason::AuthenticationExpired);
                 }
             };
             // `changed` cannot fail: the login holds the server, which owns the sender.
-            if timeout(left, changes.changed()).await.is_ok() {
+            if timeout(remaining, changes.changed()).await.is_ok() {
                 break;
             }
         }
@@ -112,13 +112,13 @@ fn close(conn: &Conn, denied: &Denied) {
     if let Some(error) = &denied.error {
         let mut line = Vec::new();
         encode::err(&mut line, error);
-        say(conn, &line);
+        send_protocol(conn, &line);
     }
     conn.close(denied.reason);
 }
 
 /// Logs that the certificate of `conn` was removed from `pinned_certs`, and returns the denial.
-pub(super) fn unpinned(conn: &Conn) -> Denied {
+pub(super) fn deny_unpinned(conn: &Conn) -> Denied {
     tracing::info!("{} - Certificate is no longer pinned, closing", conn.label());
     Denied::new(None, CloseReason::TlsHandshakeFailure)
 }
@@ -128,7 +128,7 @@ pub(super) fn unpinned(conn: &Conn) -> Denied {
 /// # Errors
 /// The login is denied.
 pub(crate) async fn admit_server(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     link: &mut ServerLink,
     connect: &RouteConnect,
 ) -> Result<(), Refused> {
@@ -141,7 +141,7 @@ pub(crate) async fn admit_server(
     let mut login = Login::new(server, &link.conn, presented, "");
     match login.run(None).await {
         Ok(admitted) => {
-            link.watch = Some(Watch::accepted(login, admitted.grant.identity));
+            link.watch = Some(RevalidationTask::accepted(login, admitted.grant.identity));
             Ok(())
         }
         Err(denied) => Err(Refused {

@@ -10,14 +10,14 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{Refusal, bad, extend, subsz, with_id};
+use super::{HttpError, bad_request, extend, subsz, with_server_id};
 use crate::account::{Account, GLOBAL_ACCOUNT, Traffic};
-use crate::server::Server;
+use crate::server::Broker;
 use crate::{clock, system};
 
 /// Services that every account imports from the system account: the request subject, and whether the requester's
 /// identity is shared with the service.
-const IMPORTS: [(&str, bool); 4] = [
+const SYSTEM_IMPORTS: [(&str, bool); 4] = [
     ("$SYS.REQ.USER.INFO", true),
     ("$SYS.REQ.ACCOUNT.PING.CONNZ", false),
     ("$SYS.REQ.SERVER.PING.CONNZ", false),
@@ -25,25 +25,29 @@ const IMPORTS: [(&str, bool); 4] = [
 ];
 
 /// The accounts sorted by name, without those that a reload removed or that only other servers have.
-fn listed(server: &Server) -> Vec<Arc<Account>> {
-    let live = server.live.load();
-    let configured = live.options.accounts.iter().map(|account| account.name.as_str());
+fn visible_accounts(server: &Broker) -> Vec<Arc<Account>> {
+    let config = server.config.load();
+    let configured = config
+        .options
+        .accounts
+        .iter()
+        .map(|account| account.name.as_str());
     let known: HashSet<&str> = configured
         .chain([GLOBAL_ACCOUNT, server.system_account()])
         .collect();
     let mut accounts = server.accounts.all();
-    accounts.retain(|account| known.contains(&*account.name) || is_used(account));
+    accounts.retain(|account| known.contains(&*account.name) || has_connections(account));
     accounts.sort_by(|a, b| a.name.cmp(&b.name));
     accounts
 }
 
 /// Whether clients or leaf nodes of `account` are connected to this server.
-pub(crate) fn is_used(account: &Account) -> bool {
+pub(crate) fn has_connections(account: &Account) -> bool {
     account.clients.load(Relaxed) > 0 || !account.leafs.all().is_empty()
 }
 
 /// Builds `/accountz`.
-pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
+pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     let mut rest = Map::new();
     if !server.options.no_system_account {
         rest.insert("system_account".into(), server.system_account().into());
@@ -52,65 +56,68 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         Some(wanted) => rest.insert("account_detail".into(), detail(server, wanted)?),
         None => rest.insert(
             "accounts".into(),
-            listed(server).iter().map(|a| &*a.name).collect(),
+            visible_accounts(server).iter().map(|a| &*a.name).collect(),
         ),
     };
-    Ok(with_id(server, rest.into()))
+    Ok(with_server_id(server, rest.into()))
 }
 
 /// The `account_detail` of one account.
-pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, Refusal> {
+pub(crate) fn detail(server: &Broker, name: &str) -> Result<Value, HttpError> {
     let Some(account) = server.accounts.get(name) else {
-        return Err(bad(format!("Account {name} does not exist")));
+        return Err(bad_request(format!("Account {name} does not exist")));
     };
     let jetstream = server.jetstream().and_then(|j| j.account(name));
     let has_jetstream = jetstream.is_some_and(|j| j.is_enabled());
     let is_system = name == server.system_account();
-    let trust = server.live.load().trust.clone();
-    let vouched = trust
+    let trust = server.config.load().trust.clone();
+    let trusted = trust
         .as_ref()
         .and_then(|trust| Some((trust, trust.tenant(name)?.as_ref())));
-    let (tenant, now_s) = (vouched.map(|(_, tenant)| tenant), clock::unix_s());
+    let (tenant, now_s) = (trusted.map(|(_, tenant)| tenant), clock::unix_s());
     let mut detail = Map::new();
     detail.insert("account_name".into(), name.into());
     detail.insert(
         "update_time".into(),
-        server.configured.load_full().to_string().into(),
+        server.config_time.load_full().to_string().into(),
     );
     if is_system {
         detail.insert("is_system".into(), true.into());
     }
-    let facts = json!({
-        "expired": tenant.is_some_and(|tenant| tenant.claims.untimely(now_s).is_some()),
-        "complete": vouched.is_none_or(|(trust, tenant)| trust.has_all_imports(tenant, now_s)),
+    let fields = json!({
+        "expired": tenant.is_some_and(|tenant| tenant.claims.time_error(now_s).is_some()),
+        "complete": trusted.is_none_or(|(trust, tenant)| trust.has_all_imports(tenant, now_s)),
         "jetstream_enabled": has_jetstream,
         "leafnode_connections": account.leafs.all().len(),
         "client_connections": account.clients.load(Relaxed),
         "subscriptions": account.subscriptions(),
     });
-    extend(&mut detail, facts);
+    extend(&mut detail, fields);
     if let Some(mappings) = account.mappings() {
         let listed = mappings.iter().map(|mapping| {
             let to = mapping.destinations().iter().map(|weighted| {
                 let subject = String::from_utf8_lossy(weighted.transform.destination());
-                let mut one = json!({"subject": subject, "weight": weighted.weight});
+                let mut entry = json!({"subject": subject, "weight": weighted.weight});
                 if !weighted.cluster.is_empty() {
-                    one["cluster"] = weighted.cluster.clone().into();
+                    entry["cluster"] = weighted.cluster.clone().into();
                 }
-                one
+                entry
             });
             let source = String::from_utf8_lossy(mapping.source()).into_owned();
             (source, to.collect::<Value>())
         });
         detail.insert("mappings".into(), Value::Object(listed.collect()));
     }
-    let exports = account
-        .imports
-        .look(|exports, _, _| exports.iter().map(|one| export(one, tenant)).collect::<Vec<_>>());
+    let exports = account.imports.with_state(|exports, _, _| {
+        exports
+            .iter()
+            .map(|entry| export(entry, tenant))
+            .collect::<Vec<_>>()
+    });
     if !exports.is_empty() {
         detail.insert("exports".into(), exports.into());
     }
-    let mut imports = imports_of(&account);
+    let mut imports = configured_imports(&account);
     if !is_system && !server.options.no_system_account {
         imports.extend(system_imports(server, name));
     }
@@ -126,7 +133,7 @@ pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, Refusal> {
         put_claims(&mut detail, tenant);
     }
     let stats = subsz::stats(&account);
-    detail.insert("sublist_stats".into(), subsz::figures(&stats));
+    detail.insert("sublist_stats".into(), subsz::stats_json(&stats));
     Ok(detail.into())
 }
 
@@ -154,35 +161,35 @@ fn revoked(revocations: &BTreeMap<String, i64>) -> Value {
 
 /// Describes an export; `tenant` is set if the account is defined by a JWT.
 fn export(export: &Export, tenant: Option<&Tenant>) -> Value {
-    let mut one = Map::new();
-    one.insert("subject".into(), export.subject.clone().into());
-    one.insert("type".into(), export.kind.name().into());
+    let mut entry = Map::new();
+    entry.insert("subject".into(), export.subject.clone().into());
+    entry.insert("type".into(), export.kind.name().into());
     if export.kind == Kind::Service {
-        one.insert("response_type".into(), export.responses.name().into());
+        entry.insert("response_type".into(), export.responses.name().into());
     }
     if let Some(latency) = &export.latency {
         let latency = json!({"sampling": latency.sampling, "results": latency.subject});
-        one.insert("service_latency".into(), latency);
+        entry.insert("service_latency".into(), latency);
     }
     let mut claimed = tenant.into_iter().flat_map(|tenant| &tenant.claims.body.exports);
     if let Some(claims) = claimed.find(|c| c.subject == export.subject && c.kind == Some(export.kind)) {
         if claims.needs_token {
-            one.insert("token_req".into(), true.into());
+            entry.insert("token_req".into(), true.into());
         }
         if !claims.revocations.is_empty() {
-            one.insert("revoked_activations".into(), revoked(&claims.revocations));
+            entry.insert("revoked_activations".into(), revoked(&claims.revocations));
         }
     } else if !export.accounts.is_empty() {
         let mut accounts = export.accounts.clone();
         accounts.sort();
-        one.insert("approved_accounts".into(), accounts.into());
+        entry.insert("approved_accounts".into(), accounts.into());
     }
-    one.into()
+    entry.into()
 }
 
 /// The imports that `account` is configured with.
-fn imports_of(account: &Account) -> Vec<Value> {
-    account.imports.look(|_, streams, services| {
+fn configured_imports(account: &Account) -> Vec<Value> {
+    account.imports.with_state(|_, streams, services| {
         let streams = streams.iter().map(|stream| {
             let import = &stream.import;
             json!({
@@ -197,7 +204,7 @@ fn imports_of(account: &Account) -> Vec<Value> {
         });
         let services = services.iter().map(|service| {
             let import = &service.import;
-            let mut shown = json!({
+            let mut entry = json!({
                 "subject": import.subject,
                 "account": import.account,
                 "to": import.local,
@@ -208,21 +215,21 @@ fn imports_of(account: &Account) -> Vec<Value> {
                 "tracking": false,
             });
             if let Some(latency) = &import.latency {
-                shown["latency"] = json!({"sampling": latency.sampling, "results": latency.subject});
+                entry["latency"] = json!({"sampling": latency.sampling, "results": latency.subject});
             }
-            shown
+            entry
         });
         streams.chain(services).collect()
     })
 }
 
 /// The implicit imports from the system account.
-fn system_imports(server: &Server, account: &str) -> Vec<Value> {
+fn system_imports(server: &Broker, account: &str) -> Vec<Value> {
     // Whether or not the account has JetStream.
     let api = server.jetstream().map(|_| ("$JS.API.>", true));
-    let list = IMPORTS.into_iter().chain(api).map(|(subject, share)| {
+    let list = SYSTEM_IMPORTS.into_iter().chain(api).map(|(subject, share)| {
         json!({
-            "subject": system::served_as(account, subject.as_bytes()),
+            "subject": system::system_subject(account, subject.as_bytes()),
             "account": server.system_account(),
             "to": subject,
             "local_subject": subject,
@@ -236,7 +243,7 @@ fn system_imports(server: &Server, account: &str) -> Vec<Value> {
 }
 
 /// Messages and bytes that the server sent and received, summed over clients and other servers.
-pub(crate) fn server_traffic(server: &Server) -> [(u64, u64); 2] {
+pub(crate) fn server_traffic(server: &Broker) -> [(u64, u64); 2] {
     let mut totals = [server.counters.sent.get(), server.counters.received.get()];
     for account in server.accounts.all() {
         let gateways = account.gateways.get().map(|g| [&g.sent, &g.received]);
@@ -256,13 +263,13 @@ pub(crate) fn server_traffic(server: &Server) -> [(u64, u64); 2] {
 fn traffic(traffic: &Traffic, routes: &Traffic, leafs: &Traffic, gateways: Option<&Traffic>) -> Value {
     let (clients, routes) = (traffic.get(), routes.get());
     let (leafs, gateways) = (leafs.get(), gateways.map(Traffic::get).unwrap_or_default());
-    let shown = |(msgs, bytes): (u64, u64)| json!({"msgs": msgs, "bytes": bytes});
+    let to_json = |(msgs, bytes): (u64, u64)| json!({"msgs": msgs, "bytes": bytes});
     json!({
         "msgs": clients.0 + routes.0 + leafs.0 + gateways.0,
         "bytes": clients.1 + routes.1 + leafs.1 + gateways.1,
-        "gateways": shown(gateways),
-        "routes": shown(routes),
-        "leafs": shown(leafs),
+        "gateways": to_json(gateways),
+        "routes": to_json(routes),
+        "leafs": to_json(leafs),
     })
 }
 
@@ -272,7 +279,7 @@ pub(crate) fn stat(account: &Account) -> Map<String, Value> {
     let clients = account.clients.load(Relaxed);
     let leafs = i64::try_from(account.leafs.all().len()).unwrap_or(i64::MAX);
     let gateways = account.gateways.get();
-    let facts = json!({
+    let fields = json!({
         "acc": &*account.name,
         "name": account.tag(),
         "conns": clients,
@@ -283,21 +290,21 @@ pub(crate) fn stat(account: &Account) -> Map<String, Value> {
         "received": traffic(&account.received, &account.from_routes, &account.leafs.received, gateways.map(|g| &g.received)),
         "slow_consumers": account.slow_consumers.load(Relaxed),
     });
-    extend(&mut stat, facts);
+    extend(&mut stat, fields);
     stat
 }
 
 /// The statistics of the `wanted` accounts, or of all if that is empty. Accounts without connections are included only
 /// with `unused`.
-pub(crate) fn stats_of(server: &Server, wanted: &[String], unused: bool) -> Value {
-    let mut accounts = listed(server);
+pub(crate) fn stats_of(server: &Broker, wanted: &[String], unused: bool) -> Value {
+    let mut accounts = visible_accounts(server);
     accounts.retain(|a| wanted.is_empty() || wanted.iter().any(|w| **w == *a.name));
-    accounts.retain(|a| unused || is_used(a));
+    accounts.retain(|a| unused || has_connections(a));
     let stats: Vec<Value> = accounts.iter().map(|a| stat(a).into()).collect();
-    with_id(server, json!({"account_statz": stats}))
+    with_server_id(server, json!({"account_statz": stats}))
 }
 
 /// Builds `/accstatz`.
-pub(super) fn stats(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    Ok(stats_of(server, &[], query.switch("unused")?))
+pub(super) fn stats(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+    Ok(stats_of(server, &[], query.flag("unused")?))
 }

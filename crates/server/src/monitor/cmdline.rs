@@ -4,26 +4,26 @@ use std::sync::LazyLock;
 
 const REDACTED: &str = "[REDACTED]";
 /// Flags with secret values.
-const SECRET: [&str; 3] = ["user", "pass", "auth"];
+const SECRET_FLAGS: [&str; 3] = ["user", "pass", "auth"];
 
 /// The command line of this process.
 pub(crate) fn cmdline() -> &'static [String] {
-    static SHOWN: LazyLock<Vec<String>> = LazyLock::new(|| shown(std::env::args()));
-    &SHOWN
+    static CMDLINE: LazyLock<Vec<String>> = LazyLock::new(|| redact_args(std::env::args()));
+    &CMDLINE
 }
 
-fn shown(args: impl Iterator<Item = String>) -> Vec<String> {
+fn redact_args(args: impl Iterator<Item = String>) -> Vec<String> {
     let mut secret = false;
     args.map(|arg| {
         if std::mem::take(&mut secret) {
             return REDACTED.to_owned();
         }
         let Some(flag) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
-            return without_login(&arg);
+            return redact_urls(&arg);
         };
         let (name, value) = flag.split_once('=').map_or((flag, None), |(n, v)| (n, Some(v)));
         match value {
-            _ if !SECRET.contains(&name) => without_login(&arg),
+            _ if !SECRET_FLAGS.contains(&name) => redact_urls(&arg),
             None => {
                 secret = true;
                 arg
@@ -35,7 +35,7 @@ fn shown(args: impl Iterator<Item = String>) -> Vec<String> {
 }
 
 /// Redacts the user names and passwords in a comma-separated list of URLs.
-fn without_login(arg: &str) -> String {
+fn redact_urls(arg: &str) -> String {
     let hidden = arg.split(',').map(|address| {
         let login = address
             .split_once("://")
@@ -53,15 +53,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_and_tokens_are_not_shown() {
+    fn passwords_and_tokens_are_redacted() {
         let args = "server -m 8222 --user bob -pass s3cret --auth=t0ken -user=bob --routes nats://u:p@h:1,nats://h:2 \
             --cluster=nats://c:d@h:3 --pass";
-        let wanted = "server -m 8222 --user [REDACTED] -pass [REDACTED] --auth=[REDACTED] -user=[REDACTED] \
+        let expected = "server -m 8222 --user [REDACTED] -pass [REDACTED] --auth=[REDACTED] -user=[REDACTED] \
             --routes nats://[REDACTED]@h:1,nats://h:2 --cluster=nats://[REDACTED]@h:3 --pass";
         let given = args.split_ascii_whitespace().map(str::to_owned);
         assert_eq!(
-            shown(given).join(" "),
-            wanted.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
+            redact_args(given).join(" "),
+            expected.split_ascii_whitespace().collect::<Vec<_>>().join(" ")
         );
     }
 }

@@ -10,24 +10,24 @@ use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::subsz::entry as subscription;
-use super::varz::span;
-use super::{Refusal, bad, extend, with_id};
+use super::varz::format_duration;
+use super::{HttpError, bad_request, extend, with_server_id};
 use crate::account::GLOBAL_ACCOUNT;
 use crate::account::uncounted::is_counted;
 use crate::clock;
 use crate::conn::{Conn, Kind};
 use crate::router::sub::{Sub, Target};
-use crate::server::Server;
-use crate::system::shown_user;
+use crate::server::Broker;
+use crate::system::reported_user;
 
 /// Query parameter that a system request sets for an unknown numeric `state`. It matches no connection.
 pub(crate) const NO_STATE: &str = "no-state";
 /// Query parameter for the subject filter of system requests, which has no HTTP equivalent.
 pub(crate) const FILTER_SUBJECT: &str = "filter-subject";
 /// Default number of connections per page.
-const LIMIT: i64 = 1024;
+const DEFAULT_LIMIT: i64 = 1024;
 
-struct Listed {
+struct ConnEntry {
     conn: Arc<Conn>,
     subscriptions: usize,
     subs: Vec<Arc<Sub>>,
@@ -35,17 +35,22 @@ struct Listed {
 
 /// The optional fields to include for each connection.
 #[derive(Clone, Copy, Default)]
-struct Show {
+struct Include {
     auth: bool,
     subs: bool,
     detail: bool,
 }
 
 /// The open connections to leaf nodes and hubs, with their subscriptions if `query` needs them.
-fn leaf_nodes(server: &Server, query: &Query) -> Vec<Listed> {
+fn leaf_nodes(server: &Broker, query: &Query) -> Vec<ConnEntry> {
     let mut subs: HashMap<u64, Vec<Arc<Sub>>> = HashMap::new();
     if query.text("subs").is_some() || query.text(FILTER_SUBJECT).is_some() {
-        for account in server.accounts.all().iter().filter(|account| account.leafs.any()) {
+        for account in server
+            .accounts
+            .all()
+            .iter()
+            .filter(|account| account.leafs.has_links())
+        {
             account.sublist.read().all(&mut |sub| {
                 if let Target::Leaf(remote) = &sub.0.target
                     && is_counted(&sub.0)
@@ -61,7 +66,7 @@ fn leaf_nodes(server: &Server, query: &Query) -> Vec<Listed> {
         .leafnodes
         .get()
         .map_or_else(Vec::new, |leafs| leafs.links());
-    let listed = links.iter().map(|leaf| Listed {
+    let listed = links.iter().map(|leaf| ConnEntry {
         conn: Arc::clone(&leaf.conn),
         subscriptions: usize::try_from(leaf.subscriptions.load(Relaxed)).unwrap_or(0),
         subs: subs.remove(&leaf.conn.id).unwrap_or_default(),
@@ -70,23 +75,23 @@ fn leaf_nodes(server: &Server, query: &Query) -> Vec<Listed> {
 }
 
 /// The connections that match `query`, sorted.
-fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
+fn select(server: &Broker, query: &Query) -> Result<Vec<ConnEntry>, HttpError> {
     let state = &*query.text("state").unwrap_or("open").to_lowercase();
-    let (open, ended) = match state {
+    let (open, closed) = match state {
         _ if query.text(NO_STATE).is_some() => (false, false),
         "open" => (true, false),
         "closed" => (false, true),
         "any" | "all" => (true, true),
         _ => {
             let given = query.text("state").unwrap_or_default();
-            return Err(bad(format!("Error decoding state for {given}")));
+            return Err(bad_request(format!("Error decoding state for {given}")));
         }
     };
     let mut found = Vec::new();
     if open {
         found.extend(server.connections().into_iter().map(|conn| {
-            let subs: Vec<_> = conn.facts.lock().subs.values().cloned().collect();
-            Listed {
+            let subs: Vec<_> = conn.state.lock().subs.values().cloned().collect();
+            ConnEntry {
                 conn,
                 subscriptions: subs.len(),
                 subs,
@@ -96,9 +101,9 @@ fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
     if open {
         found.extend(leaf_nodes(server, query));
     }
-    if ended {
-        server.each_ended(|e| {
-            found.push(Listed {
+    if closed {
+        server.for_each_closed(|e| {
+            found.push(ConnEntry {
                 conn: Arc::clone(&e.conn),
                 subscriptions: e.subscriptions,
                 subs: e.subs.clone(),
@@ -106,7 +111,7 @@ fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
         });
     }
     if let Some(account) = query.text("acc") {
-        found.retain(|l| &*l.conn.facts.lock().account.name == account);
+        found.retain(|l| &*l.conn.state.lock().account.name == account);
     }
     let cid = query.unsigned("cid")?;
     if cid > 0 {
@@ -114,8 +119,8 @@ fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
     }
     if let Some(filter) = query.text(FILTER_SUBJECT).filter(|filter| *filter != ">") {
         if query.text("acc").is_none() {
-            return Err(bad(
-                "filter by subject only valid with account filtering".to_owned()
+            return Err(bad_request(
+                "filter by subject only valid with account filtering".to_owned(),
             ));
         }
         found.retain(|l| {
@@ -127,14 +132,20 @@ fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
         found.retain(|l| l.conn.mqtt_id.get().is_some_and(|own| own == id));
     }
     if let Some(user) = query.text("user") {
-        found.retain(|l| shown_user(&l.conn.facts.lock()).as_deref() == Some(user));
+        found.retain(|l| reported_user(&l.conn.state.lock()).as_deref() == Some(user));
     }
     sort(&mut found, query.text("sort").unwrap_or("cid"), state)?;
     Ok(found)
 }
 
-fn sort(found: &mut [Listed], by: &str, state: &str) -> Result<(), Refusal> {
-    let only = |wanted: bool, text: &str| if wanted { Ok(()) } else { Err(bad(text.to_owned())) };
+fn sort(found: &mut [ConnEntry], by: &str, state: &str) -> Result<(), HttpError> {
+    let require = |wanted: bool, text: &str| {
+        if wanted {
+            Ok(())
+        } else {
+            Err(bad_request(text.to_owned()))
+        }
+    };
     // Ties keep this order, so that pages do not overlap.
     found.sort_by_key(|l| l.conn.id);
     // Keys are read once: counters change meanwhile, and a sort may panic on an inconsistent order.
@@ -153,28 +164,28 @@ fn sort(found: &mut [Listed], by: &str, state: &str) -> Result<(), Refusal> {
         "rtt" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.round_trip_ns.load(Relaxed))),
         "uptime" => {
             let now = clock::wall();
-            found.sort_by_cached_key(|l| l.conn.facts.lock().stopped.unwrap_or(now).0 - l.conn.started.0);
+            found.sort_by_cached_key(|l| l.conn.state.lock().stopped.unwrap_or(now).0 - l.conn.started.0);
         }
         "stop" => {
-            only(state == "closed", "sort by stop only valid on closed connections")?;
-            found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.facts.lock().stopped));
+            require(state == "closed", "sort by stop only valid on closed connections")?;
+            found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.state.lock().stopped));
         }
         "reason" => {
-            only(
+            require(
                 state == "closed",
                 "sort by reason only valid on closed connections",
             )?;
-            found.sort_by_cached_key(|l| l.conn.facts.lock().reason.map(crate::conn::CloseReason::text));
+            found.sort_by_cached_key(|l| l.conn.state.lock().reason.map(crate::conn::CloseReason::text));
         }
-        other => return Err(bad(format!("invalid sorting option: {other}"))),
+        other => return Err(bad_request(format!("invalid sorting option: {other}"))),
     }
     Ok(())
 }
 
-fn put_identity(entry: &mut Map<String, Value>, listed: &Listed, show: Show) {
+fn put_identity(entry: &mut Map<String, Value>, listed: &ConnEntry, include: Include) {
     let conn = &listed.conn;
-    let facts = conn.facts.lock();
-    let connect = &facts.connect;
+    let state = conn.state.lock();
+    let connect = &state.connect;
     for (key, value) in [
         ("name", &connect.name),
         ("lang", &connect.lang),
@@ -185,81 +196,81 @@ fn put_identity(entry: &mut Map<String, Value>, listed: &Listed, show: Show) {
         }
     }
     // nats-server does not name the global account.
-    let is_named = *facts.account.name != *GLOBAL_ACCOUNT;
-    if show.auth {
-        if let Some(user) = shown_user(&facts) {
+    let is_named = *state.account.name != *GLOBAL_ACCOUNT;
+    if include.auth {
+        if let Some(user) = reported_user(&state) {
             entry.insert("authorized_user".into(), user.into());
         }
         if is_named {
-            entry.insert("account".into(), facts.account.name.to_string().into());
+            entry.insert("account".into(), state.account.name.to_string().into());
         }
     }
     let mut subs: Vec<_> = listed.subs.iter().collect();
     subs.sort_by_key(|s| s.id);
     let text = |bytes: &[u8]| Value::from(String::from_utf8_lossy(bytes).into_owned());
-    if show.detail && !subs.is_empty() {
+    if include.detail && !subs.is_empty() {
         // Subscriptions of closed connections name their account.
-        let account = facts.stopped.map(|_| &*facts.account.name);
+        let account = state.stopped.map(|_| &*state.account.name);
         let list = subs.iter().map(|s| subscription(account, s, conn.id));
         entry.insert("subscriptions_list_detail".into(), list.collect());
-    } else if show.subs && !subs.is_empty() {
+    } else if include.subs && !subs.is_empty() {
         entry.insert(
             "subscriptions_list".into(),
             subs.iter().map(|s| text(&s.subject)).collect(),
         );
     }
-    if show.auth {
-        for (key, value) in [("jwt", facts.token()), ("issuer_key", facts.issuer())] {
+    if include.auth {
+        for (key, value) in [("jwt", state.jwt()), ("issuer_key", state.issuer())] {
             entry.extend(value.map(|value| (key.to_owned(), value.into())));
         }
-        if is_named || facts.stopped.is_none() {
-            entry.insert("name_tag".into(), facts.account.tag().into());
+        if is_named || state.stopped.is_none() {
+            entry.insert("name_tag".into(), state.account.tag().into());
         }
-        let tags = facts.admission.as_ref().map(|admission| &admission.tags);
+        let tags = state.admission.as_ref().map(|admission| &admission.tags);
         if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
             entry.insert("tags".into(), tags.clone().into());
         }
     }
-    if let Some(key) = &facts.proxy {
+    if let Some(key) = &state.proxy {
         entry.insert("proxy".into(), json!({"key": key}));
     }
 }
 
-fn put_tls(entry: &mut Map<String, Value>, conn: &Conn, show: Show) {
+fn put_tls(entry: &mut Map<String, Value>, conn: &Conn, include: Include) {
     let Some(tls) = conn.io.tls() else { return };
     entry.insert("tls_version".into(), tls.version.into());
     entry.insert("tls_cipher_suite".into(), tls.cipher.clone().into());
-    if let Some(peer) = tls.peer.as_ref().filter(|_| show.auth) {
-        let certificates = peer.shown.iter().map(|shown| {
+    if let Some(peer) = tls.peer.as_ref().filter(|_| include.auth) {
+        let certificates = peer.chain.iter().map(|cert| {
             json!({
-                "subject": shown.subject,
-                "spki_sha256": shown.key,
-                "cert_sha256": shown.certificate,
+                "subject": cert.subject,
+                "spki_sha256": cert.key,
+                "cert_sha256": cert.certificate,
             })
         });
         entry.insert("tls_peer_certs".into(), certificates.collect());
     }
-    if tls.is_first {
+    if tls.is_tls_first {
         entry.insert("tls_first".into(), true.into());
     }
 }
 
-fn entry(listed: &Listed, show: Show) -> Value {
+fn entry(listed: &ConnEntry, include: Include) -> Value {
     let conn = &listed.conn;
     let now = clock::wall().0;
     let last = conn.last_activity_ns.load(Relaxed);
     let (out_msgs, out_bytes) = conn.outbound.counts();
     let mut entry = Map::new();
     let (reason, stopped) = {
-        let facts = conn.facts.lock();
-        (facts.reason, facts.stopped)
+        let state = conn.state.lock();
+        (state.reason, state.stopped)
     };
     let head = json!({
         "cid": conn.id,
         "kind": "Client",
         "type": conn.client_type(),
-        "ip": conn.client().ip().to_string(),
-        "port": conn.client().port(),
+        "ip": conn.client_address().ip().to_string(),
+        "port": conn.client_address().port(),
         "start": conn.started.to_string(),
         "last_activity": GoTime(last).to_string(),
     });
@@ -278,8 +289,8 @@ fn entry(listed: &Listed, show: Show) -> Value {
     }
     let end = stopped.map_or(now, |t| t.0);
     let rest = json!({
-        "uptime": span(end - conn.started.0),
-        "idle": span(end - last),
+        "uptime": format_duration(end - conn.started.0),
+        "idle": format_duration(end - last),
         "pending_bytes": conn.outbound.pending(),
         "in_msgs": conn.received_messages.load(Relaxed),
         "out_msgs": out_msgs,
@@ -292,8 +303,8 @@ fn entry(listed: &Listed, show: Show) -> Value {
     if stalls > 0 {
         entry.insert("stalls".into(), stalls.into());
     }
-    put_identity(&mut entry, listed, show);
-    put_tls(&mut entry, conn, show);
+    put_identity(&mut entry, listed, include);
+    put_tls(&mut entry, conn, include);
     if let Some(id) = conn.mqtt_id.get() {
         entry.insert("mqtt_client".into(), id.clone().into());
     }
@@ -301,25 +312,25 @@ fn entry(listed: &Listed, show: Show) -> Value {
 }
 
 /// The `/connz` entry of a connection to another server.
-pub(super) fn of_server(conn: &Arc<Conn>, subscriptions: usize) -> Value {
-    let listed = Listed {
+pub(super) fn server_entry(conn: &Arc<Conn>, subscriptions: usize) -> Value {
+    let listed = ConnEntry {
         conn: Arc::clone(conn),
         subscriptions,
         subs: Vec::new(),
     };
-    entry(&listed, Show::default())
+    entry(&listed, Include::default())
 }
 
 /// Returns the `offset` and `limit` of the query.
-fn part(query: &Query) -> Result<(i64, i64), Refusal> {
+fn pagination(query: &Query) -> Result<(i64, i64), HttpError> {
     let offset = query.number("offset", 0)?.max(0);
-    let limit = query.number("limit", LIMIT)?;
+    let limit = query.number("limit", DEFAULT_LIMIT)?;
     // A `cid` matches at most one connection.
-    let one = query.unsigned("cid")? > 0;
-    let limit = if one {
+    let is_single = query.unsigned("cid")? > 0;
+    let limit = if is_single {
         1
     } else if limit <= 0 {
-        LIMIT
+        DEFAULT_LIMIT
     } else {
         limit
     };
@@ -327,8 +338,8 @@ fn part(query: &Query) -> Result<(i64, i64), Refusal> {
 }
 
 /// The empty response for an unknown account.
-pub(crate) fn of_nobody(query: &Query) -> Result<Value, Refusal> {
-    let (offset, limit) = part(query)?;
+pub(crate) fn empty_page(query: &Query) -> Result<Value, HttpError> {
+    let (offset, limit) = pagination(query)?;
     Ok(json!({
         "server_id": "",
         "now": clock::wall().to_string(),
@@ -341,36 +352,36 @@ pub(crate) fn of_nobody(query: &Query) -> Result<Value, Refusal> {
 }
 
 /// Builds `/connz`.
-pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
+pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     let detail = query
         .text("subs")
         .is_some_and(|subs| subs.eq_ignore_ascii_case("detail"));
-    let show = Show {
-        auth: query.switch("auth")?,
-        subs: !detail && query.switch("subs")?,
+    let include = Include {
+        auth: query.flag("auth")?,
+        subs: !detail && query.flag("subs")?,
         detail,
     };
-    let (offset, limit) = part(query)?;
+    let (offset, limit) = pagination(query)?;
     let found = select(server, query)?;
     if query
         .text("acc")
         .is_some_and(|name| server.accounts.get(name).is_none())
     {
-        return of_nobody(query);
+        return empty_page(query);
     }
     let count = |n: i64| usize::try_from(n).unwrap_or(0);
-    let shown: Vec<Value> = found
+    let entries: Vec<Value> = found
         .iter()
         .skip(count(offset))
         .take(count(limit))
-        .map(|l| entry(l, show))
+        .map(|l| entry(l, include))
         .collect();
     let rest = json!({
-        "num_connections": shown.len(),
+        "num_connections": entries.len(),
         "total": found.len(),
         "offset": offset,
         "limit": limit,
-        "connections": shown,
+        "connections": entries,
     });
-    Ok(with_id(server, rest))
+    Ok(with_server_id(server, rest))
 }

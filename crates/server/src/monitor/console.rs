@@ -5,7 +5,7 @@ use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Allows only the console's own script, stylesheet and requests, and forbids framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -15,13 +15,13 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 #[derive(Debug, Clone, Copy)]
 pub(super) struct File {
     /// The MIME type.
-    pub(super) kind: &'static str,
+    pub(super) content_type: &'static str,
     pub(super) text: &'static str,
 }
 
 /// The file at `path`, if the console is enabled.
-pub(super) fn file(server: &Server, path: &str) -> Option<File> {
-    let (kind, text) = match path {
+pub(super) fn file(server: &Broker, path: &str) -> Option<File> {
+    let (content_type, text) = match path {
         "/ui" => ("text/html; charset=utf-8", include_str!("console/console.html")),
         "/ui/console.css" => ("text/css; charset=utf-8", include_str!("console/console.css")),
         "/ui/console.js" => (
@@ -31,15 +31,15 @@ pub(super) fn file(server: &Server, path: &str) -> Option<File> {
         _ => return None,
     };
     server
-        .live
+        .config
         .load()
         .presentation
         .console
-        .then_some(File { kind, text })
+        .then_some(File { content_type, text })
 }
 
 /// Adds the security and cache headers of console responses.
-pub(super) fn guard(headers: &mut HeaderMap) {
+pub(super) fn add_security_headers(headers: &mut HeaderMap) {
     for (name, value) in [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),

@@ -4,11 +4,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 /// Shortest sampling interval, in nanoseconds. Clock ticks are too coarse for less.
-const SPAN_NS: u64 = 1_000_000_000;
+const SAMPLE_INTERVAL_NS: u64 = 1_000_000_000;
 
 /// The last sample, and the usage calculated from it.
 #[derive(Debug, Default)]
-struct LastFigures {
+struct Sample {
     ticks: u64,
     mono_ns: u64,
     tenths: u64,
@@ -16,29 +16,29 @@ struct LastFigures {
 
 /// CPU usage, cached between requests.
 #[derive(Debug, Default)]
-pub(crate) struct Cpu(Mutex<LastFigures>);
+pub(crate) struct Cpu(Mutex<Sample>);
 
 impl Cpu {
     /// CPU usage in percent of one core, to one decimal place, since the last sample that is at least a second old.
     /// `ticks` is the total used so far, and `per_second` the tick rate.
     pub(crate) fn percent(&self, ticks: u64, per_second: u64, mono_ns: u64) -> Value {
-        let mut seen = self.0.lock();
-        let span = mono_ns.saturating_sub(seen.mono_ns);
-        if span >= SPAN_NS {
-            let used = u128::from(ticks.saturating_sub(seen.ticks)) * 1_000 * u128::from(SPAN_NS);
-            let tenths = used / (u128::from(per_second.max(1)) * u128::from(span));
-            *seen = LastFigures {
+        let mut last = self.0.lock();
+        let elapsed = mono_ns.saturating_sub(last.mono_ns);
+        if elapsed >= SAMPLE_INTERVAL_NS {
+            let used = u128::from(ticks.saturating_sub(last.ticks)) * 1_000 * u128::from(SAMPLE_INTERVAL_NS);
+            let tenths = used / (u128::from(per_second.max(1)) * u128::from(elapsed));
+            *last = Sample {
                 ticks,
                 mono_ns,
                 tenths: u64::try_from(tenths).unwrap_or(u64::MAX),
             };
         }
-        let whole = seen.tenths / 10;
-        match (seen.tenths % 10, u32::try_from(whole)) {
-            (0, _) | (_, Err(_)) => whole.into(),
-            (tenth, Ok(whole)) => {
+        let percent = last.tenths / 10;
+        match (last.tenths % 10, u32::try_from(percent)) {
+            (0, _) | (_, Err(_)) => percent.into(),
+            (tenth, Ok(percent)) => {
                 let tenth = u8::try_from(tenth).unwrap_or_default();
-                (f64::from(whole) + f64::from(tenth) / 10.0).into()
+                (f64::from(percent) + f64::from(tenth) / 10.0).into()
             }
         }
     }
@@ -59,7 +59,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn a_share_is_of_the_time_since_the_last_one() {
+    fn usage_is_measured_since_the_last_sample() {
         let cpu = Cpu::default();
         assert_eq!(cpu.percent(50, 100, SECOND), 50);
         assert_eq!(cpu.percent(90, 100, SECOND + SECOND / 2), 50, "too soon");
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_stand_behind_the_name() {
+    fn ticks_follow_the_program_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 0 0 0 12 30 0 0 20 0 3 0 99 1 2";
         assert_eq!(ticks(stat), Some(42));
         assert_eq!(ticks("7 (a) S 1"), None);

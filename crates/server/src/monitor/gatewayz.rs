@@ -8,28 +8,28 @@ use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::varz::{expiry, put_writes, seconds};
-use super::{Refusal, connz, extend, subsz, with_id};
+use super::{HttpError, connz, extend, subsz, with_server_id};
 use crate::account::Account;
 use crate::conn::Conn;
 use crate::gateway::Gateways;
 use crate::gateway::link::Gateway;
 use crate::router::sub::{Sub, Target};
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Number of no-interest subjects at which nats-server switches an account to interest-only mode.
-const THRESHOLD: u64 = 1000;
+const INTEREST_ONLY_THRESHOLD: u64 = 1000;
 
 /// The optional sections that the query requests.
-struct Show<'a> {
+struct Include<'a> {
     accounts: bool,
     account: Option<&'a str>,
     subs: bool,
     detail: bool,
 }
 
-impl Show<'_> {
+impl Include<'_> {
     /// The accounts to report.
-    fn accounts(&self, server: &Server) -> Vec<Arc<Account>> {
+    fn accounts(&self, server: &Broker) -> Vec<Arc<Account>> {
         let mut accounts = server.accounts.all();
         accounts.retain(|account| match self.account {
             Some(name) => *account.name == *name,
@@ -41,11 +41,11 @@ impl Show<'_> {
 }
 
 /// Builds `/gatewayz`.
-pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
+pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     let detail = query.text("subs") == Some("detail");
-    let subs = !detail && query.switch("subs")?;
-    let show = Show {
-        accounts: query.switch("accs")? || query.switch("accounts")?,
+    let subs = !detail && query.flag("subs")?;
+    let include = Include {
+        accounts: query.flag("accs")? || query.flag("accounts")?,
         account: query.text("acc_name").or_else(|| query.text("account_name")),
         subs,
         detail,
@@ -54,7 +54,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let is_wanted = |cluster: &str| wanted.is_none_or(|wanted| wanted == cluster);
     let Some(gateways) = server.gateways.get() else {
         let none = json!({"outbound_gateways": {}, "inbound_gateways": {}});
-        return Ok(with_id(server, none));
+        return Ok(with_server_id(server, none));
     };
     let mut outbound = Map::new();
     for gateway in gateways
@@ -62,19 +62,24 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         .iter()
         .filter(|gateway| is_wanted(&gateway.cluster))
     {
-        let accounts = show.accounts(server);
-        let accounts = accounts.iter().map(|account| wants(account, gateway, &show));
+        let accounts = include.accounts(server);
+        let accounts = accounts
+            .iter()
+            .map(|account| account_interest(account, gateway, &include));
         let is_configured = gateways.is_configured(&gateway.cluster);
         let subscriptions = usize::try_from(gateway.subscriptions.load(Relaxed)).unwrap_or(0);
-        let line = line(is_configured, &gateway.conn, subscriptions, accounts.collect());
-        outbound.insert(gateway.cluster.clone(), line);
+        let gateway_entry = entry(is_configured, &gateway.conn, subscriptions, accounts.collect());
+        outbound.insert(gateway.cluster.clone(), gateway_entry);
     }
     let mut inbound: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for link in gateways.inbound().iter().filter(|link| is_wanted(&link.cluster)) {
-        let accounts = show.accounts(server);
+        let accounts = include.accounts(server);
         let accounts = accounts.iter().map(|account| mode(account, false));
-        let line = line(false, &link.conn, 0, accounts.map(Into::into).collect());
-        inbound.entry(link.cluster.clone()).or_default().push(line);
+        let gateway_entry = entry(false, &link.conn, 0, accounts.map(Into::into).collect());
+        inbound
+            .entry(link.cluster.clone())
+            .or_default()
+            .push(gateway_entry);
     }
     let url = gateways.url(None);
     let (host, port) = url.rsplit_once(':').unwrap_or((&url, "0"));
@@ -85,107 +90,107 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         "outbound_gateways": outbound,
         "inbound_gateways": inbound,
     });
-    Ok(with_id(server, page))
+    Ok(with_server_id(server, page))
 }
 
-fn line(is_configured: bool, conn: &Arc<Conn>, subscriptions: usize, accounts: Vec<Value>) -> Value {
-    let mut line = json!({
+fn entry(is_configured: bool, conn: &Arc<Conn>, subscriptions: usize, accounts: Vec<Value>) -> Value {
+    let mut gateway_entry = json!({
         "configured": is_configured,
-        "connection": connz::of_server(conn, subscriptions),
+        "connection": connz::server_entry(conn, subscriptions),
     });
     if !accounts.is_empty() {
-        line["accounts"] = accounts.into();
+        gateway_entry["accounts"] = accounts.into();
     }
-    line
+    gateway_entry
 }
 
 fn mode(account: &Account, is_optimistic: bool) -> Map<String, Value> {
-    let mut shown = Map::new();
+    let mut out = Map::new();
     let mode = if is_optimistic {
         "Optimistic"
     } else {
         "Interest-Only"
     };
-    let facts = json!({
+    let fields = json!({
         "name": &*account.name,
         "interest_mode": mode,
-        "interest_only_threshold": THRESHOLD,
+        "interest_only_threshold": INTEREST_ONLY_THRESHOLD,
     });
-    extend(&mut shown, facts);
-    shown
+    extend(&mut out, fields);
+    out
 }
 
 /// The interest of the cluster behind `gateway` in `account`.
-fn wants(account: &Account, gateway: &Arc<Gateway>, show: &Show<'_>) -> Value {
+fn account_interest(account: &Account, gateway: &Arc<Gateway>, include: &Include<'_>) -> Value {
     let (mut subs, mut is_optimistic): (Vec<Arc<Sub>>, _) = (Vec::new(), false);
     account.sublist.read().all(&mut |sub| {
         if let Target::Gateway(remote) = &sub.0.target
             && Arc::ptr_eq(&remote.gateway, gateway)
         {
-            if remote.unwanted.is_some() {
+            if remote.no_interest.is_some() {
                 is_optimistic = true;
             } else {
                 subs.push(Arc::clone(&sub.0));
             }
         }
     });
-    let mut shown = mode(account, is_optimistic);
-    let of_queues = subs.iter().filter(|sub| sub.queue.is_some()).count();
-    for (key, count) in [("num_subs", subs.len()), ("num_queue_subs", of_queues)] {
+    let mut out = mode(account, is_optimistic);
+    let queue_subs = subs.iter().filter(|sub| sub.queue.is_some()).count();
+    for (key, count) in [("num_subs", subs.len()), ("num_queue_subs", queue_subs)] {
         if count > 0 {
-            shown.insert(key.into(), count.into());
+            out.insert(key.into(), count.into());
         }
     }
-    if show.subs && !subs.is_empty() {
+    if include.subs && !subs.is_empty() {
         let subjects = subs
             .iter()
             .map(|sub| String::from_utf8_lossy(&sub.subject).into_owned());
-        shown.insert("subscriptions_list".into(), subjects.collect());
-    } else if show.detail && !subs.is_empty() {
+        out.insert("subscriptions_list".into(), subjects.collect());
+    } else if include.detail && !subs.is_empty() {
         let entries = subs.iter().map(|sub| subsz::entry(None, sub, gateway.conn.id));
-        shown.insert("subscriptions_list_detail".into(), entries.collect());
+        out.insert("subscriptions_list_detail".into(), entries.collect());
     }
-    shown.into()
+    out.into()
 }
 
 /// The `gateway` section of `/varz`.
-pub(super) fn settings(server: &Server) -> Value {
+pub(super) fn settings(server: &Broker) -> Value {
     let Some(gateways) = server.gateways.get() else {
         return json!({});
     };
     let options = &gateways.options;
     let tls = gateways.tls.load();
     let tls_ns = tls
-        .all
+        .default
         .as_ref()
         .map_or(2_000_000_000, |tls| tls.options.timeout_ns());
-    let mut shown = json!({
+    let mut out = json!({
         "name": gateways.name(),
         "host": options.host,
         "port": gateways.listening.get().map_or(0, std::net::SocketAddr::port),
         "auth_timeout": seconds(options.auth_timeout_ns),
         "tls_timeout": seconds(tls_ns),
     });
-    if tls.all.is_some() {
-        (shown["tls_required"], shown["tls_verify"]) = (true.into(), true.into());
+    if tls.default.is_some() {
+        (out["tls_required"], out["tls_verify"]) = (true.into(), true.into());
     }
     if !options.advertise.is_empty() {
-        shown["advertise"] = options.advertise.clone().into();
+        out["advertise"] = options.advertise.clone().into();
     }
     if options.connect_retries > 0 {
-        shown["connect_retries"] = options.connect_retries.into();
+        out["connect_retries"] = options.connect_retries.into();
     }
     if !options.remotes.is_empty() {
-        shown["gateways"] = remotes(gateways);
+        out["gateways"] = remotes(gateways);
     }
     if options.reject_unknown {
-        shown["reject_unknown"] = true.into();
+        out["reject_unknown"] = true.into();
     }
-    put_writes(&mut shown, *gateways.writes.lock());
-    if let Some(expiry) = tls.all.as_ref().and_then(|tls| expiry(tls)) {
-        shown["tls_cert_not_after"] = expiry;
+    put_writes(&mut out, *gateways.writes.lock());
+    if let Some(expiry) = tls.default.as_ref().and_then(|tls| expiry(tls)) {
+        out["tls_cert_not_after"] = expiry;
     }
-    shown
+    out
 }
 
 fn remotes(gateways: &Gateways) -> Value {
@@ -197,12 +202,12 @@ fn remotes(gateways: &Gateways) -> Value {
             gateways.servers(&remote.name)
         };
         let urls: Vec<_> = urls.iter().map(|url| url.address()).collect();
-        let mut shown = json!({"name": remote.name});
+        let mut out = json!({"name": remote.name});
         if let Some(tls) = &remote.tls {
-            shown["tls_timeout"] = seconds(tls.timeout_ns());
+            out["tls_timeout"] = seconds(tls.timeout_ns());
         }
-        shown["urls"] = urls.into();
-        shown
+        out["urls"] = urls.into();
+        out
     });
     remotes.collect()
 }

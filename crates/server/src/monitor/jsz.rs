@@ -9,10 +9,10 @@ use natterjack_raft::member::server_key;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{Refusal, bad, embed, extend, varz, with_id};
+use super::{HttpError, bad_request, extend, to_json, varz, with_server_id};
 use crate::jetstream::stream::Stream;
-use crate::jetstream::{JsAccount, MetaGroup, members_of};
-use crate::server::Server;
+use crate::jetstream::{JsAccount, MetaGroup, peer_infos};
+use crate::server::Broker;
 
 /// Error for a `leader-only` request to a server that is not the meta leader.
 const NOT_LEADER: &str = "filtered response: not leader";
@@ -20,90 +20,90 @@ const NOT_LEADER: &str = "filtered response: not leader";
 /// The optional sections that the query requests.
 #[derive(Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option of the page")]
-struct Show {
+struct Include {
     streams: bool,
     consumers: bool,
     config: bool,
     raft: bool,
     /// Only streams that this server leads.
-    led: bool,
+    leader_only: bool,
 }
 
 /// A clustered stream: the meta group that assigned it, and its raft group.
 #[derive(Clone, Copy)]
-struct Listed<'a> {
-    list: &'a MetaGroup,
+struct Clustered<'a> {
+    meta: &'a MetaGroup,
     /// Number of the stream's raft group.
     group: u64,
 }
 
 /// Adds the consumers of `stream`; `clustered` is set in a cluster.
-async fn consumers(stream: &Stream, listed: Option<Listed<'_>>, show: Show, detail: &mut Value) {
-    let (mut shown, mut raft_groups) = (Vec::new(), Vec::new());
-    for (mut seen, since) in stream.seen_consumers_since().await {
+async fn consumers(stream: &Stream, clustered: Option<Clustered<'_>>, include: Include, detail: &mut Value) {
+    let (mut entries, mut raft_groups) = (Vec::new(), Vec::new());
+    for (mut consumer, since) in stream.known_consumers_with_since().await {
         // Tools add up the backlog of all servers, so only the one that serves the consumer reports it.
-        if listed.is_some() && since.is_none() {
-            seen.info.num_pending = 0;
+        if clustered.is_some() && since.is_none() {
+            consumer.info.num_pending = 0;
         }
-        let mut one = embed(&seen.info);
-        if let Some(Listed { list, group }) = listed {
-            let mut of = list.of_seen(group, &seen);
-            if !of.raft_group.is_empty() {
-                of.leader_since = since;
-                raft_groups.push(json!({"name": seen.info.name, "raft_group": of.raft_group}));
+        let mut entry = to_json(&consumer.info);
+        if let Some(Clustered { meta, group }) = clustered {
+            let mut cluster = meta.known_consumer_group_info(group, &consumer);
+            if !cluster.raft_group.is_empty() {
+                cluster.leader_since = since;
+                raft_groups.push(json!({"name": consumer.info.name, "raft_group": cluster.raft_group}));
             }
-            one = embed(&InGroup::new(seen.info, &of));
+            entry = to_json(&InGroup::new(consumer.info, &cluster));
         }
-        if !show.config
-            && let Some(fields) = one.as_object_mut()
+        if !include.config
+            && let Some(fields) = entry.as_object_mut()
         {
             fields.shift_remove("config");
         }
-        shown.push(one);
+        entries.push(entry);
     }
-    if !shown.is_empty() {
-        detail["consumer_detail"] = shown.into();
+    if !entries.is_empty() {
+        detail["consumer_detail"] = entries.into();
     }
-    if show.raft && !raft_groups.is_empty() {
+    if include.raft && !raft_groups.is_empty() {
         detail["consumer_raft_groups"] = raft_groups.into();
     }
 }
 
-async fn stream(server: &Server, stream: &Stream, show: Show) -> Value {
+async fn stream(server: &Broker, stream: &Stream, include: Include) -> Value {
     let mut detail = json!({
         "name": stream.name,
         "created": stream.created.to_string(),
         "cluster": {"leader": server.name},
     });
     let jetstream = server.jetstream();
-    let (mut raft_group, mut listed) = (None, None);
-    if let Some(group) = jetstream.as_ref().and_then(|jetstream| jetstream.group()) {
-        let of = group.held.group_of(stream).unwrap_or_default();
-        listed = Some(Listed {
-            list: group,
-            group: of,
+    let (mut raft_group, mut clustered) = (None, None);
+    if let Some(group) = jetstream.as_ref().and_then(|jetstream| jetstream.meta_group()) {
+        let number = group.local_replicas.group_of(stream).unwrap_or_default();
+        clustered = Some(Clustered {
+            meta: group,
+            group: number,
         });
-        detail["cluster"] = embed(&group.of_stream(of));
-        let assigned = group.read(|registry| registry.group(of).cloned());
+        detail["cluster"] = to_json(&group.stream_group_info(number));
+        let assigned = group.read(|registry| registry.group(number).cloned());
         raft_group = assigned
-            .filter(|_| show.raft)
+            .filter(|_| include.raft)
             .map(|assigned| assigned.raft_group());
     }
-    if show.config {
-        detail["config"] = embed(&*stream.config());
+    if include.config {
+        detail["config"] = to_json(&*stream.config());
     }
-    detail["state"] = embed(&*stream.state.lock());
-    if show.consumers {
-        consumers(stream, listed, show, &mut detail).await;
+    detail["state"] = to_json(&*stream.state.lock());
+    if include.consumers {
+        consumers(stream, clustered, include, &mut detail).await;
     }
     let config = stream.config();
     if config.mirror.is_some() || !config.sources.is_empty() {
-        let (mirror, sources) = stream.origins().await;
+        let (mirror, sources) = stream.source_infos().await;
         if let Some(mirror) = mirror {
-            detail["mirror"] = embed(&mirror);
+            detail["mirror"] = to_json(&mirror);
         }
         if !sources.is_empty() {
-            detail["sources"] = sources.iter().map(embed).collect();
+            detail["sources"] = sources.iter().map(to_json).collect();
         }
     }
     if let Some(name) = raft_group {
@@ -113,16 +113,16 @@ async fn stream(server: &Server, stream: &Stream, show: Show) -> Value {
 }
 
 /// The usage of `accounts`. In a cluster it is that of all servers, to which their limits apply.
-async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
+async fn usage(server: &Broker, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
     let jetstream = server.jetstream();
-    match jetstream.as_ref().and_then(|jetstream| jetstream.group()) {
+    match jetstream.as_ref().and_then(|jetstream| jetstream.meta_group()) {
         Some(group) => group.account_infos(accounts).await,
         None => accounts.iter().map(|account| account.info()).collect(),
     }
 }
 
 /// The details of one account.
-async fn account(server: &Server, account: &JsAccount, info: AccountInfo, show: Show) -> Value {
+async fn account(server: &Broker, account: &JsAccount, info: AccountInfo, include: Include) -> Value {
     let mut detail = json!({
         "name": account.account.tag(),
         "id": &*account.account.name,
@@ -133,15 +133,15 @@ async fn account(server: &Server, account: &JsAccount, info: AccountInfo, show: 
         "reserved_storage": info.limits.max_storage.cast_unsigned(),
         "accounts": 0,
         "ha_assets": 0,
-        "api": embed(&ApiStats { level: 0, ..info.api }),
+        "api": to_json(&ApiStats { level: 0, ..info.api }),
     });
-    if show.streams {
+    if include.streams {
         let mut details = Vec::new();
-        for one in account.streams() {
-            if show.led && !one.serves() {
+        for js_stream in account.streams() {
+            if include.leader_only && !js_stream.is_leader() {
                 continue;
             }
-            details.push(stream(server, &one, show).await);
+            details.push(stream(server, &js_stream, include).await);
         }
         if !details.is_empty() {
             detail["stream_detail"] = details.into();
@@ -151,23 +151,23 @@ async fn account(server: &Server, account: &JsAccount, info: AccountInfo, show: 
 }
 
 /// The `/jsz` details of the account `name`.
-pub(crate) async fn of_account(server: &Server, name: &str, query: &Query) -> Result<Value, Refusal> {
+pub(crate) async fn account_page(server: &Broker, name: &str, query: &Query) -> Result<Value, HttpError> {
     if server.jetstream().is_none() {
-        return Err(bad("jetstream not enabled".to_owned()));
+        return Err(bad_request("jetstream not enabled".to_owned()));
     }
     let mut page = page(server, query).await?;
     match page.pointer_mut("/account_details/0") {
         Some(detail) => Ok(detail.take()),
         None if server.accounts.get(name).is_some() => {
-            Err(bad(format!("account {name:?} not jetstream enabled")))
+            Err(bad_request(format!("account {name:?} not jetstream enabled")))
         }
-        None => Err(bad(format!("account {name:?} not found"))),
+        None => Err(bad_request(format!("account {name:?} not found"))),
     }
 }
 
 /// The last snapshot of the meta state, and the changes since.
 fn snapshot(group: &MetaGroup) -> Value {
-    let saving = group.saving();
+    let saving = group.snapshot_stats();
     let mut snapshot = json!({
         "pending_entries": saving.changes,
         "pending_size": saving.bytes,
@@ -180,16 +180,16 @@ fn snapshot(group: &MetaGroup) -> Value {
 }
 
 /// The meta group, in a cluster.
-pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
+pub(crate) fn meta_cluster(server: &Broker) -> Option<Value> {
     let jetstream = server.jetstream()?;
-    let group = jetstream.group()?;
+    let group = jetstream.meta_group()?;
     let (status, peers) = (group.status(), group.peers.all());
     let members = status.members.all();
     let mut cluster = Map::new();
-    cluster.insert("name".into(), group.cluster().into());
+    cluster.insert("name".into(), group.cluster_name().into());
     // A leader without a quorum is not reported.
-    let decides = group.is_current() || group.peers.is_rescuing();
-    if let Some(leader) = status.leader.filter(|_| decides) {
+    let has_quorum = group.is_current() || group.peers.is_rescuing();
+    if let Some(leader) = status.leader.filter(|_| has_quorum) {
         let name = peers
             .iter()
             .find(|peer| peer.id == leader)
@@ -198,8 +198,8 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
         cluster.insert("peer".into(), server_key(leader).into());
     }
     let size = members.len();
-    let others = members_of(members, Some(group.peers.me()), &status, &peers);
-    let others: Vec<Value> = others.iter().map(embed).collect();
+    let others = peer_infos(members, Some(group.peers.me()), &status, &peers);
+    let others: Vec<Value> = others.iter().map(to_json).collect();
     cluster.insert("replicas".into(), others.into());
     let voters = status
         .members
@@ -215,8 +215,11 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
         cluster.insert("rescue".into(), true.into());
     }
     let accounts = jetstream.accounts();
-    let pending: usize = accounts.iter().map(|account| account.requests_waiting()).sum();
-    let infos: usize = accounts.iter().map(|account| account.infos_waiting()).sum();
+    let pending: usize = accounts.iter().map(|account| account.queued_requests()).sum();
+    let infos: usize = accounts
+        .iter()
+        .map(|account| account.queued_info_requests())
+        .sum();
     // More requests may have arrived between the two counts.
     let infos = infos.min(pending);
     let rest = json!({
@@ -228,46 +231,46 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
 }
 
 /// The response of a server without JetStream.
-fn off(server: &Server) -> Value {
+fn disabled_page(server: &Broker) -> Value {
     let mut page = Map::new();
     let stats = json!({
         "memory": 0, "storage": 0, "reserved_memory": 0, "reserved_storage": 0, "accounts": 0, "ha_assets": 0,
-        "api": embed(&ApiStats::default()),
+        "api": to_json(&ApiStats::default()),
     });
     extend(&mut page, stats);
     let rest = json!({
         "disabled": true, "config": {"max_memory": 0, "max_storage": 0},
         "streams": 0, "consumers": 0, "messages": 0, "bytes": 0, "total": 0,
     });
-    extend(&mut page, with_id(server, rest));
+    extend(&mut page, with_server_id(server, rest));
     page.into()
 }
 
 /// Whether the request is `leader-only`, and this server is not the meta leader.
-pub(crate) fn is_for_leader(server: &Server, query: &Query) -> Result<bool, Refusal> {
+pub(crate) fn is_filtered_by_leader_only(server: &Broker, query: &Query) -> Result<bool, HttpError> {
     let leads = server
         .jetstream()
-        .is_some_and(|jetstream| jetstream.group().is_none_or(|group| group.leads()));
-    Ok(query.switch("leader-only")? && !leads)
+        .is_some_and(|jetstream| jetstream.meta_group().is_none_or(|group| group.is_leader()));
+    Ok(query.flag("leader-only")? && !leads)
 }
 
 /// Builds `/jsz`.
-pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let show = Show {
-        streams: query.switch("streams")? || query.switch("consumers")?,
-        consumers: query.switch("consumers")?,
-        config: query.switch("config")?,
-        raft: query.switch("raft")?,
-        led: query.switch("stream-leader-only")?,
+pub(crate) async fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+    let include = Include {
+        streams: query.flag("streams")? || query.flag("consumers")?,
+        consumers: query.flag("consumers")?,
+        config: query.flag("config")?,
+        raft: query.flag("raft")?,
+        leader_only: query.flag("stream-leader-only")?,
     };
-    if is_for_leader(server, query)? {
-        return Err(bad(NOT_LEADER.to_owned()));
+    if is_filtered_by_leader_only(server, query)? {
+        return Err(bad_request(NOT_LEADER.to_owned()));
     }
     if let Some(jetstream) = server.jetstream() {
-        jetstream.shown().await;
+        jetstream.wait_for_state().await;
     }
     let Some((config, stats)) = varz::jetstream(server) else {
-        return Ok(off(server));
+        return Ok(disabled_page(server));
     };
     let (offset, limit) = (query.number("offset", 0)?, query.number("limit", 0)?);
     let mut enabled = server.jetstream().map(|j| j.accounts()).unwrap_or_default();
@@ -280,7 +283,7 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
         consumers += state.consumer_count;
         messages += state.messages;
         bytes += state.bytes;
-        if stream.serves() {
+        if stream.is_leader() {
             // A consumer is counted on its stream's leader, even if another server serves it.
             led_streams += 1;
             led_consumers += state.consumer_count;
@@ -288,14 +291,14 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
     }
     let mut page = Map::new();
     extend(&mut page, stats);
-    extend(&mut page, with_id(server, json!({"config": config})));
+    extend(&mut page, with_server_id(server, json!({"config": config})));
     page.insert("limits".into(), varz::jetstream_limits(server));
     page.insert("streams".into(), streams.into());
-    if show.raft {
+    if include.raft {
         page.insert("streams_leader".into(), led_streams.into());
     }
     page.insert("consumers".into(), consumers.into());
-    if show.raft {
+    if include.raft {
         page.insert("consumers_leader".into(), led_consumers.into());
     }
     extend(&mut page, json!({"messages": messages, "bytes": bytes}));
@@ -305,7 +308,7 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
     let total = enabled.len();
     if let Some(wanted) = query.text("acc") {
         enabled.retain(|account| &*account.account.name == wanted);
-    } else if show.streams || query.switch("accounts")? {
+    } else if include.streams || query.flag("accounts")? {
         let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
         let offset = usize::try_from(offset).unwrap_or(0);
         enabled.drain(..offset.min(total));
@@ -314,8 +317,8 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
         enabled.clear();
     }
     let mut details = Vec::new();
-    for (one, info) in enabled.iter().zip(usage(server, &enabled).await) {
-        details.push(account(server, one, info, show).await);
+    for (js_account, info) in enabled.iter().zip(usage(server, &enabled).await) {
+        details.push(account(server, js_account, info, include).await);
     }
     if !details.is_empty() {
         page.insert("account_details".into(), details.into());

@@ -9,26 +9,26 @@ use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::varz::{expiry, put_writes, seconds};
-use super::{Refusal, extend, with_id};
+use super::{HttpError, extend, with_server_id};
 use crate::account::uncounted::is_counted;
 use crate::leaf::LeafNodes;
 use crate::leaf::link::Leaf;
 use crate::router::sub::Target;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Builds `/leafz`.
-pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let with_subs = query.switch("subs")?;
+pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+    let with_subs = query.flag("subs")?;
     let wanted = query.text("acc");
     let mut leafs = server
         .leafnodes
         .get()
         .map_or_else(Vec::new, |leafs| leafs.links());
     leafs.retain(|leaf| wanted.is_none_or(|name| *leaf.account.name == *name));
-    let listed: Vec<Value> = leafs.iter().map(|leaf| line(leaf, with_subs)).collect();
-    Ok(with_id(
+    let entries: Vec<Value> = leafs.iter().map(|leaf| entry(leaf, with_subs)).collect();
+    Ok(with_server_id(
         server,
-        json!({"leafnodes": listed.len(), "leafs": listed}),
+        json!({"leafnodes": entries.len(), "leafs": entries}),
     ))
 }
 
@@ -46,56 +46,56 @@ fn interest(leaf: &Arc<Leaf>) -> Vec<String> {
     subjects
 }
 
-fn line(leaf: &Arc<Leaf>, with_subs: bool) -> Value {
+fn entry(leaf: &Arc<Leaf>, with_subs: bool) -> Value {
     let conn = &leaf.conn;
     let (out_msgs, out_bytes) = conn.outbound.counts();
-    let mut line = Map::new();
-    line.insert("id".into(), conn.id.into());
-    line.insert("name".into(), leaf.remote_name.clone().into());
-    line.insert("is_spoke".into(), leaf.is_spoke.into());
+    let mut entry = Map::new();
+    entry.insert("id".into(), conn.id.into());
+    entry.insert("name".into(), leaf.remote_name.clone().into());
+    entry.insert("is_spoke".into(), leaf.is_spoke.into());
     if leaf.is_isolated {
-        line.insert("is_isolated".into(), true.into());
+        entry.insert("is_isolated".into(), true.into());
     }
-    let facts = json!({
+    let fields = json!({
         "account": &*leaf.account.name,
         "ip": conn.address.ip().to_string(),
         "port": conn.address.port(),
     });
-    extend(&mut line, facts);
+    extend(&mut entry, fields);
     let rtt = conn.round_trip_ns.load(Relaxed);
     if rtt > 0 {
-        line.insert("rtt".into(), Nanos(rtt).to_string().into());
+        entry.insert("rtt".into(), Nanos(rtt).to_string().into());
     }
-    let facts = json!({
+    let fields = json!({
         "in_msgs": conn.received_messages.load(Relaxed),
         "out_msgs": out_msgs,
         "in_bytes": conn.received_bytes.load(Relaxed),
         "out_bytes": out_bytes,
         "subscriptions": leaf.subscriptions.load(Relaxed),
     });
-    extend(&mut line, facts);
+    extend(&mut entry, fields);
     if with_subs {
-        line.insert("subscriptions_list".into(), interest(leaf).into());
+        entry.insert("subscriptions_list".into(), interest(leaf).into());
     }
     let compression = conn.io.s2().map_or("off", |s2| s2.level().name());
-    line.insert("compression".into(), compression.into());
-    if let Some(key) = &conn.facts.lock().proxy {
-        line.insert("proxy".into(), json!({"key": key}));
+    entry.insert("compression".into(), compression.into());
+    if let Some(key) = &conn.state.lock().proxy {
+        entry.insert("proxy".into(), json!({"key": key}));
     }
-    line.into()
+    entry.into()
 }
 
 fn remote(remote: &Remote) -> Value {
-    let mut shown = Map::new();
-    shown.insert("local_account".into(), remote.local_account().into());
+    let mut out = Map::new();
+    out.insert("local_account".into(), remote.local_account().into());
     if let Some(tls) = &remote.tls {
-        shown.insert("tls_timeout".into(), seconds(tls.timeout_ns()));
+        out.insert("tls_timeout".into(), seconds(tls.timeout_ns()));
         if tls.ocsp_peer.verify {
-            shown.insert("tls_ocsp_peer_verify".into(), true.into());
+            out.insert("tls_ocsp_peer_verify".into(), true.into());
         }
     }
     let urls: Vec<String> = remote.urls.iter().map(|url| url.address()).collect();
-    shown.insert("urls".into(), urls.into());
+    out.insert("urls".into(), urls.into());
     let mut deny = Map::new();
     for (name, subjects) in [
         ("exports", &remote.deny_exports),
@@ -106,51 +106,51 @@ fn remote(remote: &Remote) -> Value {
         }
     }
     if !deny.is_empty() {
-        shown.insert("deny".into(), deny.into());
+        out.insert("deny".into(), deny.into());
     }
-    shown.into()
+    out.into()
 }
 
 /// The `leaf` section of `/varz`.
-pub(super) fn settings(server: &Server) -> Value {
-    let mut shown = Map::new();
+pub(super) fn settings(server: &Broker) -> Value {
+    let mut out = Map::new();
     let Some(leafs) = server.leafnodes.get() else {
-        return shown.into();
+        return out.into();
     };
     if leafs.listening.get().is_some() {
-        extend(&mut shown, listening(leafs));
+        extend(&mut out, listening(leafs));
     }
     let remotes = leafs.remotes();
     if !remotes.is_empty() {
         let remotes: Vec<Value> = remotes.iter().map(remote).collect();
-        shown.insert("remotes".into(), remotes.into());
+        out.insert("remotes".into(), remotes.into());
     }
-    let mut shown = shown.into();
-    put_writes(&mut shown, server.live.load().leafnodes.writes);
-    shown
+    let mut out = out.into();
+    put_writes(&mut out, server.config.load().leafnodes.write_policy);
+    out
 }
 
 fn listening(leafs: &LeafNodes) -> Value {
     let options = &leafs.options;
     let tls = leafs.tls.load_full();
     let tls_ns = tls.as_ref().map_or(2_000_000_000, |tls| tls.options.timeout_ns());
-    let mut shown = json!({
+    let mut out = json!({
         "host": options.host,
         "port": leafs.listening.get().map_or(0, std::net::SocketAddr::port),
         "auth_timeout": seconds(options.auth_timeout_ns),
         "tls_timeout": seconds(tls_ns),
     });
     if let Some(tls) = &tls {
-        shown["tls_required"] = true.into();
+        out["tls_required"] = true.into();
         if tls.options.verify {
-            shown["tls_verify"] = true.into();
+            out["tls_verify"] = true.into();
         }
         if tls.options.ocsp_peer.verify {
-            shown["tls_ocsp_peer_verify"] = true.into();
+            out["tls_ocsp_peer_verify"] = true.into();
         }
         if let Some(expiry) = expiry(tls) {
-            shown["tls_cert_not_after"] = expiry;
+            out["tls_cert_not_after"] = expiry;
         }
     }
-    shown
+    out
 }

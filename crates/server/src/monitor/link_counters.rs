@@ -22,7 +22,7 @@ pub(crate) struct ByKind {
 
 impl LinkCounters {
     pub(crate) fn on_closed(&self, conn: &Conn) {
-        let reason = conn.facts.lock().reason;
+        let reason = conn.state.lock().reason;
         let counters = match reason {
             Some(reason) if reason.is_slow() => &self.slow,
             Some(CloseReason::StaleConnection) => &self.stale,

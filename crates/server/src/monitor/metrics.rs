@@ -11,13 +11,13 @@ use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_store::{Health, JournalStats};
 
 use super::query::Query;
-use super::{Refusal, exported, varz};
+use super::{HttpError, exporter, varz};
 use crate::jetstream::JetStream;
 use crate::jetstream::timings::{self, Timings};
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Content type of the response.
-pub(super) const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The response text under construction.
 #[derive(Default)]
@@ -25,25 +25,25 @@ pub(super) struct Metrics(String);
 
 impl Metrics {
     /// Writes the HELP and TYPE lines of a metric. A name that ends in `_total` is a counter, any other a gauge.
-    fn begin(&mut self, name: &str, what: &str) {
+    fn begin(&mut self, name: &str, help: &str) {
         let kind = if name.ends_with("_total") {
             "counter"
         } else {
             "gauge"
         };
         // Writing to a `String` cannot fail.
-        let _fits = write!(
+        let _infallible = write!(
             self.0,
-            "# HELP natterjack_{name} {what}\n# TYPE natterjack_{name} {kind}\n"
+            "# HELP natterjack_{name} {help}\n# TYPE natterjack_{name} {kind}\n"
         );
     }
 
     fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.line(&format!("natterjack_{name}"), labels, value);
+        self.sample(&format!("natterjack_{name}"), labels, value);
     }
 
     /// Writes a sample under `name`, without adding a prefix.
-    pub(super) fn line(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
+    pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<String> = labels
             .iter()
             .map(|(k, v)| format!("{k}=\"{}\"", escape(v)))
@@ -53,24 +53,24 @@ impl Metrics {
         } else {
             format!("{{{}}}", labels.join(","))
         };
-        let _fits = writeln!(self.0, "{name}{labels} {value}");
+        let _infallible = writeln!(self.0, "{name}{labels} {value}");
     }
 
-    fn one(&mut self, name: &str, what: &str, value: impl Display) {
-        self.begin(name, what);
+    fn single(&mut self, name: &str, help: &str, value: impl Display) {
+        self.begin(name, help);
         self.value(name, &[], value);
     }
 
     /// Writes the HELP and TYPE lines of an exporter metric, without adding a prefix.
-    pub(super) fn begin_other(&mut self, name: &str, kind: &str) {
-        let what = name.split_once('_').map_or(name, |(_, rest)| rest);
-        let _fits = write!(self.0, "# HELP {name} {what}\n# TYPE {name} {kind}\n");
+    pub(super) fn begin_unprefixed(&mut self, name: &str, kind: &str) {
+        let help = name.split_once('_').map_or(name, |(_, rest)| rest);
+        let _infallible = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
 
-    fn begin_histogram(&mut self, name: &str, what: &str) {
-        let _fits = write!(
+    fn begin_histogram(&mut self, name: &str, help: &str) {
+        let _infallible = write!(
             self.0,
-            "# HELP natterjack_{name} {what}\n# TYPE natterjack_{name} histogram\n"
+            "# HELP natterjack_{name} {help}\n# TYPE natterjack_{name} histogram\n"
         );
     }
 
@@ -104,7 +104,7 @@ fn escape(text: &str) -> String {
 }
 
 /// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
-pub(super) async fn page(server: &Server, query: &Query) -> Result<String, Refusal> {
+pub(super) async fn page(server: &Broker, query: &Query) -> Result<String, HttpError> {
     let mut page = Metrics::default();
     put_process(&mut page, server);
     put_server(&mut page, server);
@@ -115,14 +115,14 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, Refus
         put_consumers(&mut page, &jetstream).await;
     }
     if query.text("names") != Some("own") {
-        exported::put(&mut page, server, query.switch("connz_detailed")?).await?;
+        exporter::put(&mut page, server, query.flag("connz_detailed")?).await?;
     }
     Ok(page.0)
 }
 
 /// Writes the latency histograms by number of replicas. Empty histograms are omitted, except that for one replica.
 fn put_timings(page: &mut Metrics, timings: &Timings) {
-    for (name, what, histograms) in [
+    for (name, help, histograms) in [
         (
             "publish_ack_seconds",
             "Time from receiving a message to acknowledging it to the publisher.",
@@ -139,18 +139,24 @@ fn put_timings(page: &mut Metrics, timings: &Timings) {
             &timings.delivery,
         ),
     ] {
-        page.begin_histogram(name, what);
+        page.begin_histogram(name, help);
         for (at, histogram) in histograms.iter().enumerate() {
             let (counts, sum) = histogram.read();
             if at == 0 || counts.iter().any(|count| *count > 0) {
                 let replicas = (at + 1).to_string();
-                page.histogram(name, &[("replicas", &replicas)], &timings::BOUNDS, &counts, sum);
+                page.histogram(
+                    name,
+                    &[("replicas", &replicas)],
+                    &timings::BUCKET_BOUNDS,
+                    &counts,
+                    sum,
+                );
             }
         }
     }
 }
 
-fn put_process(page: &mut Metrics, server: &Server) {
+fn put_process(page: &mut Metrics, server: &Broker) {
     page.begin("build_info", "Always 1; the labels carry the version.");
     let versions = [
         ("version", env!("CARGO_PKG_VERSION")),
@@ -158,41 +164,45 @@ fn put_process(page: &mut Metrics, server: &Server) {
     ];
     page.value("build_info", &versions, 1);
     let started = Duration::from_nanos(server.started.0.unsigned_abs());
-    page.one(
+    page.single(
         "start_time_seconds",
         "When the server started, in seconds since 1970.",
         started.as_secs_f64(),
     );
-    page.one(
+    page.single(
         "cpu_seconds_total",
         "User and system CPU time used.",
         varz::cpu_seconds(),
     );
 }
 
-fn put_server(page: &mut Metrics, server: &Server) {
+fn put_server(page: &mut Metrics, server: &Broker) {
     let counters = &server.counters;
     let ((in_msgs, in_bytes), (out_msgs, out_bytes)) = (counters.received.get(), counters.sent.get());
-    page.one("resident_memory_bytes", "Resident memory.", varz::memory());
-    page.one("connections", "Open client connections.", server.connection_count());
-    page.one(
+    page.single("resident_memory_bytes", "Resident memory.", varz::memory());
+    page.single(
+        "connections",
+        "Open client connections.",
+        server.connection_count(),
+    );
+    page.single(
         "accepted_connections_total",
         "Client connections accepted.",
         counters.connections.load(Relaxed),
     );
-    page.one("subscriptions", "Subscriptions.", server.accounts.subscriptions());
-    page.one("received_messages_total", "Messages from clients.", in_msgs);
-    page.one(
+    page.single("subscriptions", "Subscriptions.", server.accounts.subscriptions());
+    page.single("received_messages_total", "Messages from clients.", in_msgs);
+    page.single(
         "received_bytes_total",
         "Bytes of messages from clients.",
         in_bytes,
     );
-    page.one("sent_messages_total", "Messages to clients.", out_msgs);
-    page.one("sent_bytes_total", "Bytes of messages to clients.", out_bytes);
-    let slow = counters.slow.load(Relaxed);
-    page.one("slow_consumers_total", "Clients closed as slow consumers.", slow);
-    let stale = counters.stale.load(Relaxed);
-    page.one(
+    page.single("sent_messages_total", "Messages to clients.", out_msgs);
+    page.single("sent_bytes_total", "Bytes of messages to clients.", out_bytes);
+    let slow = counters.slow_consumers.load(Relaxed);
+    page.single("slow_consumers_total", "Clients closed as slow consumers.", slow);
+    let stale = counters.stale_connections.load(Relaxed);
+    page.single(
         "stale_connections_total",
         "Clients closed as stale connections.",
         stale,
@@ -206,46 +216,46 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
         Health::Ok | Health::Full | Health::Poisoned(_) => 0,
     };
     let is = |yes: bool| u8::from(yes);
-    page.one(
+    page.single(
         "jetstream_healthy",
         "Whether the store is healthy.",
         is(health == Health::Ok),
     );
-    page.one(
+    page.single(
         "jetstream_full",
         "Whether the disk is full.",
         is(health == Health::Full),
     );
     let poisoned = matches!(health, Health::Poisoned(_));
-    page.one(
+    page.single(
         "jetstream_poisoned",
         "Whether a failed fsync has stopped all writes.",
         is(poisoned),
     );
-    page.one(
+    page.single(
         "jetstream_damage_reports",
         "Reports of damaged data since startup.",
         reports,
     );
     put_journal(page, &jetstream.journal_stats());
     let stats = jetstream.store_stats();
-    page.one(
+    page.single(
         "store_checkpoints_total",
         "Stream checkpoints written.",
         stats.checkpoints,
     );
-    page.one(
+    page.single(
         "store_drained_bytes_total",
         "Bytes of messages copied from the journal's memory to segments.",
         stats.drained_bytes,
     );
     let memory = jetstream.memory_use();
-    page.one(
+    page.single(
         "memory_budget_used_bytes",
         "Part of the memory budget used by file streams.",
         memory.bytes,
     );
-    page.one(
+    page.single(
         "memory_budget_bytes",
         "The value of jetstream.memory_budget.",
         memory.bytes_max,
@@ -253,35 +263,24 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
 }
 
 fn put_journal(page: &mut Metrics, journal: &JournalStats) {
-    page.one(
+    page.single(
         "journal_rounds_total",
         "Group commits written to the journal.",
         journal.rounds,
     );
-    page.one(
-        "journal_syncs_total",
-        "Journal fsyncs.",
-        journal.syncs,
-    );
-    page.one(
+    page.single("journal_syncs_total", "Journal fsyncs.", journal.syncs);
+    page.single(
         "journal_entries_total",
         "Entries written to the journal.",
         journal.frames,
     );
-    page.one(
+    page.single(
         "journal_bytes_total",
         "Bytes written to the journal.",
         journal.bytes,
     );
-    page.one(
-        "journal_files",
-        "Journal files still in use.",
-        journal.files,
-    );
-    page.begin_histogram(
-        "journal_sync_seconds",
-        "Duration of journal fsyncs.",
-    );
+    page.single("journal_files", "Journal files still in use.", journal.files);
+    page.begin_histogram("journal_sync_seconds", "Duration of journal fsyncs.");
     page.histogram(
         "journal_sync_seconds",
         &[],
@@ -292,24 +291,20 @@ fn put_journal(page: &mut Metrics, journal: &JournalStats) {
 }
 
 /// A per-stream metric: name, help text and getter.
-type Figure = (
+type StreamMetric = (
     &'static str,
     &'static str,
     fn(&natterjack_jsapi::stream::StreamState) -> u64,
 );
 
-const FIGURES: [Figure; 5] = [
+const STREAM_METRICS: [StreamMetric; 5] = [
     ("stream_messages", "Messages in a stream.", |s| s.messages),
     ("stream_bytes", "Bytes of a stream's messages.", |s| s.bytes),
     ("stream_consumers", "Consumers of a stream.", |s| s.consumer_count),
-    (
-        "stream_lost_messages",
-        "Damaged messages in a stream.",
-        |s| {
-            let msgs = s.lost.as_ref().and_then(|lost| lost.msgs.as_ref());
-            msgs.map_or(0, |msgs| msgs.len() as u64)
-        },
-    ),
+    ("stream_lost_messages", "Damaged messages in a stream.", |s| {
+        let msgs = s.lost.as_ref().and_then(|lost| lost.msgs.as_ref());
+        msgs.map_or(0, |msgs| msgs.len() as u64)
+    }),
     (
         "stream_lost_bytes",
         "Bytes of a stream's damaged messages.",
@@ -322,41 +317,41 @@ fn put_streams(page: &mut Metrics, jetstream: &JetStream) {
     let total = |of: fn(&natterjack_jsapi::account::AccountInfo) -> u64| -> u64 {
         accounts.iter().map(|account| of(&account.info())).sum()
     };
-    page.one(
+    page.single(
         "jetstream_memory_bytes",
         "Memory used by streams.",
         total(|i| i.memory),
     );
-    page.one(
+    page.single(
         "jetstream_storage_bytes",
         "Storage used by streams.",
         total(|i| i.storage),
     );
-    page.one(
+    page.single(
         "jetstream_api_requests_total",
         "JetStream API requests.",
         total(|i| i.api.total),
     );
-    page.one(
+    page.single(
         "jetstream_api_errors_total",
         "JetStream API requests that failed.",
         total(|i| i.api.errors),
     );
-    for (name, what, figure) in FIGURES {
-        page.begin(name, what);
+    for (name, help, get) in STREAM_METRICS {
+        page.begin(name, help);
         for account in &accounts {
             for stream in account.streams() {
                 let labels = [("account", &*account.account.name), ("stream", &*stream.name)];
-                page.value(name, &labels, figure(&stream.state.lock()));
+                page.value(name, &labels, get(&stream.state.lock()));
             }
         }
     }
 }
 
 /// A per-consumer metric: name, help text and getter.
-type ConsumerFigure = (&'static str, &'static str, fn(&ConsumerInfo) -> u64);
+type ConsumerMetric = (&'static str, &'static str, fn(&ConsumerInfo) -> u64);
 
-const CONSUMER_FIGURES: [ConsumerFigure; 3] = [
+const CONSUMER_METRICS: [ConsumerMetric; 3] = [
     (
         "consumer_pending_messages",
         "Messages that a consumer has not delivered yet.",
@@ -386,15 +381,15 @@ async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
             }
         }
     }
-    for (name, what, figure) in CONSUMER_FIGURES {
-        page.begin(name, what);
+    for (name, help, get) in CONSUMER_METRICS {
+        page.begin(name, help);
         for (account, info) in &consumers {
             let labels = [
                 ("account", &**account),
                 ("stream", &info.stream_name),
                 ("consumer", &info.name),
             ];
-            page.value(name, &labels, figure(info));
+            page.value(name, &labels, get(info));
         }
     }
 }
@@ -404,9 +399,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_metric_is_written_as_prometheus_reads_it() {
+    fn metrics_use_the_prometheus_text_format() {
         let mut page = Metrics::default();
-        page.one("syncs_total", "Syncs.", 3);
+        page.single("syncs_total", "Syncs.", 3);
         page.begin("stream_messages", "Messages.");
         page.value("stream_messages", &[("account", "A\"\\"), ("stream", "S\n")], 7);
         let expected = "# HELP natterjack_syncs_total Syncs.\n# TYPE natterjack_syncs_total counter\nnatterjack_syncs_total 3\n\

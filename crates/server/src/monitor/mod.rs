@@ -5,7 +5,7 @@ mod cmdline;
 pub(crate) mod connz;
 mod console;
 pub(crate) mod cpu;
-mod exported;
+mod exporter;
 mod gatewayz;
 pub(crate) mod healthz;
 mod index;
@@ -43,15 +43,15 @@ use tokio_rustls::TlsAcceptor;
 use cmdline::cmdline;
 
 use crate::listen::{self, Incoming, Listener};
-use crate::server::Server;
-use peek::Visitor;
+use crate::server::Broker;
+use peek::HttpClient;
 use query::Query;
 
 /// How long a connection may take to send its first request, as in nats-server.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The endpoints counted in `http_req_stats` of `/varz`.
-const COUNTED: [&str; 13] = [
+const COUNTED_PATHS: [&str; 13] = [
     "/",
     "/varz",
     "/connz",
@@ -84,21 +84,23 @@ enum Page {
     /// JSON for the console only, without CORS, with a status.
     Private(StatusCode, Value),
     /// A redirect to this relative URL.
-    Moved(&'static str),
+    Redirect(&'static str),
 }
 
 /// Opens the monitoring port, if one is configured.
 ///
 /// # Errors
 /// Returns the message to log.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
-    let (http, live) = (server.options.http_port, server.live.load_full());
-    let https = live.tls.encryption.https_port;
-    let refused = |why: String| Err(format!("Can't start monitoring: {why}"));
+pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
+    let (http, config) = (server.options.http_port, server.config.load_full());
+    let https = config.tls.encryption.https_port;
+    let refused = |reason: String| Err(format!("Can't start monitoring: {reason}"));
     let (scheme, port) = match (http, https) {
         (0, 0) => return Ok(()),
         (port, 0) => ("http", port),
-        (0, _) if live.endpoint().is_none() => return refused("TLS cert and key required for HTTPS".into()),
+        (0, _) if config.client_tls().is_none() => {
+            return refused("TLS cert and key required for HTTPS".into());
+        }
         (0, port) => ("https", port),
         _ => {
             return refused(format!(
@@ -109,15 +111,15 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let host = host(server);
     let listener = listen::bind("Monitor", host, port)
         .map_err(|e| format!("Can't start monitoring: can't listen to the monitor port: {e}"))?;
-    let _first = server.monitoring.set(listener.address);
-    let address = listen::join(host, listener.address.port());
+    let _already_set = server.monitoring.set(listener.address);
+    let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Starting {scheme} monitor on {address}");
     tokio::spawn(accept(Arc::clone(server), listener, scheme == "https"));
     Ok(())
 }
 
 /// The configured host of the monitoring port.
-pub(crate) fn host(server: &Server) -> &str {
+pub(crate) fn host(server: &Broker) -> &str {
     let options = &server.options;
     if options.http_host.is_empty() {
         &options.host
@@ -126,51 +128,53 @@ pub(crate) fn host(server: &Server) -> &str {
     }
 }
 
-async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool) {
+async fn accept(server: Arc<Broker>, mut listener: Listener, is_encrypted: bool) {
     loop {
         // Monitoring may use the reserved file descriptors, so that it can show why clients are refused.
         let Incoming { stream, address, .. } = listener.next().await;
         let server = Arc::clone(&server);
-        let visitor = Visitor {
+        let client = HttpClient {
             address,
             is_encrypted,
         };
         if is_encrypted {
-            tokio::spawn(serve_encrypted(server, stream, visitor));
+            tokio::spawn(serve_encrypted(server, stream, client));
         } else {
-            tokio::spawn(serve(server, stream, visitor));
+            tokio::spawn(serve(server, stream, client));
         }
     }
 }
 
 /// Serves an HTTPS connection, with the certificate of the client port.
-async fn serve_encrypted(server: Arc<Server>, stream: TcpStream, visitor: Visitor) {
-    let live = server.live.load_full();
-    let Some(endpoint) = live.endpoint() else { return };
+async fn serve_encrypted(server: Arc<Broker>, stream: TcpStream, client: HttpClient) {
+    let config = server.config.load_full();
+    let Some(endpoint) = config.client_tls() else {
+        return;
+    };
     let acceptor = TlsAcceptor::from(Arc::clone(&endpoint.material().monitoring));
-    if let Ok(Ok(stream)) = timeout(SILENCE_MAX, acceptor.accept(stream)).await {
-        serve(server, stream, visitor).await;
+    if let Ok(Ok(stream)) = timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
+        serve(server, stream, client).await;
     }
 }
 
 /// Serves the requests of one connection, and closes it if the first does not arrive in time.
-async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin, visitor: Visitor) {
-    let asked = Notify::new();
+async fn serve(server: Arc<Broker>, stream: impl AsyncRead + AsyncWrite + Unpin, client: HttpClient) {
+    let requested = Notify::new();
     let service = service_fn(|request| {
-        asked.notify_one();
+        requested.notify_one();
         let server = Arc::clone(&server);
         async move {
             let page = match path(&server, &request) {
-                "/ui/messages" if !server.live.load().presentation.console => not_found(),
+                "/ui/messages" if !server.config.load().presentation.console => not_found(),
                 "/ui/messages" => {
                     let (status, value) = if request.method() == Method::POST {
-                        peek::answer(&server, request, visitor).await
+                        peek::handle(&server, request, client).await
                     } else {
-                        peek::availability(&server, visitor)
+                        peek::availability(&server, client)
                     };
                     Page::Private(status, value)
                 }
-                _ => answer(&server, &request).await,
+                _ => handle(&server, &request).await,
             };
             Ok::<_, Infallible>(respond(page))
         }
@@ -179,17 +183,17 @@ async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin,
     let mut serving = std::pin::pin!(serving);
     let first = async {
         tokio::select! {
-            _gone = &mut serving => false,
-            () = asked.notified() => true,
+            _closed = &mut serving => false,
+            () = requested.notified() => true,
         }
     };
-    if timeout(SILENCE_MAX, first).await == Ok(true) {
-        let _gone = serving.await;
+    if timeout(FIRST_REQUEST_TIMEOUT, first).await == Ok(true) {
+        let _closed = serving.await;
     }
 }
 
 /// The request path without `http_base_path`. A path outside that prefix matches no endpoint.
-fn path<'a, B>(server: &Server, request: &'a Request<B>) -> &'a str {
+fn path<'a, B>(server: &Broker, request: &'a Request<B>) -> &'a str {
     let base = server.options.http_base_path.trim_matches('/');
     let path = request.uri().path();
     if base.is_empty() {
@@ -199,25 +203,25 @@ fn path<'a, B>(server: &Server, request: &'a Request<B>) -> &'a str {
     rest.unwrap_or("/..")
 }
 
-async fn answer(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) -> Page {
+async fn handle(server: &Arc<Broker>, request: &Request<hyper::body::Incoming>) -> Page {
     let path = path(server, request);
     let counted = if path == "/subscriptionsz" { "/subsz" } else { path };
-    if COUNTED.contains(&counted) {
+    if COUNTED_PATHS.contains(&counted) {
         *server.http_requests.lock().entry(counted.to_owned()).or_default() += 1;
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
     if let (Some(jetstream), "/varz" | "/metrics") = (server.jetstream(), path) {
-        jetstream.shown().await;
+        jetstream.wait_for_state().await;
     }
     let page = match path {
-        "/" | "" => Ok(Page::Html(index::page(server.live.load().presentation.console))),
+        "/" | "" => Ok(Page::Html(index::page(server.config.load().presentation.console))),
         "/jsz" => jsz::page(server, &query).await.map(Page::Json),
         "/healthz" => match healthz::check_query(&query) {
             Ok(()) => {
-                let (status, body) = healthz::check_named(server, &query, is_probe(request)).await;
+                let (status, body) = healthz::check_with_consumer(server, &query, is_probe(request)).await;
                 Ok(Page::Compact(status, body))
             }
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         },
         "/metrics" => metrics::page(server, &query).await.map(Page::Metrics),
         "/slowz" => slowz::page(server, &query).await.map(Page::Json),
@@ -227,10 +231,10 @@ async fn answer(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
             (status, _) => Page::Text(status, "No Raft nodes registered".into()),
         }),
         // The console's links are relative, so it works under one path only.
-        "/ui/" if server.live.load().presentation.console => Ok(Page::Moved("../ui")),
+        "/ui/" if server.config.load().presentation.console => Ok(Page::Redirect("../ui")),
         "/stacksz" => Ok(Page::Json(json!({"error": "no stacks: see /varz"}))),
         "/debug/vars" => Ok(Page::Json(varz::expvars())),
-        _ => match (facts(server, path, &query), console::file(server, path)) {
+        _ => match (json_page(server, path, &query), console::file(server, path)) {
             (Some(page), _) => page.map(Page::Json),
             (None, Some(file)) => Ok(Page::Console(file)),
             (None, None) => Ok(not_found()),
@@ -250,7 +254,7 @@ fn is_probe(request: &Request<hyper::body::Incoming>) -> bool {
 }
 
 /// Builds the JSON endpoints that need no `await`, by path.
-pub(crate) fn facts(server: &Server, path: &str, query: &Query) -> Option<Result<Value, Refusal>> {
+pub(crate) fn json_page(server: &Broker, path: &str, query: &Query) -> Option<Result<Value, HttpError>> {
     Some(match path {
         "/varz" => Ok(varz::page(server)),
         "/connz" => connz::page(server, query),
@@ -272,14 +276,14 @@ pub(crate) fn extend(page: &mut Map<String, Value>, rest: Value) {
 }
 
 /// An HTTP status and an error message.
-pub(crate) type Refusal = (StatusCode, String);
+pub(crate) type HttpError = (StatusCode, String);
 
-fn bad(text: String) -> Refusal {
+fn bad_request(text: String) -> HttpError {
     (StatusCode::BAD_REQUEST, text)
 }
 
 /// Prepends `server_id` and `now` to the JSON object `rest`.
-fn with_id(server: &Server, rest: Value) -> Value {
+fn with_server_id(server: &Broker, rest: Value) -> Value {
     let mut all = Map::new();
     all.insert("server_id".into(), server.id.clone().into());
     all.insert("now".into(), crate::clock::wall().to_string().into());
@@ -297,7 +301,7 @@ pub(crate) fn escape(text: &str) -> String {
 fn respond(page: Page) -> Response<Full<Bytes>> {
     let is_console = matches!(page, Page::Console(_) | Page::Private(..));
     let mut location = None;
-    let (status, kind, text) = match page {
+    let (status, content_type, text) = match page {
         Page::Json(value) => {
             let text = serde_json::to_string_pretty(&value).unwrap_or_default();
             (StatusCode::OK, "application/json", escape(&text))
@@ -305,10 +309,10 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
         Page::Compact(status, value) => (status, "application/json", escape(&value.to_string())),
         Page::Html(text) => (StatusCode::OK, "text/html; charset=utf-8", text),
         Page::Text(status, text) => (status, "text/plain; charset=utf-8", text),
-        Page::Metrics(text) => (StatusCode::OK, metrics::KIND, text),
-        Page::Console(file) => (StatusCode::OK, file.kind, file.text.to_owned()),
+        Page::Metrics(text) => (StatusCode::OK, metrics::CONTENT_TYPE, text),
+        Page::Console(file) => (StatusCode::OK, file.content_type, file.text.to_owned()),
         Page::Private(status, value) => (status, "application/json", value.to_string()),
-        Page::Moved(to) => {
+        Page::Redirect(to) => {
             location = Some(HeaderValue::from_static(to));
             (StatusCode::FOUND, "text/plain; charset=utf-8", String::new())
         }
@@ -316,19 +320,19 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     if let Some(location) = location {
         headers.insert(LOCATION, location);
     }
     if is_console {
-        console::guard(headers);
-    } else if kind == "application/json" {
+        console::add_security_headers(headers);
+    } else if content_type == "application/json" {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     }
     response
 }
 
 /// Turns JetStream's own types into JSON values.
-pub(crate) fn embed<T: natterjack_jsapi::json::GoFields>(value: &T) -> Value {
+pub(crate) fn to_json<T: natterjack_jsapi::json::GoFields>(value: &T) -> Value {
     serde_json::from_slice(&natterjack_jsapi::json::to_vec(value)).unwrap_or_default()
 }

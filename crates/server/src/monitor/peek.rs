@@ -21,22 +21,22 @@ use crate::conn::Conn;
 use crate::conn::io::Io;
 use crate::descriptors::first_reserved;
 use crate::listen::serve_or_refuse;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Most messages per response.
 const MESSAGES_MAX: u64 = 20;
 /// Most base64 characters shown per message. A multiple of four, so that the truncated text still decodes.
-const SHOWN_MAX: usize = 4 * 2048;
+const DATA_CHARS_MAX: usize = 4 * 2048;
 /// Timeout of the whole request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Prefix of the reply subjects.
 const INBOX: &str = "_INBOX.console";
 
 /// The HTTP client of a console request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Visitor {
+pub(super) struct HttpClient {
     /// The address of the browser, or of a proxy in front of it.
     pub(super) address: SocketAddr,
     /// Whether the connection uses HTTPS.
@@ -44,50 +44,50 @@ pub(super) struct Visitor {
 }
 
 /// An HTTP status and an error message.
-type Refused = (StatusCode, String);
+type HttpError = (StatusCode, String);
 
-fn refused<T>(status: StatusCode, text: impl Into<String>) -> Result<T, Refused> {
+fn http_error<T>(status: StatusCode, text: impl Into<String>) -> Result<T, HttpError> {
     Err((status, text.into()))
 }
 
 /// Why the console accepts no logins, or `None` if it does.
-fn closed(server: &Server, visitor: Visitor) -> Option<&'static str> {
-    let live = server.live.load();
-    if !live.presentation.console || !live.presentation.console_messages {
+fn unavailable_reason(server: &Broker, http_client: HttpClient) -> Option<&'static str> {
+    let config = server.config.load();
+    if !config.presentation.console || !config.presentation.console_messages {
         return Some("Messages are not shown here: http_console_messages is off.");
     }
-    if !live.requires_auth() {
+    if !config.requires_auth() {
         return Some("Messages are shown to users only, and this server has none.");
     }
-    let encryption = &live.tls.encryption;
+    let encryption = &config.tls.encryption;
     let tls = encryption.tls.as_ref().filter(|_| encryption.is_required());
     if tls.is_some_and(|tls| tls.verify || tls.map || !tls.pinned.is_empty()) {
         return Some("Clients of this server need a certificate, which the console cannot present.");
     }
-    if tls.is_some() && !visitor.is_encrypted {
+    if tls.is_some() && !http_client.is_encrypted {
         return Some("Passwords of this server go over TLS only: open the console on https_port.");
     }
     None
 }
 
 /// Reports whether the console can show messages, and if not, why.
-pub(super) fn availability(server: &Server, visitor: Visitor) -> (StatusCode, Value) {
-    let why = closed(server, visitor);
+pub(super) fn availability(server: &Broker, http_client: HttpClient) -> (StatusCode, Value) {
+    let reason = unavailable_reason(server, http_client);
     (
         StatusCode::OK,
-        json!({"available": why.is_none(), "reason": why.unwrap_or_default()}),
+        json!({"available": reason.is_none(), "reason": reason.unwrap_or_default()}),
     )
 }
 
 /// Answers a request for messages.
-pub(super) async fn answer(
-    server: &Arc<Server>,
+pub(super) async fn handle(
+    server: &Arc<Broker>,
     request: Request<Incoming>,
-    visitor: Visitor,
+    http_client: HttpClient,
 ) -> (StatusCode, Value) {
-    let found = match timeout(PATIENCE, look(server, request, visitor)).await {
+    let found = match timeout(REQUEST_TIMEOUT, fetch_messages(server, request, http_client)).await {
         Ok(found) => found,
-        Err(_) => refused(StatusCode::GATEWAY_TIMEOUT, "The request timed out."),
+        Err(_) => http_error(StatusCode::GATEWAY_TIMEOUT, "The request timed out."),
     };
     match found {
         Ok(messages) => (StatusCode::OK, json!({"messages": messages})),
@@ -95,26 +95,30 @@ pub(super) async fn answer(
     }
 }
 
-async fn look(
-    server: &Arc<Server>,
+async fn fetch_messages(
+    server: &Arc<Broker>,
     request: Request<Incoming>,
-    visitor: Visitor,
-) -> Result<Vec<Value>, Refused> {
-    if let Some(why) = closed(server, visitor) {
-        return refused(StatusCode::FORBIDDEN, why);
+    http_client: HttpClient,
+) -> Result<Vec<Value>, HttpError> {
+    if let Some(reason) = unavailable_reason(server, http_client) {
+        return http_error(StatusCode::FORBIDDEN, reason);
     }
     // A cross-origin page cannot send this content type without a CORS preflight, which is not granted.
     let kind = request.headers().get(CONTENT_TYPE);
     if kind.is_none_or(|kind| kind.as_bytes() != b"application/json") {
-        return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "The request must be JSON.");
+        return http_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, "The request must be JSON.");
     }
     let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX)
         .collect()
         .await;
     let body = body.map_err(|e| (StatusCode::PAYLOAD_TOO_LARGE, e.to_string()))?;
-    let wanted: Value = serde_json::from_slice(&body.to_bytes())
-        .map_err(|_| (StatusCode::BAD_REQUEST, "The request is not valid JSON.".to_owned()))?;
-    let text = |name: &str| wanted[name].as_str().unwrap_or_default();
+    let params: Value = serde_json::from_slice(&body.to_bytes()).map_err(|_| {
+        (
+            StatusCode::BAD_REQUEST,
+            "The request is not valid JSON.".to_owned(),
+        )
+    })?;
+    let text = |name: &str| params[name].as_str().unwrap_or_default();
     let stream = text("stream");
     let is_name = |c: char| c.is_ascii_graphic() && !".*>/\\".contains(c);
     if stream.is_empty()
@@ -122,12 +126,12 @@ async fn look(
             .chars()
             .all(|c| is_name(c) || (!c.is_ascii() && !c.is_whitespace()))
     {
-        return refused(StatusCode::BAD_REQUEST, "There is no such stream.");
+        return http_error(StatusCode::BAD_REQUEST, "There is no such stream.");
     }
     if text("password").is_empty() && text("token").is_empty() {
-        return refused(StatusCode::UNAUTHORIZED, "Log in with a password or a token.");
+        return http_error(StatusCode::UNAUTHORIZED, "Log in with a password or a token.");
     }
-    let mut client = Client::open(server, visitor.address)?;
+    let mut client = Client::open(server, http_client.address)?;
     let mut connect = json!({
         "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1,
         "name": "Console", "lang": "console", "version": env!("CARGO_PKG_VERSION"),
@@ -138,16 +142,16 @@ async fn look(
         }
     }
     client.log_in(&connect).await?;
-    let account = Arc::clone(&client.conn.facts.lock().account);
+    let account = Arc::clone(&client.conn.state.lock().account);
     if *account.name != *text("account") {
         let text = format!("This user belongs to the account {:?}.", &*account.name);
-        return refused(StatusCode::FORBIDDEN, text);
+        return http_error(StatusCode::FORBIDDEN, text);
     }
-    let mut next = wanted["from"].as_u64().unwrap_or(1).max(1);
+    let mut next = params["from"].as_u64().unwrap_or(1).max(1);
     let mut messages = Vec::new();
     for _ in 0..MESSAGES_MAX {
         let body = json!({"seq": next, "next_by_subj": ">"}).to_string();
-        let Some(message) = client.ask(stream, &body).await? else {
+        let Some(message) = client.get_message(stream, &body).await? else {
             break;
         };
         next = message["seq"].as_u64().unwrap_or(next) + 1;
@@ -168,7 +172,7 @@ impl Drop for Client {
     }
 }
 
-fn broken(error: impl std::fmt::Display) -> Refused {
+fn connection_error(error: impl std::fmt::Display) -> HttpError {
     (
         StatusCode::BAD_GATEWAY,
         format!("The connection failed: {error}."),
@@ -177,46 +181,50 @@ fn broken(error: impl std::fmt::Display) -> Refused {
 
 impl Client {
     /// Opens an in-process connection that is treated as coming from `address`.
-    fn open(server: &Arc<Server>, address: SocketAddr) -> Result<Self, Refused> {
+    fn open(server: &Arc<Broker>, address: SocketAddr) -> Result<Self, HttpError> {
         let open = || {
-            let (near, far) = Pair::pair()?;
-            near.set_nonblocking(true)?;
-            far.set_nonblocking(true)?;
-            let is_surplus = near.as_raw_fd().max(far.as_raw_fd()) >= first_reserved();
+            let (console_end, server_end) = Pair::pair()?;
+            console_end.set_nonblocking(true)?;
+            server_end.set_nonblocking(true)?;
+            let is_surplus = console_end.as_raw_fd().max(server_end.as_raw_fd()) >= first_reserved();
             // Client connections need a `TcpStream`, which can wrap a Unix socket too.
-            let far = TcpStream::from_std(OwnedFd::from(far).into())?;
-            Ok((UnixStream::from_std(near)?, far, is_surplus))
+            let server_end = TcpStream::from_std(OwnedFd::from(server_end).into())?;
+            Ok((UnixStream::from_std(console_end)?, server_end, is_surplus))
         };
-        let (near, far, is_surplus) = open().map_err(|error: std::io::Error| broken(error))?;
+        let (console_end, server_end, is_surplus) =
+            open().map_err(|error: std::io::Error| connection_error(error))?;
         let limits = &server.options.limits;
         let conn = Conn::new(
             server.next_conn_id(),
-            Io::tcp(far),
+            Io::tcp(server_end),
             address,
-            server.first_account(),
+            server.global_account(),
             limits.max_pending_bytes,
             limits.write_retry,
         );
-        let conn = Arc::new(conn.of_console());
+        let conn = Arc::new(conn.into_console());
         serve_or_refuse(server, Arc::clone(&conn), is_surplus);
         Ok(Self {
-            stream: BufReader::new(near),
+            stream: BufReader::new(console_end),
             conn,
         })
     }
 
-    async fn say(&mut self, text: &str) -> Result<(), Refused> {
-        self.stream.write_all(text.as_bytes()).await.map_err(broken)
+    async fn send(&mut self, text: &str) -> Result<(), HttpError> {
+        self.stream
+            .write_all(text.as_bytes())
+            .await
+            .map_err(connection_error)
     }
 
     /// Reads the next line other than PING and INFO. An `-ERR` becomes an error.
-    async fn line(&mut self) -> Result<String, Refused> {
+    async fn read_line(&mut self) -> Result<String, HttpError> {
         loop {
             let mut line = String::new();
-            let read = self.stream.read_line(&mut line).await.map_err(broken)?;
+            let read = self.stream.read_line(&mut line).await.map_err(connection_error)?;
             let line = line.trim_end();
             if read == 0 {
-                return refused(StatusCode::BAD_GATEWAY, "The connection was closed.");
+                return http_error(StatusCode::BAD_GATEWAY, "The connection was closed.");
             }
             if let Some(error) = line.strip_prefix("-ERR ") {
                 let status = if error.starts_with("'Authorization") {
@@ -224,55 +232,58 @@ impl Client {
                 } else {
                     StatusCode::FORBIDDEN
                 };
-                return refused(status, error.trim_matches('\''));
+                return http_error(status, error.trim_matches('\''));
             }
             match line {
-                "PING" => self.say("PONG\r\n").await?,
+                "PING" => self.send("PONG\r\n").await?,
                 _ if line.starts_with("INFO ") => {}
                 _ => return Ok(line.to_owned()),
             }
         }
     }
 
-    async fn log_in(&mut self, connect: &Value) -> Result<(), Refused> {
-        self.say(&format!("CONNECT {connect}\r\nPING\r\n")).await?;
-        while self.line().await? != "PONG" {}
-        self.say(&format!("SUB {INBOX}.{0} 1\r\nPING\r\n", self.conn.id))
+    async fn log_in(&mut self, connect: &Value) -> Result<(), HttpError> {
+        self.send(&format!("CONNECT {connect}\r\nPING\r\n")).await?;
+        while self.read_line().await? != "PONG" {}
+        self.send(&format!("SUB {INBOX}.{0} 1\r\nPING\r\n", self.conn.id))
             .await?;
-        while self.line().await? != "PONG" {}
+        while self.read_line().await? != "PONG" {}
         Ok(())
     }
 
     /// Sends a STREAM.MSG.GET request, and returns the message with its data truncated for display.
-    async fn ask(&mut self, stream: &str, body: &str) -> Result<Option<Value>, Refused> {
+    async fn get_message(&mut self, stream: &str, body: &str) -> Result<Option<Value>, HttpError> {
         let (inbox, len) = (format!("{INBOX}.{}", self.conn.id), body.len());
-        self.say(&format!(
+        self.send(&format!(
             "PUB $JS.API.STREAM.MSG.GET.{stream} {inbox} {len}\r\n{body}\r\n"
         ))
         .await?;
-        let line = self.line().await?;
+        let line = self.read_line().await?;
         let size = line
             .rsplit(' ')
             .next()
             .and_then(|size| size.parse::<usize>().ok());
-        let mut answer = vec![0; size.ok_or_else(|| broken(&line))? + 2];
-        self.stream.read_exact(&mut answer).await.map_err(broken)?;
+        let mut response = vec![0; size.ok_or_else(|| connection_error(&line))? + 2];
+        self.stream
+            .read_exact(&mut response)
+            .await
+            .map_err(connection_error)?;
         if line.starts_with("HMSG") {
-            return refused(StatusCode::NOT_FOUND, "No server responds for this stream.");
+            return http_error(StatusCode::NOT_FOUND, "No server responds for this stream.");
         }
-        let mut answer: Value = serde_json::from_slice(&answer).map_err(broken)?;
-        let error = &answer["error"];
+        let mut response: Value = serde_json::from_slice(&response).map_err(connection_error)?;
+        let error = &response["error"];
         if error["err_code"] == errors::NO_MESSAGE_FOUND.err_code {
             return Ok(None);
         }
         if let Some(text) = error["description"].as_str() {
-            return refused(StatusCode::NOT_FOUND, text);
+            return http_error(StatusCode::NOT_FOUND, text);
         }
-        let mut message = answer["message"].take();
+        let mut message = response["message"].take();
         if let Some(Value::String(data)) = message.get_mut("data") {
             let padding = data.bytes().rev().take_while(|byte| *byte == b'=').count();
             let size = data.len() / 4 * 3 - padding;
-            data.truncate(SHOWN_MAX);
+            data.truncate(DATA_CHARS_MAX);
             message["size"] = size.into();
         }
         Ok(Some(message))

@@ -3,7 +3,7 @@
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::FromStr;
 
-use super::{Refusal, bad};
+use super::{HttpError, bad_request};
 
 /// Query parameters. The first occurrence of a name wins.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl Query {
     }
 
     /// Builds a query from names and values.
-    pub(crate) const fn of(options: Vec<(String, String)>) -> Self {
+    pub(crate) const fn from_pairs(options: Vec<(String, String)>) -> Self {
         Self(options)
     }
 
@@ -62,12 +62,12 @@ impl Query {
     ///
     /// # Errors
     /// The value is not an integer.
-    pub(crate) fn number(&self, name: &str, default: i64) -> Result<i64, Refusal> {
+    pub(crate) fn number(&self, name: &str, default: i64) -> Result<i64, HttpError> {
         self.integer(name, default, "int", "Atoi")
     }
 
     /// The unsigned integer parameter `name`, or 0.
-    pub(crate) fn unsigned(&self, name: &str) -> Result<u64, Refusal> {
+    pub(crate) fn unsigned(&self, name: &str) -> Result<u64, HttpError> {
         self.integer(name, 0, "uint64", "ParseUint")
     }
 
@@ -78,17 +78,17 @@ impl Query {
         default: T,
         kind: &str,
         function: &str,
-    ) -> Result<T, Refusal> {
+    ) -> Result<T, HttpError> {
         let Some(text) = self.text(name) else {
             return Ok(default);
         };
         text.parse().map_err(|error: ParseIntError| {
-            let why = match error.kind() {
+            let reason = match error.kind() {
                 IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
                 _ => "invalid syntax",
             };
-            bad(format!(
-                "Error decoding {kind} for '{name}': strconv.{function}: parsing {text:?}: {why}"
+            bad_request(format!(
+                "Error decoding {kind} for '{name}': strconv.{function}: parsing {text:?}: {reason}"
             ))
         })
     }
@@ -97,12 +97,12 @@ impl Query {
     ///
     /// # Errors
     /// The value is not a boolean.
-    pub(crate) fn switch(&self, name: &str) -> Result<bool, Refusal> {
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, HttpError> {
         match self.text(name) {
             None => Ok(false),
             Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
             Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
-            Some(text) => Err(bad(format!(
+            Some(text) => Err(bad_request(format!(
                 "Error decoding boolean for '{name}': strconv.ParseBool: parsing {text:?}: invalid syntax"
             ))),
         }
@@ -114,10 +114,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_read_and_refused() {
+    fn parameters_are_parsed_and_validated() {
         let query = Query::parse("limit=5&subs=1&acc=%24G&x=y");
         assert_eq!(query.number("limit", 1).unwrap(), 5);
-        assert!(query.switch("subs").unwrap());
+        assert!(query.flag("subs").unwrap());
         assert_eq!(query.text("acc"), Some("$G"));
         let (_, text) = query.number("x", 0).unwrap_err();
         assert_eq!(

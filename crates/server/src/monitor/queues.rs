@@ -3,13 +3,13 @@
 
 use serde_json::{Map, Value, json};
 
-use super::Refusal;
+use super::HttpError;
 use super::query::Query;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Builds `/ipqueuesz`. Lists non-empty queues, or every queue with `all`; `queues` filters by a substring of the name.
-pub(crate) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let (all, wanted) = (query.switch("all")?, query.text("queues"));
+pub(crate) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+    let (all, wanted) = (query.flag("all")?, query.text("queues"));
     let mut page = Map::new();
     let mut list = |name: String, pending: usize| {
         if (all || pending > 0) && wanted.is_none_or(|wanted| name.contains(wanted)) {
@@ -17,12 +17,12 @@ pub(crate) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         }
     };
     let accounts = server.jetstream().map(|j| j.accounts()).unwrap_or_default();
-    let requests = accounts.iter().map(|account| account.requests_waiting()).sum();
+    let requests = accounts.iter().map(|account| account.queued_requests()).sum();
     list("JetStream API queue".into(), requests);
     for account in &accounts {
         for stream in account.streams() {
             let name = format!("[ACC:{}] stream '{}' messages", account.account.name, stream.name);
-            list(name, stream.waiting());
+            list(name, stream.queued_events());
         }
     }
     Ok(page.into())

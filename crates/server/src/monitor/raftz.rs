@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::query::Query;
 use crate::jetstream::{MetaGroup, consumer_group_name};
 use crate::peers::Peer;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Name of the meta group.
 const META_NAME: &str = "_meta_";
@@ -23,7 +23,7 @@ fn index(at: Option<LogIndex>) -> u64 {
 fn add_applied(page: &mut Value, status: &Status, member: &Member) {
     let committed = index(status.committed);
     // The driver may have applied more entries since the status was taken.
-    let applied = index(member.mark().at.map(|at| at.index)).min(committed);
+    let applied = index(member.applied_state().at.map(|at| at.index)).min(committed);
     page["applied"] = applied.into();
     page["ipq_apply_len"] = (committed - applied).into();
 }
@@ -77,8 +77,8 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
             other["last_replicated_index"] = index(*matched).into();
         }
         if let Some(peer) = peer {
-            let heard = i64::try_from(peer.last_heard.as_nanos()).unwrap_or(i64::MAX);
-            other["last_seen"] = Nanos(heard).to_string().into();
+            let last_seen_ns = i64::try_from(peer.last_seen.as_nanos()).unwrap_or(i64::MAX);
+            other["last_seen"] = Nanos(last_seen_ns).to_string().into();
         }
         (server_key(id), other)
     });
@@ -109,20 +109,20 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
     let (me, peers) = (meta.peers.me(), meta.peers.all());
     if account == system {
         let status = meta.status();
-        let mut page = group(me, &status, meta.leads_since(), &peers, system);
+        let mut page = group(me, &status, meta.leader_since(), &peers, system);
         add_applied(&mut page, &status, &meta.member());
         return Map::from_iter([(META_NAME.to_owned(), page)]);
     }
-    let held = meta.held.all().into_iter();
-    let of_account = held.filter_map(|(number, replica)| {
+    let replicas = meta.local_replicas.all().into_iter();
+    let of_account = replicas.filter_map(|(number, replica)| {
         let assigned = meta.read(|registry| registry.group(number).cloned())?;
         let status = Status {
             // The member is stopped during a snapshot transfer, so only the stream knows of the transfer.
-            lacks: replica.stream.lack(),
-            ..replica.stream.replicas()
+            lacks: replica.stream.needed_snapshot(),
+            ..replica.stream.raft_status()
         };
-        let is_alone = assigned.members.len() == 1 && status.members.all().len() <= 1;
-        let is_wanted = assigned.account == account && !is_alone;
+        let is_unreplicated = assigned.members.len() == 1 && status.members.all().len() <= 1;
+        let is_wanted = assigned.account == account && !is_unreplicated;
         is_wanted.then(|| {
             let mut page = group(me, &status, replica.leads_since(), &peers, system);
             if let Some(member) = replica.stream.member() {
@@ -141,12 +141,12 @@ fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String
         |number| meta.read(|registry| registry.group(number).is_some_and(|a| a.account == account));
     let mut pages = Vec::new();
     for (number, replica) in meta
-        .held
+        .local_replicas
         .all()
         .into_iter()
         .filter(|(number, _)| is_wanted(*number))
     {
-        let groups = replica.stream.groups.lock().clone();
+        let groups = replica.stream.consumer_groups.lock().clone();
         pages.extend(groups.into_iter().filter_map(|own| {
             let member = own.member?;
             let status = member.status();
@@ -160,13 +160,13 @@ fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String
 }
 
 /// Builds `/raftz`: the groups of the account `acc`, by default the system account. `group` selects one by name.
-pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
+pub(crate) fn page(server: &Broker, query: &Query) -> (StatusCode, Value) {
     let account = query.text("acc").filter(|account| !account.is_empty());
     let system = server.system_account();
     let account = account.unwrap_or(system);
     let found = server
         .jetstream()
-        .and_then(|jetstream| Some(groups(jetstream.group()?, account, system)));
+        .and_then(|jetstream| Some(groups(jetstream.meta_group()?, account, system)));
     let Some(mut found) = found else {
         return (StatusCode::NOT_FOUND, json!({}));
     };
@@ -181,7 +181,7 @@ pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
 
 #[cfg(test)]
 mod tests {
-    use natterjack_raft::member::{Lack, Members};
+    use natterjack_raft::member::{Members, NeedsSnapshot};
 
     use super::*;
 
@@ -198,35 +198,35 @@ mod tests {
         }
     }
 
-    fn shown(me: ServerId, status: &Status) -> Value {
+    fn report(me: ServerId, status: &Status) -> Value {
         group(me, status, None, &[], "SYS")
     }
 
     #[test]
     fn only_a_leader_has_proposals() {
         let mut status = status();
-        assert_eq!(shown(2, &status)["ipq_proposal_len"], 0);
+        assert_eq!(report(2, &status)["ipq_proposal_len"], 0);
         status.leads = true;
-        assert_eq!(shown(1, &status)["ipq_proposal_len"], 3);
+        assert_eq!(report(1, &status)["ipq_proposal_len"], 3);
     }
 
     #[test]
     fn members_without_a_vote_are_observers() {
         let mut status = status();
-        assert!(shown(2, &status).get("observer").is_none());
-        assert_eq!(shown(3, &status)["observer"], true);
+        assert!(report(2, &status).get("observer").is_none());
+        assert_eq!(report(3, &status)["observer"], true);
         status.doubts = true;
-        assert_eq!(shown(2, &status)["observer"], true);
+        assert_eq!(report(2, &status)["observer"], true);
     }
 
     #[test]
-    fn a_member_that_copies_is_paused() {
+    fn a_member_that_needs_a_snapshot_is_paused() {
         let mut status = status();
-        assert!(shown(2, &status).get("paused").is_none());
-        status.lacks = Some(Lack {
+        assert!(report(2, &status).get("paused").is_none());
+        status.lacks = Some(NeedsSnapshot {
             leader: 1,
             at: LogIndex(20),
         });
-        assert_eq!(shown(2, &status)["paused"], true);
+        assert_eq!(report(2, &status)["paused"], true);
     }
 }

@@ -8,52 +8,56 @@ use natterjack_proto::route::SubjectPermission;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, put_writes, seconds, span};
-use super::{Refusal, extend, subsz};
+use super::varz::{expiry, format_duration, put_writes, seconds};
+use super::{HttpError, extend, subsz};
 use crate::account::uncounted::is_counted;
 use crate::clock;
 use crate::route::link::Route;
 use crate::route::members::Slot;
 use crate::router::sub::{Sub, Target};
-use crate::server::Server;
-use crate::server_link::announced;
+use crate::server::Broker;
+use crate::server_link::encode_permissions;
 
 /// Builds `/routez`.
-pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
+pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     let now = clock::wall();
     let cluster = server.cluster.get();
     let mut routes = cluster.map_or_else(Vec::new, |cluster| cluster.routes());
     routes.sort_unstable_by_key(|route| route.conn.id);
     let detail = query.text("subs") == Some("detail");
-    let with_subs = detail || query.switch("subs")?;
+    let with_subs = detail || query.flag("subs")?;
     let key = if detail {
         "subscriptions_list_detail"
     } else {
         "subscriptions_list"
     };
-    let listed: Vec<Value> = routes
+    let entries: Vec<Value> = routes
         .iter()
         .map(|route| {
-            let mut line = line(
+            let mut route_entry = entry(
                 route,
                 now,
                 key,
                 with_subs.then(|| interest(server, route, detail)),
             );
             if let Some(info) = cluster.and_then(|cluster| cluster.info_of(&route.remote_id)) {
-                add_permissions(&mut line, info.import, info.export);
+                add_permissions(&mut route_entry, info.import, info.export);
             }
-            line
+            route_entry
         })
         .collect();
     let mut page = Map::new();
     page.insert("server_id".into(), server.id.clone().into());
     page.insert("server_name".into(), server.name.clone().into());
     page.insert("now".into(), now.to_string().into());
-    extend(&mut page, json!({"num_routes": listed.len(), "routes": listed}));
+    extend(&mut page, json!({"num_routes": entries.len(), "routes": entries}));
     let mut page = Value::from(page);
     if let Some(options) = cluster.map(|cluster| cluster.current()) {
-        add_permissions(&mut page, announced(&options.import), announced(&options.export));
+        add_permissions(
+            &mut page,
+            encode_permissions(&options.import),
+            encode_permissions(&options.export),
+        );
     }
     Ok(page)
 }
@@ -69,13 +73,13 @@ fn add_permissions(to: &mut Value, import: Option<SubjectPermission>, export: Op
 /// The details of a remote subscription. Its `sid` is the key that nats-server uses for it.
 fn detailed(account: &str, sub: &Sub, route: &Route) -> Value {
     let mut entry = subsz::entry(None, sub, route.conn.id);
-    let line = crate::route::interest::line(sub);
-    entry["sid"] = format!("R {account} {}", String::from_utf8_lossy(&line)).into();
+    let key = crate::route::interest::subject_key(sub);
+    entry["sid"] = format!("R {account} {}", String::from_utf8_lossy(&key)).into();
     entry
 }
 
 /// The remote server's interest over `route`: subjects, or full subscriptions with `detail`.
-fn interest(server: &Server, route: &Arc<Route>, detail: bool) -> Vec<Value> {
+fn interest(server: &Broker, route: &Arc<Route>, detail: bool) -> Vec<Value> {
     let mut subjects = Vec::new();
     for account in server.accounts.all() {
         account.sublist.read().all(&mut |sub| {
@@ -93,11 +97,11 @@ fn interest(server: &Server, route: &Arc<Route>, detail: bool) -> Vec<Value> {
     subjects
 }
 
-fn line(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> Value {
+fn entry(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> Value {
     let conn = &route.conn;
     let last = conn.last_activity_ns.load(Relaxed);
     let (out_msgs, out_bytes) = conn.outbound.counts();
-    let mut line = json!({
+    let mut entry = json!({
         "rid": conn.id,
         "remote_id": route.remote_id,
         "remote_name": route.remote_name,
@@ -108,8 +112,8 @@ fn line(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> 
         "start": conn.started.to_string(),
         "last_activity": GoTime(last).to_string(),
         "rtt": natterjack_jsapi::Nanos(conn.round_trip_ns.load(Relaxed)).to_string(),
-        "uptime": span(now.0 - conn.started.0),
-        "idle": span(now.0 - last),
+        "uptime": format_duration(now.0 - conn.started.0),
+        "idle": format_duration(now.0 - last),
         "pending_size": conn.outbound.pending(),
         "in_msgs": conn.received_messages.load(Relaxed),
         "out_msgs": out_msgs,
@@ -118,17 +122,17 @@ fn line(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> 
         "subscriptions": route.subscriptions.load(Relaxed),
     });
     if let Some(subjects) = subjects.filter(|subjects| !subjects.is_empty()) {
-        line[key] = subjects.into();
+        entry[key] = subjects.into();
     }
     if let Slot::Account(name) = &route.slot {
-        line["account"] = name.to_string().into();
+        entry["account"] = name.to_string().into();
     }
-    line["compression"] = conn.io.s2().map_or("off", |s2| s2.level().name()).into();
-    line
+    entry["compression"] = conn.io.s2().map_or("off", |s2| s2.level().name()).into();
+    entry
 }
 
 /// The `cluster` section of `/varz`.
-pub(super) fn settings(server: &Server) -> Value {
+pub(super) fn settings(server: &Broker) -> Value {
     let Some(cluster) = server.cluster.get() else {
         return json!({});
     };
@@ -158,7 +162,7 @@ pub(super) fn settings(server: &Server) -> Value {
         0 => (-1).into(),
         size => size.into(),
     };
-    put_writes(&mut page, cluster.current().writes());
+    put_writes(&mut page, cluster.current().write_policy());
     if let Some(expiry) = tls.as_ref().and_then(|tls| expiry(tls)) {
         page["tls_cert_not_after"] = expiry;
     }

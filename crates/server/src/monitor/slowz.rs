@@ -9,16 +9,16 @@ use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{Refusal, extend, with_id};
+use super::{HttpError, extend, with_server_id};
 use crate::clock;
 use crate::conn::{CloseReason, Conn, Kind};
-use crate::jetstream::stream::Waiting;
-use crate::server::Server;
+use crate::jetstream::stream::BackloggedConsumer;
+use crate::server::Broker;
 
 /// Default number of entries per list.
-const LIMIT: i64 = 1024;
+const DEFAULT_LIMIT: i64 = 1024;
 /// Time that a client's backlog must have waited for the client to count as slow.
-const CLIENT_MIN: Duration = Duration::from_secs(1);
+const SLOW_CLIENT_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time that a consumer's next message must have waited for the consumer to count as stalled, nanoseconds.
 const STALLED_NS: i64 = 1_000_000_000;
 /// Like [`STALLED_NS`], for a consumer that is still delivering.
@@ -37,29 +37,29 @@ fn connection(conn: &Conn) -> Map<String, Value> {
         Kind::Leaf => "Leafnode",
         Kind::Gateway => "Gateway",
     };
-    let facts = conn.facts.lock();
+    let state = conn.state.lock();
     let mut entry = Map::new();
     extend(
         &mut entry,
         json!({
             "cid": conn.id,
             "kind": kind,
-            "name": facts.connect.name,
-            "account": &*facts.account.name,
-            "ip": conn.client().ip().to_string(),
-            "port": conn.client().port(),
+            "name": state.connect.name,
+            "account": &*state.account.name,
+            "ip": conn.client_address().ip().to_string(),
+            "port": conn.client_address().port(),
         }),
     );
     entry
 }
 
 /// Describes a client that does not read its backlog.
-fn client(conn: &Conn, since: Instant, server: &Server) -> Value {
+fn client(conn: &Conn, since: Instant, server: &Broker) -> Value {
     let behind = since.elapsed();
     let pending = conn.outbound.pending();
     let blocked = conn.outbound.blocked_since().map(|since| since.elapsed());
-    let live = server.live.load();
-    let limits = &live.options.limits;
+    let config = server.config.load();
+    let limits = &config.options.limits;
     let deadline = Duration::from_nanos(limits.write_deadline_ns);
     let behind_ns = i64::try_from(behind.as_nanos()).unwrap_or(i64::MAX);
     let mut entry = connection(conn);
@@ -95,7 +95,7 @@ fn closed(conn: &Conn, reason: CloseReason, stopped: GoTime) -> Value {
 }
 
 /// Describes a consumer whose next message is waiting; `None` if it has not waited long enough to be reported.
-fn consumer(account: &str, waiting: &Waiting, now: GoTime) -> Option<Value> {
+fn consumer(account: &str, waiting: &BackloggedConsumer, now: GoTime) -> Option<Value> {
     let info = &waiting.info;
     let age = now.0.saturating_sub(waiting.next_ns);
     let is_stalled = !waiting.reasons.is_empty();
@@ -133,7 +133,7 @@ fn consumer(account: &str, waiting: &Waiting, now: GoTime) -> Option<Value> {
 }
 
 /// Open connections of all kinds.
-fn connections(server: &Server) -> Vec<Arc<Conn>> {
+fn connections(server: &Broker) -> Vec<Arc<Conn>> {
     let mut all = server.connections();
     let routes = server.cluster.get().map(|cluster| cluster.routes());
     all.extend(routes.into_iter().flatten().map(|route| Arc::clone(&route.conn)));
@@ -150,28 +150,28 @@ fn connections(server: &Server) -> Vec<Arc<Conn>> {
 }
 
 /// Builds `/slowz`.
-pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let limit = query.number("limit", LIMIT)?;
+pub(crate) async fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+    let limit = query.number("limit", DEFAULT_LIMIT)?;
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
     let limit = limit.unwrap_or(1024);
     let mut clients: Vec<(Instant, Arc<Conn>)> = connections(server)
         .into_iter()
-        .filter_map(|conn| Some((conn.outbound.behind_since()?, conn)))
-        .filter(|(since, _)| since.elapsed() >= CLIENT_MIN)
+        .filter_map(|conn| Some((conn.outbound.backlog_since()?, conn)))
+        .filter(|(since, _)| since.elapsed() >= SLOW_CLIENT_THRESHOLD)
         .collect();
     clients.sort_unstable_by_key(|(since, conn)| (*since, conn.id));
     let slow = clients.iter().take(limit);
     let slow: Vec<Value> = slow.map(|(since, conn)| client(conn, *since, server)).collect();
 
-    let mut ended = Vec::new();
-    server.each_ended(|e| {
-        let facts = e.conn.facts.lock();
-        if let (Some(reason), Some(stopped)) = (facts.reason.filter(|r| r.is_slow()), facts.stopped) {
-            ended.push((stopped, reason, Arc::clone(&e.conn)));
+    let mut closed_clients = Vec::new();
+    server.for_each_closed(|e| {
+        let state = e.conn.state.lock();
+        if let (Some(reason), Some(stopped)) = (state.reason.filter(|r| r.is_slow()), state.stopped) {
+            closed_clients.push((stopped, reason, Arc::clone(&e.conn)));
         }
     });
-    let ended = ended.iter().rev().take(limit);
-    let ended: Vec<Value> = ended
+    let closed_clients = closed_clients.iter().rev().take(limit);
+    let closed_clients: Vec<Value> = closed_clients
         .map(|(stopped, reason, conn)| closed(conn, *reason, *stopped))
         .collect();
 
@@ -182,13 +182,13 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
             if stream.consumers.read().is_empty() || consumers.len() >= limit {
                 continue;
             }
-            let waiting = stream.waiting_consumers(STALLED_NS).await;
+            let waiting = stream.backlogged_consumers(STALLED_NS).await;
             let now = clock::wall();
             let name = &account.account.name;
             consumers.extend(waiting.iter().filter_map(|waiting| consumer(name, waiting, now)));
         }
     }
     consumers.truncate(limit);
-    let rest = json!({"clients": slow, "consumers": consumers, "closed_clients": ended});
-    Ok(with_id(server, rest))
+    let rest = json!({"clients": slow, "consumers": consumers, "closed_clients": closed_clients});
+    Ok(with_server_id(server, rest))
 }

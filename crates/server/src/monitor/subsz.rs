@@ -6,34 +6,34 @@ use natterjack_subject::sublist::Stats;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{Refusal, bad, extend, with_id};
+use super::{HttpError, bad_request, extend, with_server_id};
 use crate::account::Account;
 use crate::router::sub::Sub;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Default number of subscriptions per page.
-const LIMIT: i64 = 1024;
+const DEFAULT_LIMIT: i64 = 1024;
 
 /// Describes a subscription of connection `cid`. `account` is set in lists that span accounts.
 pub(super) fn entry(account: Option<&str>, sub: &Sub, cid: u64) -> Value {
     let text = |b: &[u8]| Value::from(String::from_utf8_lossy(b).into_owned());
-    let mut one = Map::new();
+    let mut fields = Map::new();
     if let Some(account) = account {
-        one.insert("account".into(), account.into());
-        one.insert("account_tag".into(), account.into());
+        fields.insert("account".into(), account.into());
+        fields.insert("account_tag".into(), account.into());
     }
-    one.insert("subject".into(), text(&sub.subject));
+    fields.insert("subject".into(), text(&sub.subject));
     if let Some(queue) = &sub.queue {
-        one.insert("qgroup".into(), text(queue));
+        fields.insert("qgroup".into(), text(queue));
     }
-    one.insert("sid".into(), text(&sub.sid));
-    one.insert("msgs".into(), sub.delivered.load(Relaxed).into());
+    fields.insert("sid".into(), text(&sub.sid));
+    fields.insert("msgs".into(), sub.delivered.load(Relaxed).into());
     let max = sub.max.load(Relaxed);
     if max > 0 {
-        one.insert("max".into(), max.into());
+        fields.insert("max".into(), max.into());
     }
-    one.insert("cid".into(), cid.into());
-    one.into()
+    fields.insert("cid".into(), cid.into());
+    fields.into()
 }
 
 /// The sublist statistics of `account`.
@@ -44,7 +44,7 @@ pub(super) fn stats(account: &Account) -> Stats {
 }
 
 /// Converts sublist statistics to JSON.
-pub(super) fn figures(stats: &Stats) -> Value {
+pub(super) fn stats_json(stats: &Stats) -> Value {
     json!({
         "num_subscriptions": stats.num_subscriptions,
         "num_cache": stats.num_cache,
@@ -58,15 +58,15 @@ pub(super) fn figures(stats: &Stats) -> Value {
 }
 
 /// Builds `/subsz`.
-pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let (subs, test) = (query.switch("subs")?, query.text("test"));
+pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+    let (subs, test) = (query.flag("subs")?, query.text("test"));
     let offset = query.number("offset", 0)?.max(0);
-    let limit = Some(query.number("limit", LIMIT)?)
+    let limit = Some(query.number("limit", DEFAULT_LIMIT)?)
         .filter(|n| *n > 0)
-        .unwrap_or(LIMIT);
+        .unwrap_or(DEFAULT_LIMIT);
     if let Some(test) = test.filter(|t| !natterjack_subject::is_valid_literal(t.as_bytes())) {
         let text = format!("invalid test subject, must be valid publish subject: {test}");
-        return Err(bad(text));
+        return Err(bad_request(text));
     }
     let wanted = query.text("acc");
     let mut totals = Stats::default();
@@ -89,8 +89,8 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         }
         account.sublist.read().all(&mut |s| {
             let sub = &s.0;
-            let heard = test.is_none_or(|t| natterjack_subject::matches(t.as_bytes(), &sub.subject));
-            let Some(conn) = sub.conn().filter(|_| heard) else {
+            let is_match = test.is_none_or(|t| natterjack_subject::matches(t.as_bytes(), &sub.subject));
+            let Some(conn) = sub.conn().filter(|_| is_match) else {
                 return;
             };
             let name = sub.importer().unwrap_or(&account.name);
@@ -108,16 +108,16 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let count = |n: i64| usize::try_from(n).unwrap_or(0);
     let total = list.len();
     // A stable order keeps pages from overlapping.
-    list.sort_by_cached_key(|one| (one["cid"].as_u64(), one["sid"].as_str().map(str::to_owned)));
-    let shown: Vec<Value> = list.into_iter().skip(count(offset)).take(count(limit)).collect();
+    list.sort_by_cached_key(|fields| (fields["cid"].as_u64(), fields["sid"].as_str().map(str::to_owned)));
+    let entries: Vec<Value> = list.into_iter().skip(count(offset)).take(count(limit)).collect();
     let mut page = Map::new();
-    extend(&mut page, figures(&totals));
+    extend(&mut page, stats_json(&totals));
     extend(
         &mut page,
         json!({"total": total, "offset": offset, "limit": limit}),
     );
-    if !shown.is_empty() {
-        page.insert("subscriptions_list".into(), shown.into());
+    if !entries.is_empty() {
+        page.insert("subscriptions_list".into(), entries.into());
     }
-    Ok(with_id(server, page.into()))
+    Ok(with_server_id(server, page.into()))
 }

@@ -1,10 +1,10 @@
 //! `/varz`: general server settings and statistics.
 
-use natterjack_config::link::Writes;
+use natterjack_config::link::WritePolicy;
 use serde_json::{Map, Value, json};
 
-use super::{accountz, cmdline, cpu, embed, extend, gatewayz, jsz, leafz, routez, websocket};
-use crate::server::Server;
+use super::{accountz, cmdline, cpu, extend, gatewayz, jsz, leafz, routez, to_json, websocket};
+use crate::server::Broker;
 use crate::system::feature_flags;
 use crate::tls::Endpoint;
 use crate::{clock, mqtt};
@@ -14,7 +14,7 @@ use natterjack_jsapi::account::ApiStats;
 use natterjack_jsapi::versioning::API_LEVEL;
 
 /// Formats a duration as nats-server does for `uptime` and `idle`.
-pub(super) fn span(ns: i64) -> String {
+pub(super) fn format_duration(ns: i64) -> String {
     let seconds = ns.max(0) / 1_000_000_000;
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
     let years = days / 365;
@@ -42,11 +42,11 @@ pub(super) fn span(ns: i64) -> String {
 /// Resident memory, in bytes. File-backed pages are excluded, since the kernel reclaims them when it needs to.
 pub(crate) fn memory() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    own_pages(&text).unwrap_or(0) * rustix::param::page_size() as u64
+    anonymous_pages(&text).unwrap_or(0) * rustix::param::page_size() as u64
 }
 
 /// The anonymous pages in `/proc/self/statm`: resident minus shared.
-fn own_pages(statm: &str) -> Option<u64> {
+fn anonymous_pages(statm: &str) -> Option<u64> {
     let mut fields = statm.split(' ').skip(1);
     let (resident, shared): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
     Some(resident.saturating_sub(shared))
@@ -66,7 +66,7 @@ pub(super) fn cpu_seconds() -> f64 {
 }
 
 /// CPU usage of this process, in percent of one core.
-pub(crate) fn cpu(server: &Server) -> Value {
+pub(crate) fn cpu(server: &Broker) -> Value {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let ticks = cpu::ticks(&stat).unwrap_or(0);
     let per_second = rustix::param::clock_ticks_per_second();
@@ -74,7 +74,7 @@ pub(crate) fn cpu(server: &Server) -> Value {
 }
 
 /// The state of the meta group, in a cluster.
-pub(crate) fn meta(server: &Server) -> Option<Value> {
+pub(crate) fn meta(server: &Broker) -> Option<Value> {
     jsz::meta_cluster(server)
 }
 
@@ -84,10 +84,10 @@ pub(crate) fn cores() -> usize {
 }
 
 /// JetStream's configuration and usage.
-pub(crate) fn jetstream(server: &Server) -> Option<(Value, Value)> {
+pub(crate) fn jetstream(server: &Broker) -> Option<(Value, Value)> {
     let jetstream = server.jetstream()?;
-    let live = server.live.load();
-    let options = &live.options.jetstream;
+    let active = server.config.load();
+    let options = &active.options.jetstream;
     let mut config = json!({
         "max_memory": jetstream.memory_max(),
         "max_storage": jetstream.store_max(),
@@ -134,30 +134,30 @@ pub(crate) fn jetstream(server: &Server) -> Option<(Value, Value)> {
         "reserved_memory": total.reserved_memory,
         "reserved_storage": total.reserved_storage,
         "accounts": accounts.iter().filter(|a| a.is_enabled()).count(),
-        "ha_assets": jetstream.group().map_or(0, |group| 1 + group.replicated()),
-        "api": embed(&api),
+        "ha_assets": jetstream.meta_group().map_or(0, |group| 1 + group.replicated_stream_count()),
+        "api": to_json(&api),
     });
     Some((config, stats))
 }
 
 /// Configured limits of JetStream.
-pub(crate) fn jetstream_limits(server: &Server) -> Value {
-    let live = server.live.load();
-    let (options, usual) = (
-        &live.options.jetstream,
+pub(crate) fn jetstream_limits(server: &Broker) -> Value {
+    let config = server.config.load();
+    let (options, default) = (
+        &config.options.jetstream,
         natterjack_config::options::JetStream::default(),
     );
-    let changed = |value: u64, usual: u64| if value == usual { 0 } else { value };
-    let places = |of: Option<usize>| of.unwrap_or(0);
+    let changed = |value: u64, default: u64| if value == default { 0 } else { value };
+    let or_zero = |of: Option<usize>| of.unwrap_or(0);
     let all = json!({
         "max_request_batch": options.max_request_batch,
         "max_ack_pending": options.max_ack_pending,
         "max_ha_assets": options.max_ha_assets,
         "max_duplicate_window": options.max_duplicate_window_ns,
-        "max_batch_inflight_per_stream": places(options.max_batch_inflight_per_stream),
-        "max_batch_inflight_total": places(options.max_batch_inflight_total),
-        "max_batch_size": changed(options.max_batch_size as u64, usual.max_batch_size as u64),
-        "max_batch_timeout": changed(options.batch_timeout_ns, usual.batch_timeout_ns),
+        "max_batch_inflight_per_stream": or_zero(options.max_batch_inflight_per_stream),
+        "max_batch_inflight_total": or_zero(options.max_batch_inflight_total),
+        "max_batch_size": changed(options.max_batch_size as u64, default.max_batch_size as u64),
+        "max_batch_timeout": changed(options.batch_timeout_ns, default.batch_timeout_ns),
         "default_max_consumers": options.default_max_consumers,
     });
     let Value::Object(all) = all else { return all };
@@ -174,7 +174,7 @@ pub(crate) fn seconds(ns: u64) -> Value {
 }
 
 /// Adds the `write_deadline` and `write_timeout` of a `cluster`, `gateway` or `leafnodes` block.
-pub(super) fn put_writes(block: &mut Value, writes: Writes) {
+pub(super) fn put_writes(block: &mut Value, writes: WritePolicy) {
     if let Some(ns) = writes.deadline_ns {
         block["write_deadline"] = ns.into();
     }
@@ -184,20 +184,20 @@ pub(super) fn put_writes(block: &mut Value, writes: Writes) {
 }
 
 /// Whether `endpoint` checks client certificates for revocation with OCSP.
-pub(crate) fn checks_status(endpoint: Option<&Endpoint>) -> bool {
+pub(crate) fn verifies_ocsp(endpoint: Option<&Endpoint>) -> bool {
     endpoint.is_some_and(|tls| tls.options.ocsp_peer.verify)
 }
 
 /// Whether any listener or leaf node remote checks certificates with OCSP.
-fn checks_certificates(server: &Server) -> bool {
-    let live = server.live.load();
+fn any_verifies_ocsp(server: &Broker) -> bool {
+    let config = server.config.load();
     let leafs = server.leafnodes.get();
     let hubs = leafs.map_or_else(Vec::new, |leafs| leafs.remotes());
-    let mut hubs = hubs.iter().filter_map(|hub| hub.tls.as_ref());
-    checks_status(live.endpoint())
-        || checks_status(live.tls.mqtt.as_ref())
-        || checks_status(live.of_websockets().and_then(|live| live.endpoint()))
-        || checks_status(leafs.and_then(|leafs| leafs.tls.load_full()).as_deref())
+    let mut hubs = hubs.iter().filter_map(|remote| remote.tls.as_ref());
+    verifies_ocsp(config.client_tls())
+        || verifies_ocsp(config.tls.mqtt.as_ref())
+        || verifies_ocsp(config.for_websockets().and_then(|config| config.client_tls()))
+        || verifies_ocsp(leafs.and_then(|leafs| leafs.tls.load_full()).as_deref())
         || hubs.any(|tls| tls.ocsp_peer.verify)
 }
 
@@ -207,14 +207,14 @@ pub(super) fn expiry(endpoint: &Endpoint) -> Option<Value> {
     Some(GoTime(seconds.saturating_mul(1_000_000_000)).to_string().into())
 }
 
-fn put_settings(page: &mut Map<String, Value>, server: &Server) {
-    let live = server.live.load();
-    let options = &live.options;
+fn put_settings(page: &mut Map<String, Value>, server: &Broker) {
+    let config = server.config.load();
+    let options = &config.options;
     let limits = &options.limits;
     let http = server.monitoring.get();
     let (port, https) = (
         http.map_or(0, std::net::SocketAddr::port),
-        live.tls.encryption.https_port,
+        config.tls.encryption.https_port,
     );
     let settings = json!({
         "max_connections": i64::try_from(limits.max_connections).ok().filter(|n| *n > 0).unwrap_or(-1),
@@ -224,7 +224,7 @@ fn put_settings(page: &mut Map<String, Value>, server: &Server) {
         "http_port": if https == 0 { port } else { 0 },
         "http_base_path": options.http_base_path.trim_end_matches('/'),
         "https_port": if https == 0 { 0 } else { port },
-        "auth_timeout": seconds(live.auth_timeout_ns()),
+        "auth_timeout": seconds(config.auth_timeout_ns()),
         "max_control_line": limits.max_control_line_bytes,
         "max_payload": limits.max_payload_bytes,
         "max_pending": limits.max_pending_bytes,
@@ -252,13 +252,16 @@ fn put_settings(page: &mut Map<String, Value>, server: &Server) {
     }
 }
 
-fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
+fn put_traffic(page: &mut Map<String, Value>, server: &Broker) {
     use std::sync::atomic::Ordering::Relaxed;
     let counters = &server.counters;
     let [(out_msgs, out_bytes), (in_msgs, in_bytes)] = accountz::server_traffic(server);
     let (from_clients, to_clients) = (counters.received.get(), counters.sent.get());
-    let (slow, slow_by_kind) = counters.links.slow.report(counters.slow.load(Relaxed));
-    let (stale, stale_by_kind) = counters.links.stale.report(counters.stale.load(Relaxed));
+    let (slow, slow_by_kind) = counters.links.slow.report(counters.slow_consumers.load(Relaxed));
+    let (stale, stale_by_kind) = counters
+        .links
+        .stale
+        .report(counters.stale_connections.load(Relaxed));
     let cluster = server.cluster.get();
     let traffic = json!({
         "connections": server.connection_count(),
@@ -276,11 +279,11 @@ fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
         "out_client_bytes": to_clients.1,
         "slow_consumers": slow,
         "stale_connections": stale,
-        "stalled_clients": counters.stalled.load(Relaxed),
+        "stalled_clients": counters.stalled_clients.load(Relaxed),
         "subscriptions": server.accounts.subscriptions(),
         "http_req_stats": *server.http_requests.lock(),
-        "config_load_time": server.configured.load_full().to_string(),
-        "config_digest": server.live.load().options.config_digest,
+        "config_load_time": server.config_time.load_full().to_string(),
+        "config_digest": server.config.load().options.config_digest,
         "feature_flags": feature_flags(&server.options),
         "system_account": server.system_account(),
         "slow_consumer_stats": slow_by_kind,
@@ -294,9 +297,9 @@ fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
 }
 
 /// Adds the trusted operators, and the number of logins rejected because their account is not pinned.
-fn put_operators(page: &mut Map<String, Value>, server: &Server) {
-    let live = server.live.load();
-    let tokens = live
+fn put_operators(page: &mut Map<String, Value>, server: &Broker) {
+    let config = server.config.load();
+    let tokens = config
         .trust
         .as_ref()
         .map_or(&[][..], |trust| trust.operator_tokens());
@@ -307,14 +310,14 @@ fn put_operators(page: &mut Map<String, Value>, server: &Server) {
     }
     let unpinned = server
         .counters
-        .unpinned
+        .pinned_account_failures
         .load(std::sync::atomic::Ordering::Relaxed);
     if unpinned > 0 {
         page.insert("pinned_account_fails".into(), unpinned.into());
     }
 }
 
-fn put_connect_urls(page: &mut Map<String, Value>, server: &Server, urls: &[String]) {
+fn put_connect_urls(page: &mut Map<String, Value>, server: &Broker, urls: &[String]) {
     for (key, urls) in [
         ("connect_urls", urls),
         ("ws_connect_urls", &server.websocket_connect_urls()),
@@ -326,7 +329,7 @@ fn put_connect_urls(page: &mut Map<String, Value>, server: &Server, urls: &[Stri
 }
 
 /// Builds `/varz`.
-pub(super) fn page(server: &Server) -> Value {
+pub(super) fn page(server: &Broker) -> Value {
     let info = server.info();
     let mut page = Map::new();
     let head = json!({
@@ -340,19 +343,19 @@ pub(super) fn page(server: &Server) -> Value {
         "port": info.port,
     });
     extend(&mut page, head);
-    if server.live.load().requires_auth() {
+    if server.config.load().requires_auth() {
         page.insert("auth_required".into(), true.into());
     }
     put_connect_urls(&mut page, server, &info.connect_urls);
-    for (key, is_so) in [
+    for (key, is_set) in [
         ("tls_required", info.tls_required),
         ("tls_verify", info.tls_verify),
         (
             "tls_ocsp_peer_verify",
-            checks_status(server.live.load().endpoint()),
+            verifies_ocsp(server.config.load().client_tls()),
         ),
     ] {
-        if is_so {
+        if is_set {
             page.insert(key.into(), true.into());
         }
     }
@@ -368,13 +371,13 @@ pub(super) fn page(server: &Server) -> Value {
     page.insert("jetstream".into(), js);
     let now = clock::wall();
     let cores = cores();
-    let live = server.live.load();
+    let config = server.config.load();
     let process = json!({
-        "tls_timeout": live.endpoint().map_or_else(|| 2.into(), |tls| seconds(tls.options.timeout_ns())),
-        "write_deadline": server.live.load().options.limits.write_deadline_ns,
+        "tls_timeout": config.client_tls().map_or_else(|| 2.into(), |tls| seconds(tls.options.timeout_ns())),
+        "write_deadline": server.config.load().options.limits.write_deadline_ns,
         "start": server.started.to_string(),
         "now": now.to_string(),
-        "uptime": span(now.0 - server.started.0),
+        "uptime": format_duration(now.0 - server.started.0),
         "mem": memory(),
         "cores": cores,
         "gomaxprocs": cores,
@@ -382,17 +385,17 @@ pub(super) fn page(server: &Server) -> Value {
     });
     extend(&mut page, process);
     put_traffic(&mut page, server);
-    if checks_certificates(server)
-        && let Some(cache) = server.ocsp.page()
+    if any_verifies_ocsp(server)
+        && let Some(cache) = server.ocsp.varz()
     {
         page.insert("ocsp_peer_cache".into(), cache);
     }
-    let proxies = &live.logins.proxies.trusted;
+    let proxies = &config.logins.proxies.trusted;
     if !proxies.is_empty() {
         let keys = proxies.iter().map(|key| json!({"key": key}));
         page.insert("proxies".into(), json!({"trusted": keys.collect::<Value>()}));
     }
-    if let Some(expiry) = live.endpoint().and_then(expiry) {
+    if let Some(expiry) = config.client_tls().and_then(expiry) {
         page.insert("tls_cert_not_after".into(), expiry);
     }
     Value::Object(page)
@@ -400,17 +403,17 @@ pub(super) fn page(server: &Server) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::{own_pages, span};
+    use super::{anonymous_pages, format_duration};
 
     #[test]
-    fn pages_of_files_are_no_memory_of_ours() {
-        assert_eq!(own_pages("9000 500 300 10 0 400 0\n"), Some(200));
-        assert_eq!(own_pages(""), None);
+    fn file_backed_pages_are_not_counted() {
+        assert_eq!(anonymous_pages("9000 500 300 10 0 400 0\n"), Some(200));
+        assert_eq!(anonymous_pages(""), None);
     }
 
     #[test]
-    fn spans_are_in_words() {
-        assert_eq!(span(65_000_000_000), "1m5s");
-        assert_eq!(span(90_061_000_000_000), "1d1h1m1s");
+    fn durations_are_formatted_with_units() {
+        assert_eq!(format_duration(65_000_000_000), "1m5s");
+        assert_eq!(format_duration(90_061_000_000_000), "1d1h1m1s");
     }
 }

@@ -2,13 +2,13 @@
 
 use serde_json::{Map, Value};
 
-use super::varz::{checks_status, expiry, seconds};
-use crate::server::Server;
+use super::varz::{expiry, seconds, verifies_ocsp};
+use crate::server::Broker;
 
 /// The WebSocket settings, without those that are empty, zero or `false`.
-pub(super) fn settings(server: &Server) -> Value {
-    let live = server.live.load();
-    let (Some(port), Some(address)) = (&live.tls.websocket, server.websockets.get()) else {
+pub(super) fn settings(server: &Broker) -> Value {
+    let config = server.config.load();
+    let (Some(port), Some(address)) = (&config.tls.websocket, server.websockets.get()) else {
         return Value::Object(Map::new());
     };
     let (options, tls) = (&port.options, port.endpoint());
@@ -28,7 +28,7 @@ pub(super) fn settings(server: &Server) -> Value {
         ("same_origin", options.same_origin.into()),
         ("allowed_origins", options.allowed_origins.clone().into()),
         ("compression", options.compression.into()),
-        ("tls_ocsp_peer_verify", checks_status(tls).into()),
+        ("tls_ocsp_peer_verify", verifies_ocsp(tls).into()),
         ("tls_cert_not_after", tls.and_then(expiry).unwrap_or_default()),
     ];
     let is_set = |value: &Value| match value {

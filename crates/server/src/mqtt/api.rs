@@ -8,26 +8,26 @@ use natterjack_mqtt::encode;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::client::{Client, Store, Then};
+use super::client::{AfterStore, Client, PendingStore};
+use super::clients::reply_subject;
 use super::domain;
-use super::hub::reply_subject;
-use super::inbox::{Item, KeptMessage};
+use super::inbox::{Item, OwnedMessage};
 use crate::clock;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 
 /// Time without an answer after which a request is sent again.
-const ASKS_AGAIN_NS: u64 = 500_000_000;
+const RETRY_INTERVAL_NS: u64 = 500_000_000;
 
 /// A failed JetStream request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct ApiError {
     /// JetStream's error code; 0 for a local error such as a timeout.
     pub(super) code: u64,
     pub(super) text: String,
 }
 
-impl Failure {
+impl ApiError {
     /// Stream not found.
     pub(super) const NO_STREAM: u64 = 10_059;
     /// Message not found.
@@ -37,7 +37,7 @@ impl Failure {
     /// JetStream is not enabled for the account.
     pub(super) const NO_JETSTREAM: u64 = 10_039;
 
-    pub(super) fn silence(text: &str) -> Self {
+    pub(super) fn local(text: &str) -> Self {
         Self {
             code: 0,
             text: text.to_owned(),
@@ -45,7 +45,7 @@ impl Failure {
     }
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for ApiError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.code {
             0 => write!(f, "{}", self.text),
@@ -55,11 +55,11 @@ impl std::fmt::Display for Failure {
 }
 
 /// Parses a JetStream API response, and turns its `error` field into an `ApiError`.
-pub(super) fn outcome(json: &[u8]) -> Result<Value, Failure> {
-    let answer: Value = serde_json::from_slice(json).map_err(|e| Failure::silence(&e.to_string()))?;
-    match answer.get("error") {
-        None => Ok(answer),
-        Some(error) => Err(Failure {
+pub(super) fn parse_response(json: &[u8]) -> Result<Value, ApiError> {
+    let response: Value = serde_json::from_slice(json).map_err(|e| ApiError::local(&e.to_string()))?;
+    match response.get("error") {
+        None => Ok(response),
+        Some(error) => Err(ApiError {
             code: error["err_code"].as_u64().unwrap_or(0),
             text: error["description"].as_str().unwrap_or_default().to_owned(),
         }),
@@ -67,7 +67,7 @@ pub(super) fn outcome(json: &[u8]) -> Result<Value, Failure> {
 }
 
 /// Decodes the headers and payload of a `message` in a JetStream API response.
-pub(super) fn content(message: &Value) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn decode_message(message: &Value) -> (Vec<u8>, Vec<u8>) {
     let bytes = |field: &str| {
         let text = message[field].as_str().unwrap_or_default();
         BASE64.decode(text.as_bytes()).unwrap_or_default()
@@ -84,17 +84,17 @@ fn payload_of(request: &Value) -> String {
 
 /// Publishes as the server itself. Returns `false` if there is no subscriber. The account's mappings apply, since they
 /// may lead to the JetStream of another domain.
-pub(super) fn publish_own(
-    lane: &mut Lane,
+pub(super) fn publish_internal(
+    dispatcher: &mut Dispatcher,
     subject: &[u8],
     reply: Option<&[u8]>,
     headers: &[u8],
     payload: &[u8],
 ) -> bool {
-    let Some(subject) = lane.mapped(subject).subject(subject.into()) else {
+    let Some(subject) = dispatcher.apply_mappings(subject).subject(subject.into()) else {
         return false;
     };
-    lane.route(&Routed {
+    dispatcher.route(&Routed {
         subject: &subject,
         reply,
         headers_len: headers.len(),
@@ -105,187 +105,193 @@ pub(super) fn publish_own(
 
 impl Client {
     /// Publishes as the server itself, in the client's account. Returns `false` if there is no subscriber.
-    pub(super) fn tell(
+    pub(super) fn publish_internal(
         &mut self,
         subject: &[u8],
         reply: Option<&[u8]>,
         headers: &[u8],
         payload: &[u8],
     ) -> bool {
-        publish_own(self.guest.lane(), subject, reply, headers, payload)
+        publish_internal(self.login.dispatcher(), subject, reply, headers, payload)
     }
 
     /// Publishes a request without waiting. Returns its id, or `None` if there is no subscriber.
-    pub(super) fn request(&mut self, subject: &[u8], headers: &[u8], payload: &[u8]) -> Option<u64> {
-        self.requests += 1;
-        let reply = reply_subject(&self.origin, self.conn.id, self.requests);
-        self.tell(subject, Some(reply.as_bytes()), headers, payload)
-            .then_some(self.requests)
+    pub(super) fn send_request(&mut self, subject: &[u8], headers: &[u8], payload: &[u8]) -> Option<u64> {
+        self.last_request_id += 1;
+        let reply = reply_subject(&self.origin, self.conn.id, self.last_request_id);
+        self.publish_internal(subject, Some(reply.as_bytes()), headers, payload)
+            .then_some(self.last_request_id)
     }
 
     /// Sends a request and waits for the response, up to the configured API timeout.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &mut self,
         subject: &[u8],
         headers: &[u8],
         payload: &[u8],
-    ) -> Result<Value, Failure> {
-        let until = self.answers_until();
-        let answer = self.ask_until(until, subject, headers, payload).await?;
-        answer.ok_or_else(|| self.late())
+    ) -> Result<Value, ApiError> {
+        let deadline = self.request_deadline();
+        let response = self.request_until(deadline, subject, headers, payload).await?;
+        response.ok_or_else(|| self.timeout_error())
     }
 
     /// Sends a request and waits for the response. Returns `None` if `deadline` passes first.
-    async fn ask_until(
+    async fn request_until(
         &mut self,
-        until: u64,
+        deadline: u64,
         subject: &[u8],
         headers: &[u8],
         payload: &[u8],
-    ) -> Result<Option<Value>, Failure> {
-        let Some(request) = self.request(subject, headers, payload) else {
-            return Err(Failure::silence("JetStream is not available"));
+    ) -> Result<Option<Value>, ApiError> {
+        let Some(request) = self.send_request(subject, headers, payload) else {
+            return Err(ApiError::local("JetStream is not available"));
         };
-        self.awaited = Some(request);
-        self.guest.settle().await;
+        self.awaited_request = Some(request);
+        self.login.flush().await;
         loop {
-            self.take_mail();
-            if let Some(answer) = self.answer.take() {
-                return outcome(answer.payload()).map(Some);
+            self.drain_inbox();
+            if let Some(response) = self.response.take() {
+                return parse_response(response.payload()).map(Some);
             }
-            let left = until.saturating_sub(clock::mono());
+            let left = deadline.saturating_sub(clock::mono());
             if left == 0
-                || timeout(Duration::from_nanos(left), self.inbox.arrived())
+                || timeout(Duration::from_nanos(left), self.inbox.wait_for_items())
                     .await
                     .is_err()
             {
-                self.awaited = None;
+                self.awaited_request = None;
                 return Ok(None);
             }
         }
     }
 
-    fn late(&self) -> Failure {
-        let waited = natterjack_jsapi::Nanos(self.guest.live().mqtt.api_timeout_ns);
-        Failure::silence(&format!("timeout after {waited}"))
+    fn timeout_error(&self) -> ApiError {
+        let waited = natterjack_jsapi::Nanos(self.login.config().mqtt.api_timeout_ns);
+        ApiError::local(&format!("timeout after {waited}"))
     }
 
     /// Sends an idempotent request to the JetStream API, and retries until it is answered or times out: a cluster does
     /// not respond until it has a leader.
-    pub(super) async fn api_again(&mut self, what: &str, request: &Value) -> Result<Value, Failure> {
-        let (subject, payload) = (self.api_subject(what), payload_of(request));
-        let until = self.answers_until();
+    pub(super) async fn api_with_retry(
+        &mut self,
+        endpoint: &str,
+        request: &Value,
+    ) -> Result<Value, ApiError> {
+        let (subject, payload) = (self.api_subject(endpoint), payload_of(request));
+        let deadline = self.request_deadline();
         loop {
-            let next = clock::mono().saturating_add(ASKS_AGAIN_NS).min(until);
-            let answer = self.ask_until(next, subject.as_bytes(), b"", payload.as_bytes());
-            match answer.await? {
-                Some(answer) => return Ok(answer),
-                None if next == until => return Err(self.late()),
+            let next = clock::mono().saturating_add(RETRY_INTERVAL_NS).min(deadline);
+            let response = self.request_until(next, subject.as_bytes(), b"", payload.as_bytes());
+            match response.await? {
+                Some(response) => return Ok(response),
+                None if next == deadline => return Err(self.timeout_error()),
                 None => {}
             }
         }
     }
 
     /// Sends a JetStream API request and waits for the response.
-    pub(super) async fn api(&mut self, what: &str, request: &Value) -> Result<Value, Failure> {
-        let subject = self.api_subject(what);
+    pub(super) async fn api(&mut self, endpoint: &str, request: &Value) -> Result<Value, ApiError> {
+        let subject = self.api_subject(endpoint);
         let payload = payload_of(request);
-        self.ask(subject.as_bytes(), b"", payload.as_bytes()).await
+        self.request(subject.as_bytes(), b"", payload.as_bytes()).await
     }
 
     /// Sends a JetStream API request without a reply subject.
-    pub(super) fn tell_api(&mut self, what: &str, request: &Value) {
-        let subject = self.api_subject(what);
+    pub(super) fn api_no_reply(&mut self, endpoint: &str, request: &Value) {
+        let subject = self.api_subject(endpoint);
         let payload = payload_of(request);
-        self.tell(subject.as_bytes(), None, b"", payload.as_bytes());
+        self.publish_internal(subject.as_bytes(), None, b"", payload.as_bytes());
     }
 
     /// Sends a JetStream API request without waiting, and returns its id.
-    pub(super) fn request_api(&mut self, what: &str, request: &Value) -> Option<u64> {
-        let subject = self.api_subject(what);
-        self.request(subject.as_bytes(), b"", payload_of(request).as_bytes())
+    pub(super) fn send_api_request(&mut self, endpoint: &str, request: &Value) -> Option<u64> {
+        let subject = self.api_subject(endpoint);
+        self.send_request(subject.as_bytes(), b"", payload_of(request).as_bytes())
     }
 
-    fn api_subject(&self, what: &str) -> String {
-        let account = Arc::clone(&self.conn.facts.lock().account.name);
-        domain::api_subject(self.guest.live(), &account, what)
+    fn api_subject(&self, endpoint: &str) -> String {
+        let account = Arc::clone(&self.conn.state.lock().account.name);
+        domain::api_subject(self.login.config(), &account, endpoint)
     }
 
     /// Drains the inbox, which holds the awaited response, responses to pending stores, and deliveries for the client.
-    pub(super) fn take_mail(&mut self) {
-        self.inbox.take(&mut self.mail);
-        for item in std::mem::take(&mut self.mail.0) {
+    pub(super) fn drain_inbox(&mut self) {
+        self.inbox.take(&mut self.inbox_batch);
+        for item in std::mem::take(&mut self.inbox_batch.0) {
             match item {
-                Item::Answer(request, answer) if self.awaited == Some(request) => {
-                    self.awaited = None;
-                    self.answer = Some(answer);
+                Item::Response(request, response) if self.awaited_request == Some(request) => {
+                    self.awaited_request = None;
+                    self.response = Some(response);
                 }
-                Item::Answer(request, answer) => self.on_stored(request, &answer),
-                Item::Message(consumer, message) => self.messages.push_back((consumer, message)),
+                Item::Response(request, response) => self.on_store_response(request, &response),
+                Item::Delivery(consumer, message) => self.deliveries.push_back((consumer, message)),
             }
         }
     }
 
     /// Waits for the responses to all `requests`, which are queued behind the earlier pending stores.
-    pub(super) async fn all_stored(&mut self, requests: Vec<u64>) -> Result<(), Failure> {
-        let until = self.answers_until();
-        let mut store = Store {
+    pub(super) async fn wait_for_responses(&mut self, requests: Vec<u64>) -> Result<(), ApiError> {
+        let deadline = self.request_deadline();
+        let mut store = PendingStore {
             requests,
-            failure: None,
+            error: None,
             sequence: 0,
-            until,
-            then: Then::Nothing,
+            deadline,
+            then: AfterStore::Nothing,
         };
         while !store.requests.is_empty() {
-            self.guest.settle().await;
-            self.stores.push_back(store);
-            self.take_mail();
+            self.login.flush().await;
+            self.pending_stores.push_back(store);
+            self.drain_inbox();
             // Nothing else was pushed meanwhile, so the last entry is this one.
-            let Some(back) = self.stores.pop_back() else { break };
+            let Some(back) = self.pending_stores.pop_back() else {
+                break;
+            };
             store = back;
-            if let Some(failure) = store.failure.take() {
-                return Err(failure);
+            if let Some(error) = store.error.take() {
+                return Err(error);
             }
-            let left = until.saturating_sub(clock::mono());
+            let left = deadline.saturating_sub(clock::mono());
             if !store.requests.is_empty()
-                && timeout(Duration::from_nanos(left), self.inbox.arrived())
+                && timeout(Duration::from_nanos(left), self.inbox.wait_for_items())
                     .await
                     .is_err()
             {
-                return Err(Failure::silence("timeout"));
+                return Err(ApiError::local("timeout"));
             }
         }
         Ok(())
     }
 
     /// The deadline for a request sent now, in monotonic nanoseconds.
-    pub(super) fn answers_until(&self) -> u64 {
-        let api_timeout = u64::try_from(self.guest.live().mqtt.api_timeout_ns).unwrap_or(0);
+    pub(super) fn request_deadline(&self) -> u64 {
+        let api_timeout = u64::try_from(self.login.config().mqtt.api_timeout_ns).unwrap_or(0);
         clock::mono().saturating_add(api_timeout)
     }
 
     /// Records the response to a request of a pending store.
-    fn on_stored(&mut self, request: u64, answer: &KeptMessage) {
+    fn on_store_response(&mut self, request: u64, response: &OwnedMessage) {
         let Some(store) = self
-            .stores
+            .pending_stores
             .iter_mut()
             .find(|store| store.requests.contains(&request))
         else {
             return;
         };
         store.requests.retain(|other| *other != request);
-        match outcome(answer.payload()) {
-            Ok(answer) => store.sequence = answer["seq"].as_u64().unwrap_or(0),
-            Err(failure) => {
-                store.failure.get_or_insert(failure);
+        match parse_response(response.payload()) {
+            Ok(response) => store.sequence = response["seq"].as_u64().unwrap_or(0),
+            Err(error) => {
+                store.error.get_or_insert(error);
             }
         }
     }
 
     /// Sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
-    pub(super) fn answer(&mut self, kind: u8, id: u16) {
+    pub(super) fn send_ack(&mut self, kind: u8, id: u16) {
         let mut out = Vec::new();
-        encode::answer(&mut out, kind, id);
+        encode::ack(&mut out, kind, id);
         super::trace::sent(&self.conn, || {
             let name = match kind {
                 encode::PUBACK => "PUBACK",
@@ -295,6 +301,6 @@ impl Client {
             };
             format!("{name} pi={id}")
         });
-        self.guest.send(&out);
+        self.login.send(&out);
     }
 }

@@ -10,125 +10,129 @@ use natterjack_mqtt::{Packet, PacketError, Parser, Refused, Step, encode, packet
 use tokio::io::{Interest, Ready};
 use tokio::time::timeout;
 
-use super::api::Failure;
-use super::inbox::{Inbox, KeptMessage, Pile};
-use super::received::Received;
+use super::api::ApiError;
+use super::inbox::{Inbox, Items, OwnedMessage};
+use super::qos2_cache::Qos2Message;
 use super::session::Session;
-use super::{Hub, trace};
+use super::{MqttClients, trace};
+use crate::active_config::ActiveConfig;
 use crate::clock;
-use crate::conn::greeting::{begins_handshake, secure};
-use crate::conn::guest::Guest;
+use crate::conn::handshake::{starts_tls, upgrade_to_tls};
+use crate::conn::mqtt_login::MqttLogin;
 use crate::conn::write::{Backlog, Flushed};
 use crate::conn::{CloseReason, Conn};
-use crate::live::Live;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Buffer space reserved for a read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
 /// Buffer space for a client whose reads fill [`READ_BYTES`].
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// Buffer space before the client is authenticated.
-const EARLY_READ_BYTES: usize = 128;
+const PRE_AUTH_READ_BYTES: usize = 128;
 /// Most consecutive reads before yielding to other tasks.
 const READS_MAX: usize = 16;
 /// Most pending stores per client. At the limit, nothing more is read from its socket.
-const STORES_MAX: usize = 2_048;
+const PENDING_STORES_MAX: usize = 2_048;
 
 /// What to do once a message is stored.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum AfterStore {
     /// Send an acknowledgement with this packet type and identifier.
-    Answer(u8, u16),
+    SendAck(u8, u16),
     /// Send PUBREC for a QoS 2 message, and cache the copy of it, if there was room for one.
-    Receive(u16, Option<Box<Received>>),
+    SendPubRec(u16, Option<Box<Qos2Message>>),
     /// Delete the released QoS 2 message at this sequence, which the other streams now have, then send PUBCOMP.
-    Forget(u16, u64),
+    DeleteReleased(u16, u64),
     /// The PUBREL is stored: acknowledge its message to the consumer, on this subject.
-    Acknowledge(Box<[u8]>),
+    AckDelivery(Box<[u8]>),
     /// Nothing: the caller is waiting for the result.
     Nothing,
 }
 
 /// A message whose stream writes are not all acknowledged yet.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(super) struct PendingStore {
     /// Ids of the requests that have no response yet.
     pub(super) requests: Vec<u64>,
-    pub(super) failure: Option<Failure>,
+    pub(super) error: Option<ApiError>,
     /// Stream sequence in the last response.
     pub(super) sequence: u64,
     /// When the store times out, in monotonic nanoseconds.
-    pub(super) until: u64,
-    pub(super) then: Then,
+    pub(super) deadline: u64,
+    pub(super) then: AfterStore,
 }
 
 /// The state of an MQTT client connection.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) server: Arc<Server>,
+    pub(super) server: Arc<Broker>,
     pub(super) conn: Arc<Conn>,
-    pub(super) guest: Guest,
-    pub(super) hub: Option<Arc<Hub>>,
+    pub(super) login: MqttLogin,
+    pub(super) clients: Option<Arc<MqttClients>>,
     /// Hash of the server's name.
     pub(super) origin: String,
     pub(super) session: Option<Session>,
     pub(super) inbox: Arc<Inbox>,
-    pub(super) mail: Pile,
+    pub(super) inbox_batch: Items,
     /// Consumer deliveries that have not been sent to the client yet.
-    pub(super) messages: VecDeque<(u32, KeptMessage)>,
+    pub(super) deliveries: VecDeque<(u32, OwnedMessage)>,
     /// The client's messages that are being stored, in publish order, which is also the order of their
     /// acknowledgements.
-    pub(super) stores: VecDeque<Store>,
+    pub(super) pending_stores: VecDeque<PendingStore>,
     /// Number of requests sent, which is the id of the latest.
-    pub(super) requests: u64,
+    pub(super) last_request_id: u64,
     /// Id of the request that the task is waiting for, and its response.
-    pub(super) awaited: Option<u64>,
-    pub(super) answer: Option<KeptMessage>,
+    pub(super) awaited_request: Option<u64>,
+    pub(super) response: Option<OwnedMessage>,
     input: BytesMut,
     /// Reused buffer for the headers and payload of the next message.
     pub(super) body: Vec<u8>,
     /// Time of the client's last packet, monotonic nanoseconds.
-    heard: u64,
+    last_received_ns: u64,
     /// The keep-alive timeout, in nanoseconds; 0 disables it.
-    pub(super) silence_max: u64,
+    pub(super) keep_alive_timeout_ns: u64,
 }
 
 /// What woke a client's task.
 enum Event {
     Socket(std::io::Result<Ready>),
-    Mail,
+    Inbox,
     Woken,
 }
 
 /// Serves one client until its connection closes.
-pub(super) async fn serve(server: Arc<Server>, conn: Arc<Conn>) {
+pub(super) async fn serve(server: Arc<Broker>, conn: Arc<Conn>) {
     let mut client = Client::new(&server, &conn);
-    Box::pin(encrypt(Arc::clone(client.guest.live()), Arc::clone(&conn))).await;
+    Box::pin(tls_handshake(
+        Arc::clone(client.login.config()),
+        Arc::clone(&conn),
+    ))
+    .await;
     client.run().await;
     Box::pin(client.finish()).await;
 }
 
 impl Client {
-    fn new(server: &Arc<Server>, conn: &Arc<Conn>) -> Self {
+    fn new(server: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
         let mqtt = server.mqtt.get();
         Self {
             server: Arc::clone(server),
             conn: Arc::clone(conn),
-            guest: Guest::new(server, conn),
-            hub: None,
+            login: MqttLogin::new(server, conn),
+            clients: None,
             origin: mqtt.map(|mqtt| mqtt.hash.clone()).unwrap_or_default(),
             session: None,
             inbox: Arc::new(Inbox::new(usize::MAX)),
-            mail: Pile::default(),
-            messages: VecDeque::new(),
-            stores: VecDeque::new(),
-            requests: 0,
-            awaited: None,
-            answer: None,
+            inbox_batch: Items::default(),
+            deliveries: VecDeque::new(),
+            pending_stores: VecDeque::new(),
+            last_request_id: 0,
+            awaited_request: None,
+            response: None,
             input: BytesMut::new(),
             body: Vec::new(),
-            heard: clock::mono(),
-            silence_max: 0,
+            last_received_ns: clock::mono(),
+            keep_alive_timeout_ns: 0,
         }
     }
 
@@ -136,25 +140,25 @@ impl Client {
         let conn = Arc::clone(&self.conn);
         while !conn.is_closed() {
             let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
-            let reads = self.stores.len() < STORES_MAX;
-            let event = timeout(wait, next_event(&conn, &self.inbox, reads)).await;
+            let can_read = self.pending_stores.len() < PENDING_STORES_MAX;
+            let event = timeout(wait, next_event(&conn, &self.inbox, can_read)).await;
             // Done first, so that no packet sent after a reload is handled with the old permissions.
-            if self.guest.refresh().await {
-                self.review_consumers();
+            if self.login.refresh().await {
+                self.detach_revoked_consumers();
             }
             match event {
                 Ok(Event::Socket(Ok(ready))) => self.on_ready(ready).await,
                 Ok(Event::Socket(Err(_))) => conn.close(CloseReason::ReadError),
-                Ok(Event::Mail) => self.take_mail(),
+                Ok(Event::Inbox) => self.drain_inbox(),
                 Ok(Event::Woken) | Err(_) => {}
             }
-            self.after_round().await;
+            self.after_event().await;
             if conn.is_evicted.load(Ordering::Acquire) && !conn.is_closed() {
                 Box::pin(self.on_ready(Ready::READABLE)).await;
                 conn.close(CloseReason::DuplicateClientId);
             }
         }
-        let has_write_failed = conn.facts.lock().reason == Some(CloseReason::WriteError);
+        let has_write_failed = conn.state.lock().reason == Some(CloseReason::WriteError);
         if has_write_failed && self.session.is_some() {
             Box::pin(self.drain()).await;
         }
@@ -165,9 +169,9 @@ impl Client {
     async fn drain(&mut self) {
         let mut input = std::mem::take(&mut self.input);
         let parser = Parser {
-            max_payload: self.guest.max_payload(),
+            max_payload: self.login.max_payload(),
         };
-        while self.stores.len() < STORES_MAX {
+        while self.pending_stores.len() < PENDING_STORES_MAX {
             match parser.parse(&input) {
                 Ok(Step::Packet { packet, len }) => {
                     match packet {
@@ -178,7 +182,7 @@ impl Client {
                     input.advance(len);
                 }
                 Ok(Step::Incomplete { .. }) => {
-                    self.guest.settle().await;
+                    self.login.flush().await;
                     input.reserve(READ_BYTES);
                     if !matches!(self.conn.io.try_read_buf(&mut input), Ok(1..)) {
                         return;
@@ -190,28 +194,28 @@ impl Client {
     }
 
     /// Runs after each event: completes pending stores, sends deliveries, flushes, and checks timers.
-    async fn after_round(&mut self) {
-        self.finish_stores();
+    async fn after_event(&mut self) {
+        self.complete_stores();
         self.send_messages();
-        self.guest.settle().await;
-        self.on_time();
+        self.login.flush().await;
+        self.check_timers();
     }
 
     fn deadline(&self) -> u64 {
-        let mut deadline = self.guest.deadline();
-        if self.silence_max > 0 {
-            deadline = deadline.min(self.heard.saturating_add(self.silence_max));
+        let mut deadline = self.login.deadline();
+        if self.keep_alive_timeout_ns > 0 {
+            deadline = deadline.min(self.last_received_ns.saturating_add(self.keep_alive_timeout_ns));
         }
-        if let Some(store) = self.stores.front() {
-            deadline = deadline.min(store.until);
+        if let Some(store) = self.pending_stores.front() {
+            deadline = deadline.min(store.deadline);
         }
         deadline
     }
 
-    fn on_time(&mut self) {
-        self.guest.on_time();
-        let silence = clock::mono().saturating_sub(self.heard);
-        if self.silence_max > 0 && silence >= self.silence_max {
+    fn check_timers(&mut self) {
+        self.login.on_timer();
+        let idle_ns = clock::mono().saturating_sub(self.last_received_ns);
+        if self.keep_alive_timeout_ns > 0 && idle_ns >= self.keep_alive_timeout_ns {
             // nats-server enforces keep-alive with a read deadline, and reports a read error.
             self.conn.close(CloseReason::ReadError);
         }
@@ -228,28 +232,28 @@ impl Client {
         if !(ready.is_readable() || ready.is_read_closed()) {
             return;
         }
-        let mut room = 0;
+        let mut space = 0;
         for _ in 0..READS_MAX {
-            let usual = if self.session.is_none() {
-                EARLY_READ_BYTES
+            let min_space = if self.session.is_none() {
+                PRE_AUTH_READ_BYTES
             } else {
                 READ_BYTES
             };
-            self.input.reserve(room.max(usual));
+            self.input.reserve(space.max(min_space));
             match conn.io.try_read_buf(&mut self.input) {
                 Ok(0) => return conn.close(CloseReason::ClientClosed),
                 Ok(read) => {
                     if read >= READ_BYTES {
-                        room = READ_BYTES_MAX;
+                        space = READ_BYTES_MAX;
                     }
-                    self.heard = clock::mono();
+                    self.last_received_ns = clock::mono();
                     self.on_input().await;
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(_) => return conn.close(CloseReason::ReadError),
             }
-            if conn.is_closed() || self.stores.len() >= STORES_MAX {
+            if conn.is_closed() || self.pending_stores.len() >= PENDING_STORES_MAX {
                 break;
             }
         }
@@ -288,10 +292,10 @@ impl Client {
 
     /// Checks that a client starts with CONNECT, and returns a parser whose size limit is lower before authentication.
     fn check_first<'a>(&self, input: &[u8]) -> Result<Parser, Refused<'a>> {
-        let mut max_payload = self.guest.max_payload();
+        let mut max_payload = self.login.max_payload();
         if self.session.is_none() {
             packet::check_first(input)?;
-            max_payload = max_payload.min(self.guest.live().options.limits.pre_auth_bytes_max);
+            max_payload = max_payload.min(self.login.config().options.limits.pre_auth_bytes_max);
         }
         Ok(Parser { max_payload })
     }
@@ -300,9 +304,9 @@ impl Client {
     fn check_connect_size<'a>(&self, step: Step<'a>) -> Result<Step<'a>, Refused<'a>> {
         if self.session.is_none()
             && let Step::Packet { len: size, .. } | Step::Incomplete { needed: Some(size) } = step
-            && size > self.guest.max_payload()
+            && size > self.login.max_payload()
         {
-            let max = self.guest.max_payload();
+            let max = self.login.max_payload();
             return Err(PacketError::TooLarge { size, max }.into());
         }
         Ok(step)
@@ -312,7 +316,7 @@ impl Client {
     pub(super) fn refuse(&mut self, refused: &Refused<'_>) {
         let conn = Arc::clone(&self.conn);
         if let Some(id) = refused.id {
-            conn.identify(format!(" - {}", natterjack_proto::quote::quote(id)));
+            conn.set_log_identity(format!(" - {}", natterjack_proto::quote::quote(id)));
         }
         if let Some(code) = refused.error.return_code().filter(|_| self.session.is_none()) {
             self.refuse_connect(code);
@@ -329,7 +333,7 @@ impl Client {
         let mut out = Vec::new();
         encode::connack(&mut out, false, code);
         trace::connack(&self.conn, false, code);
-        self.guest.send(&out);
+        self.login.send(&out);
     }
 
     async fn on_packet(&mut self, packet: Packet<'_>) {
@@ -359,7 +363,7 @@ impl Client {
             Packet::Ping => {
                 trace::received(&self.conn, || "PINGREQ".into());
                 trace::sent(&self.conn, || "PINGRESP".into());
-                self.guest.send(encode::PONG);
+                self.login.send(encode::PONG);
             }
             Packet::Disconnect => {
                 trace::received(&self.conn, || "DISCONNECT".into());
@@ -378,22 +382,22 @@ impl Client {
 }
 
 /// Runs the TLS handshake, if configured. A WebSocket connection has already had its own.
-async fn encrypt(live: Arc<Live>, conn: Arc<Conn>) {
+async fn tls_handshake(config: Arc<ActiveConfig>, conn: Arc<Conn>) {
     if conn.io.websocket().is_some() {
         return;
     }
-    if let (Some(endpoint), Some(stream)) = (&live.tls.mqtt, conn.io.socket()) {
-        if live.tls.encryption.allow_non_tls && !begins_handshake(&stream, b"", endpoint).await {
+    if let (Some(endpoint), Some(stream)) = (&config.tls.mqtt, conn.io.socket()) {
+        if config.tls.encryption.allow_non_tls && !starts_tls(&stream, b"", endpoint).await {
             return;
         }
-        secure(&conn, endpoint, &stream, b"", true).await;
+        upgrade_to_tls(&conn, endpoint, &stream, b"", true).await;
     }
 }
 
 /// Waits for the next event. The socket is polled for input only if `can_read`.
-async fn next_event(conn: &Conn, inbox: &Inbox, reads: bool) -> Event {
+async fn next_event(conn: &Conn, inbox: &Inbox, can_read: bool) -> Event {
     let is_blocked = conn.outbound.blocked_since().is_some();
-    let interest = match (reads, is_blocked) {
+    let interest = match (can_read, is_blocked) {
         (true, true) => Some(Interest::READABLE | Interest::WRITABLE),
         (true, false) => Some(Interest::READABLE),
         (false, true) => Some(Interest::WRITABLE),
@@ -407,7 +411,7 @@ async fn next_event(conn: &Conn, inbox: &Inbox, reads: bool) -> Event {
     };
     tokio::select! {
         ready = socket => Event::Socket(ready),
-        () = inbox.arrived() => Event::Mail,
+        () = inbox.wait_for_items() => Event::Inbox,
         () = conn.outbound.wake.notified() => Event::Woken,
     }
 }

@@ -14,20 +14,20 @@ use natterjack_mqtt::{Connect, QoS, encode, record};
 use natterjack_subject::names::nuid;
 use serde_json::{Value, json};
 
-use super::api::{Failure, content};
+use super::api::{ApiError, decode_message};
 use super::client::Client;
-use super::hub::Unavailable;
+use super::clients::ClaimError;
 use super::owner::Record;
 use super::session::{LastWill, Session};
-use super::{domain, jwt_in, trace};
+use super::{domain, jwt_in_password, trace};
 use crate::conn::CloseReason;
-use crate::conn::guest::pause;
+use crate::conn::mqtt_login::pause_ns;
 
 /// Delay before rejecting a client whose id was taken over a moment ago, in nanoseconds.
-const HELD_NS: u64 = 1_000_000_000;
+const TAKEOVER_DELAY_NS: u64 = 1_000_000_000;
 
 /// A stored session record and its stream sequence.
-type Stored = (Record, u64);
+type StoredSession = (Record, u64);
 
 impl Client {
     pub(super) async fn on_connect(&mut self, connect: &Connect<'_>) {
@@ -36,11 +36,12 @@ impl Client {
             "" => nuid(&mut rand::random),
             id => id.to_owned(),
         };
-        conn.identify(format!(" - {}", natterjack_proto::quote::quote(id.as_bytes())));
-        let _first = conn.mqtt_id.set(id.clone());
+        conn.set_log_identity(format!(" - {}", natterjack_proto::quote::quote(id.as_bytes())));
+        let _already_set = conn.mqtt_id.set(id.clone());
         trace::received(&conn, || trace::connect(&id, connect));
         let will = connect.will.as_ref();
-        if will.is_some_and(|will| will.qos == QoS::ExactlyOnce) && self.guest.live().mqtt.reject_qos2_publish
+        if will.is_some_and(|will| will.qos == QoS::ExactlyOnce)
+            && self.login.config().mqtt.reject_qos2_publish
         {
             tracing::error!("{} - server does not accept QoS2 for Will messages", conn.label());
             self.refuse_connect(encode::QOS2_WILL_REFUSED);
@@ -50,11 +51,11 @@ impl Client {
             .password
             .map(|password| String::from_utf8_lossy(password).into_owned());
         let jwt = self
-            .guest
-            .live()
+            .login
+            .config()
             .trust
             .as_ref()
-            .and_then(|_| jwt_in(password.as_deref()));
+            .and_then(|_| jwt_in_password(password.as_deref()));
         let mut credentials = natterjack_proto::Connect {
             user: connect.user.map(str::to_owned),
             pass: password.clone(),
@@ -66,14 +67,14 @@ impl Client {
             ..natterjack_proto::Connect::default()
         };
         if let Some(websocket) = conn.io.websocket() {
-            websocket.complete(&mut credentials);
+            websocket.apply_cookies(&mut credentials);
         }
-        if !self.guest.log_in(credentials).await {
+        if !self.login.log_in(credentials).await {
             tracing::error!("{} - unable to connect: authentication error", conn.label());
             return;
         }
-        if let Err(why) = self.open_session(&id, connect).await {
-            tracing::error!("{} - unable to connect: {why}", conn.label());
+        if let Err(reason) = self.open_session(&id, connect).await {
+            tracing::error!("{} - unable to connect: {reason}", conn.label());
             conn.close(CloseReason::ProtocolViolation);
         }
     }
@@ -81,18 +82,18 @@ impl Client {
     /// Takes the session over from any previous connection, loads and stores it, and sends CONNACK.
     async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), String> {
         let conn = Arc::clone(&self.conn);
-        let account = Arc::clone(&self.guest.lane().account);
+        let account = Arc::clone(&self.login.dispatcher().account);
         let mqtt = self.server.mqtt.get().ok_or("not listening")?;
-        let hub = mqtt.hub(&account, &self.session_prefix());
-        hub.join(conn.id, &self.inbox);
-        self.hub = Some(Arc::clone(&hub));
-        match hub.claim(id, &conn).await {
+        let clients = mqtt.clients(&account, &self.session_prefix());
+        clients.register_inbox(conn.id, &self.inbox);
+        self.clients = Some(Arc::clone(&clients));
+        match clients.claim(id, &conn).await {
             Ok(()) => {}
-            Err(Unavailable::Replaced) => {
-                pause(HELD_NS).await;
+            Err(ClaimError::RecentTakeover) => {
+                pause_ns(TAKEOVER_DELAY_NS).await;
                 return Err("connection closed".into());
             }
-            Err(Unavailable::Held) => {
+            Err(ClaimError::InUse) => {
                 return Err(format!(
                     "other session with client ID {id:?} is in the process of connecting"
                 ));
@@ -103,25 +104,25 @@ impl Client {
         session.will = connect.will.as_ref().map(LastWill::from);
         session.owner = self.as_owner();
         let fail =
-            |what: &str, failure: Failure| format!("{what} for account {:?}: {failure}", &*account.name);
+            |action: &str, failure: ApiError| format!("{action} for account {:?}: {failure}", &*account.name);
         self.session = Some(session);
-        self.prepare_streams(&hub).await?;
+        self.prepare_streams(&clients).await?;
         let stored = self.find_session(connect.clean).await;
         let stored = stored.map_err(|failure| fail("loading session record", failure))?;
-        let is_other = stored.as_ref().is_some_and(|(record, _)| record.session.id != id);
-        if is_other {
+        let is_id_mismatch = stored.as_ref().is_some_and(|(record, _)| record.session.id != id);
+        if is_id_mismatch {
             self.refuse_connect(encode::BAD_ID);
             return Err("stored session does not match client ID".into());
         }
-        let is_resumed = self.take_over(stored, connect.clean);
+        let is_resumed = self.resume_or_discard(stored, connect.clean);
         self.store_new_session()
             .await
             .map_err(|failure| fail("storing session record", failure))?;
-        self.silence_max = u64::from(connect.keep_alive_s) * 1_500_000_000;
+        self.keep_alive_timeout_ns = u64::from(connect.keep_alive_s) * 1_500_000_000;
         let mut out = Vec::new();
         encode::connack(&mut out, is_resumed, encode::ACCEPTED);
         trace::connack(&conn, is_resumed, encode::ACCEPTED);
-        self.guest.send(&out);
+        self.login.send(&out);
         tracing::debug!("{} - Client connected", conn.label());
         if is_resumed {
             self.resume().await;
@@ -130,7 +131,7 @@ impl Client {
     }
 
     /// Loads the stored session that the client resumes, or discards if it connects with `clean`.
-    async fn find_session(&mut self, clean: bool) -> Result<Option<Stored>, Failure> {
+    async fn find_session(&mut self, clean: bool) -> Result<Option<StoredSession>, ApiError> {
         let stored = self.load_session().await?;
         let is_protected = stored
             .as_ref()
@@ -150,17 +151,17 @@ impl Client {
         Ok(stored)
     }
 
-    async fn load_session(&mut self) -> Result<Option<Stored>, Failure> {
+    async fn load_session(&mut self) -> Result<Option<StoredSession>, ApiError> {
         let subject = self.session_subject(self.session.as_ref().map_or("", |session| &session.hash));
         let request = json!({ "last_by_subj": subject });
-        let what = format!("STREAM.MSG.GET.{}", record::SESSIONS);
-        let found = match self.api(&what, &request).await {
-            Err(failure) if failure.code == Failure::NO_MESSAGE => return Ok(None),
+        let endpoint = format!("STREAM.MSG.GET.{}", record::SESSIONS);
+        let found = match self.api(&endpoint, &request).await {
+            Err(failure) if failure.code == ApiError::NO_MESSAGE => return Ok(None),
             found => found?,
         };
         let message = &found["message"];
         let mut record = match (
-            serde_json::from_slice::<Record>(&content(message).1),
+            serde_json::from_slice::<Record>(&decode_message(message).1),
             &self.session,
         ) {
             (Ok(record), _) => record,
@@ -170,7 +171,7 @@ impl Client {
                 owner: None,
             },
             (Err(error), _) => {
-                return Err(Failure::silence(&format!(
+                return Err(ApiError::local(&format!(
                     "unable to read session record: {error}"
                 )));
             }
@@ -181,7 +182,7 @@ impl Client {
 
     /// Resumes the stored session, unless it or the new one is clean, in which case its consumers are deleted. Returns
     /// whether it was resumed.
-    fn take_over(&mut self, stored: Option<Stored>, clean: bool) -> bool {
+    fn resume_or_discard(&mut self, stored: Option<StoredSession>, clean: bool) -> bool {
         let Some((Record { session: record, .. }, sequence)) = stored else {
             return false;
         };
@@ -196,9 +197,9 @@ impl Client {
             };
             return true;
         }
-        let releases = record.pubrel.iter().map(|config| (record::OUTGOING, config));
+        let pubrels = record.pubrel.iter().map(|config| (record::OUTGOING, config));
         let consumers = record.cons.values().map(|config| (record::MESSAGES, config));
-        for (stream, config) in consumers.chain(releases) {
+        for (stream, config) in consumers.chain(pubrels) {
             self.delete_consumer(stream, config);
         }
         false
@@ -207,15 +208,15 @@ impl Client {
     /// Deletes the consumer with `config`, without waiting for the response.
     pub(super) fn delete_consumer(&mut self, stream: &str, config: &Value) {
         if let Some(name) = config["durable_name"].as_str() {
-            self.tell_api(&format!("CONSUMER.DELETE.{stream}.{name}"), &Value::Null);
+            self.api_no_reply(&format!("CONSUMER.DELETE.{stream}.{name}"), &Value::Null);
         }
     }
 
     /// Stores the session at CONNECT. The previous connection does not wait for the deletion of its clean session's record,
     /// which may therefore have gone since it was loaded.
-    async fn store_new_session(&mut self) -> Result<(), Failure> {
+    async fn store_new_session(&mut self) -> Result<(), ApiError> {
         let stored = self.store_session().await;
-        let is_conflict = matches!(&stored, Err(failure) if failure.code == Failure::WRONG_LAST_SEQUENCE);
+        let is_conflict = matches!(&stored, Err(failure) if failure.code == ApiError::WRONG_LAST_SEQUENCE);
         if !is_conflict || self.load_session().await?.is_some() {
             return stored;
         }
@@ -226,7 +227,7 @@ impl Client {
     }
 
     /// Stores the session record. Fails if another server has stored it in the meantime.
-    pub(super) async fn store_session(&mut self) -> Result<(), Failure> {
+    pub(super) async fn store_session(&mut self) -> Result<(), ApiError> {
         let Some(session) = &self.session else {
             return Ok(());
         };
@@ -241,9 +242,9 @@ impl Client {
             owner: session.owner.clone().filter(|_| !session.record.clean),
         };
         let json = serde_json::to_vec(&record).unwrap_or_default();
-        let answer = self.ask(subject.as_bytes(), &headers, &json).await?;
+        let response = self.request(subject.as_bytes(), &headers, &json).await?;
         if let Some(session) = &mut self.session {
-            session.sequence = answer["seq"].as_u64().unwrap_or(0);
+            session.sequence = response["seq"].as_u64().unwrap_or(0);
         }
         Ok(())
     }
@@ -254,6 +255,6 @@ impl Client {
 
     /// Prefix of the subjects of the account's sessions.
     pub(super) fn session_prefix(&self) -> String {
-        domain::session_prefix(self.guest.live(), &self.conn.facts.lock().account.name)
+        domain::session_prefix(self.login.config(), &self.conn.state.lock().account.name)
     }
 }

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use natterjack_proto::Headers;
 
 use crate::mailbox::{self, Mailbox};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Service;
 
 /// An owned copy of a routed message.
 #[derive(Debug, Default)]
-pub(super) struct KeptMessage {
+pub(super) struct OwnedMessage {
     pub(super) subject: Vec<u8>,
     pub(super) reply: Vec<u8>,
     headers_len: usize,
     body: Vec<u8>,
 }
 
-impl KeptMessage {
+impl OwnedMessage {
     pub(super) fn new(message: &Routed<'_>) -> Self {
         Self {
             subject: message.subject.to_vec(),
@@ -42,27 +42,27 @@ impl KeptMessage {
 #[derive(Debug)]
 pub(super) enum Item {
     /// The response to the request with this id.
-    Answer(u64, KeptMessage),
+    Response(u64, OwnedMessage),
     /// A delivery from the consumer with this number.
-    Message(u32, KeptMessage),
+    Delivery(u32, OwnedMessage),
 }
 
 /// The queued items of an inbox.
 #[derive(Debug, Default)]
-pub(super) struct Pile(pub(super) Vec<Item>);
+pub(super) struct Items(pub(super) Vec<Item>);
 
-impl mailbox::Pile for Pile {
+impl mailbox::MailboxQueue for Items {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
 /// The mailbox of a client's task. Consumers deliver no more than their limit of messages in flight.
-pub(super) type Inbox = Mailbox<Pile>;
+pub(super) type Inbox = Mailbox<Items>;
 
 /// Pushes `item` without backpressure, since the senders are limited themselves.
 pub(super) fn put(inbox: &Inbox, item: Item) {
-    inbox.push(0, |pile| pile.0.push(item));
+    inbox.push(0, |items| items.0.push(item));
 }
 
 /// The subscription to a consumer's deliver subject.
@@ -75,14 +75,14 @@ pub(super) struct Deliveries {
 }
 
 impl Service for Deliveries {
-    fn takes_deliveries(&self) -> bool {
+    fn accepts_consumer_deliveries(&self) -> bool {
         true
     }
 
-    fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, _: &mut Dispatcher) -> bool {
         put(
             &self.inbox,
-            Item::Message(self.consumer, KeptMessage::new(message)),
+            Item::Delivery(self.consumer, OwnedMessage::new(message)),
         );
         true
     }

@@ -6,7 +6,7 @@ use natterjack_subject::names::name_hash;
 use serde_json::{Value, json};
 
 use super::HASH_LEN;
-use super::api::{Failure, content};
+use super::api::{ApiError, decode_message};
 use super::client::Client;
 use super::retained::next_request;
 
@@ -17,11 +17,11 @@ const RETAINED_SUBJECT: &str = "$MQTT.rmsgs";
 
 impl Client {
     /// Moves the sessions that have a stream of their own into the common stream.
-    pub(super) async fn transfer_sessions(&mut self) -> Result<(), Failure> {
+    pub(super) async fn transfer_sessions(&mut self) -> Result<(), ApiError> {
         let (mut streams, mut offset) = (Vec::new(), 0);
         loop {
             let page = self
-                .api_again("STREAM.NAMES", &json!({ "offset": offset }))
+                .api_with_retry("STREAM.NAMES", &json!({ "offset": offset }))
                 .await?;
             let names = page["streams"].as_array().map_or(&[][..], Vec::as_slice);
             let old = names
@@ -46,14 +46,14 @@ impl Client {
         Ok(())
     }
 
-    async fn transfer_session(&mut self, stream: &str) -> Result<(), Failure> {
+    async fn transfer_session(&mut self, stream: &str) -> Result<(), ApiError> {
         let request = json!({ "last_by_subj": stream });
         let data = match self
-            .api_again(&format!("STREAM.MSG.GET.{stream}"), &request)
+            .api_with_retry(&format!("STREAM.MSG.GET.{stream}"), &request)
             .await
         {
-            Err(failure) if failure.code == Failure::NO_MESSAGE => Vec::new(),
-            found => content(&found?["message"]).1,
+            Err(failure) if failure.code == ApiError::NO_MESSAGE => Vec::new(),
+            found => decode_message(&found?["message"]).1,
         };
         let session = serde_json::from_slice::<record::Session>(&data).ok();
         let Some(session) = session.filter(|session| !session.id.is_empty()) else {
@@ -63,8 +63,8 @@ impl Client {
         let subject = self.session_prefix() + &name_hash(&session.id, HASH_LEN);
         // A session that was stored in the meantime is newer.
         let headers = record::headers(&[("Nats-Expected-Last-Subject-Sequence", b"0")]);
-        match self.ask(subject.as_bytes(), &headers, &data).await {
-            Err(failure) if failure.code != Failure::WRONG_LAST_SEQUENCE => return Err(failure),
+        match self.request(subject.as_bytes(), &headers, &data).await {
+            Err(failure) if failure.code != ApiError::WRONG_LAST_SEQUENCE => return Err(failure),
             _ => {}
         }
         self.api(&format!("STREAM.DELETE.{stream}"), &Value::Null)
@@ -74,29 +74,32 @@ impl Client {
 
     /// Moves each retained message to its own subject, if the stream with `config` has the old layout. The per-subject
     /// limit is set last: it would discard the old messages, and its absence lets an interrupted conversion continue.
-    pub(super) async fn convert_retained(&mut self, mut config: Value) -> Result<(), Failure> {
+    pub(super) async fn convert_retained(&mut self, mut config: Value) -> Result<(), ApiError> {
         let update = format!("STREAM.UPDATE.{RETAINED}");
         let subjects = json!([format!("{RETAINED_PREFIX}>")]);
         if config["subjects"] != subjects {
             config["subjects"] = subjects;
-            self.api_again(&update, &config).await?;
+            self.api_with_retry(&update, &config).await?;
         }
         if config["max_msgs_per_subject"] == 1 {
             return Ok(());
         }
         let get = format!("STREAM.MSG.GET.{RETAINED}");
         loop {
-            let found = match self.api_again(&get, &next_request(RETAINED_SUBJECT, 1)).await {
-                Err(failure) if failure.code == Failure::NO_MESSAGE => break,
+            let found = match self
+                .api_with_retry(&get, &next_request(RETAINED_SUBJECT, 1))
+                .await
+            {
+                Err(failure) if failure.code == ApiError::NO_MESSAGE => break,
                 found => found?,
             };
-            let (_, data) = content(&found["message"]);
+            let (_, data) = decode_message(&found["message"]);
             let old: Value = serde_json::from_slice(&data).unwrap_or_default();
             if let Some(subject) = old["subject"]
                 .as_str()
                 .filter(|subject| is_valid_subject(subject.as_bytes()))
             {
-                self.ask(format!("{RETAINED_PREFIX}{subject}").as_bytes(), b"", &data)
+                self.request(format!("{RETAINED_PREFIX}{subject}").as_bytes(), b"", &data)
                     .await?;
             }
             let request = json!({ "seq": found["message"]["seq"], "no_erase": true });
@@ -104,6 +107,6 @@ impl Client {
                 .await?;
         }
         config["max_msgs_per_subject"] = 1.into();
-        self.api_again(&update, &config).await.map(drop)
+        self.api_with_retry(&update, &config).await.map(drop)
     }
 }

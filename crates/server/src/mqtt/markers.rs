@@ -13,16 +13,16 @@ use natterjack_proto::Headers;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::api::{Failure, content};
-use super::hub::Hub;
+use super::api::{ApiError, decode_message};
+use super::clients::MqttClients;
 use super::requester::Requester;
 use crate::account::Account;
 use crate::clock;
-use crate::server::Server;
-use crate::spawn::contained;
+use crate::server::Broker;
+use crate::spawn::spawn_isolated;
 
 /// Minimum lifetime of a marker.
-const KEPT_FOR: Duration = Duration::from_secs(1);
+const MARKER_TTL: Duration = Duration::from_secs(1);
 /// Bytes of subjects that may wait for removal in one account.
 const PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -59,8 +59,13 @@ impl Markers {
 }
 
 /// Schedules the removal of the marker that is stored on `subject`.
-pub(super) fn remove_later(server: &Arc<Server>, account: &Arc<Account>, hub: &Hub, subject: &[u8]) {
-    let mut pending = hub.markers.0.lock();
+pub(super) fn remove_later(
+    server: &Arc<Broker>,
+    account: &Arc<Account>,
+    clients: &MqttClients,
+    subject: &[u8],
+) {
+    let mut pending = clients.markers.0.lock();
     if pending.bytes < PENDING_BYTES_MAX
         && pending
             .subjects
@@ -71,15 +76,15 @@ pub(super) fn remove_later(server: &Arc<Server>, account: &Arc<Account>, hub: &H
     let has_task = std::mem::replace(&mut pending.has_task, true);
     drop(pending);
     if !has_task && let Some(requester) = Requester::new(server, account) {
-        contained(remove_pending(requester), || {});
+        spawn_isolated(remove_pending(requester), || {});
     }
 }
 
 async fn remove_pending(mut requester: Requester) {
-    while let Some(batch) = requester.hub.markers.take() {
-        clock::pause(KEPT_FOR).await;
+    while let Some(batch) = requester.clients.markers.take() {
+        clock::pause(MARKER_TTL).await;
         for subject in batch {
-            let is_renewed = requester.hub.markers.0.lock().subjects.contains(&subject);
+            let is_renewed = requester.clients.markers.0.lock().subjects.contains(&subject);
             if !is_renewed && let Err(failure) = remove(&mut requester, &subject).await {
                 tracing::debug!("Unable to remove the deletion marker on {subject:?}: {failure}");
             }
@@ -88,12 +93,12 @@ async fn remove_pending(mut requester: Requester) {
 }
 
 /// Deletes the message on `subject`, unless a new retained message has replaced the marker.
-async fn remove(requester: &mut Requester, subject: &str) -> Result<(), Failure> {
+async fn remove(requester: &mut Requester, subject: &str) -> Result<(), ApiError> {
     let found = requester
         .retained_api("STREAM.MSG.GET", &json!({ "last_by_subj": subject }))
         .await?;
     let message = &found["message"];
-    if is_marker(&content(message).0) {
+    if is_marker(&decode_message(message).0) {
         let request = json!({ "seq": message["seq"], "no_erase": true });
         requester.retained_api("STREAM.MSG.DELETE", &request).await?;
     }

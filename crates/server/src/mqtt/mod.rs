@@ -9,17 +9,17 @@
 
 mod api;
 mod client;
+mod clients;
 mod connect;
+mod disconnect;
 mod domain;
-mod finish;
-mod hub;
 mod inbox;
 mod legacy;
 mod markers;
 mod outgoing;
 mod owner;
 mod publish;
-mod received;
+mod qos2_cache;
 mod requester;
 mod retained;
 mod review;
@@ -47,10 +47,10 @@ use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn};
 use crate::listen::{self, Incoming, Listener};
 use crate::monitor::varz;
-use crate::server::Server;
-use crate::spawn::contained;
-pub(crate) use domain::kept_here;
-use hub::Hub;
+use crate::server::Broker;
+use crate::spawn::spawn_isolated;
+use clients::MqttClients;
+pub(crate) use domain::local_only_subjects;
 pub(crate) use review::review_retained;
 pub(crate) use subscriber::{Subscriber, store_imported};
 
@@ -67,19 +67,19 @@ pub(crate) struct Mqtt {
     /// Hash of the server's name, which marks the origin of records and requests.
     hash: String,
     /// The state of each account that has had MQTT clients.
-    hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
+    accounts: Mutex<HashMap<Arc<str>, Arc<MqttClients>>>,
 }
 
 impl Mqtt {
     /// Returns the state of `account`, creating it on first use. `prefix` is that of its session subjects.
-    fn hub(&self, account: &Arc<Account>, prefix: &str) -> Arc<Hub> {
-        let mut hubs = self.hubs.lock();
-        let hub = hubs.entry(Arc::clone(&account.name)).or_insert_with(|| {
-            let hub = Arc::new(Hub::default());
-            hub::listen(&hub, account, &self.hash, prefix);
-            hub
+    fn clients(&self, account: &Arc<Account>, prefix: &str) -> Arc<MqttClients> {
+        let mut accounts = self.accounts.lock();
+        let clients = accounts.entry(Arc::clone(&account.name)).or_insert_with(|| {
+            let clients = Arc::new(MqttClients::default());
+            clients::subscribe(&clients, account, &self.hash, prefix);
+            clients
         });
-        Arc::clone(hub)
+        Arc::clone(clients)
     }
 }
 
@@ -87,61 +87,61 @@ impl Mqtt {
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
-    let live = server.live.load_full();
-    let options = &live.mqtt;
+pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
+    let config = server.config.load_full();
+    let options = &config.mqtt;
     if options.port == 0 {
         return Ok(());
     }
     let (host, port) = (&options.host, options.port);
     let listener = listen::bind("MQTT", host, port)
-        .map_err(|why| format!("Unable to listen for MQTT connections: {why}"))?;
+        .map_err(|reason| format!("Unable to listen for MQTT connections: {reason}"))?;
     let scheme = if options.tls.is_some() { "tls" } else { "mqtt" };
-    let address = listen::join(host, listener.address.port());
+    let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for MQTT clients on {scheme}://{address}");
-    let _first = server.mqtt.set(Mqtt {
+    let _already_set = server.mqtt.set(Mqtt {
         address: listener.address,
         hash: name_hash(&server.name, HASH_LEN),
-        hubs: Mutex::default(),
+        accounts: Mutex::default(),
     });
     tokio::spawn(accept(Arc::clone(server), listener));
     Ok(())
 }
 
-async fn accept(server: Arc<Server>, mut listener: Listener) {
+async fn accept(server: Arc<Broker>, mut listener: Listener) {
     loop {
         let Incoming {
             stream,
             address,
-            is_surplus,
+            uses_reserved_fd: is_surplus,
         } = listener.next().await;
         let _unsupported = stream.set_nodelay(true);
         admit(&server, Io::tcp(stream), address, is_surplus);
         if is_surplus {
-            listener.pause_for_store().await;
+            listener.back_off_for_reserved_fd().await;
         }
     }
 }
 
 /// Serves a client at `address`, unless the connection limit is reached or the server is in lame duck mode.
-pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplus: bool) {
+pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr, is_surplus: bool) {
     let limits = &server.options.limits;
     let conn = Conn::new(
         server.next_conn_id(),
         io,
         address,
-        server.first_account(),
+        server.global_account(),
         limits.max_pending_bytes,
         limits.write_retry,
     );
-    let conn = Arc::new(conn.of_mqtt());
+    let conn = Arc::new(conn.into_mqtt());
     tracing::debug!("{} - Client connection created", conn.label());
-    let is_leaving = server.lame_duck.load(Ordering::Relaxed);
-    if server.on_opened(&conn) && !is_surplus && !is_leaving {
-        let (owner, gone) = (Arc::clone(server), Arc::clone(&conn));
-        contained(client::serve(Arc::clone(server), conn), move || {
-            gone.abandon();
-            owner.on_closed(&gone, CloseReason::ProtocolViolation, Vec::new());
+    let is_lame_duck = server.lame_duck.load(Ordering::Relaxed);
+    if server.on_opened(&conn) && !is_surplus && !is_lame_duck {
+        let (owner, failed_conn) = (Arc::clone(server), Arc::clone(&conn));
+        spawn_isolated(client::serve(Arc::clone(server), conn), move || {
+            failed_conn.clean_up_after_panic();
+            owner.on_closed(&failed_conn, CloseReason::ProtocolViolation, Vec::new());
         });
         return;
     }
@@ -152,12 +152,12 @@ pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplu
 }
 
 /// The `mqtt` section of `/varz`. Settings at their defaults are omitted.
-pub(crate) fn settings(server: &Server) -> Value {
+pub(crate) fn settings(server: &Broker) -> Value {
     let Some(mqtt) = server.mqtt.get() else {
         return json!({});
     };
-    let live = server.live.load();
-    let (options, usual) = (&live.mqtt, natterjack_config::mqtt::Mqtt::default());
+    let config = server.config.load();
+    let (options, default) = (&config.mqtt, natterjack_config::mqtt::Mqtt::default());
     let timeout_ns = options.tls.as_ref().map_or(TLS_TIMEOUT_NS, Tls::timeout_ns);
     let mut settings = json!({
         "host": options.host,
@@ -184,12 +184,12 @@ pub(crate) fn settings(server: &Server) -> Value {
         (
             "ack_wait",
             json!(options.ack_wait_ns),
-            options.ack_wait_ns != usual.ack_wait_ns,
+            options.ack_wait_ns != default.ack_wait_ns,
         ),
         (
             "max_ack_pending",
             json!(options.max_ack_pending),
-            options.max_ack_pending != usual.max_ack_pending,
+            options.max_ack_pending != default.max_ack_pending,
         ),
     ];
     for (key, value, _) in others.into_iter().filter(|(_, _, is_set)| *is_set) {
@@ -199,12 +199,12 @@ pub(crate) fn settings(server: &Server) -> Value {
 }
 
 /// The user JWT in `password`, if it is one. MQTT has no other field for it.
-pub(crate) fn jwt_in(password: Option<&str>) -> Option<&str> {
+pub(crate) fn jwt_in_password(password: Option<&str>) -> Option<&str> {
     password.filter(|text| decode::<UserClaims>(text).is_ok())
 }
 
 /// The CONNACK for a failed authentication.
-pub(crate) fn refused_login(conn: &Conn) -> Vec<u8> {
+pub(crate) fn not_authorized_connack(conn: &Conn) -> Vec<u8> {
     let mut out = Vec::new();
     encode::connack(&mut out, false, encode::NOT_AUTHORIZED);
     trace::connack(conn, false, encode::NOT_AUTHORIZED);

@@ -9,7 +9,7 @@ use natterjack_mqtt::record;
 use serde::{Deserialize, Serialize};
 
 use super::client::Client;
-use super::session::parts;
+use super::session::covered_subjects;
 
 /// The user that a session belongs to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,11 +33,11 @@ pub(super) struct Record {
 impl Client {
     /// This client as the owner of a session; `None` without a user.
     pub(super) fn as_owner(&self) -> Option<Owner> {
-        let facts = self.conn.facts.lock();
-        let denied = facts.permissions.iter().flat_map(|own| &own.subscribe.deny);
+        let state = self.conn.state.lock();
+        let denied = state.permissions.iter().flat_map(|own| &own.subscribe.deny);
         let denied = denied.map(|rule| String::from_utf8_lossy(rule.subject.as_bytes()).into_owned());
         Some(Owner {
-            user: facts.user.clone()?,
+            user: state.user.clone()?,
             denied: denied.collect(),
         })
     }
@@ -46,13 +46,14 @@ impl Client {
     /// permissions.
     pub(super) fn is_protected(&self, owner: Option<&Owner>, subject: &str) -> bool {
         let own = self.as_owner().unwrap_or_default();
-        let is_beyond = |verdict| match (verdict, owner) {
+        let exceeds_permissions = |verdict| match (verdict, owner) {
             (Verdict::Allowed, _) => false,
             (Verdict::Filtered, owner) => owner.is_some_and(|owner| owner.denied != own.denied),
             _ => true,
         };
         owner.is_none_or(|owner| owner.user != own.user)
-            && (parts(subject).iter()).any(|(subject, _)| is_beyond(self.guest.verdict(subject.as_bytes())))
+            && (covered_subjects(subject).iter())
+                .any(|(subject, _)| exceeds_permissions(self.login.subscribe_verdict(subject.as_bytes())))
     }
 
     /// Whether `record` has a subscription that this client must not change.
@@ -62,7 +63,7 @@ impl Client {
     }
 
     /// Whether the client's session has a subscription to `subject` that the client must not change.
-    pub(super) fn must_leave(&self, subject: &str) -> bool {
+    pub(super) fn is_off_limits(&self, subject: &str) -> bool {
         self.session.as_ref().is_some_and(|session| {
             session.record.subs.contains_key(subject) && self.is_protected(session.owner.as_ref(), subject)
         })

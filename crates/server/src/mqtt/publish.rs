@@ -19,15 +19,15 @@ use natterjack_proto::Headers;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::api::{Failure, content};
-use super::client::{Client, Store, Then};
+use super::api::{ApiError, decode_message};
+use super::client::{AfterStore, Client, PendingStore};
 use super::session::Session;
 use super::trace;
 use crate::clock;
 use crate::conn::CloseReason;
 
 /// The error of a stream that allows one message per subject and already has one.
-const HAS_ONE: &str = "maximum messages per subject exceeded";
+const SUBJECT_LIMIT_ERROR: &str = "maximum messages per subject exceeded";
 
 /// Largest body buffer that is kept for reuse, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -47,9 +47,9 @@ pub(super) struct Message<'a> {
 
 impl Client {
     pub(super) fn on_publish(&mut self, publish: &Publish<'_>) {
-        trace::publish(&self.conn, publish);
+        trace::received_publish(&self.conn, publish);
         if publish.qos == QoS::ExactlyOnce {
-            return self.keep_publish(publish);
+            return self.store_qos2(publish);
         }
         let message = Message {
             topic: publish.topic.as_bytes(),
@@ -59,9 +59,9 @@ impl Client {
             flags: publish.flags(),
             id: None,
         };
-        let requests = self.spread(&message);
+        let requests = self.route_and_store(&message);
         if publish.qos == QoS::AtLeastOnce {
-            self.await_stored(requests, Then::Answer(encode::PUBACK, publish.id));
+            self.push_pending_store(requests, AfterStore::SendAck(encode::PUBACK, publish.id));
         }
     }
 
@@ -76,77 +76,80 @@ impl Client {
     }
 
     /// Queues `then`, which runs once all `requests` have responses and all earlier pending stores are complete.
-    pub(super) fn await_stored(&mut self, requests: Vec<u64>, then: Then) {
-        let until = self.answers_until();
-        self.stores.push_back(Store {
+    pub(super) fn push_pending_store(&mut self, requests: Vec<u64>, then: AfterStore) {
+        let deadline = self.request_deadline();
+        self.pending_stores.push_back(PendingStore {
             requests,
-            failure: None,
+            error: None,
             sequence: 0,
-            until,
+            deadline,
             then,
         });
-        self.finish_stores();
+        self.complete_stores();
     }
 
     /// Waits until no pending store has a next step that matches `is_awaited`. Their deadlines bound the wait.
-    pub(super) async fn await_stores(&mut self, is_awaited: impl Fn(&Then) -> bool) {
-        while self.stores.iter().any(|store| is_awaited(&store.then)) {
-            self.guest.settle().await;
-            let until = self.stores.front().map_or(0, |store| store.until);
-            let left = Duration::from_nanos(until.saturating_sub(clock::mono()));
-            let _late = timeout(left, self.inbox.arrived()).await;
-            self.take_mail();
-            self.finish_stores();
+    pub(super) async fn wait_for_stores(&mut self, is_awaited: impl Fn(&AfterStore) -> bool) {
+        while self.pending_stores.iter().any(|store| is_awaited(&store.then)) {
+            self.login.flush().await;
+            let deadline = self.pending_stores.front().map_or(0, |store| store.deadline);
+            let left = Duration::from_nanos(deadline.saturating_sub(clock::mono()));
+            let _timed_out = timeout(left, self.inbox.wait_for_items()).await;
+            self.drain_inbox();
+            self.complete_stores();
         }
     }
 
     /// Runs the next step of completed stores, in order. A failed store closes the connection, so that the client sends
     /// the message again.
-    pub(super) fn finish_stores(&mut self) {
-        self.forget_released();
-        while let Some(store) = self.stores.front() {
-            let is_late = !store.requests.is_empty() && store.until <= clock::mono();
-            let failure = match &store.failure {
-                Some(failure) if !failure.text.contains(HAS_ONE) && failure.code != Failure::NO_MESSAGE => {
+    pub(super) fn complete_stores(&mut self) {
+        self.delete_released();
+        while let Some(store) = self.pending_stores.front() {
+            let is_timed_out = !store.requests.is_empty() && store.deadline <= clock::mono();
+            let failure = match &store.error {
+                Some(failure)
+                    if !failure.text.contains(SUBJECT_LIMIT_ERROR)
+                        && failure.code != ApiError::NO_MESSAGE =>
+                {
                     Some(failure.to_string())
                 }
-                _ => is_late.then(|| "timeout".to_owned()),
+                _ => is_timed_out.then(|| "timeout".to_owned()),
             };
-            if let Some(why) = failure {
-                tracing::error!("{} - unable to store message: {why}", self.conn.label());
-                self.stores.clear();
+            if let Some(reason) = failure {
+                tracing::error!("{} - unable to store message: {reason}", self.conn.label());
+                self.pending_stores.clear();
                 return self.conn.close(CloseReason::ProtocolViolation);
             }
             if !store.requests.is_empty() {
                 return;
             }
             // If the stream already had a message with this packet identifier, it keeps that one.
-            let store_sequence = store.failure.is_none().then_some(store.sequence);
-            match self.stores.pop_front().map(|store| store.then) {
-                Some(Then::Answer(kind, id)) => self.answer(kind, id),
-                Some(Then::Receive(id, received)) => {
+            let store_sequence = store.error.is_none().then_some(store.sequence);
+            match self.pending_stores.pop_front().map(|store| store.then) {
+                Some(AfterStore::SendAck(kind, id)) => self.send_ack(kind, id),
+                Some(AfterStore::SendPubRec(id, received)) => {
                     let sequence = store_sequence;
                     if let (Some(received), Some(session)) = (received, &mut self.session) {
-                        session.received.keep(id, received, sequence);
+                        session.qos2_cache.insert(id, received, sequence);
                     }
-                    self.answer(encode::PUBREC, id);
+                    self.send_ack(encode::PUBREC, id);
                 }
-                Some(Then::Forget(..)) => {}
-                Some(Then::Acknowledge(ack)) => self.acknowledge(Some(&ack)),
-                Some(Then::Nothing) | None => {}
+                Some(AfterStore::DeleteReleased(..)) => {}
+                Some(AfterStore::AckDelivery(ack)) => self.acknowledge(Some(&ack)),
+                Some(AfterStore::Nothing) | None => {}
             }
         }
     }
 
     /// Routes a message to subscribers, and stores it in the QoS 1 and 2 stream and the retained stream as needed.
     /// Returns the ids of the store requests. A message that the client may not publish is dropped.
-    pub(super) fn spread(&mut self, message: &Message<'_>) -> Vec<u64> {
+    pub(super) fn route_and_store(&mut self, message: &Message<'_>) -> Vec<u64> {
         if self.is_reserved(message.subject) {
             return Vec::new();
         }
         let digit = [b'0' + message.qos.number()];
         let headers = record::headers(&[(record::PUBLISHED, &digit)]);
-        let max = self.guest.max_payload();
+        let max = self.login.max_payload();
         let size = headers.len() + message.payload.len();
         if size > max {
             let refused = natterjack_mqtt::PacketError::TooLarge { size, max };
@@ -156,7 +159,7 @@ impl Client {
         let mut body = std::mem::take(&mut self.body);
         body.extend_from_slice(&headers);
         body.extend_from_slice(message.payload);
-        let published = self.guest.publish(message.subject, headers.len(), &body);
+        let published = self.login.publish(message.subject, headers.len(), &body);
         if body.capacity() <= BODY_BYTES_MAX {
             body.clear();
             self.body = body;
@@ -168,17 +171,21 @@ impl Client {
         requests.extend(self.retain(&subject, message));
         if message.qos > QoS::AtMostOnce {
             let stored = [record::MESSAGE_PREFIX.as_bytes(), &*subject].concat();
-            let known = message
+            let dedup_headers = message
                 .id
                 .map(|id| record::headers(&[(record::PUBLISHED, &digit), ("Nats-Msg-Id", id.as_bytes())]));
-            let request = self.request(&stored, known.as_ref().unwrap_or(&headers), message.payload);
-            requests.extend(self.expect(request));
+            let request = self.send_request(
+                &stored,
+                dedup_headers.as_ref().unwrap_or(&headers),
+                message.payload,
+            );
+            requests.extend(self.require_receiver(request));
         }
         requests
     }
 
     /// Passes `request` through. If it had no receiver, closes the connection, since no response would ever come.
-    fn expect(&self, request: Option<u64>) -> Option<u64> {
+    fn require_receiver(&self, request: Option<u64>) -> Option<u64> {
         if request.is_none() {
             tracing::error!("{} - unable to store message: no stream", self.conn.label());
             self.conn.close(CloseReason::ProtocolViolation);
@@ -187,131 +194,134 @@ impl Client {
     }
 
     fn incoming_subject(&self, id: u16) -> String {
-        let client = self.session.as_ref().map_or("", Session::sender);
+        let client = self.session.as_ref().map_or("", Session::qos2_token);
         format!("{}{client}.{id}", record::INCOMING_PREFIX)
     }
 
     /// The `Nats-Msg-Id` of a released message. The sequence alone is not unique, since streams of other domains use
     /// the same numbers.
-    fn released_id(&self, sequence: u64) -> String {
+    fn released_msg_id(&self, sequence: u64) -> String {
         let session = self.session.as_ref().map_or("", |session| &session.hash);
         format!("q2-{session}-{sequence}")
     }
 
     /// Stores a QoS 2 message until its PUBREL.
-    fn keep_publish(&mut self, publish: &Publish<'_>) {
-        if self.guest.live().mqtt.reject_qos2_publish {
+    fn store_qos2(&mut self, publish: &Publish<'_>) {
+        if self.login.config().mqtt.reject_qos2_publish {
             tracing::error!("{} - QoS=2 is disabled for PUBLISH messages", self.conn.label());
             return self.conn.close(CloseReason::ProtocolViolation);
         }
         // Checked now as well as at PUBREL, which may come from another user with the same client id.
-        if self.is_reserved(&publish.subject) || !self.guest.check_publish(&publish.subject) {
+        if self.is_reserved(&publish.subject) || !self.login.check_publish(&publish.subject) {
             // MQTT 3.1.1 has no way to reject a PUBLISH.
-            return self.await_stored(Vec::new(), Then::Answer(encode::PUBREC, publish.id));
+            return self.push_pending_store(Vec::new(), AfterStore::SendAck(encode::PUBREC, publish.id));
         }
-        let stamp = [b'2', record::flag_digit(publish.flags())];
-        let headers = record::headers(&[(record::PUBLISHED, &stamp), (record::SUBJECT, &publish.subject)]);
+        let qos_and_flags = [b'2', record::flag_digit(publish.flags())];
+        let headers = record::headers(&[
+            (record::PUBLISHED, &qos_and_flags),
+            (record::SUBJECT, &publish.subject),
+        ]);
         let subject = self.incoming_subject(publish.id);
-        let (size, max) = (headers.len() + publish.payload.len(), self.guest.max_payload());
+        let (size, max) = (headers.len() + publish.payload.len(), self.login.max_payload());
         if size > max {
             let refused = natterjack_mqtt::PacketError::TooLarge { size, max };
             return self.refuse(&refused.into());
         }
-        let request = self.request(subject.as_bytes(), &headers, publish.payload);
-        if let Some(request) = self.expect(request) {
+        let request = self.send_request(subject.as_bytes(), &headers, publish.payload);
+        if let Some(request) = self.require_receiver(request) {
             let session = self.session.as_mut();
-            let received = session.and_then(|session| session.received.copy(publish));
-            self.await_stored(vec![request], Then::Receive(publish.id, received));
+            let received = session.and_then(|session| session.qos2_cache.copy(publish));
+            self.push_pending_store(vec![request], AfterStore::SendPubRec(publish.id, received));
         }
     }
 
     /// Handles PUBREL: publishes the QoS 2 message, and deletes it from the incoming stream once the other streams have
     /// it.
     pub(super) async fn on_pubrel(&mut self, id: u16) {
-        let is_released = |store: &Store| match store.then {
-            Then::Forget(other, _) | Then::Answer(encode::PUBCOMP, other) => other == id,
+        let is_released = |store: &PendingStore| match store.then {
+            AfterStore::DeleteReleased(other, _) | AfterStore::SendAck(encode::PUBCOMP, other) => other == id,
             _ => false,
         };
         // A client that does not wait for PUBREC may send PUBREL before the message is stored.
-        self.await_stores(|then| matches!(then, Then::Receive(other, _) if *other == id))
+        self.wait_for_stores(|then| matches!(then, AfterStore::SendPubRec(other, _) if *other == id))
             .await;
         if self.conn.is_closed() {
             return;
         }
-        if self.stores.iter().any(is_released) {
-            return self.await_stored(Vec::new(), Then::Answer(encode::PUBCOMP, id));
+        if self.pending_stores.iter().any(is_released) {
+            return self.push_pending_store(Vec::new(), AfterStore::SendAck(encode::PUBCOMP, id));
         }
         let session = self.session.as_mut();
-        if let Some(received) = session.and_then(|session| session.received.release(id)) {
-            let known = self.released_id(received.sequence);
+        if let Some(received) = session.and_then(|session| session.qos2_cache.remove(id)) {
+            let msg_id = self.released_msg_id(received.sequence);
             let message = Message {
                 topic: &received.topic,
                 subject: &received.subject,
                 payload: &received.payload,
                 qos: QoS::ExactlyOnce,
                 flags: received.flags,
-                id: Some(&known),
+                id: Some(&msg_id),
             };
-            let requests = self.spread(&message);
-            return self.await_stored(requests, Then::Forget(id, received.sequence));
+            let requests = self.route_and_store(&message);
+            return self.push_pending_store(requests, AfterStore::DeleteReleased(id, received.sequence));
         }
-        if let Err(failure) = self.release(id).await {
+        if let Err(failure) = self.release_from_stream(id).await {
             tracing::error!("{} - unable to release message: {failure}", self.conn.label());
             return self.conn.close(CloseReason::ProtocolViolation);
         }
-        self.await_stored(Vec::new(), Then::Answer(encode::PUBCOMP, id));
+        self.push_pending_store(Vec::new(), AfterStore::SendAck(encode::PUBCOMP, id));
     }
 
     /// Deletes the released messages that the other streams now have. All of them are requested at once, so that they
     /// share a disk write.
-    fn forget_released(&mut self) {
-        for at in 0..self.stores.len() {
-            let store = &self.stores[at];
-            let Then::Forget(id, sequence) = store.then else {
+    fn delete_released(&mut self) {
+        for at in 0..self.pending_stores.len() {
+            let store = &self.pending_stores[at];
+            let AfterStore::DeleteReleased(id, sequence) = store.then else {
                 continue;
             };
-            if !store.requests.is_empty() || store.failure.is_some() {
+            if !store.requests.is_empty() || store.error.is_some() {
                 continue;
             }
             let request = json!({ "seq": sequence, "no_erase": true });
-            let request = self.request_api(&format!("STREAM.MSG.DELETE.{}", record::INCOMING), &request);
-            let (requests, until) = (self.expect(request), self.answers_until());
-            self.stores[at] = Store {
+            let request = self.send_api_request(&format!("STREAM.MSG.DELETE.{}", record::INCOMING), &request);
+            let (requests, deadline) = (self.require_receiver(request), self.request_deadline());
+            self.pending_stores[at] = PendingStore {
                 requests: requests.into_iter().collect(),
-                failure: None,
+                error: None,
                 sequence: 0,
-                until,
-                then: Then::Answer(encode::PUBCOMP, id),
+                deadline,
+                then: AfterStore::SendAck(encode::PUBCOMP, id),
             };
         }
     }
 
-    async fn release(&mut self, id: u16) -> Result<(), Failure> {
+    async fn release_from_stream(&mut self, id: u16) -> Result<(), ApiError> {
         let stream = record::INCOMING;
         let request = json!({ "last_by_subj": self.incoming_subject(id) });
         let found = match self.api(&format!("STREAM.MSG.GET.{stream}"), &request).await {
             // The message was already released.
-            Err(failure) if failure.code == Failure::NO_MESSAGE => return Ok(()),
+            Err(failure) if failure.code == ApiError::NO_MESSAGE => return Ok(()),
             found => found?,
         };
-        let (headers, payload) = content(&found["message"]);
+        let (headers, payload) = decode_message(&found["message"]);
         let headers = Headers::new(&headers);
         let sequence = found["message"]["seq"].as_u64().unwrap_or(0);
         if let Some(subject) = headers.get(record::SUBJECT) {
             let mut topic = Vec::new();
             natterjack_mqtt::topic::from_subject(subject, &mut topic);
             let flags = headers.get(record::PUBLISHED).and_then(record::flags);
-            let known = self.released_id(sequence);
+            let msg_id = self.released_msg_id(sequence);
             let message = Message {
                 topic: &topic,
                 subject,
                 payload: &payload,
                 qos: QoS::ExactlyOnce,
                 flags: flags.unwrap_or(0),
-                id: Some(&known),
+                id: Some(&msg_id),
             };
-            let requests = self.spread(&message);
-            self.all_stored(requests).await?;
+            let requests = self.route_and_store(&message);
+            self.wait_for_responses(requests).await?;
         }
         let request = json!({ "seq": sequence, "no_erase": true });
         self.api(&format!("STREAM.MSG.DELETE.{stream}"), &request).await?;

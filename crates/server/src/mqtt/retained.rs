@@ -7,10 +7,10 @@ use natterjack_mqtt::{QoS, record, topic};
 use natterjack_proto::Headers;
 use serde_json::{Value, json};
 
-use super::api::{Failure, content};
+use super::api::{ApiError, decode_message};
 use super::client::Client;
 use super::publish::Message;
-use super::session::parts;
+use super::session::covered_subjects;
 use super::{markers, sparkplug};
 
 /// The STREAM.MSG.GET request for the first message on `filter` at or after `sequence`.
@@ -38,7 +38,7 @@ impl Client {
             (false, true) => {
                 let subject = [sparkplug::CERTIFICATES, subject].concat();
                 if !message.payload.is_empty() {
-                    self.tell(&subject, None, b"", message.payload);
+                    self.publish_internal(&subject, None, b"", message.payload);
                 }
                 let mut topic = Vec::new();
                 topic::from_subject(&subject, &mut topic);
@@ -55,8 +55,8 @@ impl Client {
     }
 
     fn remove_marker_later(&mut self, stored: &[u8]) {
-        if let Some(hub) = &self.hub {
-            markers::remove_later(&self.server, &self.guest.lane().account, hub, stored);
+        if let Some(clients) = &self.clients {
+            markers::remove_later(&self.server, &self.login.dispatcher().account, clients, stored);
         }
     }
 
@@ -65,9 +65,9 @@ impl Client {
         let stored = [record::RETAINED_PREFIX.as_bytes(), subject].concat();
         if message.payload.is_empty() {
             self.remove_marker_later(&stored);
-            return self.request(&stored, &markers::headers(message.topic, message.flags), b"");
+            return self.send_request(&stored, &markers::headers(message.topic, message.flags), b"");
         }
-        let user = self.conn.facts.lock().user.clone().unwrap_or_default();
+        let user = self.conn.state.lock().user.clone().unwrap_or_default();
         let origin = self.origin.clone();
         let flags = [record::flag_digit(message.flags)];
         let mut fields: Vec<(&str, &[u8])> = vec![
@@ -79,7 +79,7 @@ impl Client {
             fields.push((record::RETAINED_SOURCE, user.as_bytes()));
         }
         let headers = record::headers(&fields);
-        self.request(&stored, &headers, message.payload)
+        self.send_request(&stored, &headers, message.payload)
     }
 
     /// Sends the retained messages that match the subscription to `filter`.
@@ -91,19 +91,19 @@ impl Client {
         else {
             return;
         };
-        let consumer = subscription.retained;
-        for (filter, _) in parts(filter) {
+        let consumer = subscription.retained_consumer;
+        for (filter, _) in covered_subjects(filter) {
             let subject = format!("{}{filter}", record::RETAINED_PREFIX);
             let mut next = 1;
             while !self.conn.is_closed() {
                 let request = next_request(&subject, next);
-                let what = format!("STREAM.MSG.GET.{}", record::RETAINED);
-                match self.api(&what, &request).await {
+                let endpoint = format!("STREAM.MSG.GET.{}", record::RETAINED);
+                match self.api(&endpoint, &request).await {
                     Ok(found) => {
                         next = found["message"]["seq"].as_u64().unwrap_or(u64::MAX - 1) + 1;
                         self.send_one_retained(&found["message"], &filter, granted, consumer);
                     }
-                    Err(failure) if failure.code == Failure::NO_MESSAGE => break,
+                    Err(failure) if failure.code == ApiError::NO_MESSAGE => break,
                     Err(failure) => {
                         tracing::error!(
                             "{} - unable to load retained messages: {failure}",
@@ -122,7 +122,7 @@ impl Client {
             .strip_prefix(record::RETAINED_PREFIX)
             .unwrap_or_default()
             .as_bytes();
-        let (headers, payload) = content(message);
+        let (headers, payload) = decode_message(message);
         if markers::is_marker(&headers) {
             return self.remove_marker_later(stored.as_bytes());
         }
@@ -139,7 +139,7 @@ impl Client {
             return;
         }
         let mut qos = published.min(granted);
-        if qos == QoS::ExactlyOnce && self.guest.live().mqtt.reject_qos2_publish {
+        if qos == QoS::ExactlyOnce && self.login.config().mqtt.reject_qos2_publish {
             let label = self.conn.label();
             return tracing::warn!(
                 "{label} - Rejecting retained message with QoS2 for subscription {filter:?}, as configured"
@@ -152,19 +152,19 @@ impl Client {
                 consumer,
                 sequence: message["seq"].as_u64().unwrap_or(0),
             };
-            match session.flights.publish(origin, qos, b"") {
+            match session.in_flight.publish(origin, qos, b"") {
                 Some(free) => id = free,
                 None => qos = QoS::AtMostOnce,
             }
         }
         let mut topic = Vec::new();
         topic::from_subject(subject, &mut topic);
-        let how = Delivery {
+        let options = Delivery {
             qos,
             retain: true,
             dup: false,
             id,
         };
-        self.send_publish(&topic, how, &payload);
+        self.send_publish(&topic, options, &payload);
     }
 }

@@ -12,21 +12,21 @@ use natterjack_mqtt::record;
 use natterjack_proto::Headers;
 use serde_json::Value;
 
-use super::api::{Failure, content};
+use super::api::{ApiError, decode_message};
 use super::requester::Requester;
 use super::retained::next_request;
 use super::{markers, sparkplug};
 use crate::account::Account;
-use crate::live::Live;
-use crate::server::Server;
-use crate::spawn::contained;
+use crate::active_config::ActiveConfig;
+use crate::server::Broker;
+use crate::spawn::spawn_isolated;
 
 /// The new permissions of changed users, by name; `None` for a user who was removed from the account.
 type Changed = HashMap<String, Option<Permissions>>;
 
 /// Starts a review of each account in which a user has changed since the configuration `before`.
-pub(crate) fn review_retained(server: &Arc<Server>, before: &Live) {
-    let live = server.live.load_full();
+pub(crate) fn review_retained(server: &Arc<Broker>, before: &ActiveConfig) {
+    let config = server.config.load_full();
     let publish = |permissions: &Option<Arc<Permissions>>| {
         permissions
             .as_ref()
@@ -34,7 +34,7 @@ pub(crate) fn review_retained(server: &Arc<Server>, before: &Live) {
     };
     let mut accounts: HashMap<&str, Changed> = HashMap::new();
     for user in before.listeners().mqtt.named() {
-        let now = live.listeners().mqtt.get(&user.name);
+        let now = config.listeners().mqtt.get(&user.name);
         let now = now.filter(|now| now.account == user.account);
         if now.is_none_or(|now| publish(&now.permissions) != publish(&user.permissions)) {
             let permissions = now.map(|now| now.permissions.as_deref().cloned().unwrap_or_default());
@@ -57,13 +57,13 @@ pub(crate) fn review_retained(server: &Arc<Server>, before: &Live) {
             account,
             requester,
         };
-        contained(review.run(changed), || {});
+        spawn_isolated(review.run(changed), || {});
     }
 }
 
 /// The review of one account.
 struct Review {
-    server: Arc<Server>,
+    server: Arc<Broker>,
     account: Arc<Account>,
     requester: Requester,
 }
@@ -87,15 +87,15 @@ impl Review {
                 Err(failure) => break failure,
             }
         };
-        if ![Failure::NO_MESSAGE, Failure::NO_STREAM, Failure::NO_JETSTREAM].contains(&failure.code) {
+        if ![ApiError::NO_MESSAGE, ApiError::NO_STREAM, ApiError::NO_JETSTREAM].contains(&failure.code) {
             let account = &self.account.name;
             tracing::warn!("Unable to review the retained messages of account {account:?}: {failure}");
         }
     }
 
     /// Deletes the retained `message` if it was published through this server by a user who has since lost the permission.
-    async fn check(&mut self, message: &Value, changed: &Changed) -> Result<(), Failure> {
-        let (headers, _) = content(message);
+    async fn check(&mut self, message: &Value, changed: &Changed) -> Result<(), ApiError> {
+        let (headers, _) = decode_message(message);
         let headers = Headers::new(&headers);
         let source = headers.get(record::RETAINED_SOURCE).map(String::from_utf8_lossy);
         let Some(permissions) = source.and_then(|source| changed.get(&*source)) else {
@@ -117,12 +117,12 @@ impl Review {
         );
         let topic = headers.get(record::RETAINED_TOPIC).unwrap_or_default();
         self.requester
-            .ask(stored, &markers::headers(topic, 1), b"")
+            .request(stored, &markers::headers(topic, 1), b"")
             .await?;
         markers::remove_later(
             &self.server,
             &self.account,
-            &self.requester.hub,
+            &self.requester.clients,
             stored.as_bytes(),
         );
         Ok(())

@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use natterjack_mqtt::flight::Flights;
+use natterjack_mqtt::flight::InFlight;
 use natterjack_mqtt::{QoS, Will, record};
 use natterjack_subject::names::name_hash;
 
 use super::HASH_LEN;
-use super::inbox::KeptMessage;
+use super::inbox::OwnedMessage;
 use super::owner::Owner;
-use super::received::Waiting;
+use super::qos2_cache::Qos2Cache;
 use crate::router::sub::Sub;
 
 /// Consumer number of the PUBREL consumer.
-pub(super) const RELEASES: u32 = 0;
+pub(super) const PUBREL_CONSUMER: u32 = 0;
 /// First consumer number for subscriptions.
-const FIRST: u32 = 1;
+const FIRST_CONSUMER: u32 = 1;
 /// Limit of the sum of `max_ack_pending` over all consumers of a session.
-pub(super) const PENDING_MAX: u64 = 65_535;
+pub(super) const TOTAL_ACK_PENDING_MAX: u64 = 65_535;
 
 /// A will, kept until the connection closes.
 #[derive(Debug)]
@@ -56,9 +56,9 @@ pub(super) struct Consumer {
 pub(super) struct Subscription {
     pub(super) qos: QoS,
     /// Its NATS subscriptions: one, or for `a/#` a second one for `a`.
-    pub(super) live: Vec<Arc<Sub>>,
+    pub(super) subs: Vec<Arc<Sub>>,
     /// Pseudo consumer id under which its retained messages are tracked in flight.
-    pub(super) retained: u32,
+    pub(super) retained_consumer: u32,
 }
 
 #[derive(Debug)]
@@ -79,11 +79,11 @@ pub(super) struct Session {
     /// Consumers by number.
     pub(super) consumers: HashMap<u32, Consumer>,
     next_consumer: u32,
-    pub(super) flights: Flights,
+    pub(super) in_flight: InFlight,
     /// Messages that wait for room within `max_ack_pending`, by sequence and consumer. Each consumer's own limit bounds them.
-    pub(super) held: BTreeMap<(u64, u32), KeptMessage>,
+    pub(super) deferred: BTreeMap<(u64, u32), OwnedMessage>,
     /// Cached QoS 2 messages that wait for their PUBREL.
-    pub(super) received: Waiting,
+    pub(super) qos2_cache: Qos2Cache,
     pub(super) will: Option<LastWill>,
 }
 
@@ -103,10 +103,10 @@ impl Session {
             sequence: 0,
             subscriptions: BTreeMap::new(),
             consumers: HashMap::new(),
-            next_consumer: FIRST,
-            flights: Flights::default(),
-            held: BTreeMap::new(),
-            received: Waiting::default(),
+            next_consumer: FIRST_CONSUMER,
+            in_flight: InFlight::default(),
+            deferred: BTreeMap::new(),
+            qos2_cache: Qos2Cache::default(),
             will: None,
         }
     }
@@ -120,20 +120,20 @@ impl Session {
     }
 
     /// The token that identifies the session in the subjects of incoming QoS 2 messages.
-    pub(super) fn sender(&self) -> &str {
+    pub(super) fn qos2_token(&self) -> &str {
         if self.is_detached { &self.hash } else { &self.id }
     }
 
     /// Allocates a consumer number.
-    pub(super) const fn number(&mut self) -> u32 {
+    pub(super) const fn next_consumer_number(&mut self) -> u32 {
         self.next_consumer += 1;
         self.next_consumer - 1
     }
 
     /// Drops the in-flight and deferred messages of `consumer`.
-    pub(super) fn forget(&mut self, consumer: u32) {
-        self.flights.forget(consumer);
-        self.held.retain(|(_, other), _| *other != consumer);
+    pub(super) fn drop_messages(&mut self, consumer: u32) {
+        self.in_flight.forget(consumer);
+        self.deferred.retain(|(_, other), _| *other != consumer);
     }
 
     /// The number of the consumer for `key`.
@@ -146,8 +146,8 @@ impl Session {
     /// The subscription that `consumer` belongs to. A consumer for `a` may belong to a subscription to `a.>`.
     pub(super) fn subscription_of(&self, consumer: u32) -> Option<(&str, &Subscription)> {
         let key = &self.consumers.get(&consumer)?.key;
-        let subject = match key.strip_suffix(ABOVE) {
-            Some(above) => format!("{above}.>"),
+        let subject = match key.strip_suffix(PARENT_KEY_SUFFIX) {
+            Some(parent) => format!("{parent}.>"),
             None => key.clone(),
         };
         let found = self.subscriptions.get_key_value(&subject);
@@ -156,14 +156,14 @@ impl Session {
 }
 
 /// Suffix of the key of subject `a` when it belongs to a subscription to `a.>`.
-pub(super) const ABOVE: &str = " fwc";
+pub(super) const PARENT_KEY_SUFFIX: &str = " fwc";
 
 /// The subjects that a subscription to `subject` covers, each with its key.
-pub(super) fn parts(subject: &str) -> Vec<(String, String)> {
+pub(super) fn covered_subjects(subject: &str) -> Vec<(String, String)> {
     let mut parts = vec![(subject.to_owned(), subject.to_owned())];
-    let above = natterjack_mqtt::topic::level_above(subject.as_bytes());
-    if let Some(above) = above.and_then(|above| str::from_utf8(above).ok()) {
-        parts.push((above.to_owned(), format!("{above}{ABOVE}")));
+    let parent = natterjack_mqtt::topic::level_above(subject.as_bytes());
+    if let Some(parent) = parent.and_then(|parent| str::from_utf8(parent).ok()) {
+        parts.push((parent.to_owned(), format!("{parent}{PARENT_KEY_SUFFIX}")));
     }
     parts
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use natterjack_mqtt::record::{INCOMING, MESSAGES, OUTGOING, RETAINED, SESSION_PREFIX, SESSIONS};
 use serde_json::{Value, json};
 
-use super::api::Failure;
+use super::api::ApiError;
 use super::client::Client;
+use super::clients::MqttClients;
 use super::domain;
-use super::hub::Hub;
 
 /// The streams in creation order, each with its description in nats-server's error messages.
 const STREAMS: [(&str, &str); 5] = [
@@ -57,10 +57,10 @@ fn config(name: &str, replicas: usize, sessions: &str) -> Value {
 
 impl Client {
     /// Creates the account's streams unless they exist.
-    pub(super) async fn prepare_streams(&mut self, hub: &Arc<Hub>) -> Result<(), String> {
-        let mut streams = hub.streams.lock().await;
+    pub(super) async fn prepare_streams(&mut self, clients: &Arc<MqttClients>) -> Result<(), String> {
+        let mut streams = clients.streams.lock().await;
         if !streams.exist {
-            self.make_streams(&mut streams).await?;
+            self.create_streams(&mut streams).await?;
             streams.exist = true;
         }
         if streams.needs_transfer {
@@ -73,36 +73,42 @@ impl Client {
         Ok(())
     }
 
-    async fn make_streams(&mut self, streams: &mut Streams) -> Result<(), String> {
-        let account = Arc::clone(&self.guest.lane().account.name);
+    async fn create_streams(&mut self, streams: &mut Streams) -> Result<(), String> {
+        let account = Arc::clone(&self.login.dispatcher().account.name);
         let replicas = self.replicas();
         let prefix = self.session_prefix();
         // Without a domain `>` would match the sessions of all domains.
         let wildcard = if prefix == SESSION_PREFIX { '*' } else { '>' };
         let sessions = format!("{prefix}{wildcard}");
-        let domain = domain::remote(self.guest.live(), &account);
+        let domain = domain::remote_domain(self.login.config(), &account);
         let domain = domain.map_or_else(String::new, |domain| format!(" in domain {domain:?}"));
         tracing::info!(
             "Creating MQTT streams/consumers with replicas {replicas} for account {account:?}{domain}"
         );
-        for (name, called) in STREAMS {
-            match self.api_again(&format!("STREAM.INFO.{name}"), &Value::Null).await {
+        for (name, description) in STREAMS {
+            match self
+                .api_with_retry(&format!("STREAM.INFO.{name}"), &Value::Null)
+                .await
+            {
                 Ok(info) => {
-                    self.check_stream(&account, name, called, &info["config"]).await?;
+                    self.check_stream(&account, name, description, &info["config"])
+                        .await?;
                     continue;
                 }
-                Err(failure) if failure.code == Failure::NO_STREAM => {}
+                Err(failure) if failure.code == ApiError::NO_STREAM => {}
                 Err(failure) => {
                     return Err(format!(
-                        "lookup {called} stream for account {account:?}: {failure}"
+                        "lookup {description} stream for account {account:?}: {failure}"
                     ));
                 }
             }
             streams.needs_transfer |= name == SESSIONS;
             let config = config(name, replicas, &sessions);
-            self.api_again(&format!("STREAM.CREATE.{name}"), &config)
+            self.api_with_retry(&format!("STREAM.CREATE.{name}"), &config)
                 .await
-                .map_err(|failure| format!("create {called} stream for account {account:?}: {failure}"))?;
+                .map_err(|failure| {
+                    format!("create {description} stream for account {account:?}: {failure}")
+                })?;
         }
         Ok(())
     }
@@ -112,14 +118,14 @@ impl Client {
         &mut self,
         account: &str,
         name: &str,
-        called: &str,
+        description: &str,
         config: &Value,
     ) -> Result<(), String> {
         let current = config["num_replicas"].as_i64().unwrap_or(1);
-        let configured = self.guest.live().mqtt.stream_replicas;
+        let configured = self.login.config().mqtt.stream_replicas;
         if configured > 0 && current != configured {
             tracing::warn!(
-                "MQTT {called} stream replicas mismatch: current is {current} but configuration is {configured} for '{account} > {name}'"
+                "MQTT {description} stream replicas mismatch: current is {current} but configuration is {configured} for '{account} > {name}'"
             );
         }
         if name != RETAINED || !config.is_object() {
@@ -127,12 +133,12 @@ impl Client {
         }
         self.convert_retained(config.clone())
             .await
-            .map_err(|failure| format!("update {called} stream for account {account:?}: {failure}"))
+            .map_err(|failure| format!("update {description} stream for account {account:?}: {failure}"))
     }
 
     /// Number of replicas: the cluster's online servers, or its configured routes if those are more.
     fn replicas(&self) -> usize {
-        let configured = self.guest.live().mqtt.stream_replicas;
+        let configured = self.login.config().mqtt.stream_replicas;
         if let Some(configured) = usize::try_from(configured).ok().filter(|n| *n > 0) {
             return configured;
         }

@@ -11,17 +11,17 @@ use natterjack_subject::is_valid_subject;
 use natterjack_subject::names::nuid;
 use serde_json::{Value, json};
 
-use super::api::Failure;
+use super::api::ApiError;
 use super::client::Client;
 use super::inbox::Deliveries;
-use super::session::{Consumer, PENDING_MAX, RELEASES, parts};
+use super::session::{Consumer, PUBREL_CONSUMER, TOTAL_ACK_PENDING_MAX, covered_subjects};
 use super::{Subscriber, trace};
 use crate::conn::CloseReason;
 use crate::router::sub::{Sub, Target};
 
 /// Default inactive threshold of a clean session's consumers, in nanoseconds. It removes those that a server crash left
 /// behind.
-const ABANDONED_NS: u64 = 300_000_000_000;
+const CLEAN_INACTIVE_THRESHOLD_NS: u64 = 300_000_000_000;
 
 impl Client {
     pub(super) async fn on_subscribe(&mut self, id: u16, filters: &[Filter<'_>]) {
@@ -38,13 +38,13 @@ impl Client {
             );
             accepted.extend(granted);
         }
-        if !self.keep_session(before).await {
+        if !self.store_session_if_changed(before).await {
             return;
         }
         let mut out = Vec::new();
         encode::suback(&mut out, id, &codes);
         trace::sent(&self.conn, || format!("SUBACK pi={id}"));
-        self.guest.send(&out);
+        self.login.send(&out);
         for (subject, qos) in accepted {
             self.send_retained(&subject, qos).await;
         }
@@ -52,7 +52,7 @@ impl Client {
 
     /// Stores the session if it differs from `before`. For a clean session only the consumers count, since they must be
     /// found again for deletion. Returns `false` on failure.
-    async fn keep_session(&mut self, before: Option<record::Session>) -> bool {
+    async fn store_session_if_changed(&mut self, before: Option<record::Session>) -> bool {
         let (Some(session), Some(before)) = (&self.session, before) else {
             return false;
         };
@@ -75,9 +75,9 @@ impl Client {
 
     /// Subscribes to one filter. Returns its subject and the granted QoS, or `None` if it is refused.
     async fn subscribe(&mut self, filter: &Filter<'_>) -> Option<(String, QoS)> {
-        let refuse = |client: &Self, why: &str| {
+        let refuse = |client: &Self, reason: &str| {
             let (label, filter) = (client.conn.label(), Quoted::new(filter.topic.as_bytes()));
-            tracing::error!("{label} - invalid topic {filter}: {why}");
+            tracing::error!("{label} - invalid topic {filter}: {reason}");
         };
         let subject = match topic::filter_to_subject(filter.topic) {
             Ok(subject) => String::from_utf8(subject).ok()?,
@@ -94,7 +94,7 @@ impl Client {
             refuse(self, "reserved for the server");
             return None;
         }
-        if self.must_leave(&subject) {
+        if self.is_off_limits(&subject) {
             refuse(
                 self,
                 "not allowed for this user, and subscribed to by the session's owner",
@@ -102,7 +102,7 @@ impl Client {
             return None;
         }
         let mut qos = filter.qos;
-        if qos == QoS::ExactlyOnce && self.guest.live().mqtt.downgrade_qos2_subscribe {
+        if qos == QoS::ExactlyOnce && self.login.config().mqtt.downgrade_qos2_subscribe {
             let label = self.conn.label();
             tracing::warn!("{label} - Downgrading subscription QoS2 to QoS1 for {subject:?}, as configured");
             qos = QoS::AtLeastOnce;
@@ -114,18 +114,18 @@ impl Client {
             );
             return None;
         }
-        if !self.listen(&subject, qos) {
+        if !self.subscribe_plain(&subject, qos) {
             return None;
         }
         let consumers = if qos == QoS::AtMostOnce {
-            self.end_consumers(&subject).await;
+            self.delete_consumers(&subject).await;
             Ok(())
         } else {
             self.add_consumers(&subject, qos).await
         };
-        if let Err(why) = consumers {
+        if let Err(reason) = consumers {
             tracing::error!(
-                "{} - unable to add subscription {subject:?}: {why}",
+                "{} - unable to add subscription {subject:?}: {reason}",
                 self.conn.label()
             );
             self.unsubscribe(&subject).await;
@@ -138,36 +138,36 @@ impl Client {
 
     /// Adds or updates the plain subscription to `subject`, which receives QoS 0 messages, and all others too if `qos`
     /// is 0. Returns `false` if the client lacks permission.
-    pub(super) fn listen(&mut self, subject: &str, qos: QoS) -> bool {
+    pub(super) fn subscribe_plain(&mut self, subject: &str, qos: QoS) -> bool {
         let Some(session) = &mut self.session else {
             return false;
         };
-        if let Some(known) = session.subscriptions.get_mut(subject) {
-            known.qos = qos;
+        if let Some(existing) = session.subscriptions.get_mut(subject) {
+            existing.qos = qos;
             if qos == QoS::AtMostOnce {
-                session.flights.forget(known.retained);
+                session.in_flight.forget(existing.retained_consumer);
             }
-            for sub in &known.live {
+            for sub in &existing.subs {
                 if let Target::Mqtt(to) = &sub.target {
                     to.set_qos(qos);
                 }
             }
             return true;
         }
-        let mut live = Vec::new();
-        for (subject, key) in parts(subject) {
-            let Some(verdict) = self.guest.check_sub(subject.as_bytes(), key.as_bytes()) else {
+        let mut subs = Vec::new();
+        for (subject, key) in covered_subjects(subject) {
+            let Some(verdict) = self.login.check_sub(subject.as_bytes(), key.as_bytes()) else {
                 return false;
             };
             let to = Subscriber::new(&self.conn, qos);
             let filtered = verdict == Verdict::Filtered;
-            live.push(Sub::mqtt(subject.as_bytes(), key.as_bytes(), to, filtered));
+            subs.push(Sub::mqtt(subject.as_bytes(), key.as_bytes(), to, filtered));
         }
-        live.iter().for_each(|sub| self.guest.subscribe(sub));
+        subs.iter().for_each(|sub| self.login.subscribe(sub));
         let subscription = super::session::Subscription {
             qos,
-            live,
-            retained: session.number(),
+            subs,
+            retained_consumer: session.next_consumer_number(),
         };
         session.subscriptions.insert(subject.to_owned(), subscription);
         true
@@ -175,7 +175,7 @@ impl Client {
 
     /// Whether the client's permissions let its session subscribe to the deliveries that `qos` needs.
     fn may_consume(&self, qos: QoS) -> bool {
-        let permissions = self.conn.facts.lock().permissions.clone();
+        let permissions = self.conn.state.lock().permissions.clone();
         let allows = |prefix: &str| {
             let subject = format!("{prefix}*");
             decide(
@@ -194,44 +194,44 @@ impl Client {
     /// Creates the missing consumers of a subscription, and attaches to existing ones.
     async fn add_consumers(&mut self, subject: &str, qos: QoS) -> Result<(), String> {
         if qos == QoS::ExactlyOnce {
-            self.add_release_consumer()
+            self.add_pubrel_consumer()
                 .await
                 .map_err(|failure| failure.to_string())?;
         }
-        for (subject, key) in parts(subject) {
+        for (subject, key) in covered_subjects(subject) {
             let Some(session) = &self.session else { break };
             if session.consumer(&key).is_some() {
                 continue;
             }
             // The session is resumed, or the subscription was dormant for lack of permission.
             if let Some(config) = session.record.cons.get(&key).cloned() {
-                self.hear_consumer(&key, &config);
+                self.attach_consumer(&key, &config);
                 continue;
             }
             let pending = |config: &Value| config["max_ack_pending"].as_u64().unwrap_or(0);
-            let most = u64::from(self.guest.live().mqtt.max_ack_pending);
-            let total = session.record.cons.values().map(pending).sum::<u64>() + most;
-            if total > PENDING_MAX {
+            let limit = u64::from(self.login.config().mqtt.max_ack_pending);
+            let total = session.record.cons.values().map(pending).sum::<u64>() + limit;
+            if total > TOTAL_ACK_PENDING_MAX {
                 return Err(format!(
-                    "max_ack_pending for all consumers would be {total} which exceeds the limit of {PENDING_MAX}"
+                    "max_ack_pending for all consumers would be {total} which exceeds the limit of {TOTAL_ACK_PENDING_MAX}"
                 ));
             }
             let name = format!("{}_{}", session.hash, nuid(&mut rand::random));
             let deliver = format!("{}{}", record::DELIVER_PREFIX, nuid(&mut rand::random));
             let filter = format!("{}{subject}", record::MESSAGE_PREFIX);
             let config = self.consumer_config(&name, &filter, &deliver);
-            self.hear_consumer(&key, &config);
-            let made = self.create_consumer(record::MESSAGES, &config).await;
+            self.attach_consumer(&key, &config);
+            let created = self.create_consumer(record::MESSAGES, &config).await;
             if let Some(session) = &mut self.session {
                 session.record.cons.insert(key, config);
             }
-            made.map_err(|failure| failure.to_string())?;
+            created.map_err(|failure| failure.to_string())?;
         }
         Ok(())
     }
 
     /// Creates the PUBREL consumer, of which every session with a QoS 2 subscription has one.
-    async fn add_release_consumer(&mut self) -> Result<(), Failure> {
+    async fn add_pubrel_consumer(&mut self) -> Result<(), ApiError> {
         let Some(session) = self
             .session
             .as_ref()
@@ -245,7 +245,7 @@ impl Client {
             &format!("{}{hash}", record::RELEASE_PREFIX),
             &format!("{}{hash}", record::DELIVER_RELEASE_PREFIX),
         );
-        self.hear_releases(&config);
+        self.attach_pubrel_consumer(&config);
         self.create_consumer(record::OUTGOING, &config).await?;
         if let Some(session) = &mut self.session {
             session.record.pubrel = Some(config);
@@ -254,7 +254,7 @@ impl Client {
     }
 
     fn consumer_config(&self, name: &str, filter: &str, deliver: &str) -> Value {
-        let options = &self.guest.live().mqtt;
+        let options = &self.login.config().mqtt;
         let mut config = json!({
             "durable_name": name,
             "deliver_policy": "new",
@@ -271,7 +271,7 @@ impl Client {
         }
         let is_clean = self.session.as_ref().is_some_and(|session| session.record.clean);
         let inactive_ns = match options.consumer_inactive_threshold_ns {
-            0 if is_clean => ABANDONED_NS,
+            0 if is_clean => CLEAN_INACTIVE_THRESHOLD_NS,
             configured => configured,
         };
         if inactive_ns > 0 {
@@ -280,29 +280,32 @@ impl Client {
         config
     }
 
-    async fn create_consumer(&mut self, stream: &str, config: &Value) -> Result<Value, Failure> {
+    async fn create_consumer(&mut self, stream: &str, config: &Value) -> Result<Value, ApiError> {
         let name = config["durable_name"].as_str().unwrap_or_default();
-        let what = format!("CONSUMER.DURABLE.CREATE.{stream}.{name}");
+        let endpoint = format!("CONSUMER.DURABLE.CREATE.{stream}.{name}");
         let request = json!({ "stream_name": stream, "config": config });
-        self.api(&what, &request).await
+        self.api(&endpoint, &request).await
     }
 
     /// Subscribes to the deliveries of the consumer with `config`, which belongs to the subscription `key`.
-    pub(super) fn hear_consumer(&mut self, key: &str, config: &Value) {
-        let number = self.session.as_mut().map_or(RELEASES, |session| session.number());
-        self.hear(number, key, config);
+    pub(super) fn attach_consumer(&mut self, key: &str, config: &Value) {
+        let number = self
+            .session
+            .as_mut()
+            .map_or(PUBREL_CONSUMER, |session| session.next_consumer_number());
+        self.subscribe_deliveries(number, key, config);
     }
 
     /// Subscribes to the deliveries of the PUBREL consumer.
-    pub(super) fn hear_releases(&mut self, config: &Value) {
-        self.hear(RELEASES, "", config);
+    pub(super) fn attach_pubrel_consumer(&mut self, config: &Value) {
+        self.subscribe_deliveries(PUBREL_CONSUMER, "", config);
     }
 
-    fn hear(&mut self, consumer: u32, key: &str, config: &Value) {
+    fn subscribe_deliveries(&mut self, consumer: u32, key: &str, config: &Value) {
         let deliver = config["deliver_subject"].as_str().unwrap_or_default();
         let inbox = Arc::clone(&self.inbox);
-        let sub = Sub::own(deliver.as_bytes(), Arc::new(Deliveries { inbox, consumer }));
-        self.guest.subscribe(&sub);
+        let sub = Sub::client_service(deliver.as_bytes(), Arc::new(Deliveries { inbox, consumer }));
+        self.login.subscribe(&sub);
         if let Some(session) = &mut self.session {
             let key = key.to_owned();
             session.consumers.insert(consumer, Consumer { key, sub });
@@ -315,18 +318,18 @@ impl Client {
         for filter in filters {
             let subject = topic::filter_to_subject(filter).ok().map(String::from_utf8);
             if let Some(Ok(subject)) = subject
-                && !self.must_leave(&subject)
+                && !self.is_off_limits(&subject)
             {
                 self.unsubscribe(&subject).await;
             }
         }
-        if !self.keep_session(before).await {
+        if !self.store_session_if_changed(before).await {
             return;
         }
         let mut out = Vec::new();
         encode::unsuback(&mut out, id);
         trace::sent(&self.conn, || format!("UNSUBACK pi={id}"));
-        self.guest.send(&out);
+        self.login.send(&out);
     }
 
     /// Removes the subscription to `subject`, if there is one.
@@ -334,28 +337,28 @@ impl Client {
         let Some(session) = &mut self.session else { return };
         session.record.subs.remove(subject);
         if let Some(subscription) = session.subscriptions.remove(subject) {
-            subscription.live.iter().for_each(|sub| self.conn.drop_sub(sub));
-            session.forget(subscription.retained);
+            subscription.subs.iter().for_each(|sub| self.conn.remove_sub(sub));
+            session.drop_messages(subscription.retained_consumer);
         }
-        self.end_consumers(subject).await;
+        self.delete_consumers(subject).await;
     }
 
     /// Deletes the consumers of a subscription. Their in-flight messages are not redelivered.
-    async fn end_consumers(&mut self, subject: &str) {
-        for (_, key) in parts(subject) {
+    async fn delete_consumers(&mut self, subject: &str) {
+        for (_, key) in covered_subjects(subject) {
             let Some(session) = &mut self.session else { return };
             if let Some(number) = session.consumer(&key) {
-                session.forget(number);
+                session.drop_messages(number);
                 if let Some(consumer) = session.consumers.remove(&number) {
-                    self.conn.drop_sub(&consumer.sub);
+                    self.conn.remove_sub(&consumer.sub);
                 }
             }
             let Some(config) = session.record.cons.remove(&key) else {
                 continue;
             };
             let name = config["durable_name"].as_str().unwrap_or_default();
-            let what = format!("CONSUMER.DELETE.{}.{name}", record::MESSAGES);
-            if let Err(failure) = self.api(&what, &Value::Null).await {
+            let endpoint = format!("CONSUMER.DELETE.{}.{name}", record::MESSAGES);
+            if let Err(failure) = self.api(&endpoint, &Value::Null).await {
                 tracing::debug!(
                     "{} - unable to delete consumer {name:?}: {failure}",
                     self.conn.label()
@@ -370,45 +373,45 @@ impl Client {
         let Some(session) = &self.session else { return };
         let record = session.record.clone();
         if let Some(config) = &record.pubrel {
-            self.hear_releases(config);
+            self.attach_pubrel_consumer(config);
         }
         for (subject, qos) in &record.subs {
             let qos = QoS::from_number(*qos).unwrap_or_default();
-            if self.must_leave(subject) || !self.may_consume(qos) || !self.listen(subject, qos) {
+            if self.is_off_limits(subject) || !self.may_consume(qos) || !self.subscribe_plain(subject, qos) {
                 continue;
             }
             if qos > QoS::AtMostOnce
-                && let Err(why) = self.add_consumers(subject, qos).await
+                && let Err(reason) = self.add_consumers(subject, qos).await
             {
                 tracing::error!(
-                    "{} - unable to resume subscription {subject:?}: {why}",
+                    "{} - unable to resume subscription {subject:?}: {reason}",
                     self.conn.label()
                 );
             }
         }
-        self.keep_session(Some(record)).await;
+        self.store_session_if_changed(Some(record)).await;
     }
 
     /// Detaches from the consumers of subscriptions that a reload has revoked.
-    pub(super) fn review_consumers(&mut self) {
+    pub(super) fn detach_revoked_consumers(&mut self) {
         let Some(session) = &mut self.session else { return };
-        let is_gone = |sub: &Arc<Sub>| sub.closed.load(std::sync::atomic::Ordering::Relaxed);
-        let gone = |subscription: &super::session::Subscription| subscription.live.iter().any(is_gone);
-        let gone: Vec<String> = session
+        let is_closed = |sub: &Arc<Sub>| sub.closed.load(std::sync::atomic::Ordering::Relaxed);
+        let revoked = |subscription: &super::session::Subscription| subscription.subs.iter().any(is_closed);
+        let revoked: Vec<String> = session
             .subscriptions
             .iter()
-            .filter(|(_, subscription)| gone(subscription))
+            .filter(|(_, subscription)| revoked(subscription))
             .map(|(subject, _)| subject.clone())
             .collect();
-        for subject in gone {
-            for (_, key) in parts(&subject) {
+        for subject in revoked {
+            for (_, key) in covered_subjects(&subject) {
                 if let Some(consumer) = session.consumer(&key).and_then(|n| session.consumers.remove(&n)) {
-                    self.conn.drop_sub(&consumer.sub);
+                    self.conn.remove_sub(&consumer.sub);
                 }
             }
             if let Some(subscription) = session.subscriptions.remove(&subject) {
-                session.forget(subscription.retained);
-                subscription.live.iter().for_each(|sub| self.conn.drop_sub(sub));
+                session.drop_messages(subscription.retained_consumer);
+                subscription.subs.iter().for_each(|sub| self.conn.remove_sub(sub));
             }
         }
     }

@@ -11,7 +11,7 @@ use natterjack_proto::Headers;
 use super::{sparkplug, trace};
 use crate::conn::write::{Parts, Queued};
 use crate::conn::{CloseReason, Conn};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Sub;
 use crate::router::trace::Undelivered;
@@ -27,17 +27,18 @@ fn stored_qos(message: &Routed<'_>) -> Option<QoS> {
 
 /// Stores a QoS 1 or 2 message that a service import brings into the account of `dispatcher` on `subject`, for that
 /// account's sessions.
-pub(crate) fn store_imported(lane: &mut Lane, subject: &[u8], message: &Routed<'_>) {
+pub(crate) fn store_imported(dispatcher: &mut Dispatcher, subject: &[u8], message: &Routed<'_>) {
     let Some(qos) = stored_qos(message) else { return };
-    if message.subject.starts_with(record::OWN_PREFIX) || lane.trace.as_ref().is_some_and(|trace| trace.only)
+    if message.subject.starts_with(record::OWN_PREFIX)
+        || dispatcher.trace.as_ref().is_some_and(|trace| trace.is_dry_run)
     {
         return;
     }
     let stored = [record::MESSAGE_PREFIX.as_bytes(), subject].concat();
     let headers = record::headers(&[(record::PUBLISHED, &[b'0' + qos.number()])]);
-    lane.route(&Routed {
+    dispatcher.route(&Routed {
         subject: &stored,
-        crossed: message.crossed,
+        import_path: message.import_path,
         headers_len: headers.len(),
         body: &[&headers, message.payload()].concat(),
         ..Routed::default()
@@ -65,19 +66,19 @@ impl Subscriber {
 
     /// Whether the subscription's consumer delivers the message. That is not so for a stream import, since only the
     /// exporting account stores the message.
-    fn comes_by_consumer(&self, message: &Routed<'_>, lane: &Lane) -> bool {
+    fn is_delivered_by_consumer(&self, message: &Routed<'_>, dispatcher: &Dispatcher) -> bool {
         self.qos.load(Ordering::Relaxed) > 0
             && stored_qos(message).is_some()
-            && Arc::ptr_eq(&lane.account, &self.conn.facts.lock().account)
+            && Arc::ptr_eq(&dispatcher.account, &self.conn.state.lock().account)
     }
 
     /// Sends `message`, which was routed on `to`, to the client.
-    pub(crate) fn hand(
+    pub(crate) fn deliver(
         &self,
         sub: &Sub,
         message: &Routed<'_>,
         to: &[u8],
-        lane: &mut Lane,
+        dispatcher: &mut Dispatcher,
     ) -> Result<(), Undelivered> {
         let conn = &self.conn;
         if topic::is_reserved_for(&sub.subject, message.subject)
@@ -91,22 +92,24 @@ impl Subscriber {
         if conn.is_closed() {
             return Err(Undelivered::ClientClosed);
         }
-        if lane.trace.as_ref().is_some_and(|trace| trace.only) || self.comes_by_consumer(message, lane) {
+        if dispatcher.trace.as_ref().is_some_and(|trace| trace.is_dry_run)
+            || self.is_delivered_by_consumer(message, dispatcher)
+        {
             return Ok(());
         }
         let mut topic = Vec::with_capacity(message.subject.len());
         topic::from_subject(message.subject, &mut topic);
         let payload = sparkplug::delivered_payload(message.subject, message.payload());
         let mut head = Vec::with_capacity(topic.len() + 8);
-        let how = Delivery {
+        let options = Delivery {
             retain: sparkplug::birth_of(message.subject).is_some(),
             ..Delivery::default()
         };
-        if !publish_head(&mut head, &topic, how, payload.len()) {
+        if !publish_head(&mut head, &topic, options, payload.len()) {
             return Err(Undelivered::SubscriptionDenied);
         }
         sub.delivered.fetch_add(1, Ordering::Relaxed);
-        trace::published(conn, &topic, how, payload.len());
+        trace::sent_publish(conn, &topic, options, payload.len());
         let shared = message.shared.filter(|_| matches!(payload, Cow::Borrowed(_)));
         let shared = shared.map(|shared| shared.slice(message.headers_len..));
         let parts = Parts {
@@ -119,18 +122,18 @@ impl Subscriber {
         };
         let (queued, stall) = conn.outbound.queue_message(&parts);
         if stall {
-            lane.stall(conn);
+            dispatcher.set_stalled(conn);
         }
         match queued {
-            Queued::Claimed => lane.touch(conn),
-            Queued::Joined => {}
+            Queued::Claimed => dispatcher.schedule_flush(conn),
+            Queued::AlreadyClaimed => {}
             Queued::Closed => return Err(Undelivered::ClientClosed),
             Queued::TooSlow => {
                 conn.close(CloseReason::SlowConsumerPendingBytes);
                 return Err(Undelivered::ClientClosed);
             }
         }
-        lane.sent.add(payload.len());
+        dispatcher.sent.add(payload.len());
         Ok(())
     }
 }

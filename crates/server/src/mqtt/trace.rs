@@ -8,14 +8,14 @@ use crate::log;
 
 /// Traces a received packet, which `text` describes.
 pub(super) fn received(conn: &Conn, text: impl FnOnce() -> String) {
-    if log::traces() {
+    if log::is_trace_enabled() {
         tracing::trace!("{} - <<- [{}]", conn.label(), text());
     }
 }
 
 /// Traces a sent packet, which `text` describes.
 pub(super) fn sent(conn: &Conn, text: impl FnOnce() -> String) {
-    if log::traces() {
+    if log::is_trace_enabled() {
         tracing::trace!("{} - ->> [{}]", conn.label(), text());
     }
 }
@@ -48,38 +48,38 @@ pub(super) fn connect(id: &str, connect: &Connect<'_>) -> String {
 }
 
 /// Traces a received PUBLISH.
-pub(super) fn publish(conn: &Conn, publish: &Publish<'_>) {
-    if !log::traces() {
+pub(super) fn received_publish(conn: &Conn, publish: &Publish<'_>) {
+    if !log::is_trace_enabled() {
         return;
     }
-    let how = Delivery {
+    let options = Delivery {
         qos: publish.qos,
         retain: publish.retain,
         dup: publish.dup,
         id: publish.id,
     };
     let size = publish.payload.len();
-    received(conn, || message(publish.topic.as_bytes(), how, size));
+    received(conn, || message(publish.topic.as_bytes(), options, size));
     if let Some(payload) = log::payload(b"", publish.payload) {
         tracing::trace!("{} - <<- {payload}", conn.label());
     }
 }
 
 /// Traces a sent PUBLISH.
-pub(super) fn published(conn: &Conn, topic: &[u8], how: Delivery, size: usize) {
-    sent(conn, || message(topic, how, size));
+pub(super) fn sent_publish(conn: &Conn, topic: &[u8], options: Delivery, size: usize) {
+    sent(conn, || message(topic, options, size));
 }
 
-fn message(topic: &[u8], how: Delivery, size: usize) -> String {
-    let (topic, qos) = (String::from_utf8_lossy(topic), how.qos.number());
+fn message(topic: &[u8], options: Delivery, size: usize) -> String {
+    let (topic, qos) = (String::from_utf8_lossy(topic), options.qos.number());
     let id = if qos > 0 {
-        format!(" pi={}", how.id)
+        format!(" pi={}", options.id)
     } else {
         String::new()
     };
     format!(
         "PUBLISH {topic} dup={} QoS={qos} retain={} size={size}{id}",
-        how.dup, how.retain
+        options.dup, options.retain
     )
 }
 

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::ANSWER_BYTES_MAX;
-use super::message::{Answer, Status};
+use super::RESPONSE_BYTES_MAX;
+use super::message::{Response, Status};
 use crate::clock;
 
 /// Maximum number of cached responses. Only certificates from trusted CAs get an entry.
-const ANSWERS_MAX: usize = 16 * 1024;
+const ENTRIES_MAX: usize = 16 * 1024;
 const FILE: &str = "cache.json";
 
 /// The cache key of a certificate.
@@ -39,7 +39,7 @@ struct Entry {
 
 /// A response in the cache file.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct StoredEntry {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     subject: String,
     cached_at: String,
@@ -59,25 +59,25 @@ pub(super) struct Cache {
     is_loaded: bool,
     hits: u64,
     misses: u64,
-    is_changed: bool,
+    is_dirty: bool,
 }
 
-fn pack(response: &[u8]) -> String {
+fn compress(response: &[u8]) -> String {
     let mut writer = minlz::Writer::new(Vec::new());
     let _infallible = writer.write_all(response).and_then(|()| writer.flush());
     BASE64.encode(writer.get_ref())
 }
 
-fn unpack(text: &str) -> Option<Vec<u8>> {
-    let packed = BASE64.decode(text.as_bytes()).ok()?;
+fn decompress(text: &str) -> Option<Vec<u8>> {
+    let compressed = BASE64.decode(text.as_bytes()).ok()?;
     let mut response = Vec::new();
-    let limit = u64::try_from(ANSWER_BYTES_MAX).unwrap_or(u64::MAX);
-    let mut reader = minlz::Reader::new(&packed[..]).take(limit);
+    let limit = u64::try_from(RESPONSE_BYTES_MAX).unwrap_or(u64::MAX);
+    let mut reader = minlz::Reader::new(&compressed[..]).take(limit);
     reader.read_to_end(&mut response).ok()?;
     Some(response)
 }
 
-fn status(name: &str) -> Status {
+fn parse_status(name: &str) -> Status {
     match name {
         "good" => Status::Good,
         "revoked" => Status::Revoked,
@@ -106,10 +106,10 @@ impl Cache {
                 return;
             }
         };
-        match serde_json::from_slice::<HashMap<String, Written>>(&file) {
-            Ok(written) => {
-                for (fingerprint, written) in written.into_iter().take(ANSWERS_MAX) {
-                    if let Some(entry) = read(written) {
+        match serde_json::from_slice::<HashMap<String, StoredEntry>>(&file) {
+            Ok(stored) => {
+                for (fingerprint, stored) in stored.into_iter().take(ENTRIES_MAX) {
+                    if let Some(entry) = decode_entry(stored) {
                         self.entries.entry(fingerprint).or_insert(entry);
                     }
                 }
@@ -139,34 +139,34 @@ impl Cache {
         let entry = self.entries.get(fingerprint);
         if entry.is_some_and(|entry| !(self.options.preserve_revoked && entry.status == Status::Revoked)) {
             self.entries.remove(fingerprint);
-            self.is_changed = true;
+            self.is_dirty = true;
         }
     }
 
     /// Caches a response, unless the cache is off or full.
-    pub(super) fn put(&mut self, fingerprint: String, subject: String, response: Vec<u8>, answer: Answer) {
-        if !self.options.is_on || self.entries.len() >= ANSWERS_MAX {
+    pub(super) fn put(&mut self, fingerprint: String, subject: String, response: Vec<u8>, parsed: Response) {
+        if !self.options.is_on || self.entries.len() >= ENTRIES_MAX {
             return;
         }
         let second = |s: i64| GoTime(s.saturating_mul(1_000_000_000));
         let entry = Entry {
             subject,
             cached_at: second(clock::unix_s()),
-            expires: answer.next_s.map(|next_s| second(next_s).to_string()),
-            status: answer.status,
+            expires: parsed.next_update_s.map(|next_s| second(next_s).to_string()),
+            status: parsed.status,
             response,
         };
         self.entries.insert(fingerprint, entry);
-        self.is_changed = true;
+        self.is_dirty = true;
     }
 
     /// Returns the file's path and new content if the cache has changed, and clears the dirty flag.
-    pub(super) fn unsaved(&mut self) -> Option<(PathBuf, String)> {
-        if !self.options.is_on || !std::mem::take(&mut self.is_changed) {
+    pub(super) fn take_unsaved(&mut self) -> Option<(PathBuf, String)> {
+        if !self.options.is_on || !std::mem::take(&mut self.is_dirty) {
             return None;
         }
-        let written = self.entries.iter().map(|(fingerprint, entry)| {
-            let written = Written {
+        let stored = self.entries.iter().map(|(fingerprint, entry)| {
+            let stored = StoredEntry {
                 subject: entry.subject.clone(),
                 cached_at: entry.cached_at.to_string(),
                 resp_status: entry.status.name().to_owned(),
@@ -175,12 +175,12 @@ impl Cache {
                     .expires
                     .clone()
                     .unwrap_or_else(|| "0001-01-01T00:00:00Z".into()),
-                resp: pack(&entry.response),
+                resp: compress(&entry.response),
             };
-            (fingerprint, written)
+            (fingerprint, stored)
         });
-        let written: std::collections::BTreeMap<_, _> = written.collect();
-        Some((self.path(), serde_json::to_string_pretty(&written).ok()?))
+        let stored: std::collections::BTreeMap<_, _> = stored.collect();
+        Some((self.path(), serde_json::to_string_pretty(&stored).ok()?))
     }
 
     pub(super) const fn options(&self) -> &Options {
@@ -188,7 +188,7 @@ impl Cache {
     }
 
     /// Statistics for `/varz`; zero counts are omitted.
-    pub(super) fn page(&self) -> Value {
+    pub(super) fn varz(&self) -> Value {
         let count = |status| {
             self.entries
                 .values()
@@ -212,43 +212,43 @@ impl Cache {
     }
 }
 
-fn read(written: Written) -> Option<Entry> {
+fn decode_entry(stored: StoredEntry) -> Option<Entry> {
     Some(Entry {
-        subject: written.subject,
-        cached_at: GoTime::parse(&written.cached_at).ok()?,
-        expires: Some(written.resp_expires).filter(|time| !time.starts_with("0001")),
-        status: status(&written.resp_status),
-        response: unpack(&written.resp)?,
+        subject: stored.subject,
+        cached_at: GoTime::parse(&stored.cached_at).ok()?,
+        expires: Some(stored.resp_expires).filter(|time| !time.starts_with("0001")),
+        status: parse_status(&stored.resp_status),
+        response: decompress(&stored.resp)?,
     })
 }
 
 /// Writes a file atomically.
-pub(super) fn write(path: &Path, content: &[u8]) -> std::io::Result<()> {
+pub(super) fn write_atomically(path: &Path, content: &[u8]) -> std::io::Result<()> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)?;
     }
-    let fresh = path.with_extension("new");
-    let mut file = std::fs::File::create(&fresh)?;
+    let temp_path = path.with_extension("new");
+    let mut file = std::fs::File::create(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
-    std::fs::rename(fresh, path)
+    std::fs::rename(temp_path, path)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn answer(status: Status) -> Answer {
-        Answer {
+    fn response(status: Status) -> Response {
+        Response {
             status,
-            since_s: 1_700_000_000,
-            next_s: Some(1_700_086_400),
+            this_update_s: 1_700_000_000,
+            next_update_s: Some(1_700_086_400),
             signer_expires_s: None,
         }
     }
 
     #[test]
-    fn answers_outlive_the_server() {
+    fn responses_survive_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let mut options = Options::default();
         options.folder = folder.path().join("rc").display().to_string();
@@ -256,19 +256,19 @@ mod tests {
         let mut cache = Cache::default();
         cache.configure(&options);
         assert_eq!(cache.get("a"), None);
-        cache.put("a".into(), "CN=a".into(), vec![7; 900], answer(Status::Good));
-        cache.put("b".into(), "CN=b".into(), vec![8; 900], answer(Status::Revoked));
-        let (path, text) = cache.unsaved().unwrap();
-        write(&path, text.as_bytes()).unwrap();
-        assert!(cache.unsaved().is_none());
+        cache.put("a".into(), "CN=a".into(), vec![7; 900], response(Status::Good));
+        cache.put("b".into(), "CN=b".into(), vec![8; 900], response(Status::Revoked));
+        let (path, text) = cache.take_unsaved().unwrap();
+        write_atomically(&path, text.as_bytes()).unwrap();
+        assert!(cache.take_unsaved().is_none());
 
-        let mut again = Cache::default();
-        again.configure(&options);
-        assert_eq!(again.get("a"), Some(vec![7; 900]));
-        again.drop_stale("a");
-        again.drop_stale("b");
-        assert_eq!((again.get("a"), again.get("b")), (None, Some(vec![8; 900])));
-        let page = again.page();
+        let mut reloaded = Cache::default();
+        reloaded.configure(&options);
+        assert_eq!(reloaded.get("a"), Some(vec![7; 900]));
+        reloaded.drop_stale("a");
+        reloaded.drop_stale("b");
+        assert_eq!((reloaded.get("a"), reloaded.get("b")), (None, Some(vec![8; 900])));
+        let page = reloaded.varz();
         assert_eq!(
             (&page["cached_revoked_responses"], &page["cached_responses"]),
             (&1.into(), &1.into())
@@ -278,13 +278,13 @@ mod tests {
     #[test]
     fn files_of_nats_server_are_read() {
         // Written by nats-server 2.15.1, with another response.
-        let packed = pack(b"response");
+        let compressed = compress(b"response");
         let text = format!(
             r#"{{"6TRLhDwW9WabeTKcYOcMsmS53X1bAvE4+Wnr4OHfcUo=": {{"subject": "CN=revoked,O=Test", "cached_at": "2026-12-23T01:43:36Z",
-            "resp_status": "revoked", "resp_expires": "2026-12-24T01:43:36Z", "resp": "{packed}"}}}}"#
+            "resp_status": "revoked", "resp_expires": "2026-12-24T01:43:36Z", "resp": "{compressed}"}}}}"#
         );
-        let written: HashMap<String, Written> = serde_json::from_str(&text).unwrap();
-        let entry = read(written.into_values().next().unwrap()).unwrap();
+        let stored: HashMap<String, StoredEntry> = serde_json::from_str(&text).unwrap();
+        let entry = decode_entry(stored.into_values().next().unwrap()).unwrap();
         assert_eq!(
             (entry.status, &entry.response[..]),
             (Status::Revoked, &b"response"[..])

@@ -8,20 +8,20 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 /// Maximum number of responders tried per certificate.
 const RESPONDERS_MAX: usize = 4;
 /// The access method of OCSP responders in the Authority Information Access extension.
-const RESPONDER: &str = "1.3.6.1.5.5.7.48.1";
+const OID_OCSP: &str = "1.3.6.1.5.5.7.48.1";
 /// The TLS Feature extension, which lists the features that a server must offer.
-const FEATURES: &str = "1.3.6.1.5.5.7.1.24";
+const OID_TLS_FEATURE: &str = "1.3.6.1.5.5.7.1.24";
 /// The `status_request` feature as a DER integer.
 const STATUS_REQUEST: [u8; 3] = [2, 1, 5];
 
 /// A certificate and that of its issuer.
 #[derive(Debug, Clone)]
-pub(crate) struct Link {
-    pub(crate) own: CertificateDer<'static>,
+pub(crate) struct ChainLink {
+    pub(crate) certificate: CertificateDer<'static>,
     pub(crate) issuer: CertificateDer<'static>,
 }
 
-pub(super) fn read<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     Some(X509Certificate::from_der(der).ok()?.1)
 }
 
@@ -33,17 +33,21 @@ pub(super) fn responders(certificate: &X509Certificate<'_>) -> Vec<HttpUrl> {
         };
         Some(&access.accessdescs)
     });
-    let urls = access.flatten().filter_map(|place| match &place.access_location {
-        GeneralName::URI(url) if place.access_method.to_id_string() == RESPONDER => HttpUrl::parse(url),
-        _ => None,
-    });
+    let urls = access
+        .flatten()
+        .filter_map(|description| match &description.access_location {
+            GeneralName::URI(url) if description.access_method.to_id_string() == OID_OCSP => {
+                HttpUrl::parse(url)
+            }
+            _ => None,
+        });
     urls.take(RESPONDERS_MAX).collect()
 }
 
 /// Whether `certificate` has the Must-Staple extension.
 pub(super) fn must_staple(certificate: &X509Certificate<'_>) -> bool {
     let mut extensions = certificate.extensions().iter();
-    let features = extensions.find(|extension| extension.oid.to_id_string() == FEATURES);
+    let features = extensions.find(|extension| extension.oid.to_id_string() == OID_TLS_FEATURE);
     features.is_some_and(|features| {
         // A DER sequence of integers.
         let numbers = features.value.get(2..).unwrap_or_default();
@@ -72,15 +76,15 @@ pub(super) fn issuer<'a>(
 ) -> Option<&'a CertificateDer<'static>> {
     let wanted = certificate.issuer().as_raw();
     known.into_iter().find(|der| {
-        read(der).is_some_and(|known| known.subject().as_raw() == wanted && has_issued(&known, certificate))
+        parse(der).is_some_and(|known| known.subject().as_raw() == wanted && has_issued(&known, certificate))
     })
 }
 
 /// Each certificate of a verified `chain` with its issuer.
-pub(super) fn links(chain: &[CertificateDer<'static>]) -> Vec<Link> {
+pub(super) fn links(chain: &[CertificateDer<'static>]) -> Vec<ChainLink> {
     let pairs = chain.iter().zip(chain.iter().skip(1));
-    let link = |(own, issuer): (&CertificateDer<'static>, &CertificateDer<'static>)| Link {
-        own: own.clone(),
+    let link = |(certificate, issuer): (&CertificateDer<'static>, &CertificateDer<'static>)| ChainLink {
+        certificate: certificate.clone(),
         issuer: issuer.clone(),
     };
     pairs.map(link).collect()

@@ -44,22 +44,24 @@ impl Status {
 
 /// A response with a valid signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: Status,
     /// `thisUpdate`, seconds since 1970.
-    pub(crate) since_s: i64,
+    pub(crate) this_update_s: i64,
     /// `nextUpdate`, if the responder sets it.
-    pub(crate) next_s: Option<i64>,
+    pub(crate) next_update_s: Option<i64>,
     /// When the certificate of the delegated signer expires, if there is one.
     pub(crate) signer_expires_s: Option<i64>,
 }
 
-impl Answer {
+impl Response {
     /// Whether the response is valid at `now_s`, allowing a clock skew of `skew_s`. Without `nextUpdate`, it is valid
     /// for `ttl_s`.
     pub(crate) fn is_current(&self, now_s: i64, skew_s: i64, ttl_s: i64) -> bool {
-        let end_s = self.next_s.unwrap_or_else(|| self.since_s.saturating_add(ttl_s));
-        self.since_s <= now_s.saturating_add(skew_s)
+        let end_s = self
+            .next_update_s
+            .unwrap_or_else(|| self.this_update_s.saturating_add(ttl_s));
+        self.this_update_s <= now_s.saturating_add(skew_s)
             && end_s >= now_s.saturating_sub(skew_s)
             && !self.is_signer_expired(now_s)
     }
@@ -77,7 +79,7 @@ struct Value<'a> {
     tag: u32,
     content: &'a [u8],
     /// The content with its tag and length.
-    whole: &'a [u8],
+    encoded: &'a [u8],
 }
 
 /// Takes the next value from `rest`.
@@ -89,7 +91,7 @@ fn next<'a>(rest: &mut &'a [u8]) -> Option<Value<'a>> {
         class: any.class(),
         tag: any.tag().0,
         content: any.data,
-        whole: all.get(..all.len().checked_sub(left.len())?)?,
+        encoded: all.get(..all.len().checked_sub(left.len())?)?,
     })
 }
 
@@ -101,7 +103,7 @@ fn take<'a>(rest: &mut &'a [u8], class: Class, tag: u32) -> Option<&'a [u8]> {
 }
 
 /// Prefixes `content` with its tag and length.
-fn wrap(tag: u32, content: &[u8]) -> Vec<u8> {
+fn encode_der(tag: u32, content: &[u8]) -> Vec<u8> {
     let tag = u8::try_from(tag).unwrap_or(0);
     let length = content.len().to_be_bytes();
     let digits = &length[length.iter().take_while(|byte| **byte == 0).count()..];
@@ -134,51 +136,62 @@ fn hash(oid: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// The content of the `CertID` that identifies `certificate` by issuer and serial number, hashed with the encoded
 /// `algorithm`.
-fn identity(
+fn cert_id(
     algorithm: &[u8],
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
 ) -> Option<Vec<u8>> {
     let oid = take(&mut sequence(&mut &*algorithm).ok()?, Class::Universal, OBJECT)?;
-    let name = wrap(OCTETS, &hash(oid, issuer.subject().as_raw())?);
-    let key = wrap(OCTETS, &hash(oid, &issuer.public_key().subject_public_key.data)?);
-    Some([algorithm, &name, &key, &wrap(INTEGER, certificate.raw_serial())].concat())
+    let name = encode_der(OCTETS, &hash(oid, issuer.subject().as_raw())?);
+    let key = encode_der(OCTETS, &hash(oid, &issuer.public_key().subject_public_key.data)?);
+    Some(
+        [
+            algorithm,
+            &name,
+            &key,
+            &encode_der(INTEGER, certificate.raw_serial()),
+        ]
+        .concat(),
+    )
 }
 
 /// Encodes the request for `certificate`, which `issuer` has issued.
 pub(crate) fn request(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> Vec<u8> {
-    let mut request = identity(SHA1, certificate, issuer).unwrap_or_default();
+    let mut request = cert_id(SHA1, certificate, issuer).unwrap_or_default();
     // `CertID`, `Request`, `requestList`, `TBSRequest` and `OCSPRequest`.
     for _ in 0..5 {
-        request = wrap(SEQUENCE, &request);
+        request = encode_der(SEQUENCE, &request);
     }
     request
 }
 
 /// The certificate embedded in a response, if `issuer` has issued it for OCSP signing.
-fn delegate<'a>(mut certificates: &'a [u8], issuer: &X509Certificate<'_>) -> Option<X509Certificate<'a>> {
+fn delegated_signer<'a>(
+    mut certificates: &'a [u8],
+    issuer: &X509Certificate<'_>,
+) -> Option<X509Certificate<'a>> {
     let mut list = take(&mut certificates, Class::Universal, SEQUENCE)?;
-    let (_, delegate) = X509Certificate::from_der(next(&mut list)?.whole).ok()?;
+    let (_, delegate) = X509Certificate::from_der(next(&mut list)?.encoded).ok()?;
     let usage = delegate.extended_key_usage().ok().flatten()?;
     let is_allowed = usage.value.ocsp_signing && has_issued(issuer, &delegate);
     is_allowed.then_some(delegate)
 }
 
 fn time(rest: &mut &[u8]) -> Option<i64> {
-    let (_, time) = ASN1Time::from_der(next(rest)?.whole).ok()?;
+    let (_, time) = ASN1Time::from_der(next(rest)?.encoded).ok()?;
     Some(time.timestamp())
 }
 
 /// Parses a `SingleResponse`, if it is for `certificate`.
-fn single(
+fn parse_single_response(
     mut entry: &[u8],
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
-) -> Option<Answer> {
+) -> Option<Response> {
     let found = take(&mut entry, Class::Universal, SEQUENCE)?;
     // The responder may use a different hash algorithm than the request.
-    let algorithm = next(&mut &*found)?.whole;
-    if found != identity(algorithm, certificate, issuer)? {
+    let algorithm = next(&mut &*found)?.encoded;
+    if found != cert_id(algorithm, certificate, issuer)? {
         return None;
     }
     let status = next(&mut entry)?;
@@ -187,15 +200,15 @@ fn single(
         (Class::ContextSpecific, 1) => Status::Revoked,
         _ => Status::Unknown,
     };
-    let since_s = time(&mut entry)?;
-    let next_s = match next(&mut entry) {
+    let this_update_s = time(&mut entry)?;
+    let next_update_s = match next(&mut entry) {
         Some(mut end) if (end.class, end.tag) == (Class::ContextSpecific, 0) => Some(time(&mut end.content)?),
         _ => None,
     };
-    Some(Answer {
+    Some(Response {
         status,
-        since_s,
-        next_s,
+        this_update_s,
+        next_update_s,
         signer_expires_s: None,
     })
 }
@@ -205,7 +218,7 @@ fn sequence<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], &'static str> {
 }
 
 /// A `BasicOCSPResponse`, whose signature is not verified yet.
-struct Signed<'a> {
+struct BasicResponse<'a> {
     /// The whole basic response, which contains the other fields.
     encoded: &'a [u8],
     data: Value<'a>,
@@ -215,7 +228,7 @@ struct Signed<'a> {
     certificates: Option<&'a [u8]>,
 }
 
-fn signed(mut response: &[u8]) -> Result<Signed<'_>, &'static str> {
+fn parse_basic_response(mut response: &[u8]) -> Result<BasicResponse<'_>, &'static str> {
     let mut rest = sequence(&mut response)?;
     match take(&mut rest, Class::Universal, ENUMERATED).ok_or(MALFORMED)? {
         [0] => {}
@@ -236,9 +249,9 @@ fn signed(mut response: &[u8]) -> Result<Signed<'_>, &'static str> {
     let data = next(&mut basic).ok_or(MALFORMED)?;
     let algorithm = next(&mut basic).ok_or(MALFORMED)?;
     let signature = next(&mut basic).ok_or(MALFORMED)?;
-    let (_, algorithm) = AlgorithmIdentifier::from_der(algorithm.whole).map_err(|_| MALFORMED)?;
-    let (_, signature) = BitString::from_der(signature.whole).map_err(|_| MALFORMED)?;
-    Ok(Signed {
+    let (_, algorithm) = AlgorithmIdentifier::from_der(algorithm.encoded).map_err(|_| MALFORMED)?;
+    let (_, signature) = BitString::from_der(signature.encoded).map_err(|_| MALFORMED)?;
+    Ok(BasicResponse {
         encoded,
         data,
         algorithm,
@@ -251,13 +264,15 @@ fn signed(mut response: &[u8]) -> Result<Signed<'_>, &'static str> {
 ///
 /// # Errors
 /// The response is invalid; the text matches nats-server's log.
-pub(crate) fn answer(
+pub(crate) fn parse_response(
     response: &[u8],
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
-) -> Result<Answer, &'static str> {
-    let signed = signed(response)?;
-    let delegate = signed.certificates.and_then(|list| delegate(list, issuer));
+) -> Result<Response, &'static str> {
+    let signed = parse_basic_response(response)?;
+    let delegate = signed
+        .certificates
+        .and_then(|list| delegated_signer(list, issuer));
     let signer = delegate.as_ref().unwrap_or(issuer);
     if !has_signed(signer, signed.encoded) {
         // x509-parser adds RSA with SHA-1.
@@ -265,7 +280,7 @@ pub(crate) fn answer(
             signer.public_key(),
             &signed.algorithm,
             &signed.signature,
-            signed.data.whole,
+            signed.data.encoded,
         )
         .map_err(|_| "ocsp: bad OCSP signature")?;
     }
@@ -279,19 +294,19 @@ pub(crate) fn answer(
     let mut entries = take(&mut data, Class::Universal, SEQUENCE).ok_or(MALFORMED)?;
     while !entries.is_empty() {
         let entry = take(&mut entries, Class::Universal, SEQUENCE).ok_or(MALFORMED)?;
-        let Some(answer) = single(entry, certificate, issuer) else {
+        let Some(parsed) = parse_single_response(entry, certificate, issuer) else {
             continue;
         };
         let Some(validity) = delegate.as_ref().map(|delegate| delegate.validity()) else {
-            return Ok(answer);
+            return Ok(parsed);
         };
         let end_s = validity.not_after.timestamp();
-        if !(validity.not_before.timestamp()..=end_s).contains(&answer.since_s) {
+        if !(validity.not_before.timestamp()..=end_s).contains(&parsed.this_update_s) {
             return Err(SIGNER_EXPIRED);
         }
-        return Ok(Answer {
+        return Ok(Response {
             signer_expires_s: Some(end_s),
-            ..answer
+            ..parsed
         });
     }
     Err("ocsp: no response matching the supplied certificate")
@@ -314,42 +329,50 @@ mod tests {
 
     const GOOD: &[u8] = sample!("good");
     /// When the samples were made.
-    const MADE_S: i64 = 1_798_000_000;
+    const CREATED_S: i64 = 1_798_000_000;
 
     #[test]
-    fn answers_of_openssl_are_read() {
+    fn openssl_responses_are_parsed() {
         let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
         let (revoked, unknown) = (read(sample!("revoked-client")), read(sample!("unknown-client")));
-        let good = answer(GOOD, &client, &issuer).unwrap();
+        let good = parse_response(GOOD, &client, &issuer).unwrap();
         assert_eq!(good.status, Status::Good);
-        assert_eq!(good.next_s, Some(good.since_s + 86_400));
-        assert!(good.since_s.abs_diff(MADE_S) < 86_400 * 30, "{good:?}");
+        assert_eq!(good.next_update_s, Some(good.this_update_s + 86_400));
+        assert!(good.this_update_s.abs_diff(CREATED_S) < 86_400 * 30, "{good:?}");
         assert_eq!(
-            answer(sample!("delegated"), &client, &issuer).unwrap().status,
+            parse_response(sample!("delegated"), &client, &issuer)
+                .unwrap()
+                .status,
             Status::Good
         );
-        let status = |response, certificate| answer(response, certificate, &issuer).unwrap().status;
+        let status = |response, certificate| parse_response(response, certificate, &issuer).unwrap().status;
         assert_eq!(status(sample!("revoked"), &revoked), Status::Revoked);
         assert_eq!(status(sample!("unknown"), &unknown), Status::Unknown);
     }
 
     #[test]
-    fn answers_may_use_p521_sha512_and_another_hash_for_the_certificate() {
+    fn responses_may_use_p521_sha512_and_another_cert_id_hash() {
         let (issuer, client) = (read(sample!("p521-ca")), read(sample!("p521-client")));
         let response = sample!("p521-good");
-        assert_eq!(answer(response, &client, &issuer).unwrap().status, Status::Good);
-        assert!(answer(response, &issuer, &issuer).is_err());
-        assert!(answer(response, &client, &read(sample!("ca"))).is_err());
+        assert_eq!(
+            parse_response(response, &client, &issuer).unwrap().status,
+            Status::Good
+        );
+        assert!(parse_response(response, &issuer, &issuer).is_err());
+        assert!(parse_response(response, &client, &read(sample!("ca"))).is_err());
     }
 
     #[test]
-    fn an_answer_ends_with_the_certificate_of_its_delegate() {
+    fn a_response_expires_with_its_delegated_signer() {
         let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
-        assert_eq!(answer(GOOD, &client, &issuer).unwrap().signer_expires_s, None);
+        assert_eq!(
+            parse_response(GOOD, &client, &issuer).unwrap().signer_expires_s,
+            None
+        );
         // The delegate backdates its response into its own validity period, and makes it valid forever.
-        let backdated = Answer {
-            next_s: Some(i64::MAX),
-            ..answer(sample!("delegated"), &client, &issuer).unwrap()
+        let backdated = Response {
+            next_update_s: Some(i64::MAX),
+            ..parse_response(sample!("delegated"), &client, &issuer).unwrap()
         };
         let end_s = backdated.signer_expires_s.unwrap();
         assert!(backdated.is_current(end_s, 30, 0));
@@ -357,51 +380,51 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_others_are_refused() {
+    fn unrelated_responses_are_rejected() {
         let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
         let revoked = read(sample!("revoked-client"));
-        let other = answer(GOOD, &revoked, &issuer);
+        let other = parse_response(GOOD, &revoked, &issuer);
         assert_eq!(other, Err("ocsp: no response matching the supplied certificate"));
         // Signed by a certificate that is not authorized for OCSP signing.
-        let foreign = answer(sample!("foreign"), &client, &issuer);
+        let foreign = parse_response(sample!("foreign"), &client, &issuer);
         assert_eq!(foreign, Err("ocsp: bad OCSP signature"));
-        let refused = answer(&[0x30, 3, 0x0a, 1, 6], &client, &issuer);
+        let refused = parse_response(&[0x30, 3, 0x0a, 1, 6], &client, &issuer);
         assert_eq!(refused, Err("ocsp: error from server: unauthorized"));
     }
 
     #[test]
-    fn the_question_is_that_of_openssl() {
+    fn the_request_matches_openssl() {
         let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
         assert_eq!(request(&client, &issuer), sample!("request"));
     }
 
     #[test]
-    fn changed_answers_never_count() {
+    fn tampering_never_changes_the_result() {
         let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
         for at in 0..GOOD.len() {
-            assert!(answer(&GOOD[..at], &client, &issuer).is_err(), "{at}");
+            assert!(parse_response(&GOOD[..at], &client, &issuer).is_err(), "{at}");
             for bit in [0, 7] {
                 let mut changed = GOOD.to_vec();
                 changed[at] ^= 1 << bit;
                 // The signature does not cover embedded certificates, so a change there may be accepted, but must not
                 // alter the result.
-                if let Ok(read) = answer(&changed, &client, &issuer) {
-                    assert_eq!(Ok(read), answer(GOOD, &client, &issuer), "{at}");
+                if let Ok(read) = parse_response(&changed, &client, &issuer) {
+                    assert_eq!(Ok(read), parse_response(GOOD, &client, &issuer), "{at}");
                 }
             }
         }
     }
 
     #[test]
-    fn answers_count_for_a_time() {
-        let answer = |next_s| Answer {
+    fn responses_are_valid_within_their_window() {
+        let parsed = |next_update_s| Response {
             status: Status::Good,
-            since_s: 100,
-            next_s,
+            this_update_s: 100,
+            next_update_s,
             signer_expires_s: None,
         };
-        let counts = |next_s, now_s| answer(next_s).is_current(now_s, 5, 50);
-        assert!(counts(Some(200), 95) && counts(Some(200), 205) && counts(None, 155));
-        assert!(!counts(Some(200), 94) && !counts(Some(200), 206) && !counts(None, 156));
+        let is_valid = |next_update_s, now_s| parsed(next_update_s).is_current(now_s, 5, 50);
+        assert!(is_valid(Some(200), 95) && is_valid(Some(200), 205) && is_valid(None, 155));
+        assert!(!is_valid(Some(200), 94) && !is_valid(Some(200), 206) && !is_valid(None, 156));
     }
 }

@@ -14,21 +14,21 @@ use data_encoding::BASE64;
 use natterjack_config::HttpUrl;
 use tokio::time::timeout;
 
-use self::certificate::Link;
-use self::message::Answer;
+use self::certificate::ChainLink;
+use self::message::Response;
 use crate::{clock, http};
 
-const REQUEST: &str = "application/ocsp-request";
+const REQUEST_CONTENT_TYPE: &str = "application/ocsp-request";
 /// Longer responses are rejected.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// Encodes `request` as the path suffix of a GET request.
-fn in_path(question: &[u8]) -> String {
+fn encode_for_url(request: &[u8]) -> String {
     let mut path = String::new();
-    for letter in BASE64.encode(question).chars() {
-        let _infallible = match letter {
-            '+' | '/' | '=' => write!(path, "%{:02X}", u32::from(letter)),
-            _ => write!(path, "{letter}"),
+    for character in BASE64.encode(request).chars() {
+        let _infallible = match character {
+            '+' | '/' | '=' => write!(path, "%{:02X}", u32::from(character)),
+            _ => write!(path, "{character}"),
         };
     }
     path
@@ -38,17 +38,21 @@ fn in_path(question: &[u8]) -> String {
 ///
 /// # Errors
 /// No responder was reachable, or the response is invalid.
-async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>, Answer), NoAnswer> {
-    let unreadable = || NoAnswer::Useless("x509: malformed certificate".into());
-    let own = certificate::read(&link.own).ok_or_else(unreadable)?;
-    let issuer = certificate::read(&link.issuer).ok_or_else(unreadable)?;
-    let question = message::request(&own, &issuer);
-    let mut last = "no available ocsp servers".to_owned();
+async fn fetch(
+    urls: &[HttpUrl],
+    link: &ChainLink,
+    time_limit: Duration,
+) -> Result<(Vec<u8>, Response), FetchError> {
+    let unreadable = || FetchError::Invalid("x509: malformed certificate".into());
+    let cert = certificate::parse(&link.certificate).ok_or_else(unreadable)?;
+    let issuer = certificate::parse(&link.issuer).ok_or_else(unreadable)?;
+    let request = message::request(&cert, &issuer);
+    let mut last_error = "no available ocsp servers".to_owned();
     for url in urls {
-        let shown = url.shown("");
-        tracing::debug!("Trying OCSP responder url [{}]", shown.trim_matches('"'));
+        let display_url = url.redacted("");
+        tracing::debug!("Trying OCSP responder url [{}]", display_url.trim_matches('"'));
         let read = |response: Vec<u8>| {
-            let answer = message::answer(&response, &own, &issuer)?;
+            let answer = message::parse_response(&response, &cert, &issuer)?;
             if answer.is_signer_expired(clock::unix_s()) {
                 return Err(message::SIGNER_EXPIRED);
             }
@@ -56,37 +60,37 @@ async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>
         };
         // Try GET first, like nats-server, but some responders accept only POST.
         let answer = async {
-            let first = http::get(url, None, &in_path(&question), ANSWER_BYTES_MAX)
+            let first = http::get(url, None, &encode_for_url(&request), RESPONSE_BYTES_MAX)
                 .await
                 .map(read);
             if matches!(first, Ok(Ok(_))) {
                 return first;
             }
-            let second = http::post(url, REQUEST, question.clone(), ANSWER_BYTES_MAX).await;
+            let second = http::post(url, REQUEST_CONTENT_TYPE, request.clone(), RESPONSE_BYTES_MAX).await;
             second.map(read).or(first)
         };
-        match timeout(within, answer).await {
-            Ok(Ok(answered)) => return answered.map_err(|why| NoAnswer::Useless(why.to_owned())),
-            Ok(Err(why)) => last = format!("exhausted ocsp servers: {shown}: {why}"),
-            Err(_) => last = format!("exhausted ocsp servers: {shown}: timeout"),
+        match timeout(time_limit, answer).await {
+            Ok(Ok(result)) => return result.map_err(|reason| FetchError::Invalid(reason.to_owned())),
+            Ok(Err(reason)) => last_error = format!("exhausted ocsp servers: {display_url}: {reason}"),
+            Err(_) => last_error = format!("exhausted ocsp servers: {display_url}: timeout"),
         }
     }
-    Err(NoAnswer::Unreachable(last))
+    Err(FetchError::Unreachable(last_error))
 }
 
 /// Why no OCSP response was obtained.
 #[derive(Debug)]
-enum NoAnswer {
+enum FetchError {
     /// No responder answered.
     Unreachable(String),
     /// The response is invalid.
-    Useless(String),
+    Invalid(String),
 }
 
-impl NoAnswer {
+impl FetchError {
     fn text(&self) -> &str {
         match self {
-            Self::Unreachable(text) | Self::Useless(text) => text,
+            Self::Unreachable(text) | Self::Invalid(text) => text,
         }
     }
 }

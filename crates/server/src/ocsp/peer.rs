@@ -16,69 +16,69 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
 use super::cache::{self, Cache};
-use super::certificate::{self, Link};
-use super::message::{self, Answer, Status};
-use super::{NoAnswer, ask};
-use crate::server::Server;
-use crate::tls::{Certificates, Endpoint, Loaded, subject_text};
+use super::certificate::{self, ChainLink};
+use super::message::{self, Response, Status};
+use super::{FetchError, fetch};
+use crate::server::Broker;
+use crate::tls::{Certificates, Endpoint, LoadedTls, subject_text};
 use crate::{clock, system};
 
 /// Maximum number of concurrent requests to responders.
-const AT_A_TIME: usize = 64;
+const CONCURRENT_FETCHES_MAX: usize = 64;
 
 /// Server-wide OCSP state.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct OcspState {
     cache: Mutex<Cache>,
-    room: Semaphore,
+    fetch_permits: Semaphore,
     /// Whether the task that saves the cache is running.
-    is_saved: AtomicBool,
+    has_save_task: AtomicBool,
     /// Tasks that refresh the staples of the server's own certificates.
-    watches: Mutex<Vec<(Weak<Certificates>, AbortHandle)>>,
+    staple_tasks: Mutex<Vec<(Weak<Certificates>, AbortHandle)>>,
 }
 
-impl Default for Answers {
+impl Default for OcspState {
     fn default() -> Self {
         Self {
             cache: Mutex::default(),
-            room: Semaphore::new(AT_A_TIME),
-            is_saved: AtomicBool::new(false),
-            watches: Mutex::default(),
+            fetch_permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
+            has_save_task: AtomicBool::new(false),
+            staple_tasks: Mutex::default(),
         }
     }
 }
 
-impl Answers {
+impl OcspState {
     /// Cache statistics for `/varz`; `None` while the cache is off.
-    pub(crate) fn page(&self) -> Option<Value> {
+    pub(crate) fn varz(&self) -> Option<Value> {
         let cache = self.cache.lock();
-        cache.options().is_on.then(|| cache.page())
+        cache.options().is_on.then(|| cache.varz())
     }
 
     /// Registers the task that refreshes the staple of `certificates`, and aborts the tasks of dropped certificates.
-    pub(super) fn add_watch(&self, certificates: Weak<Certificates>, task: AbortHandle) {
-        let mut watches = self.watches.lock();
-        watches.retain(|(certificates, task)| {
+    pub(super) fn add_staple_task(&self, certificates: Weak<Certificates>, task: AbortHandle) {
+        let mut staple_tasks = self.staple_tasks.lock();
+        staple_tasks.retain(|(certificates, task)| {
             let is_used = certificates.strong_count() > 0;
             if !is_used {
                 task.abort();
             }
             is_used
         });
-        watches.push((certificates, task));
+        staple_tasks.push((certificates, task));
     }
 
     /// Writes the cache file if the cache has changed.
     pub(crate) fn save(&self) {
         // Only responses for `ocsp_peer` are saved.
-        if !self.is_saved.load(Ordering::Relaxed) {
+        if !self.has_save_task.load(Ordering::Relaxed) {
             return;
         }
-        let Some((path, text)) = self.cache.lock().unsaved() else {
+        let Some((path, text)) = self.cache.lock().take_unsaved() else {
             return;
         };
         tracing::debug!("Saving OCSP peer cache [{}]", path.display());
-        match cache::write(&path, text.as_bytes()) {
+        match cache::write_atomically(&path, text.as_bytes()) {
             Ok(()) => tracing::debug!("Saved OCSP peer cache successfully ({} bytes)", text.len()),
             Err(error) => tracing::error!("Unable to save OCSP peer cache: {}: {error}", path.display()),
         }
@@ -86,23 +86,23 @@ impl Answers {
 }
 
 /// Saves the cache periodically, until the server is dropped.
-async fn keep_saved(server: Weak<Server>) {
-    while let Some(here) = server.upgrade() {
-        let pause = Duration::from_nanos(here.ocsp.cache.lock().options().save_interval_ns);
-        drop(here);
+async fn save_periodically(server: Weak<Broker>) {
+    while let Some(running) = server.upgrade() {
+        let pause = Duration::from_nanos(running.ocsp.cache.lock().options().save_interval_ns);
+        drop(running);
         clock::pause(pause).await;
-        let Some(here) = server.upgrade() else { return };
-        let _panicked = tokio::task::spawn_blocking(move || here.ocsp.save()).await;
+        let Some(running) = server.upgrade() else { return };
+        let _panicked = tokio::task::spawn_blocking(move || running.ocsp.save()).await;
     }
 }
 
 /// The future of a check. Boxed because it is recursive: querying a responder may need another TLS connection.
-pub(crate) type Checked<'a> = Pin<Box<dyn Future<Output = Result<(), &'static str>> + Send + 'a>>;
+pub(crate) type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), &'static str>> + Send + 'a>>;
 
 /// Checks the revocation status of certificates for one kind of connection.
 #[derive(Debug)]
-pub(crate) struct Guard {
-    server: Weak<Server>,
+pub(crate) struct PeerVerifier {
+    server: Weak<Broker>,
     kind: &'static str,
     options: PeerCheck,
     /// Responder URLs that replace those in a certificate.
@@ -114,20 +114,25 @@ pub(crate) struct Guard {
 }
 
 /// Enables OCSP peer verification on `endpoint`, if its configuration requires that.
-pub(crate) fn protect(server: &Arc<Server>, kind: &'static str, endpoint: &Endpoint) {
-    guard(server, kind, endpoint, &server.live.load().tls.encryption);
+pub(crate) fn install_verifier(server: &Arc<Broker>, kind: &'static str, endpoint: &Endpoint) {
+    install_verifier_with(server, kind, endpoint, &server.config.load().tls.encryption);
 }
 
-fn guard(server: &Arc<Server>, kind: &'static str, endpoint: &Endpoint, encryption: &Encryption) {
+fn install_verifier_with(
+    server: &Arc<Broker>,
+    kind: &'static str,
+    endpoint: &Endpoint,
+    encryption: &Encryption,
+) {
     let options = endpoint.options.ocsp_peer;
-    let is_mutual = is_for_servers(kind) && endpoint.material().certificates.has_status();
+    let is_mutual = is_for_servers(kind) && endpoint.material().certificates.has_staple();
     if !options.verify && !is_mutual {
         return;
     }
     if options.verify {
-        turn_cache_on(server, &encryption.ocsp_cache);
+        enable_cache(server, &encryption.ocsp_cache);
     }
-    let _only_once = endpoint.material().guard.set(Guard {
+    let _already_set = endpoint.material().ocsp_verifier.set(PeerVerifier {
         server: Arc::downgrade(server),
         kind,
         options: if options.verify {
@@ -151,19 +156,19 @@ pub(super) fn is_for_servers(kind: &str) -> bool {
 }
 
 /// Calls [`install_verifier_with`] for every endpoint in `tls`.
-pub(crate) fn protect_all(server: &Arc<Server>, tls: &Loaded) {
+pub(crate) fn install_verifiers(server: &Arc<Broker>, tls: &LoadedTls) {
     for (kind, endpoint) in tls.endpoints() {
-        guard(server, kind, endpoint, &tls.clients.encryption);
+        install_verifier_with(server, kind, endpoint, &tls.clients.encryption);
     }
 }
 
 /// Loads the response cache, and starts the task that saves it.
-fn turn_cache_on(server: &Arc<Server>, options: &Options) {
+fn enable_cache(server: &Arc<Broker>, options: &Options) {
     server.ocsp.cache.lock().configure(options);
-    if !server.ocsp.is_saved.swap(true, Ordering::Relaxed) {
+    if !server.ocsp.has_save_task.swap(true, Ordering::Relaxed) {
         let kind = if options.is_on { "local" } else { "none" };
         tracing::info!("OCSP peer cache online, type [{kind}]");
-        tokio::spawn(keep_saved(Arc::downgrade(server)));
+        tokio::spawn(save_periodically(Arc::downgrade(server)));
     }
 }
 
@@ -172,8 +177,8 @@ fn seconds(ns: u64) -> i64 {
 }
 
 /// A certificate as JSON, for events.
-fn shown(der: &CertificateDer<'_>) -> Value {
-    let certificate = certificate::read(der);
+fn certificate_json(der: &CertificateDer<'_>) -> Value {
+    let certificate = certificate::parse(der);
     let names = certificate.map(|known| (subject_text(known.subject()), subject_text(known.issuer())));
     let (subject, issuer) = names.unwrap_or_default();
     json!({
@@ -184,12 +189,16 @@ fn shown(der: &CertificateDer<'_>) -> Value {
     })
 }
 
-impl Guard {
+impl PeerVerifier {
     /// Checks the other side's verified `chain`, which ends with a trusted certificate. An empty chain is rejected.
     ///
     /// # Errors
     /// A certificate is revoked, or has no acceptable status.
-    pub(crate) fn check<'a>(&'a self, chain: &'a [CertificateDer<'static>], is_server: bool) -> Checked<'a> {
+    pub(crate) fn check<'a>(
+        &'a self,
+        chain: &'a [CertificateDer<'static>],
+        is_server: bool,
+    ) -> CheckFuture<'a> {
         Box::pin(self.check_all(chain, is_server))
     }
 
@@ -198,38 +207,38 @@ impl Guard {
         chain: &[CertificateDer<'static>],
         is_server: bool,
     ) -> Result<(), &'static str> {
-        let refused = if is_server {
+        let rejection = if is_server {
             "server not OCSP valid"
         } else {
             "client not OCSP valid"
         };
         let Some(server) = self.server.upgrade() else {
-            return Err(refused);
+            return Err(rejection);
         };
         let Some(peer) = chain.first() else {
             tracing::error!("Peer certificate is nil, rejecting OCSP peer");
-            return Err(refused);
+            return Err(rejection);
         };
         let count = if self.checks_issuers { chain.len() } else { 1 };
         for (at, link) in certificate::links(chain).iter().take(count).enumerate() {
             // A staple, and the responders configured for staples, cover only the server's own certificate.
             let is_stapled = self.is_mutual && at == 0;
-            let Err(why) = self.check_link(&server, link, is_stapled).await else {
+            let Err(reason) = self.check_link(&server, link, is_stapled).await else {
                 continue;
             };
-            tracing::debug!("{why}");
-            let (link, peer) = (shown(&link.own), shown(peer));
-            system::on_revoked_link(&server, &link, &peer, &why);
-            system::on_revoked_peer(&server, self.kind, &peer, refused);
-            return Err(refused);
+            tracing::debug!("{reason}");
+            let (link, peer) = (certificate_json(&link.certificate), certificate_json(peer));
+            system::on_revoked_link(&server, &link, &peer, &reason);
+            system::on_revoked_peer(&server, self.kind, &peer, rejection);
+            return Err(rejection);
         }
         Ok(())
     }
 
-    async fn check_link(&self, server: &Server, link: &Link, is_stapled: bool) -> Result<(), String> {
+    async fn check_link(&self, server: &Broker, link: &ChainLink, is_stapled: bool) -> Result<(), String> {
         let (urls, subject) = {
-            let own = certificate::read(&link.own).ok_or("Empty chainlink found")?;
-            (certificate::responders(&own), subject_text(own.subject()))
+            let cert = certificate::parse(&link.certificate).ok_or("Empty chainlink found")?;
+            (certificate::responders(&cert), subject_text(cert.subject()))
         };
         let urls = if self.urls.is_empty() || !is_stapled {
             urls
@@ -242,21 +251,21 @@ impl Guard {
                 false => Ok(()),
             };
         }
-        let judged = match self.answer(server, link, &urls, &subject).await {
-            Ok(Some(answer)) => self.judge(answer, &subject),
+        let result = match self.get_response(server, link, &urls, &subject).await {
+            Ok(Some(parsed)) => self.check_status(parsed, &subject),
             Ok(None) => Ok(()),
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
-        if judged.is_err() && self.options.warn_only {
+        if result.is_err() && self.options.warn_only {
             tracing::warn!("OCSP verify fail for [{subject}] but WarnOnly is true so allowing");
             return Ok(());
         }
-        judged
+        result
     }
 
-    fn judge(&self, answer: Answer, subject: &str) -> Result<(), String> {
-        let status = answer.status.name();
-        if answer.status == Status::Good || (answer.status == Status::Unknown && self.options.unknown_is_good)
+    fn check_status(&self, parsed: Response, subject: &str) -> Result<(), String> {
+        let status = parsed.status.name();
+        if parsed.status == Status::Good || (parsed.status == Status::Unknown && self.options.unknown_is_good)
         {
             tracing::debug!("OCSP verify pass for [{subject}]");
             return Ok(());
@@ -265,62 +274,59 @@ impl Guard {
         Err(format!("Invalid OCSP response status: {status}"))
     }
 
-    fn is_current(&self, answer: Answer) -> bool {
+    fn is_current(&self, parsed: Response) -> bool {
         let (skew_s, ttl_s) = (seconds(self.options.skew_ns), seconds(self.options.ttl_ns));
-        answer.is_current(clock::unix_s(), skew_s, ttl_s)
+        parsed.is_current(clock::unix_s(), skew_s, ttl_s)
     }
 
     /// Returns the response for `link`, from the cache or a responder. `None` if the check may pass without one.
-    async fn answer(
+    async fn get_response(
         &self,
-        server: &Server,
-        link: &Link,
+        server: &Broker,
+        link: &ChainLink,
         urls: &[HttpUrl],
         subject: &str,
-    ) -> Result<Option<Answer>, String> {
-        let (answers, key) = (&server.ocsp, cache::fingerprint(&link.own));
-        let cached = answers.cache.lock().get(&key);
-        let cached = cached.map(|response| read(&response, link));
-        if let Some(Some(answer)) =
-            cached.filter(|answer| answer.is_some_and(|answer| self.is_current(answer)))
+    ) -> Result<Option<Response>, String> {
+        let (ocsp, key) = (&server.ocsp, cache::fingerprint(&link.certificate));
+        let cached = ocsp.cache.lock().get(&key);
+        let cached = cached.map(|response| parse_response(&response, link));
+        if let Some(Some(parsed)) =
+            cached.filter(|parsed| parsed.is_some_and(|parsed| self.is_current(parsed)))
         {
-            return Ok(Some(answer));
+            return Ok(Some(parsed));
         }
         if cached.is_some() {
-            answers.cache.lock().drop_stale(&key);
+            ocsp.cache.lock().drop_stale(&key);
         }
         let was_revoked = cached
             .flatten()
-            .is_some_and(|answer| answer.status == Status::Revoked);
-        let room = answers.room.acquire().await;
-        let asked = ask(urls, link, Duration::from_nanos(self.options.timeout_ns)).await;
-        drop(room);
-        let (response, answer) = match asked {
-            Ok(answered) => answered,
-            Err(NoAnswer::Useless(why)) => {
-                tracing::error!("Could not parse OCSP CA response for [{subject}]: {why}");
+            .is_some_and(|parsed| parsed.status == Status::Revoked);
+        let permit = ocsp.fetch_permits.acquire().await;
+        let fetched = fetch(urls, link, Duration::from_nanos(self.options.timeout_ns)).await;
+        drop(permit);
+        let (response, parsed) = match fetched {
+            Ok(result) => result,
+            Err(FetchError::Invalid(reason)) => {
+                tracing::error!("Could not parse OCSP CA response for [{subject}]: {reason}");
                 return Err("Failed OCSP response parse".into());
             }
-            Err(NoAnswer::Unreachable(why)) => {
+            Err(FetchError::Unreachable(reason)) => {
                 tracing::warn!(
-                    "Attempt to obtain OCSP response from CA responder for [{subject}] failed: {why}"
+                    "Attempt to obtain OCSP response from CA responder for [{subject}] failed: {reason}"
                 );
-                return self.go_on_without(was_revoked, subject);
+                return self.on_unreachable(was_revoked, subject);
             }
         };
-        if !self.is_current(answer) {
+        if !self.is_current(parsed) {
             tracing::warn!("New OCSP CA response obtained for [{subject}] but not current");
             return Err("OCSP response not in effectivity window".into());
         }
-        answers
-            .cache
-            .lock()
-            .put(key, subject.to_owned(), response, answer);
-        Ok(Some(answer))
+        ocsp.cache.lock().put(key, subject.to_owned(), response, parsed);
+        Ok(Some(parsed))
     }
 
     /// Decides whether to accept a certificate when no responder is reachable.
-    fn go_on_without(&self, was_revoked: bool, subject: &str) -> Result<Option<Answer>, String> {
+    fn on_unreachable(&self, was_revoked: bool, subject: &str) -> Result<Option<Response>, String> {
         const SET: &str = "but AllowWhenCAUnreachable set;";
         if self.options.allow_when_unreachable {
             let text = format!("Failed to obtain OCSP CA response for [{subject}] {SET}");
@@ -334,7 +340,10 @@ impl Guard {
     }
 }
 
-fn read(response: &[u8], link: &Link) -> Option<Answer> {
-    let (own, issuer) = (certificate::read(&link.own)?, certificate::read(&link.issuer)?);
-    message::answer(response, &own, &issuer).ok()
+fn parse_response(response: &[u8], link: &ChainLink) -> Option<Response> {
+    let (cert, issuer) = (
+        certificate::parse(&link.certificate)?,
+        certificate::parse(&link.issuer)?,
+    );
+    message::parse_response(response, &cert, &issuer).ok()
 }

@@ -11,57 +11,57 @@ use natterjack_config::{HttpUrl, Options};
 use natterjack_jsapi::{GoTime, Nanos};
 use sha2::{Digest as _, Sha256};
 
-use super::certificate::{self, Link};
-use super::message::{self, Answer, Status};
+use super::certificate::{self, ChainLink};
+use super::message::{self, Response, Status};
 use super::peer::is_for_servers;
-use super::{ask, cache};
-use crate::server::Server;
-use crate::tls::{Certificates, Endpoint, Loaded};
+use super::{cache, fetch};
+use crate::server::Broker;
+use crate::tls::{Certificates, Endpoint, LoadedTls};
 use crate::{clock, signal};
 
 /// Timeout for a responder.
-const WITHIN: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the next request when the last response has expired.
-const PAUSE_LATE_S: i64 = 120;
+const RETRY_DELAY_S: i64 = 120;
 /// Delay before the next request when the last response has no `nextUpdate`.
-const PAUSE_S: i64 = 24 * 3600;
+const DEFAULT_REFRESH_INTERVAL_S: i64 = 24 * 3600;
 /// Subdirectory of the store directory that holds cached responses.
 const FOLDER: &str = "ocsp";
 
 /// Maintains the staple of one server certificate.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct Stapler {
     kind: &'static str,
     /// The file of the certificate.
     file: String,
-    link: Link,
+    link: ChainLink,
     urls: Vec<HttpUrl>,
     /// The file that caches the response.
-    kept: Option<PathBuf>,
+    cache_path: Option<PathBuf>,
     /// Whether the server shuts down unless the status is good.
     is_strict: bool,
     certificates: Weak<Certificates>,
-    answer: Answer,
+    response: Response,
 }
 
 /// Returns `None` if the endpoint's first certificate is not stapled; otherwise whether a bad status shuts the server
 /// down.
-fn terms(stapling: &Stapling, endpoint: &Endpoint, file: &str) -> Option<bool> {
-    let own = endpoint.material().certificates.first()?;
-    let must = certificate::must_staple(&certificate::read(&own)?);
+fn stapling_mode(stapling: &Stapling, endpoint: &Endpoint, file: &str) -> Option<bool> {
+    let cert = endpoint.material().certificates.first()?;
+    let must_staple = certificate::must_staple(&certificate::parse(&cert)?);
     match stapling.mode {
-        Mode::Never if must => {
+        Mode::Never if must_staple => {
             tracing::warn!("Certificate at '{file}' has MustStaple but OCSP is disabled");
             None
         }
-        Mode::Auto if must => Some(false),
-        Mode::Must if must => Some(true),
+        Mode::Auto if must_staple => Some(false),
+        Mode::Must if must_staple => Some(true),
         Mode::Always => Some(true),
         Mode::Never | Mode::Auto | Mode::Must => None,
     }
 }
 
-impl Watch {
+impl Stapler {
     /// Loads or fetches the status, and staples it. Returns `None` if stapling does not apply.
     pub(crate) async fn new(
         stapling: &Stapling,
@@ -71,157 +71,171 @@ impl Watch {
     ) -> Result<Option<Self>, String> {
         let file = endpoint.options.certificates.first();
         let file = file.map_or_else(String::new, |pair| pair.cert_file.clone());
-        let Some(is_strict) = terms(stapling, endpoint, &file) else {
+        let Some(is_strict) = stapling_mode(stapling, endpoint, &file) else {
             return Ok(None);
         };
-        let own = endpoint
+        let cert = endpoint
             .material()
             .certificates
             .first()
             .ok_or("no certificate found")?;
         let (issuer, urls) = {
-            let read = certificate::read(&own).ok_or("x509: malformed certificate")?;
+            let read = certificate::parse(&cert).ok_or("x509: malformed certificate")?;
             let known = endpoint.material().certificates.issuers();
             let material = endpoint.material();
-            let issuer = certificate::issuer(&read, known.iter().chain(material.known()));
+            let issuer = certificate::issuer(&read, known.iter().chain(material.trusted()));
             (
                 issuer.cloned().ok_or("no issuers found")?,
                 certificate::responders(&read),
             )
         };
-        let key = HEXLOWER.encode(&Sha256::digest(&own));
+        let key = HEXLOWER.encode(&Sha256::digest(&cert));
         let folder = options.storage().map(|store| Path::new(store).join(FOLDER));
-        let mut watch = Self {
+        let mut stapler = Self {
             kind,
             file,
-            link: Link { own, issuer },
+            link: ChainLink {
+                certificate: cert,
+                issuer,
+            },
             urls: if stapling.urls.is_empty() {
                 urls
             } else {
                 stapling.urls.clone()
             },
-            kept: folder.map(|folder| folder.join(key)),
+            cache_path: folder.map(|folder| folder.join(key)),
             is_strict,
             certificates: Arc::downgrade(&endpoint.material().certificates),
-            answer: Answer {
+            response: Response {
                 status: Status::Unknown,
-                since_s: 0,
-                next_s: None,
+                this_update_s: 0,
+                next_update_s: None,
                 signer_expires_s: None,
             },
         };
-        let file = &watch.file;
-        match watch.kept() {
-            Some((response, answer)) => {
-                watch.show(Some(response));
-                watch.answer = answer;
+        let file = &stapler.file;
+        match stapler.load_cached() {
+            Some((response, parsed)) => {
+                stapler.staple(Some(response));
+                stapler.response = parsed;
             }
             None => {
-                let asked = watch.update().await;
-                watch.answer = asked
-                    .map_err(|why| format!("bad OCSP status update for certificate at '{file}': {why}"))?;
+                let fetched = stapler.update().await;
+                stapler.response = fetched.map_err(|reason| {
+                    format!("bad OCSP status update for certificate at '{file}': {reason}")
+                })?;
             }
         }
-        if watch.answer.status != Status::Good && watch.is_strict {
-            let (file, status) = (&watch.file, watch.answer.status.name());
+        if stapler.response.status != Status::Good && stapler.is_strict {
+            let (file, status) = (&stapler.file, stapler.response.status.name());
             return Err(format!(
                 "found existing OCSP status for certificate at '{file}': {status}"
             ));
         }
-        Ok(Some(watch))
+        Ok(Some(stapler))
     }
 
     /// The response cached on disk, if it is still valid.
-    fn kept(&self) -> Option<(Vec<u8>, Answer)> {
-        let response = std::fs::read(self.kept.as_ref()?).ok()?;
-        let (own, issuer) = (
-            certificate::read(&self.link.own)?,
-            certificate::read(&self.link.issuer)?,
+    fn load_cached(&self) -> Option<(Vec<u8>, Response)> {
+        let response = std::fs::read(self.cache_path.as_ref()?).ok()?;
+        let (cert, issuer) = (
+            certificate::parse(&self.link.certificate)?,
+            certificate::parse(&self.link.issuer)?,
         );
-        let answer = message::answer(&response, &own, &issuer).ok()?;
-        answer
+        let parsed = message::parse_response(&response, &cert, &issuer).ok()?;
+        parsed
             .is_current(clock::unix_s(), 0, i64::MAX)
-            .then_some((response, answer))
+            .then_some((response, parsed))
     }
 
     /// Fetches the status, caches it and staples it.
-    async fn update(&self) -> Result<Answer, String> {
-        let asked = ask(&self.urls, &self.link, WITHIN).await;
-        let (response, answer) = asked.map_err(|why| why.text().to_owned())?;
+    async fn update(&self) -> Result<Response, String> {
+        let fetched = fetch(&self.urls, &self.link, FETCH_TIMEOUT).await;
+        let (response, parsed) = fetched.map_err(|reason| reason.text().to_owned())?;
         let now_s = clock::unix_s();
         let time = |s: i64| GoTime(s.saturating_mul(1_000_000_000));
-        if let Some(next_s) = answer.next_s.filter(|next_s| *next_s < now_s) {
+        if let Some(next_s) = parsed.next_update_s.filter(|next_s| *next_s < now_s) {
             return Err(format!("invalid ocsp NextUpdate, is past time: {}", time(next_s)));
         }
-        if answer.since_s > now_s {
-            let since = time(answer.since_s);
+        if parsed.this_update_s > now_s {
+            let since = time(parsed.this_update_s);
             return Err(format!("invalid ocsp ThisUpdate, is future time: {since}"));
         }
-        if let Some(path) = &self.kept {
-            let written = cache::write(path, &response);
+        if let Some(path) = &self.cache_path {
+            let written = cache::write_atomically(path, &response);
             written.map_err(|error| format!("failed to write ocsp status: {error}"))?;
         }
-        self.show(Some(response));
-        Ok(answer)
+        self.staple(Some(response));
+        Ok(parsed)
     }
 
-    fn show(&self, response: Option<Vec<u8>>) {
+    fn staple(&self, response: Option<Vec<u8>>) {
         if let Some(certificates) = self.certificates.upgrade() {
             certificates.staple(response);
         }
     }
 
     /// Time until the next refresh, seconds.
-    fn pause_s(&self) -> i64 {
+    fn refresh_delay_s(&self) -> i64 {
         match self
-            .answer
-            .next_s
+            .response
+            .next_update_s
             .map(|next_s| next_s.saturating_sub(clock::unix_s()))
         {
-            None => PAUSE_S,
-            Some(left_s) if left_s <= 0 => PAUSE_LATE_S,
+            None => DEFAULT_REFRESH_INTERVAL_S,
+            Some(left_s) if left_s <= 0 => RETRY_DELAY_S,
             Some(left_s) => (left_s / 2).max(1),
         }
     }
 
     /// Logs the status after `prefix`, which says where it came from.
-    fn report(&self, found: &str) {
-        let (file, status) = (&self.file, self.answer.status.name());
-        if self.answer.status != Status::Good {
-            tracing::error!("{found} '{file}': {status}");
+    fn log_status(&self, prefix: &str) {
+        let (file, status) = (&self.file, self.response.status.name());
+        if self.response.status != Status::Good {
+            tracing::error!("{prefix} '{file}': {status}");
             return;
         }
-        let next = self.answer.next_s.unwrap_or(0).saturating_mul(1_000_000_000);
-        let (next, pause) = (GoTime(next), Nanos(self.pause_s().saturating_mul(1_000_000_000)));
-        tracing::info!("{found} '{file}': good, next update {next}, checking again in {pause}");
+        let next = self
+            .response
+            .next_update_s
+            .unwrap_or(0)
+            .saturating_mul(1_000_000_000);
+        let (next, delay) = (
+            GoTime(next),
+            Nanos(self.refresh_delay_s().saturating_mul(1_000_000_000)),
+        );
+        tracing::info!("{prefix} '{file}': good, next update {next}, checking again in {delay}");
     }
 
     /// Refreshes the staple until the certificate is replaced, or a bad status shuts the server down.
     async fn run(mut self) {
         let kind = self.kind;
-        self.report(&format!("Found OCSP status for {kind} certificate at"));
+        self.log_status(&format!("Found OCSP status for {kind} certificate at"));
         loop {
-            let pause = u64::try_from(self.pause_s()).unwrap_or(0);
-            clock::pause(Duration::from_secs(pause)).await;
-            if self.certificates.upgrade().is_none_or(|own| own.is_replaced()) {
+            let delay = u64::try_from(self.refresh_delay_s()).unwrap_or(0);
+            clock::pause(Duration::from_secs(delay)).await;
+            if self.certificates.upgrade().is_none_or(|cert| cert.is_replaced()) {
                 return;
             }
             match self.update().await {
-                Ok(answer) => {
-                    self.answer = answer;
-                    self.report(&format!("Received OCSP status for {kind} certificate"));
-                    if answer.status != Status::Good && self.is_strict {
-                        signal::end();
+                Ok(parsed) => {
+                    self.response = parsed;
+                    self.log_status(&format!("Received OCSP status for {kind} certificate"));
+                    if parsed.status != Status::Good && self.is_strict {
+                        signal::request_shutdown();
                         return;
                     }
                 }
-                Err(why) => {
-                    let (file, pause) = (&self.file, Nanos(self.pause_s().saturating_mul(1_000_000_000)));
-                    tracing::error!(
-                        "Bad OCSP status update for certificate '{file}': {why}, trying again in {pause}"
+                Err(reason) => {
+                    let (file, delay) = (
+                        &self.file,
+                        Nanos(self.refresh_delay_s().saturating_mul(1_000_000_000)),
                     );
-                    if !self.answer.is_current(clock::unix_s(), 0, i64::MAX) {
-                        self.show(None);
+                    tracing::error!(
+                        "Bad OCSP status update for certificate '{file}': {reason}, trying again in {delay}"
+                    );
+                    if !self.response.is_current(clock::unix_s(), 0, i64::MAX) {
+                        self.staple(None);
                     }
                 }
             }
@@ -233,8 +247,8 @@ impl Watch {
 ///
 /// # Errors
 /// A certificate is revoked or has no status, so the server must not use it.
-pub(crate) async fn enable(options: &Options, tls: &Loaded) -> Result<Vec<Watch>, String> {
-    let mut watches = Vec::new();
+pub(crate) async fn enable(options: &Options, tls: &LoadedTls) -> Result<Vec<Stapler>, String> {
+    let mut staplers = Vec::new();
     for (kind, endpoint) in tls.endpoints() {
         let tls_options = &endpoint.options;
         if tls_options.ocsp_peer.verify && !tls_options.verify && !is_for_servers(kind) {
@@ -243,17 +257,17 @@ pub(crate) async fn enable(options: &Options, tls: &Loaded) -> Result<Vec<Watch>
                     .into(),
             );
         }
-        watches.extend(Watch::new(&tls.clients.encryption.ocsp, options, kind, endpoint).await?);
+        staplers.extend(Stapler::new(&tls.clients.encryption.ocsp, options, kind, endpoint).await?);
     }
-    Ok(watches)
+    Ok(staplers)
 }
 
 /// Spawns a refresh task for each stapler.
-pub(crate) fn watch(server: &Server, watches: Vec<Watch>) {
-    for watch in watches {
-        tracing::info!("OCSP Stapling enabled for {} connections", watch.kind);
-        let certificates = Weak::clone(&watch.certificates);
-        let task = tokio::spawn(watch.run()).abort_handle();
-        server.ocsp.add_watch(certificates, task);
+pub(crate) fn spawn_refresh_tasks(server: &Broker, staplers: Vec<Stapler>) {
+    for stapler in staplers {
+        tracing::info!("OCSP Stapling enabled for {} connections", stapler.kind);
+        let certificates = Weak::clone(&stapler.certificates);
+        let task = tokio::spawn(stapler.run()).abort_handle();
+        server.ocsp.add_staple_task(certificates, task);
     }
 }

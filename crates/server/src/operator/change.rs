@@ -11,9 +11,9 @@ use natterjack_config::operator::{Folder, Resolver};
 use natterjack_config::options::Account;
 use natterjack_proto::ServerError;
 
-use super::folder;
+use super::jwt_store;
 use crate::conn::CloseReason;
-use crate::server::Server;
+use crate::server::Broker;
 use crate::{clock, reload};
 
 /// Applies new account JWTs, given by account key, and stores them in `folder` if there is one. The first is the
@@ -22,33 +22,33 @@ use crate::{clock, reload};
 /// # Errors
 /// The first JWT is invalid or cannot be stored.
 pub(super) async fn update(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     tokens: &[(String, String)],
     folder: Option<&Folder>,
 ) -> Result<(), String> {
-    let _one_at_a_time = server.reloading.lock().await;
-    let mut trust = trust(server);
+    let _guard = server.reload_lock.lock().await;
+    let mut trust = current_trust(server);
     let is_cache = matches!(server.resolver.get(), Some(Resolver::Cache(_)));
     for (at, (key, token)) in tokens.iter().enumerate() {
-        let mut taken = admit(&mut trust, key, token);
-        if let (Ok(()), Some(folder)) = (&taken, folder) {
+        let mut result = apply_jwt(&mut trust, key, token);
+        if let (Ok(()), Some(folder)) = (&result, folder) {
             if is_cache {
-                folder::make_room(folder.dir.as_ref(), key, folder.limit);
+                jwt_store::evict_oldest(folder.dir.as_ref(), key, folder.limit);
             }
-            taken = folder::save(folder.dir.as_ref(), key, token, folder.limit);
+            result = jwt_store::save(folder.dir.as_ref(), key, token, folder.limit);
         }
-        match taken {
-            Err(why) if at == 0 => return Err(why),
-            Err(why) => tracing::warn!("Account [{key}] has validation issues: {why}"),
+        match result {
+            Err(reason) if at == 0 => return Err(reason),
+            Err(reason) => tracing::warn!("Account [{key}] has validation issues: {reason}"),
             Ok(()) => {}
         }
     }
-    put_in_force(server, trust);
+    activate(server, trust);
     Ok(())
 }
 
 /// Applies `token`, unless it is not yet valid and the account already has a JWT: that would lock its clients out.
-fn admit(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
+fn apply_jwt(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
     let claims = trust.read(token).map_err(|issues| issues.join(", "))?.claims;
     if claims.subject == key && claims.not_before_s > clock::unix_s() && trust.tenant(key).is_some() {
         tracing::error!("Account [{key}] keeps its previous JWT: claim is not yet valid");
@@ -61,43 +61,43 @@ fn admit(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
 }
 
 /// Removes accounts and disconnects their clients. Returns the errors.
-pub(super) async fn delete(server: &Arc<Server>, keys: &[String], folder: &Folder) -> Vec<String> {
-    let _one_at_a_time = server.reloading.lock().await;
-    let mut trust = trust(server);
+pub(super) async fn delete(server: &Arc<Broker>, keys: &[String], folder: &Folder) -> Vec<String> {
+    let _guard = server.reload_lock.lock().await;
+    let mut trust = current_trust(server);
     let mut errors = Vec::new();
     for key in keys {
-        match folder::remove(folder.dir.as_ref(), key, folder.hard_delete) {
+        match jwt_store::remove(folder.dir.as_ref(), key, folder.hard_delete) {
             Ok(()) => {
-                trust.dismiss(key);
+                trust.remove_account(key);
             }
-            Err(why) => errors.push(why),
+            Err(reason) => errors.push(reason),
         }
     }
     for conn in server.connections() {
-        let account = conn.facts.lock().account.name.to_string();
+        let account = conn.state.lock().account.name.to_string();
         if keys.contains(&account) && trust.tenant(&account).is_none() {
             let error = ServerError::AccountAuthenticationExpired;
-            reload::send_away(&conn, &error, CloseReason::AuthenticationExpired);
+            reload::close_with_error(&conn, &error, CloseReason::AuthenticationExpired);
         }
     }
-    put_in_force(server, trust);
+    activate(server, trust);
     errors
 }
 
-fn trust(server: &Server) -> Trust {
-    let trust = server.live.load().trust.clone();
+fn current_trust(server: &Broker) -> Trust {
+    let trust = server.config.load().trust.clone();
     trust.map_or_else(Trust::default, |trust| (*trust).clone())
 }
 
-fn put_in_force(server: &Arc<Server>, trust: Trust) {
-    let before = server.live.load_full();
+fn activate(server: &Arc<Broker>, trust: Trust) {
+    let before = server.config.load_full();
     let mut settings = Settings::from(before.options.clone());
-    settings.take_on(Arc::new(trust), clock::unix_s());
+    settings.apply_trust(Arc::new(trust), clock::unix_s());
     for account in server.accounts.all() {
         let is_known = |known: &Account| *known.name == *account.name;
         // A removed account may have streams, which are suspended.
-        let was_here = !account.is_placeholder.load(Ordering::Acquire);
-        if was_here && is_account(&account.name) && !settings.options.accounts.iter().any(is_known) {
+        let was_configured = !account.is_placeholder.load(Ordering::Acquire);
+        if was_configured && is_account(&account.name) && !settings.options.accounts.iter().any(is_known) {
             settings.options.accounts.push(Account {
                 name: account.name.to_string(),
                 ..Account::default()
@@ -105,7 +105,7 @@ fn put_in_force(server: &Arc<Server>, trust: Trust) {
         }
     }
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    let live = before.with_options(settings.options).with_trust(settings.trust);
-    reload::put_in_force(server, live, &settings.links);
-    reload::tell_everybody(server);
+    let config = before.with_options(settings.options).with_trust(settings.trust);
+    reload::activate(server, config, &settings.links);
+    reload::revalidate_connections(server);
 }

@@ -1,11 +1,11 @@
 //! Operator mode: reads configured JWTs, and ends imports when their activation expires. `natterjack-auth` decides
 //! which JWTs are trusted.
 
-mod catch_up;
 mod change;
 mod fetch;
-mod folder;
+mod jwt_store;
 mod requests;
+mod sync;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -13,28 +13,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_auth::account::Links;
-use natterjack_auth::jwt::{AccountClaims, Claims, OperatorClaims, Trust, decode, in_text};
+use natterjack_auth::jwt::{AccountClaims, Claims, OperatorClaims, Trust, decode, extract_token};
 use natterjack_config::Settings;
 use natterjack_config::operator::{Resolver, Written, jetstream};
 use natterjack_config::options::AccountJetStream;
 
+use crate::active_config::ActiveConfig;
 use crate::clock;
 use crate::configuration::read_bytes;
-use crate::live::Live;
-use crate::server::Server;
-pub(crate) use catch_up::catch_up;
-pub(crate) use fetch::{Fetches, account as fetch, ended, ensure};
-pub(crate) use requests::serve;
+use crate::server::Broker;
+pub(crate) use fetch::{Fetches, account as fetch, ensure_account, wait_for_fetch};
+pub(crate) use requests::subscribe;
+pub(crate) use sync::sync_periodically;
 
 /// Reads an operator JWT, given inline or as a file name. Returns it with its claims.
-fn operator(written: &Written) -> Result<(String, Claims<OperatorClaims>), String> {
-    let failed = |why: String| format!("{}: error parsing operator JWT: {why}", written.place);
-    let text = match read_bytes(&written.text) {
+fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>), String> {
+    let failed = |reason: String| format!("{}: error parsing operator JWT: {reason}", configured.place);
+    let text = match read_bytes(&configured.text) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(_) if written.text.starts_with("eyJ") => written.text.clone(),
-        Err(why) => return Err(failed(why)),
+        Err(_) if configured.text.starts_with("eyJ") => configured.text.clone(),
+        Err(reason) => return Err(failed(reason)),
     };
-    let token = in_text(&text);
+    let token = extract_token(&text);
     let claims = decode(token).map_err(|error| failed(error.to_string()))?;
     Ok((token.to_owned(), claims))
 }
@@ -43,20 +43,20 @@ fn operator(written: &Written) -> Result<(String, Claims<OperatorClaims>), Strin
 ///
 /// # Errors
 /// All errors, one per line.
-pub(crate) fn trust(settings: &mut Settings) -> Result<(), String> {
-    let operators = settings.operators.operators.iter().map(operator);
+pub(crate) fn load_accounts(settings: &mut Settings) -> Result<(), String> {
+    let operators = settings.operators.operators.iter().map(read_operator);
     let (tokens, operators) = operators.collect::<Result<(Vec<_>, Vec<_>), _>>()?;
     if let Some(folder) = settings.operators.resolver.as_ref().and_then(Resolver::folder) {
         if folder.ttl_ns > 0 {
-            folder::expire(folder.dir.as_ref(), Duration::from_nanos(folder.ttl_ns));
+            jwt_store::expire(folder.dir.as_ref(), Duration::from_nanos(folder.ttl_ns));
         }
         let issued_s = |token: &str| decode::<AccountClaims>(token).map_or(0, |claims| claims.issued_s);
         let preload = &mut settings.operators.preload;
-        for (key, token) in folder::tokens(folder.dir.as_ref())? {
+        for (key, token) in jwt_store::tokens(folder.dir.as_ref())? {
             // The newer of two JWTs wins.
             if preload
                 .get(&key)
-                .is_none_or(|given| issued_s(given) <= issued_s(&token))
+                .is_none_or(|configured| issued_s(configured) <= issued_s(&token))
             {
                 preload.insert(key, token);
             }
@@ -72,41 +72,41 @@ pub(crate) fn trust(settings: &mut Settings) -> Result<(), String> {
 }
 
 /// Copies fetched accounts into the `settings` of a reload, since no file holds them, or the cache has evicted theirs.
-pub(crate) fn carry_over(server: &Server, fresh: &mut Settings) {
+pub(crate) fn retain_fetched_accounts(server: &Broker, settings: &mut Settings) {
     if !matches!(server.resolver.get(), Some(Resolver::Url(_) | Resolver::Cache(_))) {
         return;
     }
-    let before = server.live.load().trust.clone();
-    let (Some(before), Some(trust)) = (before, fresh.trust.as_deref()) else {
+    let before = server.config.load().trust.clone();
+    let (Some(before), Some(trust)) = (before, settings.trust.as_deref()) else {
         return;
     };
     let mut trust = trust.clone();
     for tenant in before.tenants() {
         let (key, issued_s) = (&tenant.claims.subject, tenant.claims.issued_s);
-        let given = trust.tenant(key);
-        if given.is_none_or(|given| given.claims.issued_s < issued_s) {
+        let configured = trust.tenant(key);
+        if configured.is_none_or(|configured| configured.claims.issued_s < issued_s) {
             // Fails only if the operators changed, which `check_reload` rejects.
             let _admitted = trust.admit(key, &tenant.token);
         }
     }
-    fresh.take_on(Arc::new(trust), clock::unix_s());
+    settings.apply_trust(Arc::new(trust), clock::unix_s());
 }
 
 /// Stores preloaded accounts in the resolver's directory, if it has one.
 ///
 /// # Errors
 /// A JWT cannot be stored.
-pub(crate) fn keep(trust: &Trust, resolver: &Resolver) -> Result<(), String> {
+pub(crate) fn store_preloaded(trust: &Trust, resolver: &Resolver) -> Result<(), String> {
     let Some(folder) = resolver.folder() else {
         return Ok(());
     };
     for tenant in trust.tenants() {
         let key = &tenant.claims.subject;
-        if folder::token(folder.dir.as_ref(), key).as_ref() != Some(&tenant.token) {
+        if jwt_store::token(folder.dir.as_ref(), key).as_ref() != Some(&tenant.token) {
             if matches!(resolver, Resolver::Cache(_)) {
-                folder::make_room(folder.dir.as_ref(), key, folder.limit);
+                jwt_store::evict_oldest(folder.dir.as_ref(), key, folder.limit);
             }
-            folder::save(folder.dir.as_ref(), key, &tenant.token, folder.limit)?;
+            jwt_store::save(folder.dir.as_ref(), key, &tenant.token, folder.limit)?;
         }
     }
     Ok(())
@@ -117,16 +117,16 @@ pub(crate) fn keep(trust: &Trust, resolver: &Resolver) -> Result<(), String> {
 /// # Errors
 /// The reload is not supported; the text matches nats-server's.
 pub(crate) fn check_reload(
-    server: &Server,
+    server: &Broker,
     trust: Option<&Trust>,
     resolver: Option<&Resolver>,
 ) -> Result<(), String> {
-    let refused = |name: &str, old: &dyn Debug, new: &dyn Debug| {
+    let unsupported = |name: &str, old: &dyn Debug, new: &dyn Debug| {
         Err(format!(
             "config reload not supported for {name}: old={old:?}, new={new:?}"
         ))
     };
-    let before = server.live.load().trust.clone();
+    let before = server.config.load().trust.clone();
     let is_same = match (&before, trust) {
         (None, None) => true,
         (Some(before), Some(after)) => before.has_same_operators(after),
@@ -139,29 +139,29 @@ pub(crate) fn check_reload(
                 .map(|operator| operator.subject.clone())
                 .collect::<Vec<_>>()
         };
-        return refused("TrustedOperators", &keys(before.as_deref()), &keys(trust));
+        return unsupported("TrustedOperators", &keys(before.as_deref()), &keys(trust));
     }
     let Some(trust) = trust else { return Ok(()) };
     if server.resolver.get() != resolver {
-        return refused("AccountResolver", &server.resolver.get(), &resolver);
+        return unsupported("AccountResolver", &server.resolver.get(), &resolver);
     }
     // Skipped for a cache resolver, which would get back the accounts that it has evicted.
     let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
-    full.map_or(Ok(()), |resolver| keep(trust, resolver))
+    full.map_or(Ok(()), |resolver| store_preloaded(trust, resolver))
 }
 
 /// Fetches the JWT of the system account if it is missing.
-pub(crate) fn fetch_system(server: &Arc<Server>) {
+pub(crate) fn fetch_system_account(server: &Arc<Broker>) {
     let system = server.system_account();
-    let trust = server.live.load().trust.clone();
+    let trust = server.config.load().trust.clone();
     if trust.is_some_and(|trust| trust.tenant(system).is_none()) {
         drop(fetch(server, system));
     }
 }
 
 /// JetStream limits of `account` by tier, if its JWT has them.
-pub(crate) fn tiers(live: &Live, account: &str) -> Option<BTreeMap<String, AccountJetStream>> {
-    let tenant = live.trust.as_ref()?.tenant(account)?;
+pub(crate) fn tiers(config: &ActiveConfig, account: &str) -> Option<BTreeMap<String, AccountJetStream>> {
+    let tenant = config.trust.as_ref()?.tenant(account)?;
     let tiers = &tenant.claims.body.limits.tiers;
     let limits = tiers
         .iter()
@@ -170,11 +170,11 @@ pub(crate) fn tiers(live: &Live, account: &str) -> Option<BTreeMap<String, Accou
 }
 
 /// Removes imports as soon as their activation token expires.
-pub(crate) async fn end_imports(server: Arc<Server>) {
+pub(crate) async fn expire_imports(server: Arc<Broker>) {
     loop {
         let changed = server.accounts_changed.notified();
         let now_s = clock::unix_s();
-        let trust = server.live.load().trust.clone();
+        let trust = server.config.load().trust.clone();
         let next_s = trust.and_then(|trust| trust.drafts(now_s).changes_s);
         let Some(next_s) = next_s else {
             changed.await;
@@ -193,10 +193,10 @@ pub(crate) async fn end_imports(server: Arc<Server>) {
             () = changed => continue,
             () = expiry => {}
         }
-        let _one_at_a_time = server.reloading.lock().await;
-        if let Some(trust) = &server.live.load().trust {
+        let _guard = server.reload_lock.lock().await;
+        if let Some(trust) = &server.config.load().trust {
             let (links, _) = Links::gather(&trust.drafts(clock::unix_s()).drafts);
-            server.accounts.link(&links);
+            server.accounts.apply_imports(&links);
         }
     }
 }

@@ -8,26 +8,26 @@ use natterjack_config::operator::{Folder, Resolver};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::{catch_up, change, fetch, folder};
+use super::{change, fetch, jwt_store, sync};
 use crate::account::Account;
 use crate::clock;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Server;
-use crate::system::{say, server_info};
+use crate::server::Broker;
+use crate::system::{publish_json, server_info};
 
 /// Subjects for new JWTs, by account key.
-const UPDATES: [&str; 2] = ["$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE", "$SYS.ACCOUNT.*.CLAIMS.UPDATE"];
+const UPDATE_SUBJECTS: [&str; 2] = ["$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE", "$SYS.ACCOUNT.*.CLAIMS.UPDATE"];
 /// Requests that a full resolver handles.
-const OF_FOLDER: [&str; 4] = [
+const FULL_RESOLVER_SUBJECTS: [&str; 4] = [
     "$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP",
     "$SYS.REQ.CLAIMS.UPDATE",
     "$SYS.REQ.CLAIMS.LIST",
     "$SYS.REQ.CLAIMS.DELETE",
 ];
 /// Requests that a cache resolver handles, whose directory has only some accounts.
-const OF_CACHE: [&str; 3] = [
+const CACHE_RESOLVER_SUBJECTS: [&str; 3] = [
     "$SYS.REQ.CLAIMS.UPDATE",
     "$SYS.REQ.CLAIMS.LIST",
     "$SYS.REQ.CLAIMS.DELETE",
@@ -36,49 +36,49 @@ const OF_CACHE: [&str; 3] = [
 pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
 
 /// Subscribes in the system account to the requests that the resolver of `server` supports.
-pub(crate) fn serve(server: &Server, account: &Account) {
+pub(crate) fn subscribe(server: &Broker, account: &Account) {
     let Some(resolver) = server.resolver.get() else {
         return;
     };
-    let of_folder = match resolver {
-        Resolver::Full(_) => &OF_FOLDER[..],
-        Resolver::Cache(_) => &OF_CACHE[..],
+    let subjects = match resolver {
+        Resolver::Full(_) => &FULL_RESOLVER_SUBJECTS[..],
+        Resolver::Cache(_) => &CACHE_RESOLVER_SUBJECTS[..],
         _ => &[],
     };
-    for subject in UPDATES.iter().chain(of_folder) {
-        account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(Requests)));
+    for subject in UPDATE_SUBJECTS.iter().chain(subjects) {
+        account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(RequestHandler)));
     }
     if matches!(resolver, Resolver::Full(_)) {
-        let pack = Sub::queue_service(PACK.as_bytes(), b"responder", Arc::new(Requests));
+        let pack = Sub::queue_service(PACK.as_bytes(), b"responder", Arc::new(RequestHandler));
         account.subscribe(&pack);
     }
 }
 
 #[derive(Debug)]
-struct Requests;
+struct RequestHandler;
 
-impl Service for Requests {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+impl Service for RequestHandler {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         if message
             .reply
-            .is_some_and(|reply| catch_up::is_own(&lane.server, reply))
+            .is_some_and(|reply| sync::is_own_inbox(&dispatcher.server, reply))
         {
             return false;
         }
         let subject = String::from_utf8_lossy(message.subject).into_owned();
         let body = message.payload().to_vec();
         let reply = message.reply.map(<[u8]>::to_vec);
-        let (server, account) = (Arc::clone(&lane.server), Arc::clone(&lane.account));
+        let (server, account) = (Arc::clone(&dispatcher.server), Arc::clone(&dispatcher.account));
         // In a separate task, since it reads and writes files.
         tokio::spawn(async move {
-            let answers = answer(&server, &subject, &body).await;
+            let responses = handle(&server, &subject, &body).await;
             let Some(reply) = reply else { return };
-            let mut lane = Lane::new(&server, &account);
-            for answer in answers {
-                match answer {
-                    Answer::Json(body) => say(&mut lane, &reply, Some(b""), &body, None),
-                    Answer::Text(text) => {
-                        lane.route(&Routed {
+            let mut dispatcher = Dispatcher::new(&server, &account);
+            for response in responses {
+                match response {
+                    Response::Json(body) => publish_json(&mut dispatcher, &reply, Some(b""), &body, None),
+                    Response::Text(text) => {
+                        dispatcher.route(&Routed {
                             subject: &reply,
                             reply: Some(b""),
                             body: text.as_bytes(),
@@ -87,23 +87,23 @@ impl Service for Requests {
                     }
                 }
             }
-            lane.flush();
+            dispatcher.flush();
         });
         true
     }
 }
 
 /// One message of a response.
-enum Answer {
+enum Response {
     Json(Value),
     Text(String),
 }
 
 /// Logs the outcome of a change to `account`, and builds the response.
-fn outcome(server: &Server, account: &str, message: &str, error: Option<&str>) -> Vec<Answer> {
-    let mut told = json!({});
+fn outcome_response(server: &Broker, account: &str, message: &str, error: Option<&str>) -> Vec<Response> {
+    let mut result = json!({});
     if !account.is_empty() {
-        told["account"] = account.into();
+        result["account"] = account.into();
     }
     let mut body = json!({"server": server_info(server)});
     if let Some(error) = error {
@@ -111,19 +111,19 @@ fn outcome(server: &Server, account: &str, message: &str, error: Option<&str>) -
             .into_iter()
             .filter(|part| !part.is_empty());
         tracing::error!("{}", parts.collect::<Vec<_>>().join(" - "));
-        told["code"] = 500.into();
-        told["description"] = format!("{message} - {error}").into();
-        body["error"] = told;
+        result["code"] = 500.into();
+        result["description"] = format!("{message} - {error}").into();
+        body["error"] = result;
     } else {
         tracing::debug!("{message} - {account}");
-        told["code"] = 200.into();
-        told["message"] = message.into();
-        body["data"] = told;
+        result["code"] = 200.into();
+        result["message"] = message.into();
+        body["data"] = result;
     }
-    vec![Answer::Json(body)]
+    vec![Response::Json(body)]
 }
 
-async fn answer(server: &Arc<Server>, subject: &str, body: &[u8]) -> Vec<Answer> {
+async fn handle(server: &Arc<Broker>, subject: &str, body: &[u8]) -> Vec<Response> {
     let tokens: Vec<&str> = subject.split('.').collect();
     let text = String::from_utf8_lossy(body);
     let text = text.trim();
@@ -140,12 +140,14 @@ async fn answer(server: &Arc<Server>, subject: &str, body: &[u8]) -> Vec<Answer>
                 tracing::error!("DirResolver - Error looking up account {key:?}: invalid public key");
                 return Vec::new();
             }
-            let token = folder::token(folder.dir.as_ref(), key);
-            vec![Answer::Text(token.unwrap_or_default())]
+            let token = jwt_store::token(folder.dir.as_ref(), key);
+            vec![Response::Text(token.unwrap_or_default())]
         }
         (["$SYS", "REQ", "CLAIMS", "LIST"], Some(folder)) => {
-            let keys: Vec<String> = valid(folder).into_iter().map(|(key, _)| key).collect();
-            vec![Answer::Json(json!({"data": keys, "server": server_info(server)}))]
+            let keys: Vec<String> = valid_jwts(folder).into_iter().map(|(key, _)| key).collect();
+            vec![Response::Json(
+                json!({"data": keys, "server": server_info(server)}),
+            )]
         }
         (["$SYS", "REQ", "CLAIMS", "PACK"], Some(folder)) => pack(folder, body),
         (["$SYS", "REQ", "CLAIMS", "DELETE"], Some(folder)) => delete(server, text, folder).await,
@@ -154,20 +156,20 @@ async fn answer(server: &Arc<Server>, subject: &str, body: &[u8]) -> Vec<Answer>
 }
 
 /// The unexpired account JWTs in the directory.
-fn valid(folder: &Folder) -> Vec<(String, String)> {
-    let tokens = folder::tokens(folder.dir.as_ref()).unwrap_or_else(|why| {
-        tracing::error!("list request error: {why}");
+fn valid_jwts(folder: &Folder) -> Vec<(String, String)> {
+    let tokens = jwt_store::tokens(folder.dir.as_ref()).unwrap_or_else(|reason| {
+        tracing::error!("list request error: {reason}");
         Default::default()
     });
-    let counts = |token: &str| {
+    let is_valid = |token: &str| {
         let claims: Result<Claims<AccountClaims>, _> = decode(token);
-        claims.is_ok_and(|claims| claims.untimely(clock::unix_s()).is_none())
+        claims.is_ok_and(|claims| claims.time_error(clock::unix_s()).is_none())
     };
-    tokens.into_iter().filter(|(_, token)| counts(token)).collect()
+    tokens.into_iter().filter(|(_, token)| is_valid(token)).collect()
 }
 
 /// An order-independent digest of JWTs, equal for directories with the same content.
-fn sum(tokens: &[(String, String)]) -> [u8; 32] {
+fn xor_digest(tokens: &[(String, String)]) -> [u8; 32] {
     let mut all = [0; 32];
     for (_, token) in tokens {
         let digest = Sha256::digest(token.as_bytes());
@@ -178,20 +180,20 @@ fn sum(tokens: &[(String, String)]) -> [u8; 32] {
 
 /// The digest of the unexpired JWTs in `folder`.
 pub(super) fn digest(folder: &Folder) -> [u8; 32] {
-    sum(&valid(folder))
+    xor_digest(&valid_jwts(folder))
 }
 
 /// Responds with all JWTs, unless the requester's digest matches. An empty message ends the response.
-fn pack(folder: &Folder, theirs: &[u8]) -> Vec<Answer> {
-    let tokens = valid(folder);
-    let own = sum(&tokens);
-    let mut answers = Vec::new();
-    if theirs != own {
-        let line = |(key, token)| Answer::Text(format!("{key}|{token}"));
-        answers.extend(tokens.into_iter().map(line));
+fn pack(folder: &Folder, remote_digest: &[u8]) -> Vec<Response> {
+    let tokens = valid_jwts(folder);
+    let local_digest = xor_digest(&tokens);
+    let mut responses = Vec::new();
+    if remote_digest != local_digest {
+        let line = |(key, token)| Response::Text(format!("{key}|{token}"));
+        responses.extend(tokens.into_iter().map(line));
     }
-    answers.push(Answer::Text(String::new()));
-    answers
+    responses.push(Response::Text(String::new()));
+    responses
 }
 
 /// The reason why a directory resolver rejects `claims`, if any.
@@ -206,39 +208,39 @@ fn validation_error(claims: &Claims<AccountClaims>) -> Option<String> {
 
 /// Applies a new JWT, which must be for the account `key` if that is given.
 async fn update(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     key: Option<&str>,
     token: &str,
     folder: Option<&Folder>,
-) -> Vec<Answer> {
+) -> Vec<Response> {
     let is_cache = matches!(server.resolver.get(), Some(Resolver::Cache(_)));
     let cache = if is_cache { " cache" } else { "" };
     let failed = &format!("jwt update{cache} resulted in error");
     if let (None, "", Some(key)) = (folder, token, key) {
-        return outcome(server, key, "jwt update error", Some("request body is empty"));
+        return outcome_response(server, key, "jwt update error", Some("request body is empty"));
     }
     let claims: Claims<AccountClaims> = match decode(token) {
         Ok(claims) => claims,
         Err(error) => {
             let named = key.filter(|_| folder.is_none() || is_cache);
-            return outcome(server, named.unwrap_or("n/a"), failed, Some(&error.to_string()));
+            return outcome_response(server, named.unwrap_or("n/a"), failed, Some(&error.to_string()));
         }
     };
     let subject = claims.subject.as_str();
     // The subject is used as a file name.
     if !is_account(subject) {
-        return outcome(server, subject, failed, Some("invalid public key"));
+        return outcome_response(server, subject, failed, Some("invalid public key"));
     }
     if let Some(key) = key.filter(|key| *key != subject) {
-        return outcome(server, key, failed, Some("subject does not match jwt content"));
+        return outcome_response(server, key, failed, Some("subject does not match jwt content"));
     }
-    let trust = server.live.load().trust.clone().unwrap_or_default();
+    let trust = server.config.load().trust.clone().unwrap_or_default();
     let is_by_operator = trust
         .operators()
         .iter()
         .any(|operator| operator.subject == claims.issuer);
     if folder.is_some() && is_by_operator && !trust.has_issuer(&claims.issuer) {
-        return outcome(
+        return outcome_response(
             server,
             subject,
             failed,
@@ -246,11 +248,11 @@ async fn update(
         );
     }
     if (folder.is_none() || is_cache) && trust.tenant(subject).is_none() {
-        return outcome(server, subject, &format!("jwt update{cache} skipped"), None);
+        return outcome_response(server, subject, &format!("jwt update{cache} skipped"), None);
     }
     if folder.is_none() {
-        if trust.read(token).is_err() || claims.untimely(clock::unix_s()).is_some() {
-            return outcome(server, subject, failed, Some("account validation failed"));
+        if trust.read(token).is_err() || claims.time_error(clock::unix_s()).is_some() {
+            return outcome_response(server, subject, failed, Some("account validation failed"));
         }
     } else if let Some(error) = validation_error(&claims) {
         let message = if is_cache {
@@ -258,28 +260,28 @@ async fn update(
         } else {
             "jwt validation failed"
         };
-        return outcome(server, subject, message, Some(&error));
+        return outcome_response(server, subject, message, Some(&error));
     }
     match change::update(server, &[(subject.to_owned(), token.to_owned())], folder).await {
         Ok(()) => {
             // Fetched in the background: an import starts when its exporter is known.
-            fetch::missing(server, token)
+            fetch::missing_exporters(server, token)
                 .iter()
                 .for_each(|key| drop(fetch::account(server, key)));
-            outcome(server, subject, &format!("jwt updated{cache}"), None)
+            outcome_response(server, subject, &format!("jwt updated{cache}"), None)
         }
-        Err(error) => outcome(server, subject, failed, Some(&error)),
+        Err(error) => outcome_response(server, subject, failed, Some(&error)),
     }
 }
 
 /// Deletes the accounts that are listed in a JWT signed by the operator.
-async fn delete(server: &Arc<Server>, token: &str, folder: &Folder) -> Vec<Answer> {
+async fn delete(server: &Arc<Broker>, token: &str, folder: &Folder) -> Vec<Response> {
     let (mut operator, mut accounts) = (String::new(), Vec::new());
     let mut read = || {
         let request = decode_any(token).map_err(|error| error.to_string())?;
         operator.clone_from(&request.subject);
-        let refuse = |why: &str| Err(why.to_owned());
-        let trust = server.live.load().trust.clone();
+        let refuse = |reason: &str| Err(reason.to_owned());
+        let trust = server.config.load().trust.clone();
         if !folder.allow_delete {
             return refuse("delete must be enabled in server config");
         } else if request.subject != request.issuer {
@@ -301,15 +303,15 @@ async fn delete(server: &Arc<Server>, token: &str, folder: &Folder) -> Vec<Answe
         }
         Ok(())
     };
-    if let Err(why) = read() {
+    if let Err(reason) = read() {
         let message = format!("delete accounts request by {operator} failed");
-        return outcome(server, "", &message, Some(&why));
+        return outcome_response(server, "", &message, Some(&reason));
     }
     let errors = change::delete(server, &accounts, folder).await;
     let message = format!("deleted {} accounts", accounts.len() - errors.len());
     if errors.is_empty() {
-        return outcome(server, "", &message, None);
+        return outcome_response(server, "", &message, None);
     }
     let message = format!("{message}, failed for {}", errors.len());
-    outcome(server, "", &message, Some(&errors.join("\n")))
+    outcome_response(server, "", &message, Some(&errors.join("\n")))
 }

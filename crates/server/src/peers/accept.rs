@@ -13,7 +13,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request as HttpRequest, Response as HttpResponse};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use natterjack_raft::member::Way;
+use natterjack_raft::member::Channel;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -21,11 +21,11 @@ use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::channel::Channel;
+use super::channel::RaftChannel;
 use super::frames::{self, Frame, FrameCodec, Item, MESSAGE_BYTES_MAX};
 use super::session::{Role, Session};
 use super::upgrade::Identity;
-use super::{GREETING_MAX, Peers};
+use super::{HANDSHAKE_TIMEOUT, Peers};
 use crate::unauthenticated::Slot;
 
 /// How the connecting server has authenticated.
@@ -42,34 +42,34 @@ pub(super) async fn serve<S>(peers: Arc<Peers>, stream: S, label: String, caller
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (identity, counted) = match caller {
+    let (identity, unauthenticated_slot) = match caller {
         Caller::LoggedIn(identity) => (Some(identity), None),
         Caller::Legacy(slot) => (None, Some(slot)),
     };
-    let ping_timeout = frames::PING_ANSWER_MAX.max(peers.own.election_timeout);
+    let ping_timeout = frames::PING_TIMEOUT.max(peers.local.election_timeout);
     let (opened, mut channels) = mpsc::channel(1);
-    let greeter = Greeter {
+    let acceptor = Acceptor {
         peers,
         label: label.clone(),
         identity,
         opened,
     };
-    let service = service_fn(move |request| greeter.clone().answer(request));
+    let service = service_fn(move |request| acceptor.clone().handle_request(request));
     let mut http = http2::Builder::new(TokioExecutor::new());
     http.timer(TokioTimer::new())
         .initial_stream_window_size(frames::WINDOW_BYTES)
         .initial_connection_window_size(frames::WINDOW_BYTES)
         .max_concurrent_streams(1)
         .max_frame_size(frames::HTTP_FRAME_BYTES)
-        .keep_alive_interval(frames::PING)
+        .keep_alive_interval(frames::PING_INTERVAL)
         .keep_alive_timeout(ping_timeout);
     let connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     let label = &label;
     let channel = async move {
-        let opened = timeout(GREETING_MAX, channels.recv()).await;
-        drop((channels, counted));
+        let opened = timeout(HANDSHAKE_TIMEOUT, channels.recv()).await;
+        drop((channels, unauthenticated_slot));
         match opened {
-            Ok(Some(channel)) => Channel::run(channel).await,
+            Ok(Some(channel)) => RaftChannel::run(channel).await,
             _ => tracing::debug!("{label} - No raft channel was opened"),
         }
     };
@@ -85,28 +85,32 @@ type Frames = BoxStream<'static, Result<Frame, Status>>;
 
 /// Handles the gRPC call that opens the channel.
 #[derive(Clone)]
-struct Greeter {
+struct Acceptor {
     peers: Arc<Peers>,
     label: String,
     /// `None` for the legacy handshake.
     identity: Option<Identity>,
-    opened: mpsc::Sender<Channel>,
+    opened: mpsc::Sender<RaftChannel>,
 }
 
 /// The gRPC service that opens one kind of channel.
-struct Open(Greeter, Way);
+struct OpenChannel(Acceptor, Channel);
 
-impl Greeter {
-    async fn answer(self, request: HttpRequest<Incoming>) -> Result<HttpResponse<Body>, Infallible> {
-        let mut ways = [Way::Quick, Way::Bulk].into_iter();
-        let Some(way) = ways.find(|way| frames::path(*way) == request.uri().path()) else {
+impl Acceptor {
+    async fn handle_request(self, request: HttpRequest<Incoming>) -> Result<HttpResponse<Body>, Infallible> {
+        let mut kinds = [Channel::Quick, Channel::Bulk].into_iter();
+        let Some(kind) = kinds.find(|kind| frames::path(*kind) == request.uri().path()) else {
             return Ok(Status::unimplemented("no such call").into_http());
         };
         let mut grpc = Grpc::new(FrameCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(grpc.streaming(Open(self, way), request).await)
+        Ok(grpc.streaming(OpenChannel(self, kind), request).await)
     }
 
-    async fn greet(self, way: Way, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+    async fn handshake(
+        self,
+        kind: Channel,
+        request: Request<Streaming<Frame>>,
+    ) -> Result<Response<Frames>, Status> {
         let unauthenticated = || Status::unauthenticated("Authorization Violation");
         if self.identity.is_none() && !self.peers.passes_legacy_login(request.metadata()) {
             return Err(unauthenticated());
@@ -123,29 +127,29 @@ impl Greeter {
                 Role::LegacyAccepted,
             ),
         };
-        let place = self.opened.try_reserve();
-        let place = place.map_err(|_| Status::already_exists("the connection has a channel"))?;
+        let permit = self.opened.try_reserve();
+        let permit = permit.map_err(|_| Status::already_exists("the connection has a channel"))?;
         let (session, outgoing) = Session::new(role);
-        session.say(Item::Hello(self.peers.hello()));
+        session.try_send(Item::Hello(self.peers.hello()));
         let hello = identity.bind(hello).map_err(Status::permission_denied)?;
-        let channel = Channel::register(&self.peers, &hello, way, session, frames);
-        place.send(channel.map_err(Status::permission_denied)?);
+        let channel = RaftChannel::register(&self.peers, &hello, kind, session, frames);
+        permit.send(channel.map_err(Status::permission_denied)?);
         Ok(Response::new(outgoing.map(Ok).boxed()))
     }
 }
 
-impl StreamingService<Frame> for Open {
+impl StreamingService<Frame> for OpenChannel {
     type Response = Frame;
     type ResponseStream = Frames;
     type Future = BoxFuture<'static, Result<Response<Frames>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Frame>>) -> Self::Future {
-        let Self(greeter, way) = self;
-        let label = greeter.label.clone();
+        let Self(acceptor, kind) = self;
+        let label = acceptor.label.clone();
         let log = move |status: &Status| {
             tracing::debug!("{label} - Raft channel refused: {}", status.message());
         };
-        let greeted = greeter.clone().greet(*way, request);
-        greeted.map(move |greeted| greeted.inspect_err(log)).boxed()
+        let handshake = acceptor.clone().handshake(*kind, request);
+        handshake.map(move |handshake| handshake.inspect_err(log)).boxed()
     }
 }

@@ -11,22 +11,22 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper::http::uri::{PathAndQuery, Uri};
 use hyper::http::{Request as HttpRequest, Response as HttpResponse};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use natterjack_raft::member::Way;
+use natterjack_raft::member::Channel;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
 use tonic::{Request, Status};
 
 use super::Peers;
-use super::channel::Channel;
+use super::channel::RaftChannel;
 use super::frames::{self, FrameCodec, Item, MESSAGE_BYTES_MAX};
 use super::session::{Role, Session};
 use super::upgrade::Identity;
 
 /// Sends tonic's requests over one HTTP/2 connection.
-struct Http(SendRequest<Body>);
+struct Http2Service(SendRequest<Body>);
 
-impl GrpcService<Body> for Http {
+impl GrpcService<Body> for Http2Service {
     type ResponseBody = hyper::body::Incoming;
     type Error = hyper::Error;
     type Future = BoxFuture<'static, Result<HttpResponse<Self::ResponseBody>, hyper::Error>>;
@@ -40,11 +40,11 @@ impl GrpcService<Body> for Http {
     }
 }
 
-fn refused(status: &Status) -> io::Error {
+fn to_io_error(status: &Status) -> io::Error {
     io::Error::other(status.message().to_owned())
 }
 
-async fn begin<S>(peers: &Peers, stream: S) -> io::Result<SendRequest<Body>>
+async fn http2_handshake<S>(peers: &Peers, stream: S) -> io::Result<SendRequest<Body>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -53,8 +53,8 @@ where
         .initial_stream_window_size(frames::WINDOW_BYTES)
         .initial_connection_window_size(frames::WINDOW_BYTES)
         .max_frame_size(frames::HTTP_FRAME_BYTES)
-        .keep_alive_interval(frames::PING)
-        .keep_alive_timeout(frames::PING_ANSWER_MAX.max(peers.own.election_timeout))
+        .keep_alive_interval(frames::PING_INTERVAL)
+        .keep_alive_timeout(frames::PING_TIMEOUT.max(peers.local.election_timeout))
         .keep_alive_while_idle(true);
     let (sender, connection) = http
         .handshake(TokioIo::new(stream))
@@ -70,29 +70,29 @@ pub(super) async fn open<S>(
     peers: &Arc<Peers>,
     stream: S,
     server: &Identity,
-    way: Way,
+    kind: Channel,
     role: Role,
-) -> io::Result<Channel>
+) -> io::Result<RaftChannel>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let sender = begin(peers, stream).await?;
+    let sender = http2_handshake(peers, stream).await?;
     let (session, outgoing) = Session::new(role);
-    session.say(Item::Hello(peers.hello()));
+    session.try_send(Item::Hello(peers.hello()));
     let mut request = Request::new(outgoing);
     if role == Role::LegacyDialled {
         peers.add_legacy_login(request.metadata_mut());
     }
-    let mut grpc = Grpc::with_origin(Http(sender), Uri::from_static("http://natterjack"))
+    let mut grpc = Grpc::with_origin(Http2Service(sender), Uri::from_static("http://natterjack"))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
     grpc.ready().await.map_err(io::Error::other)?;
-    let path = PathAndQuery::from_static(frames::path(way));
-    let answer = grpc.streaming(request, path, FrameCodec).await;
-    let mut frames = answer.map_err(|status| refused(&status))?.into_inner();
-    let first = frames.message().await.map_err(|status| refused(&status))?;
+    let path = PathAndQuery::from_static(frames::path(kind));
+    let response = grpc.streaming(request, path, FrameCodec).await;
+    let mut frames = response.map_err(|status| to_io_error(&status))?.into_inner();
+    let first = frames.message().await.map_err(|status| to_io_error(&status))?;
     let Some(Item::Hello(hello)) = first.and_then(|frame| frame.item) else {
         return Err(io::Error::other("the other server does not identify itself"));
     };
     let hello = server.bind(hello).map_err(io::Error::other)?;
-    Channel::register(peers, &hello, way, session, frames).map_err(io::Error::other)
+    RaftChannel::register(peers, &hello, kind, session, frames).map_err(io::Error::other)
 }

@@ -32,7 +32,7 @@ impl Peers {
 
     /// Returns advice for the operator if connected servers have this cluster's name but a different cluster id.
     pub(crate) fn cluster_conflict(&self) -> Option<String> {
-        let names = self.directory.lock().foreign_names(&self.own.cluster);
+        let names = self.directory.lock().foreign_names(&self.local.cluster);
         (!names.is_empty()).then(|| {
             format!(
                 "JetStream stores of this server and of {} belong to different clusters and are kept apart: \

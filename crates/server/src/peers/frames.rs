@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_raft::member::Way;
+use natterjack_raft::member::Channel;
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -17,15 +17,15 @@ pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 /// Maximum HTTP/2 frame size. Each frame takes a system call, and the default is only 16 KiB.
 pub(super) const HTTP_FRAME_BYTES: u32 = 1 << 20;
 /// Interval of HTTP/2 pings on an idle connection.
-pub(super) const PING: Duration = Duration::from_secs(1);
-pub(super) const PING_ANSWER_MAX: Duration = Duration::from_secs(5);
+pub(super) const PING_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gRPC path that opens a channel. Votes, heartbeats and small entries use the control channel, so that they never
 /// wait behind bulk data.
-pub(super) const fn path(way: Way) -> &'static str {
-    match way {
-        Way::Quick => "/natterjack.Peers/Quick",
-        Way::Bulk => "/natterjack.Peers/Bulk",
+pub(super) const fn path(kind: Channel) -> &'static str {
+    match kind {
+        Channel::Quick => "/natterjack.Peers/Quick",
+        Channel::Bulk => "/natterjack.Peers/Bulk",
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) struct Hello {
 /// A server-level heartbeat, sent four times a second and whenever the groups that the server leads change.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a field of the wire format")]
-pub(super) struct Beat {
+pub(super) struct Heartbeat {
     #[prost(bool, tag = "2")]
     pub(super) disk_full: bool,
     /// Whether the sender's JetStream is disabled.
@@ -63,7 +63,7 @@ pub(super) struct Beat {
     pub(super) is_off: bool,
     /// Whether `leads` is present. Otherwise the sender leads the same groups as before.
     #[prost(bool, tag = "4")]
-    pub(super) tells: bool,
+    pub(super) has_leads: bool,
     /// The groups that the sender leads.
     #[prost(uint64, repeated, tag = "5")]
     pub(super) leads: Vec<u64>,
@@ -110,16 +110,16 @@ pub(super) enum Item {
     #[prost(message, tag = "2")]
     Hello(Hello),
     #[prost(message, tag = "3")]
-    Beat(Beat),
+    Heartbeat(Heartbeat),
     /// A call to the member of a raft group.
     #[prost(message, tag = "4")]
     Raft(Call),
     /// A call to the handler of a topic.
     #[prost(message, tag = "5")]
-    Ask(Call),
+    Request(Call),
     /// The reply to the call with the same number.
     #[prost(bytes = "bytes", tag = "6")]
-    Answer(Bytes),
+    Reply(Bytes),
     /// The error of the call with the same number.
     #[prost(string, tag = "7")]
     Failed(String),
@@ -132,20 +132,20 @@ impl Item {
     pub(super) const fn body_len(&self) -> usize {
         match self {
             Self::Raft(Call { body, .. })
-            | Self::Ask(Call { body, .. })
-            | Self::Answer(body)
+            | Self::Request(Call { body, .. })
+            | Self::Reply(body)
             | Self::Piece(body) => body.len(),
-            Self::Hello(_) | Self::Beat(_) | Self::Failed(_) => 0,
+            Self::Hello(_) | Self::Heartbeat(_) | Self::Failed(_) => 0,
         }
     }
 
     pub(super) const fn body_mut(&mut self) -> Option<&mut Bytes> {
         match self {
             Self::Raft(Call { body, .. })
-            | Self::Ask(Call { body, .. })
-            | Self::Answer(body)
+            | Self::Request(Call { body, .. })
+            | Self::Reply(body)
             | Self::Piece(body) => Some(body),
-            Self::Hello(_) | Self::Beat(_) | Self::Failed(_) => None,
+            Self::Hello(_) | Self::Heartbeat(_) | Self::Failed(_) => None,
         }
     }
 }
@@ -154,7 +154,7 @@ impl Item {
 pub(super) struct Frame {
     /// Number of a call, which its reply repeats.
     #[prost(uint64, tag = "1")]
-    pub(super) n: u64,
+    pub(super) call_id: u64,
     #[prost(oneof = "Item", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub(super) item: Option<Item>,
 }
@@ -162,7 +162,7 @@ pub(super) struct Frame {
 impl From<Item> for Frame {
     fn from(item: Item) -> Self {
         Self {
-            n: 0,
+            call_id: 0,
             item: Some(item),
         }
     }

@@ -20,30 +20,30 @@ use natterjack_auth::password;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::options::Secret;
 use natterjack_proto::route::RouteInfo;
-use natterjack_raft::member::Way;
+use natterjack_raft::member::Channel;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::accept::{self, Caller};
-use super::channel::Channel;
+use super::channel::RaftChannel;
 use super::frames::Hello;
 use super::session::Role;
 use super::upgrade::Identity;
-use super::{GREETING_MAX, Peers, client, dial};
-use crate::server::Server;
+use super::{HANDSHAKE_TIMEOUT, Peers, client, dial};
+use crate::server::Broker;
 use crate::tls::Endpoint;
 use crate::unauthenticated::Slot;
 
 /// The opening line. Neither a NATS protocol line nor TLS starts with its first byte.
-const CALL: &[u8; 12] = b"NATTERJACK\r\n";
+const PREAMBLE: &[u8; 12] = b"NATTERJACK\r\n";
 /// The response if no INFO has been sent.
 const READY: &[u8] = b"+OK\r\n";
 /// Maximum length of the response line.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// gRPC metadata key for the cluster's user and password.
-const LOGIN: &str = "login-bin";
+const LOGIN_METADATA_KEY: &str = "login-bin";
 
 /// Whether the server that sent `info` has JetStream and supports only the legacy handshake.
 pub(crate) fn is_needed_for(info: &RouteInfo) -> bool {
@@ -52,54 +52,54 @@ pub(crate) fn is_needed_for(info: &RouteInfo) -> bool {
 
 /// A connection to a route or gateway port that has not logged in yet.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct NewConnection {
     pub(crate) stream: TcpStream,
     pub(crate) address: SocketAddr,
-    pub(crate) counted: Slot,
+    pub(crate) unauthenticated_slot: Slot,
 }
 
 /// Sends `greeting`, which may be empty, and waits up to `limit` for the first byte. Serves a legacy connection until
 /// it closes. Returns any other connection with nothing consumed.
 pub(crate) async fn divert(
-    server: &Server,
-    mut arrival: Arrival,
+    server: &Broker,
+    mut connection: NewConnection,
     greeting: &[u8],
     limit: Duration,
-) -> Option<Arrival> {
+) -> Option<NewConnection> {
     // If the connection is closed already, the caller notices that.
-    let _lost = arrival.stream.write_all(greeting).await;
+    let _lost = connection.stream.write_all(greeting).await;
     let Some(peers) = server.peers.get() else {
-        return Some(arrival);
+        return Some(connection);
     };
     let mut first = [0];
-    let peeked = timeout(limit, arrival.stream.peek(&mut first)).await;
-    if !matches!(peeked, Ok(Ok(1))) || first != CALL[..1] {
-        return Some(arrival);
+    let peeked = timeout(limit, connection.stream.peek(&mut first)).await;
+    if !matches!(peeked, Ok(Ok(1))) || first != PREAMBLE[..1] {
+        return Some(connection);
     }
-    let address = arrival.address;
-    if let Err(error) = Box::pin(serve(peers, arrival, greeting.is_empty())).await {
+    let address = connection.address;
+    if let Err(error) = Box::pin(serve(peers, connection, greeting.is_empty())).await {
         tracing::debug!("{address} - Legacy raft connection refused: {error}");
     }
     None
 }
 
 /// Serves a legacy connection. `needs_ok` means that no INFO was sent on it.
-async fn serve(peers: &Arc<Peers>, arrival: Arrival, needs_answer: bool) -> io::Result<()> {
-    let Arrival {
+async fn serve(peers: &Arc<Peers>, connection: NewConnection, needs_ok: bool) -> io::Result<()> {
+    let NewConnection {
         mut stream,
         address,
-        counted,
-    } = arrival;
-    let mut call = [0; CALL.len()];
-    timeout(GREETING_MAX, stream.read_exact(&mut call)).await??;
-    if call != *CALL || peers.sessions.lock().legacy_servers().next().is_none() {
+        unauthenticated_slot,
+    } = connection;
+    let mut preamble = [0; PREAMBLE.len()];
+    timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut preamble)).await??;
+    if preamble != *PREAMBLE || peers.sessions.lock().legacy_servers().next().is_none() {
         return Err(io::Error::other("no connected server uses the legacy handshake"));
     }
     stream.set_nodelay(true)?;
-    if needs_answer {
+    if needs_ok {
         stream.write_all(READY).await?;
     }
-    let (caller, peers) = (Caller::Legacy(counted), Arc::clone(peers));
+    let (caller, peers) = (Caller::Legacy(unauthenticated_slot), Arc::clone(peers));
     match peers.legacy_tls() {
         Some(tls) => {
             accept::serve(
@@ -120,29 +120,29 @@ pub(super) async fn open(
     peers: &Arc<Peers>,
     server: &Identity,
     address: &str,
-    way: Way,
-) -> io::Result<Channel> {
+    kind: Channel,
+) -> io::Result<RaftChannel> {
     let mut stream = dial::connect(address).await?;
     stream.set_nodelay(true)?;
-    stream.write_all(CALL).await?;
+    stream.write_all(PREAMBLE).await?;
     let mut stream = BufReader::new(stream);
-    let mut answer = Vec::new();
-    let mut limited = (&mut stream).take(ANSWER_BYTES_MAX);
-    limited.read_until(b'\n', &mut answer).await?;
-    if answer.last() != Some(&b'\n') {
+    let mut response = Vec::new();
+    let mut limited = (&mut stream).take(RESPONSE_BYTES_MAX);
+    limited.read_until(b'\n', &mut response).await?;
+    if response.last() != Some(&b'\n') {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let channel = match peers.legacy_tls().zip(peers.cluster.as_ref()) {
         Some((tls, cluster)) => {
             let url = RouteUrl::parse(address).ok_or(io::ErrorKind::InvalidInput)?;
-            let name = cluster.certified_name(&url.host, url.port);
+            let name = cluster.tls_name(&url.host, url.port);
             let stream = tls.connect_stream(stream.into_inner(), &name).await;
             let stream = stream.inspect_err(|_| cluster.tls_names.reject(&url))?;
-            client::open(peers, stream, server, way, Role::LegacyDialled).await?
+            client::open(peers, stream, server, kind, Role::LegacyDialled).await?
         }
-        None => client::open(peers, stream, server, way, Role::LegacyDialled).await?,
+        None => client::open(peers, stream, server, kind, Role::LegacyDialled).await?,
     };
-    if way == Way::Quick {
+    if kind == Channel::Quick {
         tracing::warn!(
             "Server {:?} runs an earlier version: until it is upgraded, only cluster.tls and cluster.authorization protect its \
              JetStream traffic",
@@ -164,7 +164,7 @@ impl Peers {
         let user = options.user.as_deref().unwrap_or_default();
         let password = options.password.as_ref().map_or("", Secret::expose);
         metadata.insert_bin(
-            LOGIN,
+            LOGIN_METADATA_KEY,
             MetadataValue::from_bytes(format!("{user}\0{password}").as_bytes()),
         );
     }
@@ -175,14 +175,17 @@ impl Peers {
             return false;
         };
         let options = cluster.current();
-        let login = metadata.get_bin(LOGIN).and_then(|login| login.to_bytes().ok());
+        let login = metadata
+            .get_bin(LOGIN_METADATA_KEY)
+            .and_then(|login| login.to_bytes().ok());
         let login = login.unwrap_or_default();
         let login = std::str::from_utf8(&login).unwrap_or_default();
         let (user, secret) = login.split_once('\0').unwrap_or_default();
-        let proves =
-            |wanted: Option<&str>, given| wanted.is_none_or(|wanted| password::matches(wanted, given));
-        let wanted = options.password.as_ref().map(Secret::expose);
-        proves(options.user.as_deref(), user) & proves(wanted, secret)
+        let is_valid = |expected: Option<&str>, given| {
+            expected.is_none_or(|expected| password::matches(expected, given))
+        };
+        let expected = options.password.as_ref().map(Secret::expose);
+        is_valid(options.user.as_deref(), user) & is_valid(expected, secret)
     }
 
     /// Returns the identity of the server that sent `hello`, if this server has a legacy channel dialled to it.
@@ -200,6 +203,6 @@ impl Peers {
     /// Closes the legacy channels, so that they reconnect under the new login and certificate pins. Revalidation does
     /// not cover them.
     pub(crate) fn close_legacy_channels(&self) {
-        self.sessions.lock().end(Role::is_legacy);
+        self.sessions.lock().close_where(Role::is_legacy);
     }
 }

@@ -16,14 +16,14 @@ mod channel;
 mod client;
 mod cluster_id;
 mod dial;
+mod directory;
 mod frames;
-mod known;
 pub(crate) mod legacy;
 mod paths;
 mod pieces;
 mod rescue;
 mod round_trips;
-mod schedule;
+mod scheduler;
 mod session;
 mod sessions;
 pub(crate) mod tunnel;
@@ -41,7 +41,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use natterjack_raft::Member;
-use natterjack_raft::member::{Elections, Members, ServerId, Way, server_id};
+use natterjack_raft::member::{Channel, Elections, Members, ServerId, server_id};
 use natterjack_store::disk::HugePages;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -51,34 +51,34 @@ use crate::jetstream::Host as _;
 use crate::leaf::extension::Extension;
 use crate::listen::{self, Listener};
 use crate::route::{self, Cluster};
-use crate::server::Server;
-use crate::spawn::vital;
-use frames::{Beat, Hello};
-use known::Directory;
-use round_trips::OwnLink;
-use schedule::{Course, Seat};
+use crate::server::Broker;
+use crate::spawn::spawn_critical;
+use directory::Directory;
+use frames::{Heartbeat, Hello};
+use round_trips::LinkState;
+use scheduler::{Registration, ScheduleState};
 use sessions::Sessions;
 
 pub(crate) use natterjack_cluster::Peer;
 pub(crate) use paths::Path;
 pub(crate) use upgrade::Identity;
 
-const BEAT: Duration = Duration::from_millis(250);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for opening a channel, which takes up to six round trips, a DNS lookup and a password check.
-const GREETING_MAX: Duration = Duration::from_secs(15);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of calls that one raft group handles concurrently.
 const GROUP_CALLS_MAX: usize = 16;
 /// The protocol level that this version supports.
-const LEVEL: u32 = natterjack_cluster::LEVEL_RECOVERY;
+const PROTOCOL_LEVEL: u32 = natterjack_cluster::LEVEL_RECOVERY;
 
 /// Marks an account as having lost a hub on this server, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct LostHub {
+pub(crate) struct LostHubGuard {
     peers: Arc<Peers>,
     account: String,
 }
 
-impl Drop for LostHub {
+impl Drop for LostHubGuard {
     fn drop(&mut self) {
         let mut lost = self.peers.lost_hubs.lock();
         if let Some(at) = lost.iter().position(|account| *account == self.account) {
@@ -94,18 +94,18 @@ pub(crate) enum Topic {
     /// An RPC of the control plane, or about a stream or consumer.
     Meta = 1,
     /// A chunk of an archive, for the leader of the stream being restored.
-    Stream = 2,
+    Restore = 2,
     /// A request for snapshot data that the sender lacks.
-    Copy = 4,
+    Snapshot = 4,
     /// A follower's report on the consumers that it serves, for the stream's leader.
-    Served = 5,
+    ConsumerReport = 5,
     /// A summary of a consumer's own raft group, for the stream's leader.
-    Summary = 6,
+    GroupSummary = 6,
 }
 
 /// A request to the handler of a topic on another server.
 #[derive(Debug, Clone)]
-pub(crate) struct Ask {
+pub(crate) struct PeerRequest {
     pub(crate) topic: Topic,
     /// Opaque to the transport. Up to 8 MiB, and so is the reply.
     pub(crate) body: Bytes,
@@ -116,7 +116,7 @@ pub(crate) type Handler = Box<dyn Fn(ServerId, Bytes) -> BoxFuture<'static, io::
 
 /// This server's identity and settings.
 #[derive(Debug, Clone, Default)]
-struct Own {
+struct LocalInfo {
     name: String,
     server_id: String,
     cluster: String,
@@ -128,16 +128,16 @@ struct Own {
 
 /// This server's connections to the other JetStream servers, and what it knows about them.
 pub(crate) struct Peers {
-    own: Own,
+    local: LocalInfo,
     /// Needed to open channels with the handshake of a route or gateway.
-    server: Weak<Server>,
+    server: Weak<Broker>,
     cluster: Option<Arc<Cluster>>,
     me: ServerId,
     incarnation: u64,
     cluster_id: AtomicU64,
     started: Instant,
     /// Address of the dedicated raft port. Without one, peers use the route and gateway ports.
-    listening: Option<SocketAddr>,
+    listen_address: Option<SocketAddr>,
     is_disk_full: AtomicBool,
     is_disk_hung: AtomicBool,
     /// Whether this server was removed from the cluster.
@@ -147,21 +147,21 @@ pub(crate) struct Peers {
     /// Accounts that have lost their hub on this server, with one entry per hub.
     lost_hubs: Mutex<Vec<String>>,
     /// End of the current rescue, milliseconds since the start; 0 without a rescue.
-    rescue_until: AtomicU64,
+    rescue_until_ms: AtomicU64,
     /// Servers for which a call found no channel. The directory lacks those that went offline before this server
     /// started.
     unreachable: Mutex<BTreeSet<ServerId>>,
     lost: ArcSwap<BTreeSet<ServerId>>,
     /// Servers with a full disk, including this one.
-    full: ArcSwap<BTreeSet<ServerId>>,
-    link: Mutex<OwnLink>,
+    full_disks: ArcSwap<BTreeSet<ServerId>>,
+    link: Mutex<LinkState>,
     directory: Mutex<Directory>,
     sessions: Mutex<Sessions>,
     tunnels: Mutex<tunnel::Tunnels>,
-    seats: Mutex<HashMap<u64, Arc<Seat>>>,
+    registrations: Mutex<HashMap<u64, Arc<Registration>>>,
     handlers: Mutex<HashMap<u64, Arc<Handler>>>,
     /// The groups that this server leads.
-    leads: watch::Sender<Arc<[u64]>>,
+    led_groups: watch::Sender<Arc<[u64]>>,
     tasks: Mutex<Vec<AbortHandle>>,
     /// Wakes the dialling tasks when a server is discovered or a channel closes.
     changed: Notify,
@@ -170,7 +170,7 @@ pub(crate) struct Peers {
 impl fmt::Debug for Peers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peers")
-            .field("own", &self.own)
+            .field("own", &self.local)
             .finish_non_exhaustive()
     }
 }
@@ -184,9 +184,9 @@ pub(crate) struct PeerTransport {
 
 /// Keeps a member registered for calls and elections until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Hosted {
+pub(crate) struct RegistrationGuard {
     peers: Arc<Peers>,
-    seat: Arc<Seat>,
+    registration: Arc<Registration>,
 }
 
 /// Starts the peer transport if this server belongs to a cluster or extends a hub. Must be called before JetStream
@@ -194,35 +194,37 @@ pub(crate) struct Hosted {
 ///
 /// # Errors
 /// A message for the log.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     if server.extends_hub() && server.options.server_name.is_empty() {
         return Err("jetstream cluster requires `server_name` to be set".into());
     }
-    let mut own = Own {
+    let mut local = LocalInfo {
         name: server.name.clone(),
         server_id: server.id.clone(),
         // A hub treats a leaf node without a cluster as a cluster with the server's name.
         cluster: server.name.clone(),
         tags: server.options.tags.clone(),
-        ..Own::default()
+        ..LocalInfo::default()
     };
     let mut listener = None;
     match server.cluster.get() {
         Some(cluster) => {
             let address = cluster.options.raft_address();
-            listener = address.map(|(host, port)| listen_for(host, port)).transpose()?;
-            own.cluster = cluster.name();
-            own.host.clone_from(&cluster.options.raft_host);
-            own.election_timeout = Duration::from_nanos(cluster.options.election_timeout_ns);
+            listener = address
+                .map(|(host, port)| bind_peer_port(host, port))
+                .transpose()?;
+            local.cluster = cluster.name();
+            local.host.clone_from(&cluster.options.raft_host);
+            local.election_timeout = Duration::from_nanos(cluster.options.election_timeout_ns);
         }
         None if !server.extends_hub() => return Ok(()),
         None => {}
     }
-    take_small_pages();
-    let listening = listener.as_ref().map(|listener| listener.address);
-    let peers = Peers::start(own, listening, Some(server));
+    disable_huge_pages();
+    let listen_address = listener.as_ref().map(|listener| listener.address);
+    let peers = Peers::start(local, listen_address, Some(server));
     tunnel::start(server, &peers);
-    let _first = server.peers.set(peers);
+    let _already_set = server.peers.set(peers);
     if let Some((listener, cluster)) = listener.zip(server.cluster.get()) {
         tokio::spawn(route::accept(Arc::clone(server), Arc::clone(cluster), listener));
     }
@@ -231,7 +233,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
 
 /// Disables transparent huge pages for this process. Each raft group reserves much more memory than it uses, and with 2
 /// MiB pages a thousand groups take 2 GiB.
-fn take_small_pages() {
+fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     if HugePages::of_system() == HugePages::Always
         && let Err(error) = nix::sys::prctl::set_thp_disable(true)
@@ -240,7 +242,7 @@ fn take_small_pages() {
     }
 }
 
-fn listen_for(host: &str, port: i32) -> Result<Listener, String> {
+fn bind_peer_port(host: &str, port: i32) -> Result<Listener, String> {
     let listener = listen::bind("JetStream peer", host, port)
         .map_err(|e| format!("Error listening for JetStream peers on port: {port} - {e}"))?;
     let address = listener.address;
@@ -249,57 +251,61 @@ fn listen_for(host: &str, port: i32) -> Result<Listener, String> {
 }
 
 impl Peers {
-    fn start(own: Own, listening: Option<SocketAddr>, server: Option<&Arc<Server>>) -> Arc<Self> {
+    fn start(
+        local: LocalInfo,
+        listen_address: Option<SocketAddr>,
+        server: Option<&Arc<Broker>>,
+    ) -> Arc<Self> {
         let peers = Arc::new(Self {
-            me: server_id(&own.name),
-            directory: Mutex::new(Directory::new(own.election_timeout)),
-            own,
+            me: server_id(&local.name),
+            directory: Mutex::new(Directory::new(local.election_timeout)),
+            local,
             server: server.map(Arc::downgrade).unwrap_or_default(),
             cluster: server.and_then(|server| server.cluster.get().cloned()),
             incarnation: rand::random::<u64>().max(1),
             cluster_id: AtomicU64::default(),
             started: Instant::now(),
-            listening,
+            listen_address,
             is_disk_full: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             lost_hubs: Mutex::default(),
-            rescue_until: AtomicU64::new(0),
+            rescue_until_ms: AtomicU64::new(0),
             unreachable: Mutex::default(),
             lost: ArcSwap::default(),
-            full: ArcSwap::default(),
+            full_disks: ArcSwap::default(),
             link: Mutex::default(),
             sessions: Mutex::default(),
             tunnels: Mutex::default(),
-            seats: Mutex::default(),
+            registrations: Mutex::default(),
             handlers: Mutex::default(),
-            leads: watch::Sender::new(Arc::default()),
+            led_groups: watch::Sender::new(Arc::default()),
             tasks: Mutex::default(),
             changed: Notify::new(),
         });
-        peers.spawn(schedule::run(Arc::clone(&peers)));
+        peers.spawn(scheduler::run(Arc::clone(&peers)));
         peers
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = vital("A JetStream peer task", task);
+        let task = spawn_critical("A JetStream peer task", task);
         self.tasks.lock().push(task.abort_handle());
     }
 
     /// Makes the other servers treat this one as offline, starting with its next heartbeat.
-    pub(crate) fn say_farewell(&self) {
+    pub(crate) fn announce_leaving(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
     /// Closes all channels and unregisters all members, to simulate the end of the process.
     #[cfg(test)]
-    fn leave(&self) {
+    fn shut_down(&self) {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.sessions.lock().end(|_| true);
-        self.seats.lock().clear();
+        self.sessions.lock().close_where(|_| true);
+        self.registrations.lock().clear();
     }
 
     /// This server's raft id.
@@ -308,22 +314,22 @@ impl Peers {
     }
 
     pub(crate) fn cluster_name(&self) -> &str {
-        &self.own.cluster
+        &self.local.cluster
     }
 
     /// This server and all servers seen since the start, sorted by id.
     pub(crate) fn all(&self) -> Vec<Peer> {
         let me = Peer {
             id: self.me,
-            name: self.own.name.clone(),
-            cluster: self.own.cluster.clone(),
-            tags: self.own.tags.clone(),
+            name: self.local.name.clone(),
+            cluster: self.local.cluster.clone(),
+            tags: self.local.tags.clone(),
             is_online: true,
-            last_heard: Duration::ZERO,
+            last_seen: Duration::ZERO,
             has_jetstream: !self.is_removed(),
             should_not_lead: self.should_not_lead(),
             lost_hubs: self.lost_hubs(),
-            level: LEVEL,
+            level: PROTOCOL_LEVEL,
             is_observer: self.extension_is(Extension::may_extend),
         };
         let mut all: Vec<_> = self.directory.lock().peers(self.now()).collect();
@@ -354,9 +360,9 @@ impl Peers {
     }
 
     /// Announces whether this server's disk is full, and whether it hangs.
-    pub(crate) fn set_disk(&self, is_full: bool, hangs: bool) {
+    pub(crate) fn set_disk_state(&self, is_full: bool, is_hung: bool) {
         self.is_disk_full.store(is_full, Ordering::Relaxed);
-        self.is_disk_hung.store(hangs, Ordering::Relaxed);
+        self.is_disk_hung.store(is_hung, Ordering::Relaxed);
     }
 
     /// Whether this server's disk is full or hangs.
@@ -377,7 +383,7 @@ impl Peers {
     /// Compares this server's round trips with those of the other servers, and logs when its link becomes slow or
     /// recovers.
     fn check_link(&self) {
-        let others = self.directory.lock().round_trips(&self.own.cluster);
+        let others = self.directory.lock().round_trips(&self.local.cluster);
         let mut link = self.link.lock();
         match (link.update(&others, self.now()), link.is_slow) {
             (true, true) => tracing::warn!(
@@ -397,25 +403,25 @@ impl Peers {
     }
 
     /// Asks other servers to lead the streams of `account` until the guard is dropped.
-    pub(crate) fn lose_hub(self: &Arc<Self>, account: &str) -> LostHub {
+    pub(crate) fn mark_hub_lost(self: &Arc<Self>, account: &str) -> LostHubGuard {
         self.lost_hubs.lock().push(account.to_owned());
-        LostHub {
+        LostHubGuard {
             peers: Arc::clone(self),
             account: account.to_owned(),
         }
     }
 
-    fn look_for_space(&self) {
-        let mut full: BTreeSet<ServerId> = self.directory.lock().full(self.now()).collect();
+    fn update_full_disks(&self) {
+        let mut full: BTreeSet<ServerId> = self.directory.lock().full_disks(self.now()).collect();
         full.extend(self.is_disk_full.load(Ordering::Relaxed).then_some(self.me));
-        if **self.full.load() != full {
-            self.full.store(Arc::new(full));
+        if **self.full_disks.load() != full {
+            self.full_disks.store(Arc::new(full));
         }
     }
 
     /// Whether so many voters of a group have a full disk that it cannot commit.
     pub(crate) fn lacks_space(&self, members: impl FnOnce() -> Members) -> bool {
-        let full = self.full.load();
+        let full = self.full_disks.load();
         !full.is_empty() && {
             let members = members();
             let mut sets = members.voters.iter();
@@ -424,30 +430,30 @@ impl Peers {
     }
 
     /// The address at which peers reach this server, given that routes or gateways reach it at `host` and `port`.
-    pub(crate) fn advertised(&self, host: &str, port: u16) -> String {
-        let Some(listening) = self.listening else {
-            return listen::join(host, port);
+    pub(crate) fn advertised_address(&self, host: &str, port: u16) -> String {
+        let Some(listen_address) = self.listen_address else {
+            return listen::join_host_port(host, port);
         };
-        let is_anywhere = self.own.host.is_empty() || listening.ip().is_unspecified();
-        let host = if is_anywhere { host } else { &self.own.host };
-        listen::join(host, listening.port())
+        let is_wildcard = self.local.host.is_empty() || listen_address.ip().is_unspecified();
+        let host = if is_wildcard { host } else { &self.local.host };
+        listen::join_host_port(host, listen_address.port())
     }
 
     /// The dedicated port that `cluster.raft` configures.
-    pub(crate) fn own_port(&self) -> Option<u16> {
-        self.listening.map(|address| address.port())
+    pub(crate) fn raft_port(&self) -> Option<u16> {
+        self.listen_address.map(|address| address.port())
     }
 
     /// Records the `paths` to server `name`, and starts dialling it or wakes the dialling tasks.
-    pub(crate) fn met(self: &Arc<Self>, name: &str, paths: Vec<Path>) {
-        if *name == *self.own.name {
+    pub(crate) fn on_discovered(self: &Arc<Self>, name: &str, paths: Vec<Path>) {
+        if *name == *self.local.name {
             return;
         }
-        let Some(id) = self.directory.lock().met(name, paths) else {
+        let Some(id) = self.directory.lock().on_discovered(name, paths) else {
             return self.changed.notify_waiters();
         };
-        for way in [Way::Quick, Way::Bulk] {
-            self.spawn(dial::keep(Arc::clone(self), id, way));
+        for kind in [Channel::Quick, Channel::Bulk] {
+            self.spawn(dial::reconnect_loop(Arc::clone(self), id, kind));
         }
     }
 
@@ -461,20 +467,25 @@ impl Peers {
 
     /// Registers `member` to receive the calls for `group` and to take part in elections, until the guard is dropped.
     /// It starts no election before `delay` has passed.
-    pub(crate) fn host(self: &Arc<Self>, group: u64, member: Arc<Member>, delay: Duration) -> Hosted {
-        let seat = Arc::new(Seat {
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        group: u64,
+        member: Arc<Member>,
+        delay: Duration,
+    ) -> RegistrationGuard {
+        let registration = Arc::new(Registration {
             group,
             campaigns_from: self.now() + delay,
             member,
-            course: Mutex::new(Course::new(
-                Elections::new(self.me, group).with_timeout(self.own.election_timeout),
+            state: Mutex::new(ScheduleState::new(
+                Elections::new(self.me, group).with_timeout(self.local.election_timeout),
             )),
-            room: Semaphore::new(GROUP_CALLS_MAX),
+            call_permits: Semaphore::new(GROUP_CALLS_MAX),
         });
-        self.seats.lock().insert(group, Arc::clone(&seat));
-        Hosted {
+        self.registrations.lock().insert(group, Arc::clone(&registration));
+        RegistrationGuard {
             peers: Arc::clone(self),
-            seat,
+            registration,
         }
     }
 
@@ -483,18 +494,18 @@ impl Peers {
         self.started.elapsed()
     }
 
-    fn seats(&self) -> Vec<Arc<Seat>> {
-        self.seats.lock().values().cloned().collect()
+    fn registrations(&self) -> Vec<Arc<Registration>> {
+        self.registrations.lock().values().cloned().collect()
     }
 
     fn hello(&self) -> Hello {
         Hello {
-            cluster: self.own.cluster.clone(),
-            server_id: self.own.server_id.clone(),
+            cluster: self.local.cluster.clone(),
+            server_id: self.local.server_id.clone(),
             incarnation: self.incarnation,
-            level: LEVEL,
-            name: self.own.name.clone(),
-            tags: self.own.tags.clone(),
+            level: PROTOCOL_LEVEL,
+            name: self.local.name.clone(),
+            tags: self.local.tags.clone(),
             is_observer: self.extension_is(Extension::is_extending),
         }
     }
@@ -505,9 +516,9 @@ impl Peers {
     }
 
     /// Builds a heartbeat. With `with_leads` it lists the groups that this server leads.
-    fn beat(&self, tells: bool) -> Beat {
+    fn heartbeat(&self, with_leads: bool) -> Heartbeat {
         let link = self.link.lock();
-        Beat {
+        Heartbeat {
             best_round_trip_ms: round_trips::to_wire(link.best),
             has_slow_link: link.is_slow,
             cluster_id: self.cluster_id(),
@@ -515,37 +526,39 @@ impl Peers {
             disk_hangs: self.is_disk_hung.load(Ordering::Relaxed),
             is_off: self.is_removed(),
             is_leaving: self.is_leaving.load(Ordering::Relaxed),
-            tells,
-            leads: if tells {
-                self.leads.borrow().to_vec()
+            has_leads: with_leads,
+            leads: if with_leads {
+                self.led_groups.borrow().to_vec()
             } else {
                 Vec::new()
             },
             lost_hubs: self.lost_hubs().into_iter().collect(),
-            ..Beat::default()
+            ..Heartbeat::default()
         }
     }
 
-    fn heard(&self, from: ServerId, incarnation: u64, beat: Beat) {
-        self.check_cluster_id(from, beat.cluster_id);
-        self.directory.lock().beat(from, incarnation, beat, self.now());
+    fn on_heartbeat(&self, from: ServerId, incarnation: u64, heartbeat: Heartbeat) {
+        self.check_cluster_id(from, heartbeat.cluster_id);
+        self.directory
+            .lock()
+            .on_heartbeat(from, incarnation, heartbeat, self.now());
     }
 
     /// Records a new channel to the server of `hello`. Fails if another server has that name.
-    fn greeted(&self, hello: &Hello) -> Result<ServerId, String> {
-        if hello.name == self.own.name {
+    fn on_hello(&self, hello: &Hello) -> Result<ServerId, String> {
+        if hello.name == self.local.name {
             return Err(format!("another server is named {:?}", hello.name));
         }
-        self.directory.lock().greeted(hello, self.now())
+        self.directory.lock().on_hello(hello, self.now())
     }
 }
 
-impl Drop for Hosted {
+impl Drop for RegistrationGuard {
     fn drop(&mut self) {
-        let mut seats = self.peers.seats.lock();
-        let is_ours = |seat: &Arc<Seat>| Arc::ptr_eq(seat, &self.seat);
-        if seats.get(&self.seat.group).is_some_and(is_ours) {
-            seats.remove(&self.seat.group);
+        let mut registrations = self.peers.registrations.lock();
+        let is_same = |registration: &Arc<Registration>| Arc::ptr_eq(registration, &self.registration);
+        if registrations.get(&self.registration.group).is_some_and(is_same) {
+            registrations.remove(&self.registration.group);
         }
     }
 }

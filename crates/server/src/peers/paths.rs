@@ -8,10 +8,10 @@ use super::upgrade::Identity;
 
 /// Bounds of the backoff between attempts on paths other than the preferred one. Most of those lead to different
 /// servers, which log each connection.
-const SEARCH_MIN: Duration = Duration::from_millis(100);
-const SEARCH_MAX: Duration = Duration::from_secs(30);
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Number of older paths that are kept in addition to those of the last announcement.
-const EARLIER_MAX: usize = 4;
+const OLD_PATHS_MAX: usize = 4;
 
 /// A way to open a raft channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(super) struct Paths {
     /// The preferred path comes first.
     all: Vec<Path>,
     /// Address at which the server was last reached.
-    proven: Option<String>,
+    last_reached: Option<String>,
     /// Number of passes over all paths since the server was last reached or announced. `search_at` is the time of the
     /// next pass.
     searches: u32,
@@ -55,10 +55,10 @@ impl Paths {
     /// lack the credentials of a configured one. Legacy and tunnel paths are invalid after the peer restarts, so they
     /// stay only if they are announced again.
     pub(super) fn update(&mut self, paths: Vec<Path>) {
-        let mut spare = EARLIER_MAX;
+        let mut spare = OLD_PATHS_MAX;
         self.all.retain(|path| {
-            let is_of_one_run = matches!(path, Path::Legacy { .. } | Path::Tunnel(_));
-            let is_kept = !paths.contains(path) && spare > 0 && !is_of_one_run;
+            let is_per_incarnation = matches!(path, Path::Legacy { .. } | Path::Tunnel(_));
+            let is_kept = !paths.contains(path) && spare > 0 && !is_per_incarnation;
             spare -= usize::from(is_kept);
             is_kept || paths.contains(path)
         });
@@ -71,25 +71,25 @@ impl Paths {
     }
 
     /// The paths to try at `now`, in order: the preferred one, and with exponential backoff the others.
-    pub(super) fn round(&mut self, now: Duration) -> Vec<Path> {
+    pub(super) fn candidates(&mut self, now: Duration) -> Vec<Path> {
         if now < self.search_at {
             return self.all.iter().take(1).cloned().collect();
         }
-        self.search_at = now + (SEARCH_MIN * (1 << self.searches.min(16))).min(SEARCH_MAX);
+        self.search_at = now + (SEARCH_INTERVAL_MIN * (1 << self.searches.min(16))).min(SEARCH_INTERVAL_MAX);
         self.searches = self.searches.saturating_add(1);
         self.all.clone()
     }
 
     /// Records that `path` led to the server, and makes it the preferred one.
-    pub(super) fn reached(&mut self, path: &Path) {
+    pub(super) fn mark_reached(&mut self, path: &Path) {
         self.all.sort_by_key(|other| other != path);
-        self.proven = Some(path.address());
+        self.last_reached = Some(path.address());
         (self.searches, self.search_at) = (0, Duration::ZERO);
     }
 
     /// Whether the server was last reached at the address of `path`.
-    pub(super) fn is_proven(&self, path: &Path) -> bool {
-        self.proven == Some(path.address())
+    pub(super) fn was_last_reached(&self, path: &Path) -> bool {
+        self.last_reached == Some(path.address())
     }
 }
 
@@ -106,20 +106,20 @@ mod tests {
     #[test]
     fn other_paths_are_tried_at_growing_intervals() {
         let mut paths = Paths::default();
-        assert_eq!(Paths::default().round(Duration::ZERO), []);
+        assert_eq!(Paths::default().candidates(Duration::ZERO), []);
         paths.update(vec![path(1), path(2)]);
         let mut searches = |from_ms: u64| {
             let times = (from_ms..from_ms + 60_000)
                 .step_by(100)
                 .map(Duration::from_millis);
             times
-                .filter(|now| paths.round(*now) == [path(1), path(2)])
+                .filter(|now| paths.candidates(*now) == [path(1), path(2)])
                 .count()
         };
         assert_eq!((searches(0), searches(60_000)), (10, 2));
-        paths.reached(&path(2));
-        assert_eq!(paths.round(Duration::ZERO), [path(2), path(1)]);
-        assert_eq!(paths.round(Duration::ZERO), [path(2)]);
+        paths.mark_reached(&path(2));
+        assert_eq!(paths.candidates(Duration::ZERO), [path(2), path(1)]);
+        assert_eq!(paths.candidates(Duration::ZERO), [path(2)]);
     }
 
     #[test]
@@ -128,19 +128,19 @@ mod tests {
         for port in 1..=9 {
             paths.update(vec![path(port)]);
         }
-        paths.reached(&path(7));
+        paths.mark_reached(&path(7));
         paths.update(vec![path(9)]);
-        assert_eq!(paths.round(Duration::ZERO), [7, 9, 8, 6, 5].map(path));
-        assert!(paths.is_proven(&path(7)) && !paths.is_proven(&path(9)));
+        assert_eq!(paths.candidates(Duration::ZERO), [7, 9, 8, 6, 5].map(path));
+        assert!(paths.was_last_reached(&path(7)) && !paths.was_last_reached(&path(9)));
     }
 
     #[test]
-    fn an_upgraded_server_is_not_dialled_by_its_legacy_entrance() {
+    fn an_upgraded_server_is_not_dialled_with_the_legacy_handshake() {
         let server = Identity::new(&natterjack_proto::route::RouteInfo::default(), "C");
         let address = "h:1".into();
         let mut paths = Paths::default();
         paths.update(vec![Path::Legacy { server, address }, path(2)]);
         paths.update(Vec::new());
-        assert_eq!(paths.round(Duration::ZERO), [path(2)]);
+        assert_eq!(paths.candidates(Duration::ZERO), [path(2)]);
     }
 }

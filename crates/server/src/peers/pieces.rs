@@ -18,9 +18,9 @@ pub(super) fn split_off(frame: &mut Frame) -> Option<Frame> {
 
 /// The pieces of the next body that have arrived so far.
 #[derive(Debug, Default)]
-pub(super) struct Assembly(BytesMut);
+pub(super) struct Reassembly(BytesMut);
 
-impl Assembly {
+impl Reassembly {
     /// Size of the pieces so far.
     pub(super) fn bytes(&self) -> usize {
         self.0.len()
@@ -53,27 +53,27 @@ mod tests {
 
     #[test]
     fn bodies_arrive_intact() {
-        let mut assembly = Assembly::default();
+        let mut reassembly = Reassembly::default();
         for (len, pieces) in [(0, 0), (PIECE_BYTES, 0), (2 * PIECE_BYTES + 1, 2), (5, 0)] {
             let body: Vec<u8> = [1, 2, 3, 4, 5, 6, 7].repeat(len / 7 + 1);
-            let sent = Item::Answer(Bytes::from(body).slice(..len));
+            let sent = Item::Reply(Bytes::from(body).slice(..len));
             let mut frame = Frame::from(sent.clone());
             let mut count = 0;
             while let Some(piece) = split_off(&mut frame) {
-                assert!(assembly.push(piece.item.unwrap()).unwrap().is_none());
+                assert!(reassembly.push(piece.item.unwrap()).unwrap().is_none());
                 count += 1;
             }
             assert_eq!(count, pieces);
-            assert!(assembly.push(frame.item.unwrap()).unwrap() == Some(sent));
+            assert!(reassembly.push(frame.item.unwrap()).unwrap() == Some(sent));
         }
     }
 
     #[test]
     fn a_body_beyond_the_limit_is_refused() {
-        let mut assembly = Assembly::default();
-        assert!(assembly.push(Item::Piece(Bytes::from_static(b"x"))).is_ok());
+        let mut reassembly = Reassembly::default();
+        assert!(reassembly.push(Item::Piece(Bytes::from_static(b"x"))).is_ok());
         assert!(
-            assembly
+            reassembly
                 .push(Item::Piece(vec![0; BODY_BYTES_MAX].into()))
                 .is_err()
         );

@@ -13,28 +13,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use natterjack_cluster::membership::quorum::{self, LOST_AFTER, Losses, RESCUE_TIMEOUT};
-use natterjack_raft::member::{Heard, Members, ServerId};
+use natterjack_raft::member::{Liveness, Members, ServerId};
 
 use super::Peers;
 
 impl Peers {
     /// Starts a rescue, during which offline servers count as lost.
-    pub(crate) fn rescue(&self) {
-        let until = self.now() + RESCUE_TIMEOUT;
-        self.rescue_until.store(
-            u64::try_from(until.as_millis()).unwrap_or(u64::MAX),
+    pub(crate) fn start_rescue(&self) {
+        let deadline = self.now() + RESCUE_TIMEOUT;
+        self.rescue_until_ms.store(
+            u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX),
             Ordering::Release,
         );
     }
 
     /// Whether a rescue is in progress.
     pub(crate) fn is_rescuing(&self) -> bool {
-        let until = self.rescue_until.load(Ordering::Acquire);
-        until > 0 && self.now() < Duration::from_millis(until)
+        let deadline = self.rescue_until_ms.load(Ordering::Acquire);
+        deadline > 0 && self.now() < Duration::from_millis(deadline)
     }
 
     /// The online servers, including this one.
-    pub(crate) fn there(&self) -> BTreeSet<ServerId> {
+    pub(crate) fn online_servers(&self) -> BTreeSet<ServerId> {
         let now = self.now();
         let directory = self.directory.lock();
         let online = directory
@@ -45,26 +45,26 @@ impl Peers {
     }
 
     /// Number of a group's members that are online.
-    pub(crate) fn count_there(&self, members: &Members) -> usize {
-        members.all().intersection(&self.there()).count()
+    pub(crate) fn count_online(&self, members: &Members) -> usize {
+        members.all().intersection(&self.online_servers()).count()
     }
 
     /// Whether any local raft group lacks a quorum.
-    pub(crate) fn has_stranded(&self) -> bool {
-        let there = self.there();
-        let seats = self.seats();
-        seats.iter().any(|seat| {
-            let leads = |id| self.claims_lead(id, seat.group);
-            quorum::needs_rescue(&seat.member.status(), &there, leads)
+    pub(crate) fn has_quorum_loss(&self) -> bool {
+        let online = self.online_servers();
+        let registrations = self.registrations();
+        registrations.iter().any(|registration| {
+            let leads = |id| self.claims_lead(id, registration.group);
+            quorum::needs_rescue(&registration.member.status(), &online, leads)
         })
     }
 
     /// The servers that local groups may be waiting for, and that have not been seen for [`LOST_AFTER`].
-    pub(crate) fn silent(&self) -> BTreeSet<ServerId> {
+    pub(crate) fn silent_servers(&self) -> BTreeSet<ServerId> {
         let mut silent = self.unreachable.lock().clone();
         silent.retain(|_| self.now() >= LOST_AFTER);
         for peer in self.all() {
-            if peer.is_online || peer.last_heard < LOST_AFTER {
+            if peer.is_online || peer.last_seen < LOST_AFTER {
                 silent.remove(&peer.id);
             } else {
                 silent.insert(peer.id);
@@ -91,7 +91,7 @@ impl Peers {
     }
 
     /// Replies to `request` of `group` in place of server `to`, if that server counts as lost.
-    pub(super) fn answer_for_lost(
+    pub(super) fn reply_for_lost(
         &self,
         to: ServerId,
         group: u64,
@@ -100,21 +100,28 @@ impl Peers {
         if !(self.is_rescuing() || self.lost.load().contains(&to)) || self.is_online(to) {
             return None;
         }
-        let seat = self.seats.lock().get(&group).cloned()?;
-        self.with_losses(|losses| losses.answer(to, group, &seat.member.status().members, request))?
+        let registration = self.registrations.lock().get(&group).cloned()?;
+        self.with_losses(|losses| losses.answer(to, group, &registration.member.status().members, request))?
     }
 
     /// Adds the lost members of `group` to `liveness`, so that elections treat them as online.
-    pub(super) fn stand_in(&self, group: u64, members: &Members, heard: &mut BTreeMap<ServerId, Heard>) {
+    pub(super) fn add_stand_ins(
+        &self,
+        group: u64,
+        members: &Members,
+        liveness: &mut BTreeMap<ServerId, Liveness>,
+    ) {
         if self.is_rescuing() || self.lost.load().iter().any(|id| members.is_voter(*id)) {
-            self.with_losses(|losses| losses.add_stand_ins(group, members, heard, self.now()));
+            self.with_losses(|losses| losses.add_stand_ins(group, members, liveness, self.now()));
         }
     }
 
     /// Ends a rescue once every local group has a real quorum, or after its timeout.
-    pub(super) fn end_rescue(&self) {
-        if self.rescue_until.load(Ordering::Acquire) > 0 && (!self.is_rescuing() || !self.has_stranded()) {
-            self.rescue_until.store(0, Ordering::Release);
+    pub(super) fn end_rescue_if_done(&self) {
+        if self.rescue_until_ms.load(Ordering::Acquire) > 0
+            && (!self.is_rescuing() || !self.has_quorum_loss())
+        {
+            self.rescue_until_ms.store(0, Ordering::Release);
             tracing::warn!("The JetStream rescue is over: offline servers no longer count towards quorums");
         }
     }

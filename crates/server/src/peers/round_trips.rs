@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use super::frames::Beat;
+use super::frames::Heartbeat;
 
 /// Round trip from which a link may count as slow.
-const SLOW: Duration = Duration::from_millis(500);
+const SLOW_THRESHOLD: Duration = Duration::from_millis(500);
 /// How many times faster the other servers must reach each other.
-const FACTOR: u32 = 4;
+const SLOW_FACTOR: u32 = 4;
 /// How long both conditions must hold, so that a brief stall moves no leader.
-const SUSTAINED: Duration = Duration::from_secs(3);
+const SLOW_DURATION_MIN: Duration = Duration::from_secs(3);
 
 /// Encodes a time for a heartbeat, where 0 means none.
 pub(super) fn to_wire(time: Option<Duration>) -> u64 {
@@ -29,20 +29,20 @@ pub(super) fn from_wire(ms: u64) -> Option<Duration> {
 pub(super) struct Echo(Option<(Duration, Duration)>);
 
 impl Echo {
-    pub(super) fn receive(&mut self, beat: &Beat, now: Duration) {
-        self.0 = from_wire(beat.sent_ms).map(|sent| (sent, now));
+    pub(super) fn receive(&mut self, heartbeat: &Heartbeat, now: Duration) {
+        self.0 = from_wire(heartbeat.sent_ms).map(|sent| (sent, now));
     }
 
     /// Sets the timestamps of a heartbeat that is sent at `now`.
-    pub(super) fn stamp(&self, beat: &mut Beat, now: Duration) {
+    pub(super) fn stamp(&self, heartbeat: &mut Heartbeat, now: Duration) {
         let echo = |(sent, arrived): (Duration, Duration)| sent.saturating_add(now.saturating_sub(arrived));
-        (beat.sent_ms, beat.echo_ms) = (to_wire(Some(now)), to_wire(self.0.map(echo)));
+        (heartbeat.sent_ms, heartbeat.echo_ms) = (to_wire(Some(now)), to_wire(self.0.map(echo)));
     }
 }
 
 /// The round trip that `heartbeat` completes by arriving at `now`.
-pub(super) fn measure(beat: &Beat, now: Duration) -> Option<Duration> {
-    from_wire(beat.echo_ms).map(|sent| now.saturating_sub(sent))
+pub(super) fn measure(heartbeat: &Heartbeat, now: Duration) -> Option<Duration> {
+    from_wire(heartbeat.echo_ms).map(|sent| now.saturating_sub(sent))
 }
 
 /// Round trips of another connected server of this cluster.
@@ -55,23 +55,25 @@ pub(super) struct RoundTrips {
 
 /// The state of this server's link to its cluster.
 #[derive(Debug, Default)]
-pub(super) struct OwnLink {
+pub(super) struct LinkState {
     /// Round trip to the nearest server.
     pub(super) best: Option<Duration>,
     slow_since: Option<Duration>,
     pub(super) is_slow: bool,
 }
 
-impl OwnLink {
+impl LinkState {
     /// Updates the state from the current measurements. Returns whether `is_slow` has changed.
     pub(super) fn update(&mut self, others: &[RoundTrips], now: Duration) -> bool {
         self.best = others.iter().map(|other| other.from_here).min();
-        let is_slow_now = self.best.is_some_and(|own| {
+        let is_slow_now = self.best.is_some_and(|local| {
             let reported = others.iter().filter_map(|other| other.best);
-            own >= SLOW && reported.filter(|best| *best <= own / FACTOR).count() >= 2
+            local >= SLOW_THRESHOLD && reported.filter(|best| *best <= local / SLOW_FACTOR).count() >= 2
         });
         self.slow_since = is_slow_now.then(|| self.slow_since.unwrap_or(now));
-        let is_slow = self.slow_since.is_some_and(|since| now >= since + SUSTAINED);
+        let is_slow = self
+            .slow_since
+            .is_some_and(|since| now >= since + SLOW_DURATION_MIN);
         std::mem::replace(&mut self.is_slow, is_slow) != is_slow
     }
 }
@@ -85,18 +87,18 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_leaves_out_the_other_servers_clock_and_wait() {
-        let (mut there, mut out, mut back) = (Echo::default(), Beat::default(), Beat::default());
+    fn a_round_trip_excludes_the_remote_clock_and_hold_time() {
+        let (mut remote, mut out, mut back) = (Echo::default(), Heartbeat::default(), Heartbeat::default());
         Echo::default().stamp(&mut out, ms(100));
         assert_eq!(measure(&out, ms(9030)), None);
-        there.receive(&out, ms(9030));
-        there.stamp(&mut back, ms(9230));
+        remote.receive(&out, ms(9030));
+        remote.stamp(&mut back, ms(9230));
         assert_eq!(measure(&back, ms(360)), Some(ms(60)));
     }
 
     #[test]
-    fn a_link_is_slow_only_for_long_and_compared_with_the_others() {
-        let mut link = OwnLink::default();
+    fn a_link_is_slow_only_if_it_stays_slower_than_the_others() {
+        let mut link = LinkState::default();
         let mut is_slow = |now, others: [(u64, u64); 2]| {
             let others = others.map(|(from_here, best)| RoundTrips {
                 from_here: ms(from_here),

@@ -15,17 +15,17 @@ use super::frames::{BODY_BYTES_MAX, Frame, Item, MESSAGE_BYTES_MAX};
 use super::pieces;
 
 /// Maximum number of frames that wait to be written.
-const QUEUE: usize = 1024;
+const QUEUE_FRAMES: usize = 1024;
 /// Maximum size of the calls that wait to be written. A larger call is queued when no other call waits.
-const ROOM_KIB: usize = 16 << 10;
+const QUEUE_BUDGET_KIB: usize = 16 << 10;
 
 /// A queued frame, with the share of the budget that it holds until it is written.
 struct Queued {
     frame: Frame,
-    room: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
-type Waiting = HashMap<u64, oneshot::Sender<io::Result<Bytes>>>;
+type PendingCalls = HashMap<u64, oneshot::Sender<io::Result<Bytes>>>;
 
 /// Which server opened a channel, and with which handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,37 +47,37 @@ impl Role {
 pub(super) struct Session {
     pub(super) role: Role,
     queue: mpsc::Sender<Queued>,
-    room: Arc<Semaphore>,
-    next: AtomicU64,
+    budget: Arc<Semaphore>,
+    next_call_id: AtomicU64,
     /// Calls that wait for a reply; `None` once the session is closed.
-    waiting: Mutex<Option<Waiting>>,
+    pending: Mutex<Option<PendingCalls>>,
 }
 
 /// Removes a pending call when its caller stops waiting.
-struct Waits<'a>(&'a Session, u64);
+struct PendingGuard<'a>(&'a Session, u64);
 
-impl Drop for Waits<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = self.0.waiting.lock().as_mut() {
-            waiting.remove(&self.1);
+        if let Some(pending) = self.0.pending.lock().as_mut() {
+            pending.remove(&self.1);
         }
     }
 }
 
-fn lost() -> io::Error {
+fn connection_closed() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "the connection has ended")
 }
 
 impl Session {
     /// Returns the session, and the stream of frames to write to the connection.
     pub(super) fn new(role: Role) -> (Self, impl Stream<Item = Frame> + Send + 'static) {
-        let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE);
+        let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE_FRAMES);
         let session = Self {
             role,
             queue,
-            room: Arc::new(Semaphore::new(ROOM_KIB)),
-            next: AtomicU64::new(1),
-            waiting: Mutex::new(Some(HashMap::new())),
+            budget: Arc::new(Semaphore::new(QUEUE_BUDGET_KIB)),
+            next_call_id: AtomicU64::new(1),
+            pending: Mutex::new(Some(HashMap::new())),
         };
         // The frame whose body is being sent in pieces.
         let mut unfinished = None;
@@ -90,8 +90,8 @@ impl Session {
             {
                 return Poll::Ready(Some(piece));
             }
-            Poll::Ready(unfinished.take().map(|Queued { frame, room }| {
-                drop(room);
+            Poll::Ready(unfinished.take().map(|Queued { frame, permit }| {
+                drop(permit);
                 frame
             }))
         });
@@ -99,24 +99,24 @@ impl Session {
     }
 
     /// Queues a frame that expects no reply. Returns `false` if the queue is full.
-    pub(super) fn say(&self, item: Item) -> bool {
+    pub(super) fn try_send(&self, item: Item) -> bool {
         let frame = item.into();
-        self.queue.try_send(Queued { frame, room: None }).is_ok()
+        self.queue.try_send(Queued { frame, permit: None }).is_ok()
     }
 
     /// Sends the reply to one of the other server's calls.
-    pub(super) async fn reply(&self, n: u64, answer: io::Result<Bytes>) {
-        let item = Some(answer.map_or_else(|error| Item::Failed(error.to_string()), Item::Answer));
-        let frame = Frame { n, item };
-        let _ended = self.queue.send(Queued { frame, room: None }).await;
+    pub(super) async fn reply(&self, call_id: u64, reply: io::Result<Bytes>) {
+        let item = Some(reply.map_or_else(|error| Item::Failed(error.to_string()), Item::Reply));
+        let frame = Frame { call_id, item };
+        let _ended = self.queue.send(Queued { frame, permit: None }).await;
     }
 
     /// Rejects one of the other server's calls. The error is dropped if the queue is full, because that server is not
     /// reading.
-    pub(super) fn refuse(&self, n: u64, why: &str) {
+    pub(super) fn refuse(&self, call_id: u64, why: &str) {
         let item = Some(Item::Failed(why.to_owned()));
-        let frame = Frame { n, item };
-        let _full = self.queue.try_send(Queued { frame, room: None });
+        let frame = Frame { call_id, item };
+        let _full = self.queue.try_send(Queued { frame, permit: None });
     }
 
     /// Sends `item` and waits for the reply. The caller must apply a timeout.
@@ -131,39 +131,46 @@ impl Session {
             let text = "the request is too large for the other server";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        let n = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
-        let _waits = Waits(self, n);
-        self.waiting.lock().as_mut().ok_or_else(lost)?.insert(n, sender);
-        let kib = u32::try_from((bytes / 1024 + 1).min(ROOM_KIB)).unwrap_or(u32::MAX);
-        let room = Arc::clone(&self.room).acquire_many_owned(kib).await;
+        let call_id = self.next_call_id.fetch_add(1, Ordering::Relaxed);
+        let (sender, reply) = oneshot::channel();
+        let _guard = PendingGuard(self, call_id);
+        self.pending
+            .lock()
+            .as_mut()
+            .ok_or_else(connection_closed)?
+            .insert(call_id, sender);
+        let kib = u32::try_from((bytes / 1024 + 1).min(QUEUE_BUDGET_KIB)).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.budget).acquire_many_owned(kib).await;
         let queued = Queued {
-            frame: Frame { n, item: Some(item) },
-            room: room.ok(),
+            frame: Frame {
+                call_id,
+                item: Some(item),
+            },
+            permit: permit.ok(),
         };
-        self.queue.send(queued).await.map_err(|_| lost())?;
-        answer.await.map_err(|_| lost())?
+        self.queue.send(queued).await.map_err(|_| connection_closed())?;
+        reply.await.map_err(|_| connection_closed())?
     }
 
     /// Passes a received reply to its pending call.
-    pub(super) fn answered(&self, n: u64, answer: io::Result<Bytes>) {
-        let waits = self
-            .waiting
+    pub(super) fn on_reply(&self, call_id: u64, reply: io::Result<Bytes>) {
+        let sender = self
+            .pending
             .lock()
             .as_mut()
-            .and_then(|waiting| waiting.remove(&n));
-        if let Some(waits) = waits {
-            let _given_up = waits.send(answer);
+            .and_then(|pending| pending.remove(&call_id));
+        if let Some(sender) = sender {
+            let _receiver_dropped = sender.send(reply);
         }
     }
 
-    pub(super) fn has_ended(&self) -> bool {
-        self.waiting.lock().is_none()
+    pub(super) fn is_closed(&self) -> bool {
+        self.pending.lock().is_none()
     }
 
     /// Fails all pending and future calls. The channel closes at its next heartbeat tick.
-    pub(super) fn end(&self) {
-        let waiting = self.waiting.lock().take();
-        drop(waiting);
+    pub(super) fn close(&self) {
+        let pending = self.pending.lock().take();
+        drop(pending);
     }
 }

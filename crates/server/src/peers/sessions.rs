@@ -3,71 +3,71 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use natterjack_raft::member::{ServerId, Way};
+use natterjack_raft::member::{Channel, ServerId};
 
 use super::frames::Hello;
 use super::session::{Role, Session};
 
 /// The channels to one incarnation of a server: at most one for each kind and role.
-struct Open {
+struct PeerSessions {
     hello: Hello,
-    sessions: Vec<(Way, Arc<Session>)>,
+    sessions: Vec<(Channel, Arc<Session>)>,
 }
 
 /// Open channels, by server.
 #[derive(Default)]
-pub(super) struct Sessions(HashMap<ServerId, Open>);
+pub(super) struct Sessions(HashMap<ServerId, PeerSessions>);
 
 impl Sessions {
     /// Adds a channel to `peer`. Closes the channel that it replaces, and all channels to an earlier incarnation.
-    pub(super) fn insert(&mut self, peer: ServerId, hello: &Hello, way: Way, session: &Arc<Session>) {
-        let open = self.0.entry(peer).or_insert_with(|| Open {
+    pub(super) fn insert(&mut self, peer: ServerId, hello: &Hello, kind: Channel, session: &Arc<Session>) {
+        let entry = self.0.entry(peer).or_insert_with(|| PeerSessions {
             hello: hello.clone(),
             sessions: Vec::new(),
         });
-        let has_restarted = open.hello.incarnation != hello.incarnation;
-        let is_replaced = |(other_way, other): &mut (Way, Arc<Session>)| {
-            has_restarted || (*other_way == way && other.role == session.role)
+        let has_restarted = entry.hello.incarnation != hello.incarnation;
+        let is_replaced = |(other_kind, other): &mut (Channel, Arc<Session>)| {
+            has_restarted || (*other_kind == kind && other.role == session.role)
         };
-        for (_, replaced) in open.sessions.extract_if(.., is_replaced) {
-            replaced.end();
+        for (_, replaced) in entry.sessions.extract_if(.., is_replaced) {
+            replaced.close();
         }
-        open.hello.clone_from(hello);
-        open.sessions.push((way, Arc::clone(session)));
+        entry.hello.clone_from(hello);
+        entry.sessions.push((kind, Arc::clone(session)));
     }
 
     /// Removes a channel that has closed.
     pub(super) fn remove(&mut self, peer: ServerId, session: &Arc<Session>) {
-        if let Some(open) = self.0.get_mut(&peer) {
-            open.sessions.retain(|(_, other)| !Arc::ptr_eq(other, session));
+        if let Some(entry) = self.0.get_mut(&peer) {
+            entry.sessions.retain(|(_, other)| !Arc::ptr_eq(other, session));
         }
     }
 
     /// The channel for calls to `peer`. Prefers one that this server dialled, so that replies do not queue behind the
     /// other server's calls when both servers can dial.
-    pub(super) fn for_calls(&self, peer: ServerId, way: Way) -> Option<Arc<Session>> {
+    pub(super) fn for_calls(&self, peer: ServerId, kind: Channel) -> Option<Arc<Session>> {
         let sessions = self.0.get(&peer)?.sessions.iter();
         let usable =
-            sessions.filter(|(other, session)| *other == way && session.role != Role::LegacyAccepted);
+            sessions.filter(|(other, session)| *other == kind && session.role != Role::LegacyAccepted);
         let (_, best) = usable.min_by_key(|(_, session)| session.role == Role::Accepted)?;
         Some(Arc::clone(best))
     }
 
     /// The servers that this server has dialled with the legacy handshake.
     pub(super) fn legacy_servers(&self) -> impl Iterator<Item = &Hello> {
-        let is_legacy = |(_, session): &(Way, Arc<Session>)| session.role == Role::LegacyDialled;
+        let is_legacy = |(_, session): &(Channel, Arc<Session>)| session.role == Role::LegacyDialled;
         let legacy = self
             .0
             .values()
-            .filter(move |open| open.sessions.iter().any(is_legacy));
-        legacy.map(|open| &open.hello)
+            .filter(move |entry| entry.sessions.iter().any(is_legacy));
+        legacy.map(|entry| &entry.hello)
     }
 
     /// Closes the channels whose role `should_close` selects.
-    pub(super) fn end(&self, is_ended: impl Fn(Role) -> bool) {
-        let sessions = self.0.values().flat_map(|open| &open.sessions);
-        for (_, session) in sessions.filter(|(_, session)| is_ended(session.role)) {
-            session.end();
+    pub(super) fn close_where(&self, should_close: impl Fn(Role) -> bool) {
+        let sessions = self.0.values().flat_map(|entry| &entry.sessions);
+        for (_, session) in sessions.filter(|(_, session)| should_close(session.role)) {
+            session.close();
         }
     }
 }
@@ -82,12 +82,12 @@ mod tests {
             ..Hello::default()
         };
         let session = Arc::new(Session::new(role).0);
-        sessions.insert(1, &hello, Way::Bulk, &session);
+        sessions.insert(1, &hello, Channel::Bulk, &session);
         session
     }
 
     fn chosen(sessions: &Sessions) -> Option<Role> {
-        sessions.for_calls(1, Way::Bulk).map(|session| session.role)
+        sessions.for_calls(1, Channel::Bulk).map(|session| session.role)
     }
 
     #[test]
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(chosen(&sessions), Some(Role::Dialled));
         sessions.remove(1, &dialled);
         assert_eq!(chosen(&sessions), Some(Role::Accepted));
-        assert!(sessions.for_calls(1, Way::Quick).is_none());
+        assert!(sessions.for_calls(1, Channel::Quick).is_none());
     }
 
     #[test]
@@ -109,8 +109,8 @@ mod tests {
         let legacy = add(&mut sessions, 1, Role::LegacyDialled);
         assert_eq!(sessions.legacy_servers().count(), 1);
         let first = add(&mut sessions, 2, Role::Accepted);
-        assert!(legacy.has_ended() && sessions.legacy_servers().count() == 0);
+        assert!(legacy.is_closed() && sessions.legacy_servers().count() == 0);
         let second = add(&mut sessions, 2, Role::Accepted);
-        assert!(first.has_ended() && !second.has_ended());
+        assert!(first.is_closed() && !second.is_closed());
     }
 }

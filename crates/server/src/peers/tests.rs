@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use natterjack_raft::member::{
-    Done, Event, Extent, Flight, LogStorage, Members, Position, Record, Start, Transport as _, Vote, What,
+    Done, Event, Extent, LogStorage, Members, Payload, Position, ProposalId, Record, Start, Transport as _,
+    Vote,
 };
 use natterjack_store::{EntryBody, LogIndex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{interval, timeout};
 
 use super::accept::Caller;
-use super::channel::Channel;
+use super::channel::RaftChannel;
 use super::frames::Item;
 use super::session::{Role, Session};
 use super::*;
@@ -76,37 +77,37 @@ impl LogStorage for MemoryLog {
 
 /// The state derived from a member's events.
 #[derive(Debug, Default)]
-struct Told {
-    leads: Option<u64>,
+struct Observed {
+    leader_term: Option<u64>,
     applied: Vec<Bytes>,
 }
 
 struct Node {
     peers: Arc<Peers>,
     member: Arc<Member>,
-    told: Arc<Mutex<Told>>,
-    _hosted: Hosted,
+    observed: Arc<Mutex<Observed>>,
+    _registration: RegistrationGuard,
 }
 
-fn own(name: &str) -> Own {
-    Own {
+fn local_info(name: &str) -> LocalInfo {
+    LocalInfo {
         name: name.into(),
         server_id: format!("N{name}"),
         cluster: "C".into(),
-        ..Own::default()
+        ..LocalInfo::default()
     }
 }
 
-fn peers(own: Own) -> Arc<Peers> {
-    Peers::start(own, None, None)
+fn peers(local: LocalInfo) -> Arc<Peers> {
+    Peers::start(local, None, None)
 }
 
 fn identity(name: &str) -> Identity {
-    let own = own(name);
+    let local = local_info(name);
     Identity {
-        id: own.server_id,
-        name: own.name,
-        cluster: own.cluster,
+        id: local.server_id,
+        name: local.name,
+        cluster: local.cluster,
     }
 }
 
@@ -118,23 +119,23 @@ fn logged_in(to: &Arc<Peers>, login: &str) -> DuplexStream {
     ours
 }
 
-async fn open(from: &Arc<Peers>, stream: DuplexStream, to: &str, way: Way) -> io::Result<Channel> {
-    client::open(from, stream, &identity(to), way, Role::Dialled).await
+async fn open(from: &Arc<Peers>, stream: DuplexStream, to: &str, kind: Channel) -> io::Result<RaftChannel> {
+    client::open(from, stream, &identity(to), kind, Role::Dialled).await
 }
 
 /// Connects each pair of servers. Only one side dials.
-async fn introduce(all: &[&Arc<Peers>]) {
+async fn connect_all(all: &[&Arc<Peers>]) {
     for (at, from) in all.iter().enumerate() {
         for to in &all[..at] {
-            for way in [Way::Quick, Way::Bulk] {
-                let channel = open(from, logged_in(to, &from.own.name), &to.own.name, way).await;
+            for kind in [Channel::Quick, Channel::Bulk] {
+                let channel = open(from, logged_in(to, &from.local.name), &to.local.name, kind).await;
                 tokio::spawn(channel.unwrap().run());
             }
         }
     }
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let mut rounds = interval(Duration::from_millis(5));
     let waited = timeout(Duration::from_secs(20), async {
         while !holds() {
@@ -151,20 +152,20 @@ fn is_online(peers: &Peers, name: &str) -> bool {
 
 impl Node {
     async fn start(name: &str) -> Self {
-        let peers = peers(own(name));
-        let told = Arc::new(Mutex::new(Told::default()));
-        let inbox = Arc::clone(&told);
-        let tell = move |event| {
-            let mut told = inbox.lock();
+        let peers = peers(local_info(name));
+        let observed = Arc::new(Mutex::new(Observed::default()));
+        let inbox = Arc::clone(&observed);
+        let on_event = move |event| {
+            let mut observed = inbox.lock();
             match event {
                 Event::Committed { what, .. } => match what {
-                    What::Own(_, EntryBody::Command(body)) | What::Body(EntryBody::Command(body)) => {
-                        told.applied.push(body);
+                    Payload::Own(_, EntryBody::Command(body)) | Payload::Body(EntryBody::Command(body)) => {
+                        observed.applied.push(body);
                     }
-                    What::Blank { term, mine } => told.leads = mine.then_some(term),
+                    Payload::Blank { term, mine } => observed.leader_term = mine.then_some(term),
                     _ => {}
                 },
-                Event::Deposed { .. } => told.leads = None,
+                Event::Deposed { .. } => observed.leader_term = None,
                 Event::Refused { .. } => {}
             }
         };
@@ -173,99 +174,112 @@ impl Node {
             ..Start::default()
         };
         let log = Arc::new(MemoryLog::default());
-        let member = Member::start(start, log, peers.transport(7), Box::new(tell));
+        let member = Member::start(start, log, peers.transport(7), Box::new(on_event));
         let member = Arc::new(member.await.unwrap());
         Self {
-            _hosted: peers.host(7, Arc::clone(&member), Duration::ZERO),
+            _registration: peers.register(7, Arc::clone(&member), Duration::ZERO),
             peers,
             member,
-            told,
+            observed,
         }
     }
 
-    fn has(&self, body: &'static [u8]) -> bool {
-        self.told.lock().applied.contains(&Bytes::from_static(body))
+    fn has_applied(&self, body: &'static [u8]) -> bool {
+        self.observed.lock().applied.contains(&Bytes::from_static(body))
     }
 }
 
 /// Proposes `body` to the leader until all members have applied it.
 async fn commit(nodes: &[Node], body: &'static [u8]) {
-    until("an entry is committed", || {
+    wait_until("an entry is committed", || {
         for node in nodes {
-            let leads = node.told.lock().leads;
-            if let Some(term) = leads.filter(|_| !node.has(body)) {
+            let leads = node.observed.lock().leader_term;
+            if let Some(term) = leads.filter(|_| !node.has_applied(body)) {
                 let entry = EntryBody::Command(Bytes::from_static(body));
-                node.member.propose(term, entry, Flight(1));
+                node.member.propose(term, entry, ProposalId(1));
             }
         }
-        nodes.iter().all(|node| node.has(body))
+        nodes.iter().all(|node| node.has_applied(body))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_goes_on_without_its_leader() {
+async fn a_group_survives_the_loss_of_its_leader() {
     let mut nodes = vec![
         Node::start("a").await,
         Node::start("b").await,
         Node::start("c").await,
     ];
-    introduce(&nodes.iter().map(|node| &node.peers).collect::<Vec<_>>()).await;
+    connect_all(&nodes.iter().map(|node| &node.peers).collect::<Vec<_>>()).await;
     let voters = Members::voting(nodes.iter().map(|node| node.peers.me()));
-    nodes[0].member.form(&voters).await.unwrap();
+    nodes[0].member.bootstrap(&voters).await.unwrap();
     commit(&nodes, b"one").await;
-    let leads = |node: &Node| node.told.lock().leads.is_some();
+    let leads = |node: &Node| node.observed.lock().leader_term.is_some();
     let leader = nodes.remove(nodes.iter().position(leads).unwrap());
-    leader.peers.leave();
+    leader.peers.shut_down();
     leader.member.stop().await;
     commit(&nodes, b"two").await;
-    assert!(nodes.iter().all(|node| node.has(b"one")));
+    assert!(nodes.iter().all(|node| node.has_applied(b"one")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_ask_each_other() {
-    let (a, b) = (peers(own("a")), peers(own("b")));
-    let ask = |body: Vec<u8>| Ask {
-        topic: Topic::Stream,
+async fn servers_exchange_requests() {
+    let (a, b) = (peers(local_info("a")), peers(local_info("b")));
+    let request = |body: Vec<u8>| PeerRequest {
+        topic: Topic::Restore,
         body: body.into(),
     };
-    assert!(a.ask(b.me(), ask(vec![1])).await.is_err(), "nobody is connected");
+    assert!(
+        a.request(b.me(), request(vec![1])).await.is_err(),
+        "nobody is connected"
+    );
     // Only `b` dials, so `a` sends its requests on accepted channels.
-    introduce(&[&a, &b]).await;
-    let unanswered = a.ask(b.me(), ask(vec![1])).await.unwrap_err();
-    assert!(unanswered.to_string().contains("no handler"), "{unanswered}");
-    let asker = a.me();
+    connect_all(&[&a, &b]).await;
+    let error = a.request(b.me(), request(vec![1])).await.unwrap_err();
+    assert!(error.to_string().contains("no handler"), "{error}");
+    let requester = a.me();
     for peers in [&a, &b] {
         let echo = move |from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
-            assert_eq!(from, asker);
+            assert_eq!(from, requester);
             Box::pin(async move { Ok(body) })
         };
-        peers.answering(Topic::Stream, Box::new(echo));
+        peers.register_handler(Topic::Restore, Box::new(echo));
     }
     for size in [0, 1, 5 << 20, 70 << 20] {
-        let answer = a.ask(b.me(), ask(vec![7; size])).await.unwrap();
-        assert_eq!(answer.len(), size);
+        let reply = a.request(b.me(), request(vec![7; size])).await.unwrap();
+        assert_eq!(reply.len(), size);
     }
     assert!(
-        a.ask(b.me(), ask(vec![0; frames::BODY_BYTES_MAX + 1]))
+        a.request(b.me(), request(vec![0; frames::BODY_BYTES_MAX + 1]))
             .await
             .is_err()
     );
-    assert_eq!(a.ask(a.me(), ask(vec![1])).await.unwrap(), [1][..], "itself");
-    b.leave();
-    until("the other is gone", || !is_online(&a, "b")).await;
+    assert_eq!(
+        a.request(a.me(), request(vec![1])).await.unwrap(),
+        [1][..],
+        "itself"
+    );
+    b.shut_down();
+    wait_until("the other is gone", || !is_online(&a, "b")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_channel_belongs_to_the_server_that_logged_in() {
-    let (a, b) = (peers(own("a")), peers(own("b")));
-    let refused = open(&b, logged_in(&a, "c"), "a", Way::Quick).await.err().unwrap();
+    let (a, b) = (peers(local_info("a")), peers(local_info("b")));
+    let refused = open(&b, logged_in(&a, "c"), "a", Channel::Quick)
+        .await
+        .err()
+        .unwrap();
     assert!(
         refused.to_string().contains("is not the server \"c\""),
         "{refused}"
     );
     assert!(!is_online(&a, "b") && !is_online(&a, "c"));
-    let refused = open(&b, logged_in(&a, "b"), "c", Way::Quick).await.err().unwrap();
+    let refused = open(&b, logged_in(&a, "b"), "c", Channel::Quick)
+        .await
+        .err()
+        .unwrap();
     assert!(
         refused.to_string().contains("is not the server \"c\""),
         "{refused}"
@@ -275,12 +289,12 @@ async fn a_channel_belongs_to_the_server_that_logged_in() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_asks_for_votes_only_in_its_own_name() {
-    let (node, caller) = (Node::start("a").await, peers(own("b")));
-    introduce(&[&node.peers, &caller]).await;
+    let (node, caller) = (Node::start("a").await, peers(local_info("b")));
+    connect_all(&[&node.peers, &caller]).await;
     let (transport, to) = (caller.transport(7), node.peers.me());
     // A vote request for term 1 whose ballot names server 9.
     let forged = Bytes::from_static(&[0x12, 6, 0x1a, 4, 0x08, 1, 0x10, 9]);
-    let refused = transport.call(to, forged, Way::Quick).await.unwrap_err();
+    let refused = transport.call(to, forged, Channel::Quick).await.unwrap_err();
     assert!(
         refused.to_string().contains("name of another server"),
         "{refused}"
@@ -288,13 +302,20 @@ async fn a_server_asks_for_votes_only_in_its_own_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_legacy_entrance_admits_only_the_run_that_was_dialled() {
-    let (a, old) = (peers(own("a")), peers(own("old")));
+async fn the_legacy_handshake_admits_only_the_dialled_incarnation() {
+    let (a, old) = (peers(local_info("a")), peers(local_info("old")));
     assert_eq!(a.legacy_caller(&old.hello()), None);
     let server = identity("old");
-    let channel = client::open(&a, logged_in(&old, "a"), &server, Way::Quick, Role::LegacyDialled).await;
+    let channel = client::open(
+        &a,
+        logged_in(&old, "a"),
+        &server,
+        Channel::Quick,
+        Role::LegacyDialled,
+    )
+    .await;
     assert_eq!(a.legacy_caller(&old.hello()), Some(server));
-    let impostor = peers(own("old"));
+    let impostor = peers(local_info("old"));
     assert_eq!(a.legacy_caller(&impostor.hello()), None);
     drop(channel);
     assert_eq!(a.legacy_caller(&old.hello()), None);
@@ -302,7 +323,7 @@ async fn the_legacy_entrance_admits_only_the_run_that_was_dialled() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_and_silence_close_the_connection() {
-    let a = peers(own("a"));
+    let a = peers(local_info("a"));
     let garbage = b"INFO {}\r\nPING\r\n".repeat(10);
     for sent in [
         &garbage[..],
@@ -311,7 +332,7 @@ async fn garbage_and_silence_close_the_connection() {
     ] {
         let mut stream = logged_in(&a, "b");
         stream.write_all(sent).await.unwrap();
-        let ended = timeout(GREETING_MAX * 2, stream.read_to_end(&mut Vec::new())).await;
+        let ended = timeout(HANDSHAKE_TIMEOUT * 2, stream.read_to_end(&mut Vec::new())).await;
         assert!(ended.is_ok(), "{sent:?} did not close the connection");
     }
 }
@@ -319,11 +340,11 @@ async fn garbage_and_silence_close_the_connection() {
 #[tokio::test]
 async fn calls_to_a_server_that_never_reads_are_bounded() {
     let (session, _unread) = Session::new(Role::Dialled);
-    let call = |bytes| session.call(Item::Answer(vec![0; bytes].into()));
+    let call = |bytes| session.call(Item::Reply(vec![0; bytes].into()));
     let short = Duration::from_millis(50);
     assert!(timeout(short, call(16 << 20)).await.is_err());
     assert!(timeout(short, call(1)).await.is_err());
-    assert!((0..10_000).any(|_| !session.say(Item::Answer(Bytes::new()))));
-    session.end();
+    assert!((0..10_000).any(|_| !session.try_send(Item::Reply(Bytes::new()))));
+    session.close();
     assert!(call(1).await.is_err());
 }

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use natterjack_proto::route::RouteInfo;
 
 use super::frames::Hello;
-use super::{GREETING_MAX, Peers, accept};
+use super::{HANDSHAKE_TIMEOUT, Peers, accept};
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::conn::io::stream::ByteStream;
-use crate::server_link::{Heard, Refused, ServerLink};
+use crate::server_link::{HandshakeOp, Refused, ServerLink};
 
 /// The server at the other end of a connection, as established by the route or gateway handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Upgraded {
     }
 
     /// Runs `channel` until it ends, or until a revalidation closes the connection as it would close a route.
-    pub(super) async fn guard(self, channel: impl Future<Output = ()>) {
+    pub(super) async fn run_until_closed(self, channel: impl Future<Output = ()>) {
         let conn = &self.0.conn;
         let closed = async {
             while !conn.is_closed() {
@@ -97,12 +97,14 @@ impl Upgraded {
 /// # Errors
 /// The server's `-ERR`, or the reason why the connection closed.
 pub(crate) async fn next_info(link: &mut ServerLink) -> io::Result<RouteInfo> {
-    let deadline = clock::mono() + u64::try_from(GREETING_MAX.as_nanos()).unwrap_or(0);
-    let late = Refused::silently(CloseReason::AuthenticationTimeout);
-    match link.hear(deadline, &late).await? {
-        Heard::Info(json) => RouteInfo::parse(&json).map_err(io::Error::other),
-        Heard::Error(text) => Err(io::Error::other(text)),
-        Heard::Connect(_) | Heard::Other => Err(Refused::silently(CloseReason::ProtocolViolation).into()),
+    let deadline = clock::mono() + u64::try_from(HANDSHAKE_TIMEOUT.as_nanos()).unwrap_or(0);
+    let timed_out = Refused::silent(CloseReason::AuthenticationTimeout);
+    match link.read_handshake_op(deadline, &timed_out).await? {
+        HandshakeOp::Info(json) => RouteInfo::parse(&json).map_err(io::Error::other),
+        HandshakeOp::Error(text) => Err(io::Error::other(text)),
+        HandshakeOp::Connect(_) | HandshakeOp::Other => {
+            Err(Refused::silent(CloseReason::ProtocolViolation).into())
+        }
     }
 }
 
@@ -112,12 +114,12 @@ impl Peers {
         let label = link.conn.label();
         tracing::debug!("{label} - Raft channel of server {:?} accepted", caller.name);
         let mut confirmation = Vec::new();
-        RouteInfo::new(self.own.server_id.clone(), self.own.name.clone()).encode(&mut confirmation);
-        link.say(&confirmation);
+        RouteInfo::new(self.local.server_id.clone(), self.local.name.clone()).encode(&mut confirmation);
+        link.send(&confirmation);
         if let Ok((upgraded, stream)) = Upgraded::new(link) {
             let caller = accept::Caller::LoggedIn(caller);
             let channel = accept::serve(Arc::clone(self), stream, label, caller);
-            upgraded.guard(Box::pin(channel)).await;
+            upgraded.run_until_closed(Box::pin(channel)).await;
         }
     }
 }

@@ -15,11 +15,11 @@ use crate::conn::CloseReason;
 use crate::listen;
 use crate::peers::upgrade::next_info;
 use crate::peers::{Identity, Path, legacy};
-use crate::server::Server;
+use crate::server::Broker;
 use crate::server_link::{Refused, ServerLink};
 
 /// How long a raft channel that arrives first waits for the route from the same server.
-const ROUTE_WAIT_MAX: Duration = Duration::from_secs(3);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Requests a raft channel on `stream`, with the TLS and the credentials of a route to `url`. Returns the remote
 /// server's INFO.
@@ -27,34 +27,34 @@ const ROUTE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// # Errors
 /// The handshake fails.
 pub(crate) async fn request(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     stream: TcpStream,
     url: &RouteUrl,
 ) -> io::Result<(ServerLink, RouteInfo)> {
     let cluster = server.cluster.get().ok_or(io::ErrorKind::NotConnected)?;
     let origin = Origin::Dialled {
         url: url.clone(),
-        slot: Slot::Every,
+        slot: Slot::AllAccounts,
         is_configured: false,
-        reached: None,
+        outcome_tx: None,
     };
-    let (address, begun) = (stream.peer_addr()?, cluster.begin_handshake());
+    let (address, settings) = (stream.peer_addr()?, cluster.begin_handshake());
     let mut task = Task::new(
         Arc::clone(server),
         Arc::clone(cluster),
         stream,
         address,
         origin,
-        begun,
+        settings,
     );
-    if !task.encrypt().await {
-        return Err(Refused::silently(CloseReason::TlsHandshakeFailure).into());
+    if !task.tls_handshake().await {
+        return Err(Refused::silent(CloseReason::TlsHandshakeFailure).into());
     }
-    let mut connect = task.connect(url);
+    let mut connect = task.build_connect(url);
     connect.nj_raft_name.clone_from(&server.name);
     let mut line = Vec::new();
     connect.encode(&mut line);
-    task.link.say(&line);
+    task.link.send(&line);
     let info = next_info(&mut task.link).await?;
     if !info.nj_raft_channels {
         return Err(io::Error::other("the server offers no raft channels"));
@@ -64,7 +64,7 @@ pub(crate) async fn request(
 
 impl Task {
     /// Registers the server that sent `info` in a route handshake as a raft peer, with the paths to reach it.
-    pub(super) fn introduce_peer(&self, info: &RouteInfo) {
+    pub(super) fn register_peer(&self, info: &RouteInfo) {
         let Some(peers) = self.server.peers.get().filter(|_| !info.nj_raft.is_empty()) else {
             return;
         };
@@ -74,7 +74,7 @@ impl Task {
                 address: info.nj_raft.clone(),
             }],
             Origin::Dialled { url, .. } => {
-                let has_own_port = info.nj_raft != listen::join(&info.host, info.port);
+                let has_own_port = info.nj_raft != listen::join_host_port(&info.host, info.port);
                 let own_port = has_own_port.then(|| info.nj_raft.clone());
                 // The URL may resolve to several servers, so the channel goes to the address that the route reached.
                 let addresses = own_port.into_iter().chain([self.link.conn.address.to_string()]);
@@ -87,13 +87,13 @@ impl Task {
             // The other server opens the channels.
             Origin::Accepted { .. } => Vec::new(),
         };
-        peers.met(&info.server_name, paths);
+        peers.on_discovered(&info.server_name, paths);
     }
 
     /// Serves the raft channel that the authenticated `connect` requested. The remote server must also have a route,
     /// which shows that it has passed all route checks.
     pub(super) async fn serve_channel(&mut self, connect: RouteConnect) -> Result<(), Refused> {
-        let refused = |text| Refused::saying(text, CloseReason::ProtocolViolation);
+        let refused = |text| Refused::with_error(text, CloseReason::ProtocolViolation);
         let peers = self
             .server
             .peers
@@ -121,7 +121,7 @@ impl Task {
                 changed.await;
             }
         };
-        let routed = timeout(ROUTE_WAIT_MAX, routed).await;
+        let routed = timeout(ROUTE_TIMEOUT, routed).await;
         routed.map_err(|_| refused("Rejecting raft channel of a server without a route"))?;
         peers.serve(self.link.detach(), caller).await;
         Ok(())
@@ -130,9 +130,9 @@ impl Task {
     /// Refuses a route on the port of `cluster.raft`.
     pub(super) fn check_route_port(&self) -> Result<(), Refused> {
         let port = self.link.conn.io.local_address().map(|address| address.port());
-        if port.is_some() && port == self.server.peers.get().and_then(|peers| peers.own_port()) {
+        if port.is_some() && port == self.server.peers.get().and_then(|peers| peers.raft_port()) {
             let text = "attempted to connect a route to the raft port";
-            return Err(Refused::saying(text, CloseReason::IncorrectPort));
+            return Err(Refused::with_error(text, CloseReason::IncorrectPort));
         }
         Ok(())
     }

@@ -13,32 +13,32 @@ use tokio::time::{Instant, timeout};
 
 use super::link::Route;
 use super::members::Slot;
-use super::task::{self, Origin, Reached};
-use super::{Begun, Cluster};
+use super::task::{self, DialOutcome, Origin};
+use super::{Cluster, HandshakeSettings};
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::dial::{self, CONNECT_TIMEOUT};
 use crate::listen::{Incoming, Listener};
-use crate::peers::legacy::{self, Arrival};
-use crate::server::Server;
-use crate::server_link::worded;
-use crate::spawn::contained;
-use crate::unauthenticated::{self, Ports};
+use crate::peers::legacy::{self, NewConnection};
+use crate::server::Broker;
+use crate::server_link::dial_error_text;
+use crate::spawn::spawn_isolated;
+use crate::unauthenticated::{self, ListenerGroup};
 
 /// Interval at which a configured name is resolved again for further servers, while one of them is connected.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before a name that has no address but this server's own is resolved again.
-const OWN_NAME_PAUSE: Duration = Duration::from_secs(3);
+const OWN_NAME_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Delay between attempts, plus a random part of [`JITTER_MS`], so that two servers do not repeatedly connect to each
 /// other at the same moment.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const JITTER_MS: u64 = 100;
 /// Longest delay with `connect_backoff`.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// How this server learned of a route URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum UrlSource {
     /// From the configuration. The URL is retried forever.
     Configured,
     /// From another server's gossip.
@@ -49,55 +49,60 @@ pub(super) enum Why {
 }
 
 /// Accepts route connections until shutdown.
-pub(crate) async fn accept(server: Arc<Server>, cluster: Arc<Cluster>, mut listener: Listener) {
+pub(crate) async fn accept(server: Arc<Broker>, cluster: Arc<Cluster>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
-        let Some(counted) = unauthenticated::Slot::try_take(&server, Ports::Routes, address.ip()) else {
+        let Some(unauthenticated_slot) =
+            unauthenticated::Slot::try_take(&server, ListenerGroup::Routes, address.ip())
+        else {
             continue;
         };
         let (server, cluster) = (Arc::clone(&server), Arc::clone(&cluster));
-        let arrival = Arrival {
+        let arrival = NewConnection {
             stream,
             address,
-            counted,
+            unauthenticated_slot,
         };
-        contained(admit(server, cluster, arrival), || {});
+        spawn_isolated(admit(server, cluster, arrival), || {});
     }
 }
 
 /// Serves an accepted connection, which is a route or a raft channel.
-async fn admit(server: Arc<Server>, cluster: Arc<Cluster>, arrival: Arrival) {
-    let begun = cluster.begin_handshake();
+async fn admit(server: Arc<Broker>, cluster: Arc<Cluster>, arrival: NewConnection) {
+    let settings = cluster.begin_handshake();
     let mut info = Vec::new();
     if cluster.tls.load().is_none() {
         cluster
-            .info(&server, arrival.stream.local_addr().ok(), begun.pool_size)
+            .info(&server, arrival.stream.local_addr().ok(), settings.pool_size)
             .encode(&mut info);
     }
     let at_ns = clock::mono();
     let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
     if let Some(arrival) = legacy::divert(&server, arrival, &info, limit).await {
-        let counted = Some(arrival.counted);
-        let origin = Origin::Accepted { at_ns, counted };
-        task::serve(server, cluster, arrival.stream, arrival.address, origin, begun).await;
+        let unauthenticated_slot = Some(arrival.unauthenticated_slot);
+        let origin = Origin::Accepted {
+            at_ns,
+            unauthenticated_slot,
+        };
+        task::serve(server, cluster, arrival.stream, arrival.address, origin, settings).await;
     }
 }
 
 /// Dials a gossiped server, unless it is already connected or being dialled.
-pub(super) fn discover(server: &Arc<Server>, cluster: &Arc<Cluster>, info: &RouteInfo) {
+pub(super) fn discover(server: &Arc<Broker>, cluster: &Arc<Cluster>, info: &RouteInfo) {
     let Some(url) = RouteUrl::parse(&info.ip) else {
         return;
     };
     let is_known = info.server_id == server.id || cluster.members.lock().contains(&info.server_id);
-    if is_known || !cluster.pursued.lock().insert(info.server_id.clone()) {
+    if is_known || !cluster.dialling.lock().insert(info.server_id.clone()) {
         return;
     }
     let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
     let id = info.server_id.clone();
     tokio::spawn(async move {
-        let why = Why::Gossip { id: id.clone() };
-        keep(server, Arc::clone(&cluster), url, why).await;
-        cluster.pursued.lock().remove(&id);
+        let source = UrlSource::Gossip { id: id.clone() };
+        reconnect_loop(server, Arc::clone(&cluster), url, source).await;
+        cluster.dialling.lock().remove(&id);
     });
 }
 
@@ -117,20 +122,28 @@ impl Targets {
     }
 
     /// Returns the next slot to fill, with the address if it belongs to the pool of a connected server.
-    fn next(&self, cluster: &Cluster, url: &RouteUrl, why: &Why) -> Option<(Slot, Option<SocketAddr>)> {
+    fn next(
+        &self,
+        cluster: &Cluster,
+        url: &RouteUrl,
+        source: &UrlSource,
+    ) -> Option<(Slot, Option<SocketAddr>)> {
         let members = cluster.members.lock();
         let connected = || self.ids.iter().filter(|(_, id)| members.contains(id));
-        let incomplete = connected().find_map(|(address, id)| Some((members.missing(id)?, Some(*address))));
+        let incomplete =
+            connected().find_map(|(address, id)| Some((members.next_empty_slot(id)?, Some(*address))));
         if incomplete.is_some() {
             return incomplete;
         }
         let is_stale = self.resolved_at.is_none_or(|at| at.elapsed() >= RESOLVE_INTERVAL);
-        let is_due = connected().next().is_none() || (dial::is_name(&url.host) && is_stale);
-        match why {
+        let is_due = connected().next().is_none() || (dial::is_host_name(&url.host) && is_stale);
+        match source {
             // A gossiped server may have been replaced by another one at the same address.
-            Why::Gossip { id } if connected().next().is_none() => Some((members.missing(id)?, None)),
-            Why::Gossip { .. } => None,
-            Why::Configured => is_due.then_some((Slot::Pool(0), None)),
+            UrlSource::Gossip { id } if connected().next().is_none() => {
+                Some((members.next_empty_slot(id)?, None))
+            }
+            UrlSource::Gossip { .. } => None,
+            UrlSource::Configured => is_due.then_some((Slot::Pool(0), None)),
         }
     }
 
@@ -185,128 +198,137 @@ impl Targets {
 
 impl Cluster {
     /// Whether all servers behind the configured route `url` are connected and cannot hold JetStream replicas.
-    pub(crate) fn lacks_jetstream(&self, url: &RouteUrl) -> bool {
-        let ids = self.reached.lock().get(&url.address()).cloned();
+    pub(crate) fn has_no_jetstream(&self, url: &RouteUrl) -> bool {
+        let ids = self.ids_by_url.lock().get(&url.address()).cloned();
         let members = self.members.lock();
-        let lacks = |id: &String| {
+        let has_no_raft = |id: &String| {
             let mut infos = members.remotes().map(|remote| &remote.info);
             infos.any(|info| info.server_id == *id && info.nj_raft.is_empty())
         };
-        ids.is_some_and(|ids| ids.iter().all(lacks))
+        ids.is_some_and(|ids| ids.iter().all(has_no_raft))
     }
 }
 
 /// Maintains all routes to the servers at `url`. Returns if `url` is this server's own IP address, or belongs to a
 /// gossiped server that is gone. A configured host name is retried forever, since its addresses may change.
-pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteUrl, why: Why) {
-    let is_configured = why == Why::Configured;
+pub(super) async fn reconnect_loop(
+    server: Arc<Broker>,
+    cluster: Arc<Cluster>,
+    url: RouteUrl,
+    source: UrlSource,
+) {
+    let is_configured = source == UrlSource::Configured;
     let mut targets = Targets::default();
-    let (mut failed, mut is_reconnect) = (0_u32, false);
+    let (mut failures, mut is_reconnect) = (0_u32, false);
     loop {
-        if is_configured && !cluster.live.load().routes.contains(&url) {
-            cluster.reached.lock().remove(&url.address());
+        if is_configured && !cluster.config.load().routes.contains(&url) {
+            cluster.ids_by_url.lock().remove(&url.address());
             return targets.close(&cluster);
         }
-        let begun = cluster.begin_handshake();
-        let Some((slot, pinned)) = targets.next(&cluster, &url, &why) else {
-            let _either = timeout(PAUSE, cluster.changed.notified()).await;
+        let settings = cluster.begin_handshake();
+        let Some((slot, pinned)) = targets.next(&cluster, &url, &source) else {
+            let _timed_out = timeout(RETRY_DELAY, cluster.changed.notified()).await;
             continue;
         };
-        let mut pause = PAUSE;
+        let mut delay = RETRY_DELAY;
         let mut retries = cluster.current().connect_retries;
-        let reached = match targets.dial(&cluster, &url, pinned).await {
-            Ok(Some(stream)) => handshake(&server, &cluster, stream, &url, slot, is_configured, begun)
+        let outcome = match targets.dial(&cluster, &url, pinned).await {
+            Ok(Some(stream)) => handshake(&server, &cluster, stream, &url, slot, is_configured, settings)
                 .await
                 .map(Some),
             other => other.map(|_| None),
         };
-        failed = failed.saturating_add(1);
-        match reached {
-            Ok(None | Some((_, Reached::Oneself))) if !is_configured || !dial::is_name(&url.host) => return,
-            Ok(None) => (failed, pause) = (0, OWN_NAME_PAUSE),
+        failures = failures.saturating_add(1);
+        match outcome {
+            Ok(None | Some((_, DialOutcome::SelfConnect)))
+                if !is_configured || !dial::is_host_name(&url.host) =>
+            {
+                return;
+            }
+            Ok(None) => (failures, delay) = (0, OWN_NAME_RETRY_DELAY),
             // This server reached itself through NAT or a load balancer. Each such attempt is logged, so back off.
-            Ok(Some((_, Reached::Oneself))) => pause = backoff(failed),
-            Ok(Some((address, Reached::Ready(id) | Reached::Known(id)))) => {
+            Ok(Some((_, DialOutcome::SelfConnect))) => delay = backoff(failures),
+            Ok(Some((address, DialOutcome::Established(id) | DialOutcome::Duplicate(id)))) => {
                 targets.record(&cluster, address, id);
                 if is_configured {
                     let ids = targets.ids.values().cloned().collect();
-                    cluster.reached.lock().insert(url.address(), ids);
+                    cluster.ids_by_url.lock().insert(url.address(), ids);
                 }
-                (failed, is_reconnect) = (0, true);
+                (failures, is_reconnect) = (0, true);
                 continue;
             }
-            Ok(Some((_, Reached::Lost))) => {
+            Ok(Some((_, DialOutcome::Lost))) => {
                 // The server is online, so retry: a reload on either side aborts handshakes.
                 retries = retries.max(1);
                 // The remote server may have closed this route in favour of its own, which then exists at once or not
                 // at all.
-                if failed == 1 {
-                    pause = Duration::ZERO;
+                if failures == 1 {
+                    delay = Duration::ZERO;
                 }
             }
             // Not every address of a name needs to have a server, as with `localhost` and IPv6.
-            Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failed = 0,
+            Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failures = 0,
             Err(error)
                 if server
-                    .live
+                    .config
                     .load()
                     .presentation
-                    .reports_failure(failed, is_reconnect) =>
+                    .reports_failure(failures, is_reconnect) =>
             {
-                let (address, error) = (url.address(), worded(&error));
+                let (address, error) = (url.address(), dial_error_text(&error));
                 tracing::error!(
-                    "Error trying to connect to route (attempt {failed}): dial tcp {address}: {error}"
+                    "Error trying to connect to route (attempt {failures}): dial tcp {address}: {error}"
                 );
             }
             Err(_) => {}
         }
-        if !is_configured && failed > retries {
+        if !is_configured && failures > retries {
             return;
         }
         if cluster.current().connect_backoff {
-            pause = backoff(failed);
+            delay = backoff(failures);
         }
-        pause += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
+        delay += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
         // A route from that server cuts the delay short.
-        let _either = timeout(pause, cluster.changed.notified()).await;
+        let _timed_out = timeout(delay, cluster.changed.notified()).await;
     }
 }
 
 /// Delay after `failed` attempts, which doubles each time.
-fn backoff(failed: u32) -> Duration {
-    PAUSE
-        .saturating_mul(1 << failed.saturating_sub(1).min(5))
-        .min(PAUSE_MAX)
+fn backoff(failures: u32) -> Duration {
+    RETRY_DELAY
+        .saturating_mul(1 << failures.saturating_sub(1).min(5))
+        .min(RETRY_DELAY_MAX)
 }
 
 /// Starts a route on `stream`, and returns its remote address with the outcome of the handshake.
 async fn handshake(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     cluster: &Arc<Cluster>,
     stream: TcpStream,
     url: &RouteUrl,
     slot: Slot,
     is_configured: bool,
-    begun: Begun,
-) -> std::io::Result<(SocketAddr, Reached)> {
+    settings: HandshakeSettings,
+) -> std::io::Result<(SocketAddr, DialOutcome)> {
     let address = stream.peer_addr()?;
     let (sender, receiver) = oneshot::channel();
     let origin = Origin::Dialled {
         url: url.clone(),
         slot,
         is_configured,
-        reached: Some(sender),
+        outcome_tx: Some(sender),
     };
-    contained(
+    spawn_isolated(
         task::serve(
             Arc::clone(server),
             Arc::clone(cluster),
             stream,
             address,
             origin,
-            begun,
+            settings,
         ),
         || {},
     );
-    Ok((address, receiver.await.unwrap_or(Reached::Lost)))
+    Ok((address, receiver.await.unwrap_or(DialOutcome::Lost)))
 }

@@ -24,25 +24,25 @@ use natterjack_proto::route::{RouteConnect, RouteInfo, Scope};
 
 use super::dial;
 use super::link::Route;
-use super::members::{Slot, Surplus, agreed};
-use super::task::{Origin, Reached, Task};
+use super::members::{Rejection, Slot, negotiate_pool_size};
+use super::task::{DialOutcome, Origin, Task};
 use crate::conn::CloseReason;
 use crate::gateway::replies;
 use crate::login::revalidate::admit_server;
-use crate::remote::note_features;
-use crate::server_link::{Heard, Refused, level, say};
+use crate::remote::record_features;
+use crate::server_link::{HandshakeOp, Refused, initial_level, send_protocol};
 
 /// Reads a CONNECT, and refuses clients and gateways.
 fn parse_connect(json: &[u8]) -> Result<RouteConnect, Refused> {
-    let connect = RouteConnect::parse(json).map_err(|_| Refused::silently(CloseReason::ProtocolViolation))?;
+    let connect = RouteConnect::parse(json).map_err(|_| Refused::silent(CloseReason::ProtocolViolation))?;
     if !connect.lang.is_empty() {
         let text = "attempted to connect to route port";
-        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     if !connect.gateway.is_empty() {
         let gateway = quote(connect.gateway.as_bytes());
         let text = format!("Rejecting connection from gateway {gateway} on the Route port");
-        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     Ok(connect)
 }
@@ -50,11 +50,11 @@ fn parse_connect(json: &[u8]) -> Result<RouteConnect, Refused> {
 impl Task {
     /// This server's INFO for the handshake.
     fn own_info(&self, local: Option<SocketAddr>) -> RouteInfo {
-        self.cluster.info(&self.server, local, self.begun.pool_size)
+        self.cluster.info(&self.server, local, self.settings.pool_size)
     }
 
     /// The CONNECT for the server at `url`.
-    pub(super) fn connect(&self, url: &RouteUrl) -> RouteConnect {
+    pub(super) fn build_connect(&self, url: &RouteUrl) -> RouteConnect {
         let options = self.cluster.current();
         let mut connect = RouteConnect::new(self.server.id.clone(), self.cluster.name());
         connect.cluster_dynamic = options.name.is_empty();
@@ -72,29 +72,32 @@ impl Task {
     }
 
     /// Sends CONNECT from the dialling server, INFO from the accepting one.
-    pub(super) fn greet(&self, local: Option<SocketAddr>) {
+    pub(super) fn send_greeting(&self, local: Option<SocketAddr>) {
         let mut line = Vec::new();
         if let Origin::Dialled { url, .. } = &self.origin {
-            self.connect(url).encode(&mut line);
+            self.build_connect(url).encode(&mut line);
         } else if self.link.conn.io.tls().is_some() {
             self.own_info(local).encode(&mut line);
         }
-        self.link.say(&line);
+        self.link.send(&line);
         self.link.flush();
     }
 
     /// Reads and authenticates the CONNECT of an accepted connection, which no other operation may precede. Returns the
     /// CONNECT if it requests a raft channel.
     pub(super) async fn await_login(&mut self) -> Result<Option<RouteConnect>, Refused> {
-        let Origin::Accepted { counted, .. } = &mut self.origin else {
+        let Origin::Accepted {
+            unauthenticated_slot, ..
+        } = &mut self.origin
+        else {
             return Ok(None);
         };
-        let _counted = counted.take();
-        self.link.early_max = self.server.live.load().options.limits.pre_auth_bytes_max;
+        let _unauthenticated_slot = unauthenticated_slot.take();
+        self.link.handshake_bytes_max = self.server.config.load().options.limits.pre_auth_bytes_max;
         let deadline = self.link.deadline.unwrap_or_default();
-        let late = Refused::saying("Authentication Timeout", CloseReason::AuthenticationTimeout);
-        match self.link.hear(deadline, &late).await? {
-            Heard::Connect(json) => {
+        let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
+        match self.link.read_handshake_op(deadline, &on_timeout).await? {
+            HandshakeOp::Connect(json) => {
                 let connect = parse_connect(&json)?;
                 Box::pin(admit_server(&self.server, &mut self.link, &connect)).await?;
                 self.check_cluster(&connect)?;
@@ -103,11 +106,11 @@ impl Task {
                 }
                 Ok(Some(connect))
             }
-            Heard::Error(text) => {
+            HandshakeOp::Error(text) => {
                 tracing::error!("{} - Route Error '{text}'", self.link.conn.label());
-                Err(Refused::silently(CloseReason::ParseError))
+                Err(Refused::silent(CloseReason::ParseError))
             }
-            Heard::Info(_) | Heard::Other => Err(Refused::not_logged_in()),
+            HandshakeOp::Info(_) | HandshakeOp::Other => Err(Refused::unauthenticated()),
         }
     }
 
@@ -117,13 +120,16 @@ impl Task {
     }
 
     fn check_cluster(&self, connect: &RouteConnect) -> Result<(), Refused> {
-        if !self.cluster.is_ours(&connect.cluster, connect.cluster_dynamic) {
-            return Err(self.other_cluster(&connect.cluster));
+        if !self
+            .cluster
+            .reconcile_name(&connect.cluster, connect.cluster_dynamic)
+        {
+            return Err(self.cluster_name_conflict(&connect.cluster));
         }
         Ok(())
     }
 
-    fn other_cluster(&self, theirs: &str) -> Refused {
+    fn cluster_name_conflict(&self, theirs: &str) -> Refused {
         let (theirs, ours) = (quote(theirs.as_bytes()), quote(self.cluster.name().as_bytes()));
         Refused {
             text: Some(format!(
@@ -143,7 +149,7 @@ impl Task {
         };
         if !info.gateway.is_empty() {
             if let Some(gateways) = self.server.gateways.get() {
-                gateways.learn(&self.server, &info);
+                gateways.on_gossip(&self.server, &info);
             } else if let Some(route) = &self.route {
                 let (name, id) = (quote(info.gateway.as_bytes()), &route.remote_id);
                 tracing::error!(
@@ -160,7 +166,7 @@ impl Task {
             }
             return Ok(());
         }
-        if self.link.compression.is_none() && self.agree_on_compression(&info) {
+        if self.link.compression.is_none() && self.negotiate_compression(&info) {
             // The other server repeats its INFO.
             return Ok(());
         }
@@ -168,40 +174,42 @@ impl Task {
     }
 
     /// Negotiates compression and switches it on; returns `false` if the connection stays as it is.
-    fn agree_on_compression(&mut self, info: &RouteInfo) -> bool {
+    fn negotiate_compression(&mut self, info: &RouteInfo) -> bool {
         let mode = self.cluster.compression().agreed(&info.compression);
         self.link.compression = Some(mode);
-        let Some(level) = level(mode) else { return false };
+        let Some(level) = initial_level(mode) else {
+            return false;
+        };
         let mut own = self.own_info(self.link.conn.io.local_address());
         own.compression = mode.name().into();
         let mut line = Vec::new();
         own.encode(&mut line);
         if matches!(self.origin, Origin::Dialled { .. }) {
             // The last uncompressed line.
-            self.link.say(&line);
+            self.link.send(&line);
             self.link.flush();
             if self.link.conn.outbound.pending() > 0 {
                 self.link.conn.close(CloseReason::WriteError);
             }
-            self.link.compresses = Some(level);
+            self.link.pending_compression = Some(level);
         } else {
-            self.link.compresses = Some(level);
-            self.link.greeting = line;
+            self.link.pending_compression = Some(level);
+            self.link.first_compressed_line = line;
         }
         true
     }
 
     /// Registers the route, which carries interest and messages from now on.
     fn register(&mut self, info: &RouteInfo) -> Result<(), Refused> {
-        let silently = |reason| Refused { text: None, reason };
+        let silent = |reason| Refused { text: None, reason };
         if info.server_id == self.server.id {
-            self.report(Reached::Oneself);
-            return Err(silently(CloseReason::DuplicateRoute));
+            self.report(DialOutcome::SelfConnect);
+            return Err(silent(CloseReason::DuplicateRoute));
         }
-        if !self.cluster.is_ours(&info.cluster, info.cluster_dynamic) {
-            return Err(self.other_cluster(&info.cluster));
+        if !self.cluster.reconcile_name(&info.cluster, info.cluster_dynamic) {
+            return Err(self.cluster_name_conflict(&info.cluster));
         }
-        let pool = agreed(self.begun.pool_size, info.route_pool_size);
+        let pool = negotiate_pool_size(self.settings.pool_size, info.route_pool_size);
         let slot = self.slot(info, pool)?;
         if matches!(slot, Slot::Account(_)) {
             self.link.parser.scope = Scope::OneAccount;
@@ -211,13 +219,13 @@ impl Task {
             match &slot {
                 Slot::Pool(index) => own.route_pool_idx = i64::try_from(*index).unwrap_or(0),
                 Slot::Account(name) => own.route_account = name.to_string(),
-                Slot::Every => {}
+                Slot::AllAccounts => {}
             }
             let mut line = Vec::new();
             own.encode(&mut line);
-            self.link.say(&line);
+            self.link.send(&line);
         }
-        note_features(&self.server, &self.link.conn, info);
+        record_features(&self.server, &self.link.conn, info);
         let route = Arc::new(Route {
             conn: Arc::clone(&self.link.conn),
             remote_id: info.server_id.clone(),
@@ -237,36 +245,36 @@ impl Task {
                 .filter(|own| **own != Permissions::default()),
         });
         let added = if info.server_name == self.server.name {
-            Err(Surplus::SameName)
+            Err(Rejection::SameName)
         } else {
-            self.cluster.add(&self.server, &route, info, pool, self.begun)
+            self.cluster.add(&self.server, &route, info, pool, self.settings)
         };
-        if added != Err(Surplus::SameName) {
-            self.introduce_peer(info);
+        if added != Err(Rejection::SameName) {
+            self.register_peer(info);
         }
-        added.map_err(|surplus| self.refuse_surplus(surplus, info))?;
+        added.map_err(|rejection| self.on_rejected(rejection, info))?;
         let id = quote(info.server_id.as_bytes());
         tracing::debug!("{} - Registering remote route {id}", self.link.conn.label());
         self.link.deadline = None;
         self.route = Some(route);
-        self.link.probe();
+        self.link.send_first_ping();
         Ok(())
     }
 
     /// Handles a route that [`Members`](super::members::Members) or a reload has rejected, and returns its close
     /// reason.
-    fn refuse_surplus(&mut self, surplus: Surplus, info: &RouteInfo) -> Refused {
-        Refused::silently(match surplus {
-            Surplus::Duplicate => {
-                self.report(Reached::Known(info.server_id.clone()));
+    fn on_rejected(&mut self, rejection: Rejection, info: &RouteInfo) -> Refused {
+        Refused::silent(match rejection {
+            Rejection::Duplicate => {
+                self.report(DialOutcome::Duplicate(info.server_id.clone()));
                 CloseReason::DuplicateRoute
             }
-            Surplus::Outdated => CloseReason::ClientClosed,
-            Surplus::SameName => {
+            Rejection::Outdated => CloseReason::ClientClosed,
+            Rejection::SameName => {
                 // If the remote machine has restarted, a write makes it reset the stale routes.
                 let routes = self.cluster.routes();
                 for old in routes.iter().filter(|old| old.remote_name == info.server_name) {
-                    say(&old.conn, encode::PING);
+                    send_protocol(&old.conn, encode::PING);
                 }
                 let name = quote(info.server_name.as_bytes());
                 tracing::error!(
@@ -280,19 +288,23 @@ impl Task {
 
     /// Slot of the connection in the pool, which the dialling server chooses.
     fn slot(&self, info: &RouteInfo, pool: usize) -> Result<Slot, Refused> {
-        let wrong = |text: String, reason| {
+        let reject = |text: String, reason| {
             Err(Refused {
                 text: Some(text),
                 reason,
             })
         };
         if pool == 0 {
-            return Ok(Slot::Every);
+            return Ok(Slot::AllAccounts);
         }
         if let Origin::Dialled { slot, .. } = &self.origin {
             // A reload may have shrunk the pool since the slot was chosen.
-            let is_gone = matches!(slot, Slot::Pool(index) if *index >= pool);
-            return Ok(if is_gone { Slot::Pool(0) } else { slot.clone() });
+            let is_out_of_range = matches!(slot, Slot::Pool(index) if *index >= pool);
+            return Ok(if is_out_of_range {
+                Slot::Pool(0)
+            } else {
+                slot.clone()
+            });
         }
         if !info.route_account.is_empty() {
             let name = &info.route_account;
@@ -300,7 +312,7 @@ impl Task {
             let is_listed = self.cluster.current().accounts.contains(name);
             if !is_listed && self.server.accounts.get(name).is_none() {
                 let name = quote(name.as_bytes());
-                return wrong(
+                return reject(
                     format!("No route for account {name}"),
                     CloseReason::MissingAccount,
                 );
@@ -314,7 +326,7 @@ impl Task {
                     "Invalid route pool index: {} - pool size is {pool}",
                     info.route_pool_idx
                 );
-                wrong(text, CloseReason::ProtocolViolation)
+                reject(text, CloseReason::ProtocolViolation)
             }
         }
     }

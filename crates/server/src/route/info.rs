@@ -12,8 +12,8 @@ use super::Cluster;
 use super::link::Route;
 use super::members::Members;
 use crate::listen;
-use crate::server::Server;
-use crate::server_link::{announced, say};
+use crate::server::Broker;
+use crate::server_link::{encode_permissions, send_protocol};
 
 /// Version of the protocol between servers.
 const PROTOCOL: i32 = 3;
@@ -21,7 +21,7 @@ const PROTOCOL: i32 = 3;
 impl Cluster {
     /// This server's INFO; `local` is its end of the connection. The caller passes `pool_size`, since a handshake must
     /// use one size throughout, even during a reload.
-    pub(super) fn info(&self, server: &Server, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
+    pub(super) fn info(&self, server: &Broker, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
         let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
         let (name, options) = (self.name.lock().clone(), self.current());
         info.version = NATS_SERVER_VERSION.into();
@@ -45,19 +45,22 @@ impl Cluster {
         info.nj_first = true;
         info.nj_trace = true;
         if let Some(peers) = server.peers.get() {
-            info.nj_raft = peers.advertised(&info.host, info.port);
+            info.nj_raft = peers.advertised_address(&info.host, info.port);
             info.nj_raft_channels = true;
         }
         info.headers = !server.options.no_header_support;
         info.auth_required = options.user.is_some();
         info.tls_required = self.options.tls.is_some();
         info.max_payload =
-            i64::try_from(server.live.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
+            i64::try_from(server.config.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
         info.cluster = name.text;
         info.cluster_dynamic = name.is_dynamic;
         info.compression = self.compression().name().into();
         (info.lnoc, info.lnocu) = (true, true);
-        (info.import, info.export) = (announced(&options.import), announced(&options.export));
+        (info.import, info.export) = (
+            encode_permissions(&options.import),
+            encode_permissions(&options.export),
+        );
         info.route_pool_size = i64::try_from(pool_size).unwrap_or(0);
         info.nj_accounts.clone_from(&options.accounts);
         if !options.no_advertise {
@@ -76,30 +79,30 @@ impl Cluster {
 }
 
 fn route_url(host: &str, port: u16) -> String {
-    format!("nats-route://{}/", listen::join(host, port))
+    format!("nats-route://{}/", listen::join_host_port(host, port))
 }
 
 /// Gossips the server of `info`, which has connected over `route`, to all other servers so that they dial it too. A
 /// non-empty `account` limits that to the account's dedicated route.
 pub(super) fn gossip(members: &Members<Arc<Route>>, info: &RouteInfo, route: &Route, account: &str) {
-    let mut told = info.clone();
-    told.nonce.clear();
-    told.route_pool_idx = 0;
-    account.clone_into(&mut told.route_account);
-    told.gossip_mode = natterjack_proto::route::Gossip::Disabled.code().into();
+    let mut gossiped = info.clone();
+    gossiped.nonce.clear();
+    gossiped.route_pool_idx = 0;
+    account.clone_into(&mut gossiped.route_account);
+    gossiped.gossip_mode = natterjack_proto::route::Gossip::Disabled.code().into();
     let host = match info.host.as_str() {
         "" | "0.0.0.0" | "::" => route.conn.address.ip().to_string(),
         host => host.to_owned(),
     };
-    told.ip = route_url(&host, info.port);
+    gossiped.ip = route_url(&host, info.port);
     let mut line = Vec::new();
-    told.encode(&mut line);
+    gossiped.encode(&mut line);
     for other in members
         .remotes()
         .filter(|remote| remote.info.server_id != info.server_id)
     {
         if let Some(route) = other.routes().next() {
-            say(&route.conn, &line);
+            send_protocol(&route.conn, &line);
         }
     }
 }

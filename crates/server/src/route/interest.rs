@@ -9,15 +9,15 @@ use natterjack_auth::Permissions;
 use natterjack_auth::access::{Action, Party, decide};
 use parking_lot::Mutex;
 
-use super::link::{BEHIND, Route};
+use super::link::{ORIGIN_SEPARATOR, Route};
 use crate::callout;
-use crate::router::across::Across;
+use crate::router::imports::ImportTarget;
 use crate::router::sub::{Sub, Target};
 
 /// Prefix of system subjects, whose services are local to a server by default.
-const OF_SERVER: &[u8] = b"$SYS.";
+const SYS_PREFIX: &[u8] = b"$SYS.";
 /// System requests that every server answers for itself, and events that every server receives.
-const ANSWERED_BY_ALL: [&[u8]; 5] = [
+const CLUSTER_WIDE_PREFIXES: [&[u8]; 5] = [
     b"$SYS.SERVER.",
     b"$SYS.REQ.SERVER.",
     b"$SYS.REQ.ACCOUNT.",
@@ -31,22 +31,22 @@ pub(crate) struct Counts(HashMap<Box<[u8]>, usize>);
 
 impl Counts {
     /// Applies `change` to the count of `key`. Returns the count before and after.
-    pub(crate) fn change(&mut self, line: &[u8], change: impl FnOnce(usize) -> usize) -> (usize, usize) {
-        let before = self.0.get(line).copied().unwrap_or(0);
+    pub(crate) fn change(&mut self, key: &[u8], change: impl FnOnce(usize) -> usize) -> (usize, usize) {
+        let before = self.0.get(key).copied().unwrap_or(0);
         let after = change(before);
         if after == 0 {
-            self.0.remove(line);
-        } else if let Some(count) = self.0.get_mut(line) {
+            self.0.remove(key);
+        } else if let Some(count) = self.0.get_mut(key) {
             *count = after;
         } else {
-            self.0.insert(line.into(), after);
+            self.0.insert(key.into(), after);
         }
         (before, after)
     }
 
     /// The keys that have subscribers.
-    pub(crate) fn lines(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.keys().map(|line| &**line)
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.keys().map(|key| &**key)
     }
 }
 
@@ -69,18 +69,18 @@ pub(crate) struct Interest {
 }
 
 /// The interest key of `sub` in the form that [`Route::announce`] expects, with the origin cluster of a leaf node.
-fn key(sub: &Sub) -> Box<[u8]> {
+fn route_key(sub: &Sub) -> Box<[u8]> {
     match &sub.target {
         Target::Leaf(remote) => {
             let cluster = remote.leaf.remote_cluster.as_bytes();
-            [cluster, &[BEHIND], &line(sub)].concat().into()
+            [cluster, &[ORIGIN_SEPARATOR], &subject_key(sub)].concat().into()
         }
-        _ => line(sub),
+        _ => subject_key(sub),
     }
 }
 
 /// Returns `subject` or `subject queue`, which is unambiguous since subjects contain no spaces.
-pub(crate) fn line(sub: &Sub) -> Box<[u8]> {
+pub(crate) fn subject_key(sub: &Sub) -> Box<[u8]> {
     match &sub.queue {
         None => sub.subject.clone(),
         Some(queue) => [&sub.subject[..], b" ", queue].concat().into(),
@@ -88,24 +88,24 @@ pub(crate) fn line(sub: &Sub) -> Box<[u8]> {
 }
 
 /// Whether the local subscription `sub` is announced to other servers.
-pub(crate) fn concerns_others(sub: &Sub, is_system: bool) -> bool {
+pub(crate) fn is_propagated(sub: &Sub, is_system: bool) -> bool {
     match &sub.target {
         // The servers of a cluster that is itself a leaf node each have a connection to the hub.
         Target::Leaf(remote) => !remote.leaf.is_spoke,
-        Target::Client(_) | Target::Mqtt(_) | Target::Across(Across::Answer) => true,
+        Target::Client(_) | Target::Mqtt(_) | Target::Import(ImportTarget::Response) => true,
         // Streams and their API serve the clients of all servers.
-        Target::Service(_) if !sub.subject.starts_with(OF_SERVER) => true,
+        Target::Service(_) if !sub.subject.starts_with(SYS_PREFIX) => true,
         // The auth callout service may be a client of another server.
         Target::Service(_) if sub.subject.starts_with(callout::INBOX.as_bytes()) => true,
         Target::Service(_) => {
             is_system
-                && ANSWERED_BY_ALL
+                && CLUSTER_WIDE_PREFIXES
                     .iter()
                     .any(|prefix| sub.subject.starts_with(prefix))
         }
-        Target::Across(Across::Stream(imported)) => concerns_others(&imported.sub, is_system),
+        Target::Import(ImportTarget::Stream(imported)) => is_propagated(&imported.sub, is_system),
         // Each server handles service imports itself.
-        Target::Route(_) | Target::Gateway(_) | Target::Across(Across::Request(_)) => false,
+        Target::Route(_) | Target::Gateway(_) | Target::Import(ImportTarget::Request(_)) => false,
     }
 }
 
@@ -120,8 +120,11 @@ impl Interest {
     }
 
     /// Whether the route permissions allow announcing `key`.
-    fn is_announced(&self, key: &[u8]) -> bool {
-        let line = key.rsplit(|byte| *byte == BEHIND).next().unwrap_or_default();
+    fn may_announce(&self, key: &[u8]) -> bool {
+        let line = key
+            .rsplit(|byte| *byte == ORIGIN_SEPARATOR)
+            .next()
+            .unwrap_or_default();
         let subject = line.split(|byte| *byte == b' ').next().unwrap_or_default();
         decide(
             Party::Route,
@@ -134,29 +137,29 @@ impl Interest {
     }
 
     /// Adds a local subscription.
-    pub(crate) fn joined(&self, sub: &Sub) {
+    pub(crate) fn on_subscribe(&self, sub: &Sub) {
         self.change(sub, |count| count + 1);
     }
 
     /// Removes a local subscription.
-    pub(crate) fn left(&self, sub: &Sub) {
+    pub(crate) fn on_unsubscribe(&self, sub: &Sub) {
         self.change(sub, |count| count.saturating_sub(1));
     }
 
     fn change(&self, sub: &Sub, change: impl FnOnce(usize) -> usize) {
-        if !concerns_others(sub, self.is_system) {
+        if !is_propagated(sub, self.is_system) {
             return;
         }
-        let key = key(sub);
+        let key = route_key(sub);
         let mut state = self.state.lock();
         let State { counts, routes } = &mut *state;
         let (before, after) = counts.change(&key, change);
-        let is_news = if sub.queue.is_some() {
+        let changed = if sub.queue.is_some() {
             before != after
         } else {
             (before == 0) != (after == 0)
         };
-        if is_news && self.is_announced(&key) {
+        if changed && self.may_announce(&key) {
             // Sent under the lock: other servers get changes in their order, and before any message that depends on them.
             for route in routes {
                 route.announce(&self.account, &key, after);
@@ -172,7 +175,7 @@ impl Interest {
     }
 
     /// Sends the complete interest to the server `id` again.
-    pub(super) fn repeat(&self, id: &str) {
+    pub(super) fn resend(&self, id: &str) {
         let state = self.state.lock();
         for route in state.routes.iter().filter(|route| route.remote_id == id) {
             self.announce_all(&state.counts, route);
@@ -180,7 +183,7 @@ impl Interest {
     }
 
     fn announce_all(&self, counts: &Counts, route: &Route) {
-        for (key, count) in counts.0.iter().filter(|(key, _)| self.is_announced(key)) {
+        for (key, count) in counts.0.iter().filter(|(key, _)| self.may_announce(key)) {
             route.announce(&self.account, key, *count);
         }
     }
@@ -193,6 +196,9 @@ impl Interest {
 
     /// Stops announcing interest over `route`.
     pub(crate) fn detach(&self, route: &Arc<Route>) {
-        self.state.lock().routes.retain(|held| !Arc::ptr_eq(held, route));
+        self.state
+            .lock()
+            .routes
+            .retain(|other| !Arc::ptr_eq(other, route));
     }
 }

@@ -11,10 +11,10 @@ use super::members::Slot;
 use crate::conn::Conn;
 use crate::conn::write::Queued;
 use crate::router::message::{Routed, Via};
-use crate::server_link::{self, say};
+use crate::server_link::{self, send_protocol};
 
 /// Separates a leaf node's cluster from the subject in interest keys.
-pub(super) const BEHIND: u8 = b'\n';
+pub(super) const ORIGIN_SEPARATOR: u8 = b'\n';
 
 /// A route after its handshake.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Route {
     }
 
     /// The account argument of protocol lines, which a dedicated route omits.
-    fn named<'a>(&self, account: &'a str) -> Option<&'a [u8]> {
+    fn account_arg<'a>(&self, account: &'a str) -> Option<&'a [u8]> {
         (!matches!(self.slot, Slot::Account(_))).then_some(account.as_bytes())
     }
 
@@ -78,8 +78,8 @@ impl Route {
     /// starts with the leaf node's cluster and [`ORIGIN_SEPARATOR`].
     pub(super) fn announce(&self, account: &str, key: &[u8], count: usize) {
         let mut line = Vec::with_capacity(key.len() + account.len() + 16);
-        let account = self.named(account);
-        let (sender, key) = match memchr::memchr(BEHIND, key) {
+        let account = self.account_arg(account);
+        let (sender, key) = match memchr::memchr(ORIGIN_SEPARATOR, key) {
             Some(at) => {
                 let cluster = &key[..at];
                 (Sender::LeafNode { cluster, account }, &key[at + 1..])
@@ -87,7 +87,7 @@ impl Route {
             None => (Sender::Clients(account), key),
         };
         let (subject, queue) = match memchr::memchr(b' ', key) {
-            Some(blank) => (&key[..blank], Some(&key[blank + 1..])),
+            Some(space) => (&key[..space], Some(&key[space + 1..])),
             None => (key, None),
         };
         if count > 0 {
@@ -95,20 +95,20 @@ impl Route {
         } else {
             route::unsub(&mut line, sender, subject, queue);
         }
-        say(&self.conn, &line);
+        send_protocol(&self.conn, &line);
     }
 
     /// Queues `message` as [`server_link::forward`] does, with the cluster of the leaf node that it came from.
-    pub(crate) fn pass_on(
+    pub(crate) fn forward(
         &self,
         account: &str,
         to: &[u8],
         queues: &[u8],
         message: &Routed<'_>,
     ) -> (Queued, bool) {
-        let account = self.named(account);
+        let account = self.account_arg(account);
         let sender = match message.via {
-            Via::Leaf(leaf) if !leaf.remote_cluster.is_empty() && message.crossed.is_none() => {
+            Via::Leaf(leaf) if !leaf.remote_cluster.is_empty() && message.import_path.is_none() => {
                 Sender::LeafNode {
                     cluster: leaf.remote_cluster.as_bytes(),
                     account,
@@ -116,6 +116,6 @@ impl Route {
             }
             _ => Sender::Clients(account),
         };
-        server_link::pass_on(&self.conn, sender, to, queues, message)
+        server_link::forward(&self.conn, sender, to, queues, message)
     }
 }

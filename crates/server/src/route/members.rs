@@ -9,7 +9,7 @@ use natterjack_proto::route::RouteInfo;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Slot {
     /// All accounts, because one of the servers has no pool.
-    Every,
+    AllAccounts,
     /// Accounts whose names hash to this slot of the pool.
     Pool(usize),
     /// One account with a dedicated route.
@@ -28,7 +28,7 @@ pub(crate) struct Remote<R> {
 
 /// Why a new route is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Surplus {
+pub(crate) enum Rejection {
     /// Its slot has a connection already.
     Duplicate,
     /// Another server has the same name.
@@ -62,7 +62,7 @@ fn hash(name: &str) -> u32 {
 }
 
 /// Pool size for two servers: the larger one, or none if either wants none.
-pub(crate) fn agreed(ours: usize, theirs: i64) -> usize {
+pub(crate) fn negotiate_pool_size(ours: usize, theirs: i64) -> usize {
     match usize::try_from(theirs) {
         Ok(theirs) if ours > 0 && theirs > 0 => ours.max(theirs),
         _ => 0,
@@ -78,7 +78,7 @@ impl<R: Clone> Members<R> {
     }
 
     /// Replaces the accounts with a dedicated connection. The caller closes all connections.
-    pub(crate) fn dedicate(&mut self, dedicated: Vec<Box<str>>) {
+    pub(crate) fn set_dedicated(&mut self, dedicated: Vec<Box<str>>) {
         self.dedicated = dedicated;
     }
 
@@ -90,8 +90,8 @@ impl<R: Clone> Members<R> {
         pool: usize,
         slot: Slot,
         route: R,
-        yields: impl FnOnce(&R) -> bool,
-    ) -> Result<Added<R>, Surplus> {
+        should_replace: impl FnOnce(&R) -> bool,
+    ) -> Result<Added<R>, Rejection> {
         if let Some(remote) = self.remotes.get_mut(&info.server_id) {
             remote.info.nj_accounts.clone_from(&info.nj_accounts);
             let mut replaces = Vec::new();
@@ -100,8 +100,12 @@ impl<R: Clone> Members<R> {
                 remote.pool = pool;
                 replaces.extend(std::mem::take(&mut remote.routes).into_values());
             }
-            if remote.routes.get(&slot).is_some_and(|there| !yields(there)) {
-                return Err(Surplus::Duplicate);
+            if remote
+                .routes
+                .get(&slot)
+                .is_some_and(|existing| !should_replace(existing))
+            {
+                return Err(Rejection::Duplicate);
             }
             replaces.extend(remote.routes.insert(slot, route));
             return Ok(Added {
@@ -110,9 +114,10 @@ impl<R: Clone> Members<R> {
             });
         }
         // JetStream servers need unique names. Others may restart and reconnect before their old routes time out.
-        let is_twin = |other: &RouteInfo| other.server_name == info.server_name && !other.nj_raft.is_empty();
-        if !info.nj_raft.is_empty() && self.remotes.values().any(|remote| is_twin(&remote.info)) {
-            return Err(Surplus::SameName);
+        let has_same_name =
+            |other: &RouteInfo| other.server_name == info.server_name && !other.nj_raft.is_empty();
+        if !info.nj_raft.is_empty() && self.remotes.values().any(|remote| has_same_name(&remote.info)) {
+            return Err(Rejection::SameName);
         }
         let remote = Remote {
             info: info.clone(),
@@ -128,11 +133,11 @@ impl<R: Clone> Members<R> {
 
     /// Removes the route in `slot` if `is_same` returns `true` for it, since a newer route may have taken the slot.
     /// Returns whether it was the last route to its server.
-    pub(crate) fn remove(&mut self, id: &str, slot: &Slot, is_it: impl FnOnce(&R) -> bool) -> bool {
+    pub(crate) fn remove(&mut self, id: &str, slot: &Slot, is_same: impl FnOnce(&R) -> bool) -> bool {
         let Some(remote) = self.remotes.get_mut(id) else {
             return false;
         };
-        if !remote.routes.get(slot).is_some_and(is_it) {
+        if !remote.routes.get(slot).is_some_and(is_same) {
             return false;
         }
         remote.routes.remove(slot);
@@ -167,14 +172,14 @@ impl<R: Clone> Members<R> {
 
     fn slot(&self, remote: &Remote<R>, account: &str) -> Slot {
         match remote.pool {
-            0 => Slot::Every,
+            0 => Slot::AllAccounts,
             _ if self.dedicated.iter().any(|name| **name == *account) => Slot::Account(account.into()),
             pool => Slot::Pool(hash(account) as usize % pool),
         }
     }
 
     /// Connections that carry `account`, one per connected server.
-    pub(crate) fn carrying(&self, account: &str) -> Vec<R> {
+    pub(crate) fn routes_for(&self, account: &str) -> Vec<R> {
         let routes = self
             .remotes
             .values()
@@ -189,7 +194,7 @@ impl<R: Clone> Members<R> {
     }
 
     /// The next empty slot of the server `id`; `None` if its pool is complete.
-    pub(crate) fn missing(&self, id: &str) -> Option<Slot> {
+    pub(crate) fn next_empty_slot(&self, id: &str) -> Option<Slot> {
         let Some(remote) = self.remotes.get(id) else {
             return Some(Slot::Pool(0));
         };
@@ -226,7 +231,7 @@ mod tests {
         pool: usize,
         slot: Slot,
         route: u32,
-    ) -> Result<bool, Surplus> {
+    ) -> Result<bool, Rejection> {
         let added = members.add(&server(id), pool, slot, route, |_| false)?;
         assert!(added.replaces.is_empty());
         Ok(added.is_first)
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_fall_on_the_places_that_nats_server_gives_them() {
+    fn accounts_hash_to_the_same_slots_as_in_nats_server() {
         // Observed with nats-server and a pool of three: account X uses the last route.
         assert_eq!(hash("X") % 3, 2);
         let mut members = members();
@@ -247,12 +252,12 @@ mod tests {
             Slot::Pool(2),
             Slot::Account("SYS".into()),
         ]) {
-            assert_eq!(members.missing("N1"), Some(slot.clone()));
+            assert_eq!(members.next_empty_slot("N1"), Some(slot.clone()));
             assert_eq!(add(&mut members, "N1", 3, slot, route), Ok(route == 0));
         }
-        assert_eq!(members.missing("N1"), None);
+        assert_eq!(members.next_empty_slot("N1"), None);
         assert_eq!(
-            (members.carrying("X"), members.carrying("SYS")),
+            (members.routes_for("X"), members.routes_for("SYS")),
             (vec![2], vec![3])
         );
     }
@@ -260,22 +265,25 @@ mod tests {
     #[test]
     fn one_connection_carries_everything_where_there_is_no_pool() {
         let mut members = members();
-        assert_eq!(add(&mut members, "N1", 0, Slot::Every, 7), Ok(true));
-        assert_eq!(members.missing("N1"), None);
+        assert_eq!(add(&mut members, "N1", 0, Slot::AllAccounts, 7), Ok(true));
+        assert_eq!(members.next_empty_slot("N1"), None);
         assert_eq!(
-            (members.carrying("X"), members.carrying("SYS")),
+            (members.routes_for("X"), members.routes_for("SYS")),
             (vec![7], vec![7])
         );
-        assert!(members.remove("N1", &Slot::Every, |route| *route == 7) && members.carrying("X").is_empty());
+        assert!(
+            members.remove("N1", &Slot::AllAccounts, |route| *route == 7)
+                && members.routes_for("X").is_empty()
+        );
     }
 
     #[test]
-    fn surplus_connections_are_refused() {
+    fn duplicate_routes_are_rejected() {
         let mut members = members();
         assert_eq!(add(&mut members, "N1", 3, Slot::Pool(0), 1), Ok(true));
         assert_eq!(
             add(&mut members, "N1", 3, Slot::Pool(0), 2),
-            Err(Surplus::Duplicate)
+            Err(Rejection::Duplicate)
         );
     }
 
@@ -291,7 +299,7 @@ mod tests {
             (add("N1", ""), add("N2", ""), add("N3", "a:1")),
             (Ok(()), Ok(()), Ok(()))
         );
-        assert_eq!(add("N4", "b:1"), Err(Surplus::SameName));
+        assert_eq!(add("N4", "b:1"), Err(Rejection::SameName));
     }
 
     #[test]
@@ -301,28 +309,33 @@ mod tests {
         assert_eq!(add(&mut members, "N1", 3, Slot::Pool(2), 2), Ok(false));
         let added = members.add(&server("N1"), 1, Slot::Pool(0), 3, |_| false);
         assert_eq!(added.map(|added| added.replaces), Ok(vec![1, 2]));
-        assert_eq!(members.carrying("X"), vec![3]);
+        assert_eq!(members.routes_for("X"), vec![3]);
     }
 
     #[test]
     fn pools_of_different_sizes_take_the_larger() {
         assert_eq!(
-            (agreed(3, 5), agreed(3, 0), agreed(0, 3), agreed(3, -1)),
+            (
+                negotiate_pool_size(3, 5),
+                negotiate_pool_size(3, 0),
+                negotiate_pool_size(0, 3),
+                negotiate_pool_size(3, -1)
+            ),
             (5, 0, 0, 0)
         );
     }
 
     #[test]
-    fn a_connection_that_lost_its_slot_does_not_take_the_next_one_along() {
+    fn removing_a_replaced_route_keeps_its_successor() {
         let mut members = members();
-        assert_eq!(add(&mut members, "N1", 0, Slot::Every, 1), Ok(true));
-        let added = members.add(&server("N1"), 0, Slot::Every, 2, |route| *route == 1);
+        assert_eq!(add(&mut members, "N1", 0, Slot::AllAccounts, 1), Ok(true));
+        let added = members.add(&server("N1"), 0, Slot::AllAccounts, 2, |route| *route == 1);
         let replaced = Added {
             is_first: false,
             replaces: vec![1],
         };
         assert_eq!(added, Ok(replaced));
-        assert!(!members.remove("N1", &Slot::Every, |route| *route == 1));
-        assert_eq!(members.carrying("X"), vec![2]);
+        assert!(!members.remove("N1", &Slot::AllAccounts, |route| *route == 1));
+        assert_eq!(members.routes_for("X"), vec![2]);
     }
 }

@@ -13,8 +13,8 @@ mod info;
 pub(crate) mod interest;
 pub(crate) mod link;
 pub(crate) mod members;
-pub(crate) mod secure;
 mod task;
+pub(crate) mod tls;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
@@ -35,20 +35,20 @@ use crate::conn::CloseReason;
 use crate::dial::TlsNames;
 use crate::listen;
 use crate::remote::warn_if_insecure;
-use crate::server::Server;
-use crate::server_link::say;
+use crate::server::Broker;
+use crate::server_link::send_protocol;
 use crate::tls::Endpoint;
 use info::gossip;
 use interest::Interest;
 use link::Route;
-use members::{Added, Members, Slot, Surplus};
+use members::{Added, Members, Rejection, Slot};
 
 pub(crate) use dial::accept;
 
 /// Most URLs advertised to clients.
 const CONNECT_URLS_MAX: usize = 1024;
 /// Age below which a route counts as dialled at the same time as a new one, in nanoseconds.
-const CROSSING_NS: i64 = 5_000_000_000;
+const SIMULTANEOUS_DIAL_NS: i64 = 5_000_000_000;
 
 /// The cluster's name, and whether it was generated, in which case a configured name replaces it.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ struct Name {
 
 /// Reloadable options of the cluster.
 #[derive(Debug)]
-struct Live {
+struct ClusterConfig {
     /// As last configured.
     options: Arc<cluster::Cluster>,
     /// Servers to connect to.
@@ -68,7 +68,7 @@ struct Live {
     compression: Compression,
 }
 
-impl Live {
+impl ClusterConfig {
     fn new(options: &cluster::Cluster) -> Self {
         Self {
             options: Arc::new(options.clone()),
@@ -80,16 +80,16 @@ impl Live {
 
 /// The cluster's settings at the start of a handshake.
 #[derive(Debug, Clone, Copy)]
-struct Begun {
+struct HandshakeSettings {
     /// The value of [`Cluster::generation`]. If that has changed, a reload would have closed the route, so it is
     /// rejected.
-    reconnects: u64,
+    generation: u64,
     /// This server's pool size for the whole handshake: both sides must agree, even during a reload.
     pool_size: usize,
 }
 
 /// The accounts with a dedicated route.
-fn dedicated(server: &Server, options: &cluster::Cluster) -> Vec<Box<str>> {
+fn dedicated(server: &Broker, options: &cluster::Cluster) -> Vec<Box<str>> {
     let has_system = !server.options.no_system_account || !server.options.system_account.is_empty();
     let mut names: Vec<Box<str>> = Vec::from_iter(has_system.then(|| server.system_account().into()));
     names.extend(options.accounts.iter().map(|name| name.as_str().into()));
@@ -114,9 +114,9 @@ pub(crate) struct Cluster {
     name: Mutex<Name>,
     members: Mutex<Members<Arc<Route>>>,
     /// Reloadable settings.
-    live: ArcSwap<Live>,
+    config: ArcSwap<ClusterConfig>,
     /// Number of reloads that have closed routes. Incremented before the reload lists the routes to close.
-    reconnects: AtomicU64,
+    generation: AtomicU64,
     /// Changes when a generated name is replaced.
     pub(crate) renamed: watch::Sender<()>,
     /// The permissions of routes; shared with accounts.
@@ -127,9 +127,9 @@ pub(crate) struct Cluster {
     /// then on.
     has_advertised: AtomicBool,
     /// Ids of the gossiped servers for which a reconnect loop runs.
-    pursued: Mutex<HashSet<String>>,
+    dialling: Mutex<HashSet<String>>,
     /// Ids of the servers reached through each configured route, by its host and port.
-    reached: Mutex<BTreeMap<String, Vec<String>>>,
+    ids_by_url: Mutex<BTreeMap<String, Vec<String>>>,
     /// Wakes the reconnect loops.
     changed: Notify,
     /// TLS between the servers.
@@ -140,13 +140,13 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Expected certificate name of the server at `host` and `port`.
-    pub(crate) fn certified_name(&self, host: &str, port: u16) -> String {
-        self.tls_names.choose(host, port, &self.live.load().routes)
+    pub(crate) fn tls_name(&self, host: &str, port: u16) -> String {
+        self.tls_names.choose(host, port, &self.config.load().routes)
     }
 }
 
 /// Sets up the cluster of `server` from `options`. Call it before the first subscription.
-pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpoint>) {
+pub(crate) fn init(server: &Broker, options: cluster::Cluster, tls: Option<Endpoint>) {
     let name = Name {
         is_dynamic: options.name.is_empty(),
         text: match options.name.as_str() {
@@ -156,8 +156,8 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
     };
     let members = Members::new(dedicated(server, &options));
     let cluster = Arc::new(Cluster {
-        live: ArcSwap::from_pointee(Live::new(&options)),
-        reconnects: AtomicU64::new(0),
+        config: ArcSwap::from_pointee(ClusterConfig::new(&options)),
+        generation: AtomicU64::new(0),
         renamed: watch::Sender::new(()),
         permissions: Arc::new(ArcSwap::from_pointee(permissions(&options))),
         options,
@@ -165,23 +165,23 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
         members: Mutex::new(members),
         listening: OnceLock::new(),
         has_advertised: AtomicBool::new(false),
-        reached: Mutex::default(),
-        pursued: Mutex::default(),
+        ids_by_url: Mutex::default(),
+        dialling: Mutex::default(),
         changed: Notify::new(),
         tls: ArcSwapOption::from_pointee(tls),
         tls_names: TlsNames::default(),
     });
     for account in server.accounts.all() {
-        cluster.adopt(server, &account);
+        cluster.register_account(server, &account);
     }
-    let _first = server.cluster.set(cluster);
+    let _already_set = server.cluster.set(cluster);
 }
 
 /// Starts the route listener and dials the configured routes.
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     let Some(cluster) = server.cluster.get() else {
         return Ok(());
     };
@@ -197,41 +197,46 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let listener = listen::bind("Route", host, port)
         .map_err(|e| format!("Error listening on router port: {port} - {e}"))?;
     let address = listener.address;
-    let _first = cluster.listening.set(address);
+    let _already_set = cluster.listening.set(address);
     tracing::info!("Listening for route connections on {address}");
     warn_if_insecure("routes", &cluster.options.tls);
     tokio::spawn(accept(Arc::clone(server), Arc::clone(cluster), listener));
     for url in &cluster.options.routes {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
-        tokio::spawn(dial::keep(server, cluster, url.clone(), dial::Why::Configured));
+        tokio::spawn(dial::reconnect_loop(
+            server,
+            cluster,
+            url.clone(),
+            dial::UrlSource::Configured,
+        ));
     }
     Ok(())
 }
 
 /// Replaces the TLS settings of routes. A change of `pinned_certs` also closes open legacy raft connections.
-pub(crate) fn reload_tls(server: &Server, cluster: &Cluster, tls: Option<Endpoint>) {
+pub(crate) fn reload_tls(server: &Broker, cluster: &Cluster, tls: Option<Endpoint>) {
     let tls = tls.map(Arc::new);
     let before = cluster.tls.swap(tls.clone());
-    let is_repinned = before
+    let pins_changed = before
         .zip(tls)
         .is_some_and(|(before, now)| before.options.pinned != now.options.pinned);
-    if let Some(peers) = server.peers.get().filter(|_| is_repinned) {
+    if let Some(peers) = server.peers.get().filter(|_| pins_changed) {
         peers.close_legacy_channels();
     }
 }
 
 /// Applies reloadable options of the cluster. Affected routes reconnect.
-pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &cluster::Cluster) {
-    let before = cluster.live.swap(Arc::new(Live::new(fresh)));
-    let now = cluster.live.load_full();
+pub(crate) fn reload(server: &Arc<Broker>, cluster: &Arc<Cluster>, fresh: &cluster::Cluster) {
+    let before = cluster.config.swap(Arc::new(ClusterConfig::new(fresh)));
+    let now = cluster.config.load_full();
     let permissions = permissions(fresh);
     let is_same = **cluster.permissions.load() == permissions
         && before.compression == now.compression
         && before.options.pool_size == now.options.pool_size
         && before.options.accounts == now.options.accounts;
-    let mut but_routes = (*before.options).clone();
-    but_routes.routes.clone_from(&fresh.routes);
-    if but_routes != *fresh {
+    let mut with_new_routes = (*before.options).clone();
+    with_new_routes.routes.clone_from(&fresh.routes);
+    if with_new_routes != *fresh {
         tracing::info!("Reloaded: cluster");
     }
     if before.routes != now.routes {
@@ -239,8 +244,8 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     }
     if !is_same {
         cluster.permissions.store(Arc::new(permissions));
-        cluster.members.lock().dedicate(dedicated(server, fresh));
-        for route in cluster.end_handshakes() {
+        cluster.members.lock().set_dedicated(dedicated(server, fresh));
+        for route in cluster.invalidate_handshakes() {
             // The other server drops its state and gets the new interest.
             route.conn.close(CloseReason::ClientClosed);
         }
@@ -253,7 +258,12 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
-        tokio::spawn(dial::keep(server, cluster, url.clone(), dial::Why::Configured));
+        tokio::spawn(dial::reconnect_loop(
+            server,
+            cluster,
+            url.clone(),
+            dial::UrlSource::Configured,
+        ));
     }
     // Wakes the reconnect loops, which close the routes that are no longer configured.
     cluster.changed.notify_waiters();
@@ -262,12 +272,12 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
 impl Cluster {
     /// The options as of the last reload.
     pub(crate) fn current(&self) -> Arc<cluster::Cluster> {
-        Arc::clone(&self.live.load().options)
+        Arc::clone(&self.config.load().options)
     }
 
     /// The configured route URLs.
     pub(crate) fn configured_routes(&self) -> Vec<cluster::RouteUrl> {
-        self.live.load().routes.clone()
+        self.config.load().routes.clone()
     }
 
     /// Configured number of routes to each other server; 0 means a single route for all accounts.
@@ -276,17 +286,17 @@ impl Cluster {
     }
 
     /// Captures the settings for a handshake. Call it before the handshake reads any option or chooses a slot.
-    fn begin_handshake(&self) -> Begun {
-        let reconnects = self.reconnects.load(Ordering::Acquire);
-        Begun {
-            reconnects,
+    fn begin_handshake(&self) -> HandshakeSettings {
+        let generation = self.generation.load(Ordering::Acquire);
+        HandshakeSettings {
+            generation,
             pool_size: self.pool_size(),
         }
     }
 
     /// Invalidates all handshakes in progress, and returns the established routes.
-    fn end_handshakes(&self) -> Vec<Arc<Route>> {
-        self.reconnects.fetch_add(1, Ordering::Release);
+    fn invalidate_handshakes(&self) -> Vec<Arc<Route>> {
+        self.generation.fetch_add(1, Ordering::Release);
         self.routes()
     }
 
@@ -295,20 +305,20 @@ impl Cluster {
     }
 
     /// Starts announcing the interest of `account` to other servers.
-    pub(crate) fn adopt(&self, server: &Server, account: &Arc<Account>) {
+    pub(crate) fn register_account(&self, server: &Broker, account: &Arc<Account>) {
         let is_system = *account.name == *server.system_account();
         let interest = Interest::new(&account.name, is_system, &self.permissions);
         if account.interest.set(interest).is_ok()
             && let Some(interest) = account.interest.get()
         {
-            for route in self.members.lock().carrying(&account.name) {
+            for route in self.members.lock().routes_for(&account.name) {
                 interest.attach(&route);
             }
         }
     }
 
     /// Closes all routes.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn close_all(&self) {
         for route in self.members.lock().routes() {
             route.conn.close(CloseReason::ServerShutdown);
         }
@@ -337,7 +347,7 @@ impl Cluster {
         infos
             .filter(|info| !info.nj_raft.is_empty())
             .map(|info| {
-                let shares_port = info.nj_raft == listen::join(&info.host, info.port);
+                let shares_port = info.nj_raft == listen::join_host_port(&info.host, info.port);
                 let at_gateway = shares_port && !info.gateway_url.is_empty();
                 let address = if at_gateway {
                     &info.gateway_url
@@ -350,33 +360,33 @@ impl Cluster {
     }
 
     /// Whether the URLs advertised to clients include this server's own, in addition to `others`.
-    pub(crate) fn names_itself(&self, others: &[String]) -> bool {
+    pub(crate) fn advertises_self(&self, others: &[String]) -> bool {
         !others.is_empty() || (self.has_advertised.load(Ordering::Relaxed) && !self.current().no_advertise)
     }
 
     /// Client URLs of the other servers.
     pub(crate) fn connect_urls(&self) -> Vec<String> {
-        self.urls(|info| &info.connect_urls)
+        self.advertised_urls(|info| &info.connect_urls)
     }
 
     /// WebSocket URLs of the other servers.
     pub(crate) fn websocket_urls(&self) -> Vec<String> {
-        self.urls(|info| &info.ws_connect_urls)
+        self.advertised_urls(|info| &info.ws_connect_urls)
     }
 
     /// Leaf node addresses of the other servers.
     pub(crate) fn leafnode_urls(&self) -> Vec<String> {
-        self.announced(|info| &info.leafnode_urls)
+        self.remote_urls(|info| &info.leafnode_urls)
     }
 
-    fn urls(&self, of: impl Fn(&RouteInfo) -> &Vec<String>) -> Vec<String> {
+    fn advertised_urls(&self, of: impl Fn(&RouteInfo) -> &Vec<String>) -> Vec<String> {
         if self.current().no_advertise {
             return Vec::new();
         }
-        self.announced(of)
+        self.remote_urls(of)
     }
 
-    fn announced(&self, of: impl Fn(&RouteInfo) -> &Vec<String>) -> Vec<String> {
+    fn remote_urls(&self, of: impl Fn(&RouteInfo) -> &Vec<String>) -> Vec<String> {
         let members = self.members.lock();
         let alive = members.remotes().filter(|remote| !remote.info.ldm);
         let urls: BTreeSet<_> = alive.flat_map(|remote| of(&remote.info)).cloned().collect();
@@ -385,12 +395,12 @@ impl Cluster {
 
     /// Configured compression of routes.
     fn compression(&self) -> Compression {
-        self.live.load().compression
+        self.config.load().compression
     }
 
     /// Whether a server that reports the cluster name `theirs` belongs to this cluster. A generated name yields to a
     /// configured one, or to a greater generated one.
-    fn is_ours(&self, theirs: &str, is_dynamic: bool) -> bool {
+    fn reconcile_name(&self, theirs: &str, is_dynamic: bool) -> bool {
         let mut name = self.name.lock();
         if name.text == *theirs {
             return true;
@@ -409,27 +419,27 @@ impl Cluster {
     /// Adds `route` after its handshake; it carries its accounts from now on.
     fn add(
         &self,
-        server: &Arc<Server>,
+        server: &Arc<Broker>,
         route: &Arc<Route>,
         info: &RouteInfo,
         pool: usize,
-        begun: Begun,
-    ) -> Result<(), Surplus> {
+        settings: HandshakeSettings,
+    ) -> Result<(), Rejection> {
         let accounts = server.accounts.all();
         // When two servers dial each other at the same time, both must keep the same route, or each would close the
         // other's.
-        let is_kept = info.nj_first && route.is_solicited == (server.id < info.server_id);
-        let yields = |there: &Arc<Route>| {
-            let age_ns = clock::wall().0.saturating_sub(there.conn.started.0);
-            is_kept && there.is_solicited != route.is_solicited && age_ns < CROSSING_NS
+        let is_preferred = info.nj_first && route.is_solicited == (server.id < info.server_id);
+        let should_replace = |existing: &Arc<Route>| {
+            let age_ns = clock::wall().0.saturating_sub(existing.conn.started.0);
+            is_preferred && existing.is_solicited != route.is_solicited && age_ns < SIMULTANEOUS_DIAL_NS
         };
         let (added, carried): (Added<_>, Vec<_>) = {
             let mut members = self.members.lock();
             // Checked under the lock, so that a reload either finds this route or is detected here.
-            if self.reconnects.load(Ordering::Acquire) != begun.reconnects {
-                return Err(Surplus::Outdated);
+            if self.generation.load(Ordering::Acquire) != settings.generation {
+                return Err(Rejection::Outdated);
             }
-            let added = members.add(info, pool, route.slot.clone(), Arc::clone(route), yields)?;
+            let added = members.add(info, pool, route.slot.clone(), Arc::clone(route), should_replace)?;
             if added.is_first {
                 gossip(&members, info, route, "");
             }
@@ -452,7 +462,7 @@ impl Cluster {
             other.conn.close(CloseReason::DuplicateRoute);
         }
         if let Some(gateways) = server.gateways.get().filter(|_| added.is_first) {
-            gateways.greet(server, info, &route.conn);
+            gateways.on_cluster_server_added(server, info, &route.conn);
         }
         for interest in carried.into_iter().filter_map(|account| account.interest.get()) {
             interest.attach(route);
@@ -462,15 +472,15 @@ impl Cluster {
             self.has_advertised.store(true, Ordering::Relaxed);
         }
         if added.is_first {
-            server.tell_clients();
+            server.notify_cluster_change();
         }
         Ok(())
     }
 
     /// Removes a closed route.
-    fn remove(&self, server: &Arc<Server>, route: &Arc<Route>) {
-        let is_it = |there: &Arc<Route>| Arc::ptr_eq(there, route);
-        let was_last = self.members.lock().remove(&route.remote_id, &route.slot, is_it);
+    fn remove(&self, server: &Arc<Broker>, route: &Arc<Route>) {
+        let is_same = |existing: &Arc<Route>| Arc::ptr_eq(existing, route);
+        let was_last = self.members.lock().remove(&route.remote_id, &route.slot, is_same);
         for account in server.accounts.all() {
             if let Some(interest) = account.interest.get() {
                 interest.detach(route);
@@ -479,14 +489,14 @@ impl Cluster {
         self.changed.notify_waiters();
         if was_last {
             if let Some(gateways) = server.gateways.get() {
-                gateways.note_own(server, &route.remote_id, None);
+                gateways.set_local_url(server, &route.remote_id, None);
             }
-            server.tell_clients();
+            server.notify_cluster_change();
         }
     }
 
     /// Updates the INFO of a connected server.
-    fn update(&self, server: &Arc<Server>, info: &RouteInfo) {
+    fn update(&self, server: &Arc<Broker>, info: &RouteInfo) {
         let Some(before) = self.members.lock().update(info) else {
             return;
         };
@@ -495,10 +505,10 @@ impl Cluster {
             // before.
             let accounts = server.accounts.all();
             for interest in accounts.iter().filter_map(|account| account.interest.get()) {
-                interest.repeat(&info.server_id);
+                interest.resend(&info.server_id);
             }
         }
-        server.tell_clients();
+        server.notify_cluster_change();
     }
 
     /// The last INFO of the connected server `id`.
@@ -509,21 +519,21 @@ impl Cluster {
     }
 
     /// Sends INFO to all servers, to announce that this one is about to stop.
-    pub(crate) fn say_farewell(&self, server: &Server) {
+    pub(crate) fn announce_lame_duck(&self, server: &Broker) {
         let mut line = Vec::new();
         self.info(server, None, self.pool_size()).encode(&mut line);
-        self.tell(&line);
+        self.broadcast(&line);
     }
 
     /// Sends `line` to each other server once.
-    pub(crate) fn tell(&self, line: &[u8]) {
+    pub(crate) fn broadcast(&self, line: &[u8]) {
         for route in self
             .members
             .lock()
             .remotes()
             .filter_map(|remote| remote.routes().next())
         {
-            say(&route.conn, line);
+            send_protocol(&route.conn, line);
         }
     }
 }

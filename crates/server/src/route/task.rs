@@ -14,16 +14,16 @@ use tokio::sync::oneshot;
 
 use super::link::{RemoteSub, Route};
 use super::members::Slot;
-use super::{Begun, Cluster};
+use super::{Cluster, HandshakeSettings};
 use crate::account::uncounted::is_counted_on_route;
 use crate::conn::{CloseReason, Kind};
-use crate::remote::{self, Lanes, RemoteSubs, Timers, opened};
-use crate::router::lane::Lane;
+use crate::remote::{self, Dispatchers, RemoteSubs, Timers, open_tcp_link};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Via;
 use crate::router::sub::Sub;
 use crate::router::trace::Link;
-use crate::server::Server;
-use crate::server_link::{Refused, ServerLink, Speaker, converse, line_of, unquoted};
+use crate::server::Broker;
+use crate::server_link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
 use crate::{clock, unauthenticated};
 
 /// Which side opened a connection.
@@ -33,7 +33,7 @@ pub(super) enum Origin {
         /// When it connected.
         at_ns: u64,
         /// Counts the connection as unauthenticated until its CONNECT is accepted.
-        counted: Option<unauthenticated::Slot>,
+        unauthenticated_slot: Option<unauthenticated::Slot>,
     },
     /// This server.
     Dialled {
@@ -44,51 +44,51 @@ pub(super) enum Origin {
         /// Whether the configuration names the other server.
         is_configured: bool,
         /// Receives the outcome.
-        reached: Option<oneshot::Sender<Reached>>,
+        outcome_tx: Option<oneshot::Sender<DialOutcome>>,
     },
 }
 
 /// The outcome of dialling another server.
-pub(super) enum Reached {
+pub(super) enum DialOutcome {
     /// A route to the server with this id is established.
-    Ready(String),
+    Established(String),
     /// The server with this id already had a route in the slot.
-    Known(String),
+    Duplicate(String),
     /// The connection leads to this server itself.
-    Oneself,
+    SelfConnect,
     /// The connection closed during the handshake.
     Lost,
 }
 
 pub(super) struct Task {
-    pub(super) server: Arc<Server>,
+    pub(super) server: Arc<Broker>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) link: ServerLink,
     pub(super) origin: Origin,
-    pub(super) begun: Begun,
+    pub(super) settings: HandshakeSettings,
     /// Set once the handshake is over.
     pub(super) route: Option<Arc<Route>>,
-    lanes: Lanes,
+    dispatchers: Dispatchers,
     subs: RemoteSubs,
 }
 
 /// Serves one route until it ends.
 pub(super) async fn serve(
-    server: Arc<Server>,
+    server: Arc<Broker>,
     cluster: Arc<Cluster>,
     stream: TcpStream,
     address: SocketAddr,
     origin: Origin,
-    begun: Begun,
+    settings: HandshakeSettings,
 ) {
     let local = stream.local_addr().ok();
-    let mut task = Task::new(server, cluster, stream, address, origin, begun);
+    let mut task = Task::new(server, cluster, stream, address, origin, settings);
     // Boxed, like `read_loop` below, so that an idle connection holds no memory for these futures.
-    if Box::pin(task.encrypt()).await {
-        task.greet(local);
+    if Box::pin(task.tls_handshake()).await {
+        task.send_greeting(local);
         tracing::info!("{} - Route connection created", task.link.conn.label());
         match task.await_login().await {
-            Ok(None) => Box::pin(converse(&mut task)).await,
+            Ok(None) => Box::pin(read_loop(&mut task)).await,
             Ok(Some(connect)) => {
                 if let Err(refused) = Box::pin(task.serve_channel(connect)).await {
                     task.link.refuse(refused);
@@ -97,7 +97,7 @@ pub(super) async fn serve(
             Err(refused) => task.link.refuse(refused),
         }
     }
-    task.leave();
+    task.unregister();
     task.link.finish(&task.server).await;
 }
 
@@ -109,7 +109,7 @@ fn account_name<'a>(slot: Option<&'a Slot>, named: &'a [u8]) -> &'a [u8] {
     }
 }
 
-impl Speaker for Task {
+impl LinkHandler for Task {
     fn link(&mut self) -> &mut ServerLink {
         &mut self.link
     }
@@ -119,7 +119,7 @@ impl Speaker for Task {
             RouteOp::Connect { json } => self.on_connect(json),
             RouteOp::Info { json } => self.on_info(json),
             RouteOp::Ping => {
-                self.link.say(encode::PONG);
+                self.link.send(encode::PONG);
                 Ok(())
             }
             RouteOp::Pong => {
@@ -132,26 +132,26 @@ impl Speaker for Task {
                 self.link.conn.close(CloseReason::ParseError);
                 Ok(())
             }
-            RouteOp::Sub(interest) => self.registered().map(|route| self.on_interest(&route, interest)),
-            RouteOp::Unsub(interest) => self.registered().map(|_| self.on_interest_gone(interest)),
+            RouteOp::Sub(interest) => self.registered().map(|route| self.on_sub(&route, interest)),
+            RouteOp::Unsub(interest) => self.registered().map(|_| self.on_unsub(interest)),
             RouteOp::Message(message) => self.on_message(message, shared),
             _ => Ok(()),
         }
     }
 
-    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send {
-        self.lanes.all()
+    fn dispatchers(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send {
+        self.dispatchers.iter_mut()
     }
 }
 
 impl Task {
     pub(super) fn new(
-        server: Arc<Server>,
+        server: Arc<Broker>,
         cluster: Arc<Cluster>,
         stream: TcpStream,
         address: SocketAddr,
         origin: Origin,
-        begun: Begun,
+        settings: HandshakeSettings,
     ) -> Self {
         let options = cluster.current();
         let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
@@ -168,15 +168,15 @@ impl Task {
             ping_interval_ns: interval_ns,
             ping_max,
             handshake_ns: options.auth_timeout_ns.saturating_sub(waited_ns),
-            writes: options.writes(),
+            writes: options.write_policy(),
         };
-        let mut link = opened(&server, stream, address, Kind::Route, timers);
+        let mut link = open_tcp_link(&server, stream, address, Kind::Route, timers);
         link.rtt_thresholds = options.rtt_thresholds;
         Self {
             link,
-            begun,
+            settings,
             route: None,
-            lanes: Lanes::default(),
+            dispatchers: Dispatchers::default(),
             subs: RemoteSubs::default(),
             server,
             cluster,
@@ -188,14 +188,16 @@ impl Task {
     fn registered(&self) -> Result<Arc<Route>, Refused> {
         self.route
             .clone()
-            .ok_or(Refused::silently(CloseReason::ProtocolViolation))
+            .ok_or(Refused::silent(CloseReason::ProtocolViolation))
     }
 
-    pub(super) fn report(&mut self, outcome: Reached) {
-        if let Origin::Dialled { reached, .. } = &mut self.origin
-            && let Some(reached) = reached.take()
+    pub(super) fn report(&mut self, outcome: DialOutcome) {
+        if let Origin::Dialled {
+            outcome_tx: sender, ..
+        } = &mut self.origin
+            && let Some(sender) = sender.take()
         {
-            let _nobody_waits = reached.send(outcome);
+            let _receiver_dropped = sender.send(outcome);
         }
     }
 
@@ -203,21 +205,21 @@ impl Task {
         self.link.on_pong();
         if let Some(route) = &self.route {
             let id = route.remote_id.clone();
-            self.report(Reached::Ready(id));
+            self.report(DialOutcome::Established(id));
         }
     }
 
-    fn on_interest(&mut self, route: &Arc<Route>, interest: &Interest<'_>) {
-        let key = line_of(interest);
+    fn on_sub(&mut self, route: &Arc<Route>, interest: &Interest<'_>) {
+        let key = interest_key(interest);
         if let Some(sub) = self.subs.get(&key) {
-            sub.reweigh(interest.weight);
+            sub.set_weight(interest.weight);
             return;
         }
         if !route.allows(Action::Subscribe, interest.subject, interest.queue) {
             return;
         }
         let (conn, name) = (&self.link.conn, account_name(Some(&route.slot), interest.account));
-        let Some(account) = remote::account_of_interest(&self.server, conn, name, interest.subject) else {
+        let Some(account) = remote::account_or_placeholder(&self.server, conn, name, interest.subject) else {
             return;
         };
         let sub = Sub::remote(
@@ -234,8 +236,8 @@ impl Task {
         }
     }
 
-    fn on_interest_gone(&mut self, interest: &Interest<'_>) {
-        if let (true, Some(route)) = (self.subs.end(&line_of(interest)), &self.route)
+    fn on_unsub(&mut self, interest: &Interest<'_>) {
+        if let (true, Some(route)) = (self.subs.remove(&interest_key(interest)), &self.route)
             && is_counted_on_route(interest.subject)
         {
             route.subscriptions.fetch_sub(1, Ordering::Relaxed);
@@ -252,23 +254,24 @@ impl Task {
         }
         let slot = Some(&route.slot);
         let (server, conn) = (&self.server, &self.link.conn);
-        let find = || remote::account(server, conn, account_name(slot, message.account), message.subject);
-        let Some(lane) = self.lanes.of(server, message.account, find) else {
+        let find =
+            || remote::lookup_account(server, conn, account_name(slot, message.account), message.subject);
+        let Some(dispatcher) = self.dispatchers.get_or_create(server, message.account, find) else {
             return Ok(());
         };
         let via = Via::Route {
             origin: message.origin,
         };
-        lane.take(Link::Route(route), message, shared, via);
+        dispatcher.route_forwarded(Link::Route(route), message, shared, via);
         Ok(())
     }
 
     /// Unregisters the route.
-    fn leave(&mut self) {
+    fn unregister(&mut self) {
         let reason = self
             .link
             .conn
-            .facts
+            .state
             .lock()
             .reason
             .unwrap_or(CloseReason::ClientClosed);
@@ -287,8 +290,8 @@ impl Task {
                 reason.text()
             );
         }
-        self.subs.end_all();
-        self.report(Reached::Lost);
+        self.subs.remove_all();
+        self.report(DialOutcome::Lost);
     }
 }
 
@@ -296,7 +299,7 @@ impl Drop for Task {
     fn drop(&mut self) {
         // Also unregisters after a panic.
         if self.route.is_some() {
-            self.leave();
+            self.unregister();
             self.link.conn.io.shutdown();
         }
     }

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::Peer;
-use super::lane::Lane;
+use super::NextHop;
+use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use crate::account::imports::Stream;
 use crate::leaf::link::Leaf;
@@ -21,9 +21,9 @@ pub(super) struct ImportedCopy {
 
 impl ImportedCopy {
     /// Index of the copy for `leaf` through `stream`, which is added to `copies` if it is new.
-    pub(super) fn place(copies: &mut Vec<Self>, stream: &Arc<Stream>, leaf: &Arc<Leaf>) -> usize {
-        let is_it = |copy: &Self| Arc::ptr_eq(&copy.stream, stream) && Arc::ptr_eq(&copy.leaf, leaf);
-        copies.iter().position(is_it).unwrap_or_else(|| {
+    pub(super) fn find_or_insert(copies: &mut Vec<Self>, stream: &Arc<Stream>, leaf: &Arc<Leaf>) -> usize {
+        let is_match = |copy: &Self| Arc::ptr_eq(&copy.stream, stream) && Arc::ptr_eq(&copy.leaf, leaf);
+        copies.iter().position(is_match).unwrap_or_else(|| {
             copies.push(Self {
                 stream: Arc::clone(stream),
                 leaf: Arc::clone(leaf),
@@ -44,13 +44,18 @@ impl ImportedCopy {
 
     /// Sends `message`, which is routed on `to` in the exporting account, unless it was already sent for all added
     /// subscriptions.
-    pub(super) fn send(&mut self, lane: &mut Lane, to: &[u8], message: &Routed<'_>) {
+    pub(super) fn send(&mut self, dispatcher: &mut Dispatcher, to: &[u8], message: &Routed<'_>) {
         if std::mem::replace(&mut self.is_sent, true) && self.queues.is_empty() {
             return;
         }
         let subject = self.stream.import.local_subject(to);
-        let peer = Peer::Leaf(Arc::clone(&self.leaf));
-        lane.pass_on(&subject, &peer, &self.queues, &message.renamed(to, &subject));
+        let next_hop = NextHop::Leaf(Arc::clone(&self.leaf));
+        dispatcher.forward(
+            &subject,
+            &next_hop,
+            &self.queues,
+            &message.with_subject(to, &subject),
+        );
         self.queues.clear();
     }
 }

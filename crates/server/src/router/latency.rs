@@ -13,18 +13,18 @@ use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_proto::headers::Headers;
 use natterjack_subject::names::nuid;
 
-use super::lane::Lane;
+use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use crate::account::Account;
 use crate::clock;
 use crate::conn::Conn;
-use crate::server::Server;
+use crate::server::Broker;
 use crate::system;
 
 /// Interval of checks for timed-out requests.
-const LATE_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Added to a reply subject for the message that describes the responder.
-const RESPONDER: &[u8] = b".responder";
+const RESPONDER_SUFFIX: &[u8] = b".responder";
 const KIND: &str = "io.nats.server.metric.v1.service_latency";
 
 /// Header fields by their canonical names in Go.
@@ -32,16 +32,16 @@ type Fields = BTreeMap<String, Vec<String>>;
 
 /// The latency measurement of one request.
 #[derive(Debug, Clone)]
-pub(crate) struct Timed {
+pub(crate) struct LatencySample {
     /// Subject of the result, in the service's account.
     subject: Box<str>,
     requester: ClientInfo,
     /// The trace headers that requested sampling.
-    asked_by: Fields,
+    trace_headers: Fields,
     /// Time of the request, wall clock.
     since_ns: i64,
     /// Whether the reply subject had interest at the time of the request.
-    pub(crate) is_heard: bool,
+    pub(crate) had_interest: bool,
     /// The responder, once it is known.
     pub(crate) responder: Option<ClientInfo>,
 }
@@ -69,12 +69,12 @@ pub(super) const UNAVAILABLE: Status = Status {
     description: "Service Unavailable",
 };
 /// The requester unsubscribed before the response.
-pub(crate) const GIVEN_UP: Status = Status {
+pub(crate) const REQUEST_TIMEOUT: Status = Status {
     code: 408,
     description: "Request Timeout",
 };
 /// The response did not arrive within the threshold.
-pub(crate) const LATE: Status = Status {
+pub(crate) const SERVICE_TIMEOUT: Status = Status {
     code: 504,
     description: "Service Timeout",
 };
@@ -83,13 +83,13 @@ pub(crate) const LATE: Status = Status {
 fn canonical(name: &str) -> String {
     let mut is_first = true;
     let letter = |c: char| {
-        let shown = if is_first {
+        let converted = if is_first {
             c.to_ascii_uppercase()
         } else {
             c.to_ascii_lowercase()
         };
         is_first = c == '-';
-        shown
+        converted
     };
     name.chars().map(letter).collect()
 }
@@ -102,7 +102,7 @@ fn is_sampled(context: &str, separator: char) -> bool {
 }
 
 /// The trace headers in `block` that request sampling, as in nats-server's `shouldSample`; `None` if there are none.
-fn traced(block: &[u8]) -> Option<Fields> {
+fn sampling_headers(block: &[u8]) -> Option<Fields> {
     let mut fields = Fields::new();
     for (name, value) in Headers::new(block).iter() {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -129,27 +129,27 @@ fn traced(block: &[u8]) -> Option<Fields> {
     Some(fields)
 }
 
-impl Timed {
+impl LatencySample {
     /// Starts a measurement if `latency` samples `message`, using the random number `random`, or if its headers request
     /// it.
     pub(super) fn new(
         latency: &Latency,
         message: &Routed<'_>,
         requester: &ClientInfo,
-        draw: u64,
+        random: u64,
     ) -> Option<Box<Self>> {
-        let is_drawn = draw % 100 < u64::from(latency.sampling);
-        let asked_by = if is_drawn {
+        let is_selected = random % 100 < u64::from(latency.sampling);
+        let trace_headers = if is_selected {
             Fields::new()
         } else {
-            traced(message.headers())?
+            sampling_headers(message.headers())?
         };
         Some(Box::new(Self {
             subject: latency.subject.as_str().into(),
             requester: requester.clone(),
-            asked_by,
+            trace_headers,
             since_ns: clock::wall().0,
-            is_heard: false,
+            had_interest: false,
             responder: None,
         }))
     }
@@ -170,16 +170,19 @@ impl Timed {
         if let Some(responder) = responder {
             object.raw("responder", &to_vec(responder));
         }
-        if !self.asked_by.is_empty() {
-            object.raw("header", serde_json::json!(self.asked_by).to_string().as_bytes());
+        if !self.trace_headers.is_empty() {
+            object.raw(
+                "header",
+                serde_json::json!(self.trace_headers).to_string().as_bytes(),
+            );
         }
-        let to_requester = self.requester.rtt;
-        object.field("start", &GoTime(self.since_ns - to_requester));
+        let requester_rtt = self.requester.rtt;
+        object.field("start", &GoTime(self.since_ns - requester_rtt));
         let (mut service, mut total) = (0, 0);
         if status.code == 200 {
-            let taken = (now.0 - self.since_ns).max(0);
-            service = (taken - responder.map_or(0, |responder| responder.rtt)).max(0);
-            total = taken + to_requester;
+            let elapsed = (now.0 - self.since_ns).max(0);
+            service = (elapsed - responder.map_or(0, |responder| responder.rtt)).max(0);
+            total = elapsed + requester_rtt;
         }
         object.field("service", &Nanos(service));
         object.field("system", &Nanos(0));
@@ -189,15 +192,15 @@ impl Timed {
     }
 
     /// Publishes the result in the service's account.
-    pub(super) fn tell(&self, lane: &mut Lane, status: Status) {
-        if lane.account.has_interest(self.subject.as_bytes(), None) {
-            lane.route_untraced(self.subject.as_bytes(), &self.json(status));
+    pub(super) fn publish(&self, dispatcher: &mut Dispatcher, status: Status) {
+        if dispatcher.account.has_interest(self.subject.as_bytes(), None) {
+            dispatcher.route_untraced(self.subject.as_bytes(), &self.json(status));
         }
     }
 }
 
 /// Describes the client `conn` as the responder of a result.
-pub(super) fn responder(server: &Server, conn: &Conn) -> ClientInfo {
+pub(super) fn responder(server: &Broker, conn: &Conn) -> ClientInfo {
     ClientInfo {
         server: server.name.clone(),
         rtt: conn.round_trip_ns.load(Ordering::Relaxed),
@@ -205,33 +208,33 @@ pub(super) fn responder(server: &Server, conn: &Conn) -> ClientInfo {
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Routes an internal message, outside the trace of the current response.
     fn route_untraced(&mut self, subject: &[u8], body: &[u8]) {
-        let held = self.trace.take();
+        let trace = self.trace.take();
         self.route(&Routed {
             subject,
             reply: Some(b""),
             body,
             ..Routed::default()
         });
-        self.trace = held;
+        self.trace = trace;
     }
 
     /// Identifies `conn` as the responder to the server that tracks the request on `reply`. The response follows the
     /// same path, so it arrives afterwards.
-    pub(crate) fn name_responder(&mut self, reply: &[u8], conn: &Conn) {
+    pub(crate) fn send_responder_info(&mut self, reply: &[u8], conn: &Conn) {
         let responder = to_vec(&responder(&self.server, conn));
-        self.route_untraced(&[reply, RESPONDER].concat(), &responder);
+        self.route_untraced(&[reply, RESPONDER_SUFFIX].concat(), &responder);
     }
 
     /// Handles a message from [`Self::send_responder_info`]. Returns `false` for any other message.
-    pub(super) fn take_responder(&self, message: &Routed<'_>, to: &[u8]) -> bool {
-        let Some(reply) = to.strip_suffix(RESPONDER) else {
+    pub(super) fn handle_responder_info(&self, message: &Routed<'_>, to: &[u8]) -> bool {
+        let Some(reply) = to.strip_suffix(RESPONDER_SUFFIX) else {
             return false;
         };
         if let Ok(responder) = from_slice(message.payload()) {
-            self.account.answers.note_responder(reply, responder);
+            self.account.responses.set_responder(reply, responder);
         }
         true
     }
@@ -239,20 +242,20 @@ impl Lane {
 
 /// Reports the tracked requests to `account`'s services that get no response. One task per account runs while any are
 /// pending.
-pub(super) fn watch(server: &Arc<Server>, account: &Arc<Account>) {
-    if !account.answers.begin_watch() {
+pub(super) fn spawn_timeout_monitor(server: &Arc<Broker>, account: &Arc<Account>) {
+    if !account.responses.start_monitor() {
         return;
     }
     let (server, account) = (Arc::clone(server), Arc::clone(account));
     tokio::spawn(async move {
-        let mut ticks = tokio::time::interval(LATE_EVERY);
-        while account.answers.is_watched() {
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
+        while account.responses.keep_monitoring() {
             ticks.tick().await;
-            let mut lane = Lane::new(&server, &account);
-            for (timed, status) in account.answers.overdue() {
-                timed.tell(&mut lane, status);
+            let mut dispatcher = Dispatcher::new(&server, &account);
+            for (sample, status) in account.responses.take_overdue() {
+                sample.publish(&mut dispatcher, status);
             }
-            lane.flush();
+            dispatcher.flush();
         }
     });
 }
@@ -262,9 +265,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traced_requests_ask_to_be_timed() {
+    fn trace_headers_request_sampling() {
         let names = |lines: &str| {
-            let fields = traced(format!("NATS/1.0\r\n{lines}\r\n").as_bytes());
+            let fields = sampling_headers(format!("NATS/1.0\r\n{lines}\r\n").as_bytes());
             fields.map(|fields| fields.into_keys().collect::<Vec<_>>().join(" "))
         };
         for (lines, wanted) in [

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use natterjack_proto::headers;
 use natterjack_proto::route::Queues;
 
-use super::across::ImportPath;
+use super::imports::ImportPath;
 use crate::conn::Conn;
 use crate::leaf::link::Leaf;
 
@@ -15,7 +15,7 @@ use crate::leaf::link::Leaf;
 pub(crate) enum Via<'a> {
     /// From a client or the server itself.
     #[default]
-    Here,
+    Local,
     /// From another server of the cluster.
     Route {
         /// The origin cluster, if the message entered through a leaf node.
@@ -34,7 +34,7 @@ pub(crate) struct Routed<'a> {
     pub(crate) subject: &'a [u8],
     pub(crate) reply: Option<&'a [u8]>,
     /// The reply subject with its gateway prefix, if the requester is in another cluster.
-    pub(crate) far_reply: Option<&'a [u8]>,
+    pub(crate) gateway_reply: Option<&'a [u8]>,
     /// Length of the headers at the start of `body`.
     pub(crate) headers_len: usize,
     /// Headers and payload.
@@ -48,42 +48,42 @@ pub(crate) struct Routed<'a> {
     /// How the message arrived, which determines where it may be forwarded.
     pub(crate) via: Via<'a>,
     /// Set for a message that came from another account.
-    pub(crate) crossed: Option<&'a ImportPath<'a>>,
+    pub(crate) import_path: Option<&'a ImportPath<'a>>,
     /// Whether the request had a `Nats-Request-Info` header, which names its account. Requests from other servers may
     /// lack it.
-    pub(crate) is_on_behalf: bool,
+    pub(crate) has_request_info: bool,
 }
 
 impl<'a> Routed<'a> {
     /// Whether the message came from another server.
     pub(crate) const fn is_from_server(&self) -> bool {
-        !matches!(self.via, Via::Here)
+        !matches!(self.via, Via::Local)
     }
 
     pub(crate) const fn is_from_route(&self) -> bool {
         matches!(self.via, Via::Route { .. })
     }
 
-    pub(crate) const fn is_from_peer(&self) -> bool {
+    pub(crate) const fn is_from_route_or_gateway(&self) -> bool {
         matches!(self.via, Via::Route { .. } | Via::Gateway)
     }
 
     /// Whether the message came from a leaf node of the cluster `origin`, to which it must not return within the same
     /// account.
-    pub(crate) fn is_of(&self, origin: Option<&[u8]>) -> bool {
+    pub(crate) fn is_from_leaf_cluster(&self, origin: Option<&[u8]>) -> bool {
         let from = match self.via {
-            Via::Here | Via::Gateway => None,
+            Via::Local | Via::Gateway => None,
             Via::Route { origin } => origin,
             Via::Leaf(leaf) => Some(leaf.remote_cluster.as_bytes()),
         };
-        self.crossed.is_none() && origin.is_some_and(|origin| !origin.is_empty() && from == Some(origin))
+        self.import_path.is_none() && origin.is_some_and(|origin| !origin.is_empty() && from == Some(origin))
     }
 
     /// Whether the message may be forwarded to routes. Not if it came from a route, since the cluster is a full mesh,
     /// nor from the hub, to which every server is connected.
     pub(crate) fn is_for_routes(&self) -> bool {
         match self.via {
-            Via::Here | Via::Gateway => true,
+            Via::Local | Via::Gateway => true,
             Via::Route { .. } => false,
             Via::Leaf(leaf) => !leaf.is_spoke,
         }

@@ -1,10 +1,10 @@
 //! Routes a message to all its subscribers, in the publisher's task and without waiting.
 
-pub(crate) mod across;
 pub(crate) mod deferred;
-mod far;
+pub(crate) mod dispatcher;
+mod gateways;
 mod imported_copy;
-pub(crate) mod lane;
+pub(crate) mod imports;
 pub(crate) mod latency;
 pub(crate) mod message;
 mod redirect;
@@ -21,14 +21,14 @@ use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
 use crate::conn::write::{LINE_END, Parts, Queued};
 use crate::conn::{CloseReason, Conn};
-use crate::gateway::interest::asks_cluster;
+use crate::gateway::interest::is_meta_request;
 use crate::gateway::link::Gateway;
 use crate::leaf::link::Leaf;
 use crate::mqtt::Subscriber;
 use crate::route::link::Route;
-use across::Renamed;
+use dispatcher::Dispatcher;
 use imported_copy::ImportedCopy;
-use lane::Lane;
+use imports::ImportedMessage;
 use message::Routed;
 use sub::{Sub, SubRef, Target};
 use trace::Undelivered;
@@ -43,16 +43,16 @@ struct Encoded {
     tail: Vec<u8>,
     with_headers: Option<bool>,
     /// Other servers that get the message.
-    onward: Vec<RemoteReceiver>,
+    remote_receivers: Vec<RemoteReceiver>,
     /// The message under its subject in an importing account.
-    renamed: Option<Box<Renamed>>,
+    imported_message: Option<Box<ImportedMessage>>,
     /// Leaf nodes that get it through a stream import.
     imported: Vec<ImportedCopy>,
 }
 
 /// A directly connected server to which a message is forwarded.
 #[derive(Debug, Clone)]
-enum Peer {
+enum NextHop {
     /// A server of the same cluster.
     Route(Arc<Route>),
     /// A leaf node, or this server's hub.
@@ -61,7 +61,7 @@ enum Peer {
     Gateway(Arc<Gateway>),
 }
 
-impl Peer {
+impl NextHop {
     fn conn(&self) -> &Arc<Conn> {
         match self {
             Self::Route(route) => &route.conn,
@@ -74,32 +74,37 @@ impl Peer {
 /// Another server that gets a message, once for all matching subscriptions.
 #[derive(Debug)]
 pub(super) struct RemoteReceiver {
-    peer: Peer,
+    next_hop: NextHop,
     /// Queue groups that this server must serve, each followed by a space.
     queues: Vec<u8>,
 }
 
 impl Encoded {
     /// Adds the server at `conn` to the receivers, for one member of `queue` if given.
-    fn pass_on(&mut self, conn: &Arc<Conn>, peer: impl FnOnce() -> Peer, queue: Option<&[u8]>) {
-        let known = self
-            .onward
+    fn add_remote_receiver(
+        &mut self,
+        conn: &Arc<Conn>,
+        next_hop: impl FnOnce() -> NextHop,
+        queue: Option<&[u8]>,
+    ) {
+        let existing = self
+            .remote_receivers
             .iter()
-            .position(|onward| Arc::ptr_eq(onward.peer.conn(), conn));
-        let at = known.unwrap_or_else(|| {
-            self.onward.push(RemoteReceiver {
-                peer: peer(),
+            .position(|receiver| Arc::ptr_eq(receiver.next_hop.conn(), conn));
+        let at = existing.unwrap_or_else(|| {
+            self.remote_receivers.push(RemoteReceiver {
+                next_hop: next_hop(),
                 queues: Vec::new(),
             });
-            self.onward.len() - 1
+            self.remote_receivers.len() - 1
         });
         if let Some(queue) = queue {
-            self.onward[at].queues.extend_from_slice(queue);
-            self.onward[at].queues.push(b' ');
+            self.remote_receivers[at].queues.extend_from_slice(queue);
+            self.remote_receivers[at].queues.push(b' ');
         }
     }
 
-    fn make(&mut self, message: &Routed<'_>, with_headers: bool) {
+    fn encode(&mut self, message: &Routed<'_>, with_headers: bool) {
         if self.with_headers == Some(with_headers) {
             return;
         }
@@ -116,7 +121,7 @@ impl Encoded {
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Routes `message` on its own subject. Returns whether there was a subscriber.
     pub(crate) fn route(&mut self, message: &Routed<'_>) -> bool {
         if message.subject.starts_with(INBOX) {
@@ -132,12 +137,12 @@ impl Lane {
 
     /// Like [`Self::route_once`], for the subscribers of `to`.
     pub(crate) fn route_once_to(&mut self, to: &[u8], message: &Routed<'_>) -> bool {
-        let mut found = std::mem::take(&mut self.found);
-        self.account.sublist.read().match_into(to, &mut found);
-        let taken = self.hand_out(to, &found, None, message);
-        found.clear();
-        self.found = found;
-        taken
+        let mut matched = std::mem::take(&mut self.match_buffer);
+        self.account.sublist.read().match_into(to, &mut matched);
+        let delivered = self.deliver_to_matches(to, &matched, None, message);
+        matched.clear();
+        self.match_buffer = matched;
+        delivered
     }
 
     /// Routes `message` to subscribers of `to`; with `group` only to one member of that queue group.
@@ -151,25 +156,25 @@ impl Lane {
         {
             return self.route_or_defer(message);
         }
-        let found = self.matches(to);
-        self.hand_out(to, &found, group, message)
+        let matched = self.matches(to);
+        self.deliver_to_matches(to, &matched, group, message)
     }
 
-    fn hand_out(
+    fn deliver_to_matches(
         &mut self,
         to: &[u8],
-        found: &MatchSet<SubRef>,
+        matched: &MatchSet<SubRef>,
         group: Option<&[u8]>,
         message: &Routed<'_>,
     ) -> bool {
-        if let Some(taken) = self.answer_far(to, found, message) {
-            return taken;
+        if let Some(delivered) = self.route_gateway_reply(to, matched, message) {
+            return delivered;
         }
-        if found.is_empty() {
+        if matched.is_empty() {
             return false;
         }
-        let plain = if group.is_none() { &found.plain[..] } else { &[] };
-        let queues = found.queues.iter().filter(|queue| {
+        let plain = if group.is_none() { &matched.plain[..] } else { &[] };
+        let queues = matched.queues.iter().filter(|queue| {
             let is_served = message.groups.is_none_or(|groups| groups.contains(&queue.name));
             is_served && group.is_none_or(|group| *group == *queue.name)
         });
@@ -188,56 +193,56 @@ impl Lane {
         let mut encoded = Encoded {
             head: std::mem::take(&mut self.head),
             tail: std::mem::take(&mut self.tail),
-            onward: std::mem::take(&mut self.onward),
+            remote_receivers: std::mem::take(&mut self.remote_receivers),
             ..Encoded::default()
         };
-        let mut taken = false;
+        let mut delivered = false;
         for sub in plain {
-            taken |= self.hand(&sub.0, message, to, &mut encoded);
+            delivered |= self.deliver_to_sub(&sub.0, message, to, &mut encoded);
         }
         for queue in queues {
-            taken |= self.hand_to_queue(queue, message, to, &mut encoded);
+            delivered |= self.deliver_to_queue(queue, message, to, &mut encoded);
         }
-        if !encoded.onward.is_empty() {
+        if !encoded.remote_receivers.is_empty() {
             if self.trace.is_some() {
                 // nats-server numbers the hops to gateways last.
                 encoded
-                    .onward
-                    .sort_by_key(|onward| matches!(onward.peer, Peer::Gateway(_)));
+                    .remote_receivers
+                    .sort_by_key(|receiver| matches!(receiver.next_hop, NextHop::Gateway(_)));
             }
-            for onward in encoded.onward.drain(..) {
-                self.pass_on(to, &onward.peer, &onward.queues, message);
+            for receiver in encoded.remote_receivers.drain(..) {
+                self.forward(to, &receiver.next_hop, &receiver.queues, message);
             }
         }
         for copy in &mut encoded.imported {
             copy.send(self, to, message);
         }
-        self.onward = encoded.onward;
+        self.remote_receivers = encoded.remote_receivers;
         self.head = encoded.head;
         self.tail = encoded.tail;
-        taken
+        delivered
     }
 
     /// Sends `message` to another server, for subscribers of `to` and one member of each of `queues`.
-    fn pass_on(&mut self, to: &[u8], peer: &Peer, queues: &[u8], message: &Routed<'_>) {
+    fn forward(&mut self, to: &[u8], next_hop: &NextHop, queues: &[u8], message: &Routed<'_>) {
         if self.trace.is_some() {
-            return self.pass_on_traced(to, peer, queues, message);
+            return self.forward_traced(to, next_hop, queues, message);
         }
-        let conn = peer.conn();
-        let (queued, stall) = match peer {
-            Peer::Route(route) => {
+        let conn = next_hop.conn();
+        let (queued, stall) = match next_hop {
+            NextHop::Route(route) => {
                 self.to_routes.add(message.body.len());
-                route.pass_on(&self.account.name, to, queues, message)
+                route.forward(&self.account.name, to, queues, message)
             }
-            Peer::Leaf(leaf) => leaf.pass_on(to, queues, message),
-            Peer::Gateway(gateway) => self.pass_to_cluster(gateway, to, queues, message),
+            NextHop::Leaf(leaf) => leaf.forward(to, queues, message),
+            NextHop::Gateway(gateway) => self.forward_to_gateway(gateway, to, queues, message),
         };
         if stall {
-            self.stall(conn);
+            self.set_stalled(conn);
         }
         match queued {
-            Queued::Claimed => self.touch(conn),
-            Queued::Joined | Queued::Closed => {}
+            Queued::Claimed => self.schedule_flush(conn),
+            Queued::AlreadyClaimed | Queued::Closed => {}
             Queued::TooSlow => conn.close(CloseReason::SlowConsumerPendingBytes),
         }
     }
@@ -245,10 +250,10 @@ impl Lane {
     /// Delivers `message` to one subscription.
     pub(crate) fn route_to_one(&mut self, sub: &Arc<Sub>, message: &Routed<'_>) -> bool {
         let mut encoded = Encoded::default();
-        self.hand(sub, message, message.subject, &mut encoded)
+        self.deliver_to_sub(sub, message, message.subject, &mut encoded)
     }
 
-    fn hand_to_queue(
+    fn deliver_to_queue(
         &mut self,
         queue: &QueueMatch<SubRef>,
         message: &Routed<'_>,
@@ -256,46 +261,49 @@ impl Lane {
         encoded: &mut Encoded,
     ) -> bool {
         let count = queue.members.len();
-        let start = self.pick(queue, message);
+        let start = self.pick_queue_member(queue, message);
         let mut members = (0..count).map(|n| &queue.members[(start + n) % count].0);
         if self.account.gateways.get().is_none() {
-            return members.any(|member| self.hand(member, message, to, encoded));
+            return members.any(|member| self.deliver_to_sub(member, message, to, encoded));
         }
-        let mut far = Vec::new();
+        let mut gateway_members = Vec::new();
         for member in members {
             if let Target::Gateway(remote) = &member.target {
-                far.push((remote.gateway.conn.round_trip_ns.load(Ordering::Relaxed), member));
-            } else if self.hand(member, message, to, encoded) {
+                gateway_members.push((remote.gateway.conn.round_trip_ns.load(Ordering::Relaxed), member));
+            } else if self.deliver_to_sub(member, message, to, encoded) {
                 return true;
             }
         }
         // Without a member in this cluster, the nearest cluster with one gets it.
-        far.sort_unstable_by_key(|(round_trip_ns, _)| *round_trip_ns);
-        far.iter()
-            .any(|(_, member)| self.hand(member, message, to, encoded))
+        gateway_members.sort_unstable_by_key(|(round_trip_ns, _)| *round_trip_ns);
+        gateway_members
+            .iter()
+            .any(|(_, member)| self.deliver_to_sub(member, message, to, encoded))
     }
 
     /// Chooses the first queue member to try, uniformly across the cluster. Members behind a leaf node are chosen only
     /// if there are no others.
-    fn pick(&mut self, queue: &QueueMatch<SubRef>, message: &Routed<'_>) -> usize {
+    fn pick_queue_member(&mut self, queue: &QueueMatch<SubRef>, message: &Routed<'_>) -> usize {
         let random = self.random();
         let below = |n: usize| usize::try_from(random % (n.max(1) as u64)).unwrap_or(0);
         if self.server.cluster.get().is_none()
-            && !self.account.leafs.any()
+            && !self.account.leafs.has_links()
             && self.account.gateways.get().is_none()
         {
             return below(queue.members.len());
         }
         let is_for_routes = message.is_for_routes();
-        let near = |member: &SubRef| match &member.0.target {
+        let cluster_weight = |member: &SubRef| match &member.0.target {
             Target::Route(_) if !is_for_routes => 0,
             _ => member.0.weight(),
         };
-        let has_near = queue.members.iter().any(|member| near(member) > 0);
+        let has_cluster_member = queue.members.iter().any(|member| cluster_weight(member) > 0);
         let weight = |member: &SubRef| match &member.0.target {
-            _ if has_near => near(member),
+            _ if has_cluster_member => cluster_weight(member),
             Target::Route(remote) if is_for_routes => remote.weight.load(Ordering::Relaxed),
-            Target::Leaf(remote) if !message.is_of(Some(remote.leaf.remote_cluster.as_bytes())) => {
+            Target::Leaf(remote)
+                if !message.is_from_leaf_cluster(Some(remote.leaf.remote_cluster.as_bytes())) =>
+            {
                 remote.weight.load(Ordering::Relaxed)
             }
             _ => 0,
@@ -305,57 +313,64 @@ impl Lane {
             return below(queue.members.len());
         }
         let mut at = below(total);
-        let found = queue.members.iter().position(|member| {
+        let position = queue.members.iter().position(|member| {
             let weight = weight(member);
-            let is_here = at < weight;
+            let is_selected = at < weight;
             at = at.saturating_sub(weight);
-            is_here
+            is_selected
         });
-        found.unwrap_or(0)
+        position.unwrap_or(0)
     }
 
     /// Delivers `message`, which was routed on `to`, to one subscription.
-    fn hand(&mut self, sub: &Arc<Sub>, message: &Routed<'_>, to: &[u8], encoded: &mut Encoded) -> bool {
-        if sub.refuses_deliveries() && *message.subject != *to {
+    fn deliver_to_sub(
+        &mut self,
+        sub: &Arc<Sub>,
+        message: &Routed<'_>,
+        to: &[u8],
+        encoded: &mut Encoded,
+    ) -> bool {
+        if sub.rejects_consumer_deliveries() && *message.subject != *to {
             return false;
         }
         match &sub.target {
             Target::Client(conn) => {
-                let outcome = self.hand_to_client(sub, conn, message, to, encoded);
+                let outcome = self.deliver_to_client(sub, conn, message, to, encoded);
                 if let Some(trace) = &self.trace {
                     trace.delivered(conn, sub, outcome);
                 }
                 outcome.is_ok()
             }
-            Target::Service(service) if message.is_from_server() || message.crossed.is_some() => message
-                .without_asker(|message| {
+            Target::Service(service) if message.is_from_server() || message.import_path.is_some() => message
+                .without_request_info(|message| {
                     if self.trace.is_some() {
-                        self.hand_traced(service, message)
+                        self.deliver_traced(service, message)
                     } else {
                         service.on_message(message, self)
                     }
                 }),
-            Target::Service(service) if self.trace.is_some() => self.hand_traced(service, message),
+            Target::Service(service) if self.trace.is_some() => self.deliver_traced(service, message),
             Target::Service(service) => service.on_message(message, self),
             Target::Route(remote)
                 if message.is_for_routes()
-                    && !message.is_of(remote.origin.as_deref())
+                    && !message.is_from_leaf_cluster(remote.origin.as_deref())
                     && remote.route.allows(Action::Deliver, to, sub.queue.as_deref()) =>
             {
-                let peer = || Peer::Route(Arc::clone(&remote.route));
-                encoded.pass_on(&remote.route.conn, peer, sub.queue.as_deref());
+                let next_hop = || NextHop::Route(Arc::clone(&remote.route));
+                encoded.add_remote_receiver(&remote.route.conn, next_hop, sub.queue.as_deref());
                 remote.origin.is_some() || !self.is_ignored_by_api(sub, to)
             }
-            Target::Leaf(remote) if remote.leaf.takes(to, sub.queue.as_deref(), message) => {
-                let peer = || Peer::Leaf(Arc::clone(&remote.leaf));
-                encoded.pass_on(&remote.leaf.conn, peer, sub.queue.as_deref());
+            Target::Leaf(remote) if remote.leaf.should_forward(to, sub.queue.as_deref(), message) => {
+                let next_hop = || NextHop::Leaf(Arc::clone(&remote.leaf));
+                encoded.add_remote_receiver(&remote.leaf.conn, next_hop, sub.queue.as_deref());
                 true
             }
             Target::Gateway(remote)
-                if remote.takes(to, message) && !self.is_kept_here(&remote.gateway, to, message) =>
+                if remote.should_forward(to, message)
+                    && !self.stays_in_cluster(&remote.gateway, to, message) =>
             {
-                let peer = || Peer::Gateway(Arc::clone(&remote.gateway));
-                encoded.pass_on(&remote.gateway.conn, peer, sub.queue.as_deref());
+                let next_hop = || NextHop::Gateway(Arc::clone(&remote.gateway));
+                encoded.add_remote_receiver(&remote.gateway.conn, next_hop, sub.queue.as_deref());
                 !self.is_ignored_by_api(sub, to)
             }
             Target::Route(_) | Target::Leaf(_) | Target::Gateway(_) => {
@@ -364,8 +379,8 @@ impl Lane {
                 }
                 false
             }
-            Target::Across(across) => self.hand_across(sub, across, message, to, encoded),
-            Target::Mqtt(client) => self.hand_to_mqtt(sub, client, message, to),
+            Target::Import(target) => self.deliver_to_import(sub, target, message, to, encoded),
+            Target::Mqtt(client) => self.deliver_to_mqtt(sub, client, message, to),
         }
     }
 
@@ -375,26 +390,26 @@ impl Lane {
     fn is_ignored_by_api(&self, sub: &Sub, to: &[u8]) -> bool {
         *sub.subject == *b"$JS.API.>"
             && sub.queue.is_none()
-            && !asks_cluster(to)
+            && !is_meta_request(to)
             && self.server.jetstream().is_some()
     }
 
     /// Delivers `message` to an MQTT client.
-    pub(super) fn hand_to_mqtt(
+    pub(super) fn deliver_to_mqtt(
         &mut self,
         sub: &Sub,
         client: &Subscriber,
         message: &Routed<'_>,
         to: &[u8],
     ) -> bool {
-        let outcome = client.hand(sub, message, to, self);
+        let outcome = client.deliver(sub, message, to, self);
         if let Some(trace) = &self.trace {
             trace.delivered(&client.conn, sub, outcome);
         }
         outcome.is_ok()
     }
 
-    fn hand_to_client(
+    fn deliver_to_client(
         &mut self,
         sub: &Arc<Sub>,
         conn: &Arc<Conn>,
@@ -419,7 +434,7 @@ impl Lane {
         if conn.is_closed() {
             return Err(Undelivered::ClientClosed);
         }
-        if self.trace.as_ref().is_some_and(|trace| trace.only) {
+        if self.trace.as_ref().is_some_and(|trace| trace.is_dry_run) {
             return Ok(());
         }
         let max = sub.max.load(Ordering::Relaxed);
@@ -428,7 +443,7 @@ impl Lane {
             return Err(Undelivered::AutoUnsubscribed);
         }
         let with_headers = message.headers_len > 0 && conn.headers();
-        encoded.make(message, with_headers);
+        encoded.encode(message, with_headers);
         let parts = Parts {
             head: &encoded.head,
             sid: &sub.sid,
@@ -445,11 +460,11 @@ impl Lane {
         };
         let (queued, stall) = conn.outbound.queue_message(&parts);
         if stall {
-            self.stall(conn);
+            self.set_stalled(conn);
         }
         match queued {
-            Queued::Claimed => self.touch(conn),
-            Queued::Joined => {}
+            Queued::Claimed => self.schedule_flush(conn),
+            Queued::AlreadyClaimed => {}
             Queued::Closed => return Err(Undelivered::ClientClosed),
             Queued::TooSlow => {
                 conn.close(CloseReason::SlowConsumerPendingBytes);
@@ -458,11 +473,11 @@ impl Lane {
         }
         conn.trace_out(&parts, if with_headers { message.headers_len } else { 0 });
         if let Some(reply) = message.reply {
-            conn.note_request(reply);
+            conn.allow_reply(reply);
         }
         self.sent.add(parts.body.len());
         if max > 0 && count == max {
-            conn.drop_sub(sub);
+            conn.remove_sub(sub);
         }
         Ok(())
     }

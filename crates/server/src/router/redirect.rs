@@ -1,8 +1,8 @@
 //! Prevents messages that the server sends on a user's behalf, to a subject of that user's choice, from acting as API
 //! requests.
 
-use super::across::Across;
-use super::lane::Lane;
+use super::dispatcher::Dispatcher;
+use super::imports::ImportTarget;
 use super::message::Routed;
 use super::sub::{Sub, Target};
 
@@ -12,16 +12,16 @@ const API_PREFIXES: [&[u8]; 2] = [b"$JS.API.", b"$SYS.REQ."];
 impl Sub {
     /// Whether this subscription delivers, directly or through an import, to an internal service that does not accept
     /// consumer deliveries.
-    pub(super) fn refuses_deliveries(&self) -> bool {
+    pub(super) fn rejects_consumer_deliveries(&self) -> bool {
         match &self.target {
-            Target::Service(service) => !service.takes_deliveries(),
-            Target::Across(Across::Stream(imported)) => imported.sub.refuses_deliveries(),
+            Target::Service(service) => !service.accepts_consumer_deliveries(),
+            Target::Import(ImportTarget::Stream(imported)) => imported.sub.rejects_consumer_deliveries(),
             _ => false,
         }
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Routes a response of the JetStream or system API. Reply subjects are not checked against permissions, so, as in
     /// nats-server, the response never reaches those APIs, and enters another account only as the response to an
     /// imported request.
@@ -30,17 +30,17 @@ impl Lane {
         if API_PREFIXES.iter().any(|prefix| to.starts_with(prefix)) {
             return false;
         }
-        let mut found = std::mem::take(&mut self.found);
-        self.account.sublist.read().match_into(to, &mut found);
-        found.plain.retain(|sub| {
+        let mut matched = std::mem::take(&mut self.match_buffer);
+        self.account.sublist.read().match_into(to, &mut matched);
+        matched.plain.retain(|sub| {
             !matches!(
                 sub.0.target,
-                Target::Across(Across::Request(_) | Across::Stream(_))
+                Target::Import(ImportTarget::Request(_) | ImportTarget::Stream(_))
             )
         });
-        let taken = self.hand_out(to, &found, None, response);
-        found.clear();
-        self.found = found;
-        taken
+        let delivered = self.deliver_to_matches(to, &matched, None, response);
+        matched.clear();
+        self.match_buffer = matched;
+        delivered
     }
 }

@@ -6,29 +6,29 @@ use natterjack_jsapi::advisory::ClientInfo;
 use natterjack_jsapi::json;
 use natterjack_proto::headers::{self, Headers};
 
-use super::across::ASKER;
+use super::imports::REQUEST_INFO_HEADER;
 use super::message::{Routed, Via};
 use super::trace;
 use crate::account::Account;
 use crate::account::imports::Service;
 use crate::conn::Conn;
-use crate::monitor::{embed, escape};
-use crate::server::Server;
+use crate::monitor::{escape, to_json};
+use crate::server::Broker;
 use crate::system;
 
 /// Encodes `requester` as JSON. If it describes the connection `from`, adds the fields of its JWT. If it names this
 /// server, `alts` lists the other clusters, nearest first.
-pub(super) fn request_info(server: &Server, asker: &ClientInfo, from: Option<&Conn>) -> Vec<u8> {
-    let gateways = server.gateways.get().filter(|_| asker.server == server.name);
-    let mut others = gateways.map_or_else(Vec::new, |gateways| gateways.outbound());
-    let shared = from.filter(|conn| conn.id == asker.id && conn.facts.lock().admission.is_some());
+pub(super) fn request_info(server: &Broker, requester: &ClientInfo, from: Option<&Conn>) -> Vec<u8> {
+    let gateways = server.gateways.get().filter(|_| requester.server == server.name);
+    let mut alternates = gateways.map_or_else(Vec::new, |gateways| gateways.outbound());
+    let shared = from.filter(|conn| conn.id == requester.id && conn.state.lock().admission.is_some());
     let mut info = match shared {
-        Some(conn) => system::with_token(asker, conn),
-        None if others.is_empty() => return json::to_vec(asker),
-        None => embed(asker),
+        Some(conn) => system::with_jwt_fields(requester, conn),
+        None if alternates.is_empty() => return json::to_vec(requester),
+        None => to_json(requester),
     };
-    others.sort_by_cached_key(|gateway| gateway.conn.round_trip_ns.load(Ordering::Relaxed));
-    if let Some(fields) = info.as_object_mut().filter(|_| !others.is_empty()) {
+    alternates.sort_by_cached_key(|gateway| gateway.conn.round_trip_ns.load(Ordering::Relaxed));
+    if let Some(fields) = info.as_object_mut().filter(|_| !alternates.is_empty()) {
         let at = fields
             .keys()
             .position(|name| name == "cluster")
@@ -36,7 +36,7 @@ pub(super) fn request_info(server: &Server, asker: &ClientInfo, from: Option<&Co
         fields.shift_insert(
             at,
             "alts".into(),
-            others.iter().map(|gateway| &*gateway.cluster).collect(),
+            alternates.iter().map(|gateway| &*gateway.cluster).collect(),
         );
     }
     escape(&info.to_string()).into_bytes()
@@ -44,14 +44,19 @@ pub(super) fn request_info(server: &Server, asker: &ClientInfo, from: Option<&Co
 
 /// Copies the message with `Nats-Request-Info` set, and the trace destination if given. Returns the header length, and
 /// headers plus payload.
-pub(super) fn with_asker(message: &Routed<'_>, asker: &[u8], traces: Option<&[u8]>) -> (usize, Vec<u8>) {
+pub(super) fn with_request_info(
+    message: &Routed<'_>,
+    requester: &[u8],
+    trace_dest: Option<&[u8]>,
+) -> (usize, Vec<u8>) {
     let mut body = Vec::with_capacity(message.body.len() + 128);
-    let is_replaced =
-        |name: &[u8]| name == ASKER.as_bytes() || (traces.is_some() && name == trace::DEST.as_bytes());
+    let is_replaced = |name: &[u8]| {
+        name == REQUEST_INFO_HEADER.as_bytes() || (trace_dest.is_some() && name == trace::DEST.as_bytes())
+    };
     Headers::new(message.headers()).copy_without(&mut body, is_replaced);
-    headers::push(&mut body, ASKER, asker);
-    if let Some(traces) = traces {
-        headers::push(&mut body, trace::DEST, traces);
+    headers::push(&mut body, REQUEST_INFO_HEADER, requester);
+    if let Some(trace_dest) = trace_dest {
+        headers::push(&mut body, trace::DEST, trace_dest);
     }
     headers::finish(&mut body);
     let headers_len = body.len();
@@ -60,31 +65,31 @@ pub(super) fn with_asker(message: &Routed<'_>, asker: &[u8], traces: Option<&[u8
 }
 
 /// Describes the requester: the account, and the client if the import shares it.
-pub(super) fn asker(
-    server: &Server,
+pub(super) fn requester_info(
+    server: &Broker,
     account: &Account,
     message: &Routed<'_>,
     service: &Service,
 ) -> ClientInfo {
     let is_system = *service.exporter.name == *server.system_account();
-    let mut asker = ClientInfo {
+    let mut requester = ClientInfo {
         acc: account.name.to_string(),
         ..ClientInfo::default()
     };
     if let Some(conn) = message.from {
         if service.import.share {
-            asker = system::client_info(conn);
-            if let Some(admission) = &conn.facts.lock().admission {
-                asker.name_tag.clone_from(&admission.name);
+            requester = system::client_info(conn);
+            if let Some(admission) = &conn.state.lock().admission {
+                requester.name_tag.clone_from(&admission.name);
             }
         }
-        asker.rtt = conn.round_trip_ns.load(Ordering::Relaxed);
+        requester.rtt = conn.round_trip_ns.load(Ordering::Relaxed);
     } else if let Via::Leaf(leaf) = message.via {
-        asker.rtt = leaf.conn.round_trip_ns.load(Ordering::Relaxed);
+        requester.rtt = leaf.conn.round_trip_ns.load(Ordering::Relaxed);
     }
     if service.import.share || is_system {
-        asker.server.clone_from(&server.name);
-        asker.cluster = server.cluster_name();
+        requester.server.clone_from(&server.name);
+        requester.cluster = server.cluster_name();
     }
-    asker
+    requester
 }

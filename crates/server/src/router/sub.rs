@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::across::Across;
-use super::lane::Lane;
+use super::dispatcher::Dispatcher;
+use super::imports::ImportTarget;
 use super::message::Routed;
 use crate::clock;
 use crate::conn::Conn;
@@ -17,17 +17,17 @@ use crate::route::link::RemoteSub;
 /// A subscriber inside the server.
 pub(crate) trait Service: Send + Sync + Debug {
     /// Handles `message`; returns `false` for no responders. Runs in the publisher's task, so it must not wait.
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool;
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool;
 
     /// Handles a traced message, for services that add events to the trace.
-    fn on_traced(&self, _message: &Routed<'_>, _lane: &mut Lane) -> Option<bool> {
+    fn on_traced(&self, _message: &Routed<'_>, _dispatcher: &mut Dispatcher) -> Option<bool> {
         None
     }
 
     /// Whether the service accepts consumer deliveries, which carry the stored subject instead of the one they were
     /// routed on. The stream's owner controls that subject, so a service that reads a command from it must not accept
     /// them.
-    fn takes_deliveries(&self) -> bool {
+    fn accepts_consumer_deliveries(&self) -> bool {
         false
     }
 }
@@ -46,7 +46,7 @@ pub(crate) enum Target {
     /// Subscribers in another cluster.
     Gateway(GatewaySub),
     /// Another account.
-    Across(Across),
+    Import(ImportTarget),
     /// An MQTT client.
     Mqtt(Subscriber),
 }
@@ -77,7 +77,7 @@ pub(crate) struct Sub {
     pub(crate) withdrawn: AtomicBool,
 }
 
-static NEXT: AtomicU64 = AtomicU64::new(1);
+static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 impl Sub {
     /// A subscription of a connection.
@@ -92,20 +92,20 @@ impl Sub {
             sid: sid.into(),
             queue: queue.map(Into::into),
             filtered: AtomicBool::new(filtered),
-            ..Self::to(subject, Target::Client(Arc::clone(conn)))
+            ..Self::new(subject, Target::Client(Arc::clone(conn)))
         })
     }
 
     /// A subscription of the server itself.
     pub(crate) fn service(subject: &[u8], service: Arc<dyn Service>) -> Arc<Self> {
-        Arc::new(Self::to(subject, Target::Service(service)))
+        Arc::new(Self::new(subject, Target::Service(service)))
     }
 
     /// An internal subscription on behalf of a client, which owns it.
-    pub(crate) fn own(subject: &[u8], service: Arc<dyn Service>) -> Arc<Self> {
+    pub(crate) fn client_service(subject: &[u8], service: Arc<dyn Service>) -> Arc<Self> {
         Arc::new(Self {
             sid: subject.into(),
-            ..Self::to(subject, Target::Service(service))
+            ..Self::new(subject, Target::Service(service))
         })
     }
 
@@ -113,7 +113,7 @@ impl Sub {
     pub(crate) fn queue_service(subject: &[u8], queue: &[u8], service: Arc<dyn Service>) -> Arc<Self> {
         Arc::new(Self {
             queue: Some(queue.into()),
-            ..Self::to(subject, Target::Service(service))
+            ..Self::new(subject, Target::Service(service))
         })
     }
 
@@ -121,21 +121,21 @@ impl Sub {
     pub(crate) fn remote(subject: &[u8], queue: Option<&[u8]>, remote: RemoteSub) -> Arc<Self> {
         Arc::new(Self {
             queue: queue.map(Into::into),
-            ..Self::to(subject, Target::Route(remote))
+            ..Self::new(subject, Target::Route(remote))
         })
     }
 
     /// A subscription of an MQTT client.
-    pub(crate) fn mqtt(subject: &[u8], sid: &[u8], to: Subscriber, filtered: bool) -> Arc<Self> {
+    pub(crate) fn mqtt(subject: &[u8], sid: &[u8], subscriber: Subscriber, filtered: bool) -> Arc<Self> {
         Arc::new(Self {
             sid: sid.into(),
             filtered: AtomicBool::new(filtered),
-            ..Self::to(subject, Target::Mqtt(to))
+            ..Self::new(subject, Target::Mqtt(subscriber))
         })
     }
 
     /// Whether an internal service receives the messages.
-    pub(crate) const fn is_own(&self) -> bool {
+    pub(crate) const fn is_internal(&self) -> bool {
         matches!(self.target, Target::Service(_))
     }
 
@@ -143,7 +143,7 @@ impl Sub {
     pub(crate) fn leaf(subject: &[u8], queue: Option<&[u8]>, remote: LeafSub) -> Arc<Self> {
         Arc::new(Self {
             queue: queue.map(Into::into),
-            ..Self::to(subject, Target::Leaf(remote))
+            ..Self::new(subject, Target::Leaf(remote))
         })
     }
 
@@ -151,21 +151,26 @@ impl Sub {
     pub(crate) fn gateway(subject: &[u8], queue: Option<&[u8]>, remote: GatewaySub) -> Arc<Self> {
         Arc::new(Self {
             queue: queue.map(Into::into),
-            ..Self::to(subject, Target::Gateway(remote))
+            ..Self::new(subject, Target::Gateway(remote))
         })
     }
 
     /// A subscription that forwards messages to another account.
-    pub(crate) fn across(subject: &[u8], queue: Option<&[u8]>, sid: &[u8], across: Across) -> Arc<Self> {
+    pub(crate) fn import(
+        subject: &[u8],
+        queue: Option<&[u8]>,
+        sid: &[u8],
+        target: ImportTarget,
+    ) -> Arc<Self> {
         Arc::new(Self {
             queue: queue.map(Into::into),
             sid: sid.into(),
-            ..Self::to(subject, Target::Across(across))
+            ..Self::new(subject, Target::Import(target))
         })
     }
 
     /// Sets the number of members in a queue group of another server.
-    pub(crate) fn reweigh(&self, weight: usize) {
+    pub(crate) fn set_weight(&self, weight: usize) {
         match &self.target {
             Target::Route(remote) => remote.weight.store(weight, Ordering::Relaxed),
             Target::Leaf(remote) => remote.weight.store(weight, Ordering::Relaxed),
@@ -176,16 +181,16 @@ impl Sub {
     /// Weight in the choice of a queue member.
     pub(crate) fn weight(&self) -> usize {
         match &self.target {
-            Target::Client(_) | Target::Service(_) | Target::Across(_) | Target::Mqtt(_) => 1,
+            Target::Client(_) | Target::Service(_) | Target::Import(_) | Target::Mqtt(_) => 1,
             Target::Route(remote) => remote.weight(),
             // Chosen only if there are no other members.
             Target::Leaf(_) | Target::Gateway(_) => 0,
         }
     }
 
-    fn to(subject: &[u8], target: Target) -> Self {
+    fn new(subject: &[u8], target: Target) -> Self {
         Self {
-            id: NEXT.fetch_add(1, Ordering::Relaxed),
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             since_ns: clock::mono(),
             subject: subject.into(),
             queue: None,
@@ -203,20 +208,20 @@ impl Sub {
     pub(crate) fn conn(&self) -> Option<&Arc<Conn>> {
         match &self.target {
             Target::Client(conn) => Some(conn),
-            Target::Mqtt(to) => Some(&to.conn),
-            Target::Across(Across::Stream(imported)) => imported.sub.conn(),
+            Target::Mqtt(subscriber) => Some(&subscriber.conn),
+            Target::Import(ImportTarget::Stream(imported)) => imported.sub.conn(),
             Target::Service(_)
             | Target::Route(_)
             | Target::Leaf(_)
             | Target::Gateway(_)
-            | Target::Across(_) => None,
+            | Target::Import(_) => None,
         }
     }
 
     /// The importing account, if this is a shadow subscription.
     pub(crate) fn importer(&self) -> Option<&str> {
         match &self.target {
-            Target::Across(Across::Stream(imported)) => Some(&imported.importer),
+            Target::Import(ImportTarget::Stream(imported)) => Some(&imported.importer),
             _ => None,
         }
     }

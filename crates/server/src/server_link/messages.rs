@@ -11,7 +11,7 @@ use crate::conn::write::{LINE_END, Parts, Queued};
 use crate::router::message::{Routed, Via};
 
 /// Prefix of JetStream ack subjects.
-const ACK: &[u8] = b"$JS.ACK.";
+const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 
 thread_local! {
     /// Reused buffer for the control line of a message.
@@ -20,7 +20,7 @@ thread_local! {
 
 /// Queues `message` on `conn` for the remote subscribers of `to`, and for one member of each queue group in `queues`,
 /// where each name is followed by a space. Returns whether the caller must flush, and whether producers should stall.
-pub(crate) fn pass_on(
+pub(crate) fn forward(
     conn: &Conn,
     sender: Sender<'_>,
     to: &[u8],
@@ -31,9 +31,9 @@ pub(crate) fn pass_on(
     head.clear();
     // A consumer delivers on another subject than the message was stored under, so the stored subject is packed into
     // the reply.
-    let reply = message.far_reply.or(message.reply);
+    let reply = message.gateway_reply.or(message.reply);
     let packed = reply
-        .filter(|reply| *to != *message.subject && reply.starts_with(ACK))
+        .filter(|reply| *to != *message.subject && reply.starts_with(ACK_PREFIX))
         .map(|reply| [reply, b"@", message.subject].concat());
     let reply = packed.as_deref().or(reply).filter(|reply| !reply.is_empty());
     let (headers, body, shared) = match message.headers_len {
@@ -55,8 +55,8 @@ pub(crate) fn pass_on(
 }
 
 /// Converts a forwarded message for the router, restoring the subject that subscribers see.
-pub(crate) fn routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via: Via<'a>) -> Routed<'a> {
-    let (reply, subject) = match message.reply.and_then(unpacked) {
+pub(crate) fn to_routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via: Via<'a>) -> Routed<'a> {
+    let (reply, subject) = match message.reply.and_then(unpack_reply) {
         Some((reply, subject)) => (Some(reply), subject),
         None => (message.reply, message.subject),
     };
@@ -73,7 +73,7 @@ pub(crate) fn routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via
 }
 
 /// The key of a remote subscription: its RS+ or LS+ arguments without the weight.
-pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
+pub(crate) fn interest_key(interest: &Interest<'_>) -> Box<[u8]> {
     let queue = interest.queue.unwrap_or_default();
     let origin = interest.origin.unwrap_or_default();
     let parts = [origin, interest.account, interest.subject, queue];
@@ -81,7 +81,7 @@ pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
 }
 
 /// Converts permissions for an INFO; `None` if they allow everything.
-pub(crate) fn announced(rules: &SubjectRules) -> Option<SubjectPermission> {
+pub(crate) fn encode_permissions(rules: &SubjectRules) -> Option<SubjectPermission> {
     let texts = |rules: &[Rule]| -> Vec<String> {
         let text = |rule: &Rule| {
             let subject = String::from_utf8_lossy(rule.subject.as_bytes());
@@ -92,18 +92,18 @@ pub(crate) fn announced(rules: &SubjectRules) -> Option<SubjectPermission> {
         };
         rules.iter().map(text).collect()
     };
-    let told = SubjectPermission {
+    let permission = SubjectPermission {
         allow: rules.allow.as_deref().map(texts).unwrap_or_default(),
         deny: texts(&rules.deny),
     };
-    (told != SubjectPermission::default()).then_some(told)
+    (permission != SubjectPermission::default()).then_some(permission)
 }
 
 /// Splits a reply that [`forward`] has packed into the ack subject and the subject that subscribers see.
-fn unpacked(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+fn unpack_reply(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     // Names may contain `@`. The ninth token of an ack subject comes after them in both of its forms.
     let numbers = reply
-        .starts_with(ACK)
+        .starts_with(ACK_PREFIX)
         .then(|| memchr::memchr_iter(b'.', reply).nth(7))??;
     let at = numbers + memchr::memchr(b'@', &reply[numbers..])?;
     Some((&reply[..at], &reply[at + 1..]))
@@ -114,13 +114,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deliveries_of_streams_carry_two_subjects() {
+    fn consumer_deliveries_carry_two_subjects() {
         assert_eq!(
-            unpacked(b"$JS.ACK.S.c.1.1.1.9.0@orders.eu"),
+            unpack_reply(b"$JS.ACK.S.c.1.1.1.9.0@orders.eu"),
             Some((&b"$JS.ACK.S.c.1.1.1.9.0"[..], &b"orders.eu"[..]))
         );
-        assert_eq!(unpacked(b"$JS.ACK.S.c.1.1.1.9.0"), None);
-        assert_eq!(unpacked(b"_INBOX.a@b"), None);
+        assert_eq!(unpack_reply(b"$JS.ACK.S.c.1.1.1.9.0"), None);
+        assert_eq!(unpack_reply(b"_INBOX.a@b"), None);
     }
 
     #[test]
@@ -131,10 +131,10 @@ mod tests {
         ] {
             let packed = format!("{ack}@mail.bob@org");
             assert_eq!(
-                unpacked(packed.as_bytes()),
+                unpack_reply(packed.as_bytes()),
                 Some((ack.as_bytes(), &b"mail.bob@org"[..]))
             );
-            assert_eq!(unpacked(ack.as_bytes()), None);
+            assert_eq!(unpack_reply(ack.as_bytes()), None);
         }
     }
 }

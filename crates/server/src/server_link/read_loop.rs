@@ -9,10 +9,10 @@ use natterjack_proto::route::RouteOp;
 use tokio::io::Ready;
 use tokio::time::timeout;
 
-use super::{Refused, ServerLink, ready};
+use super::{Refused, ServerLink, wait_ready};
 use crate::conn::write::SHARE_BYTES_MIN;
-use crate::conn::{CloseReason, held};
-use crate::router::lane::Lane;
+use crate::conn::{CloseReason, backpressure};
+use crate::router::dispatcher::Dispatcher;
 
 /// Buffer space reserved for one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
@@ -20,7 +20,7 @@ const READ_BYTES: usize = 64 * 1024;
 const READS_MAX: usize = 16;
 
 /// Handles the operations of a route, gateway or leaf node connection.
-pub(crate) trait Speaker: Send {
+pub(crate) trait LinkHandler: Send {
     fn link(&mut self) -> &mut ServerLink;
 
     /// Handles one operation; `shared` is the body of a large message.
@@ -30,51 +30,54 @@ pub(crate) trait Speaker: Send {
     fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused>;
 
     /// The link's dispatchers, one per account.
-    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send;
+    fn dispatchers(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send;
 }
 
 /// Reads operations and passes them to `handler` until the connection closes.
-pub(crate) async fn converse(speaker: &mut impl Speaker) {
-    let conn = Arc::clone(&speaker.link().conn);
+pub(crate) async fn read_loop(handler: &mut impl LinkHandler) {
+    let conn = Arc::clone(&handler.link().conn);
     // The handshake may have buffered operations that follow it.
-    parse(speaker);
-    settle(speaker);
+    parse(handler);
+    flush_all(handler);
     while !conn.is_closed() {
-        let wait = speaker.link().time_left();
-        match timeout(wait, ready(&conn)).await {
-            Ok(Some(Ok(ready))) => on_ready(speaker, ready).await,
+        let wait = handler.link().time_left();
+        match timeout(wait, wait_ready(&conn)).await {
+            Ok(Some(Ok(ready))) => on_ready(handler, ready).await,
             Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
             // Another task has queued interest, or its write blocked.
-            Ok(None) => speaker.link().flush(),
+            Ok(None) => handler.link().flush(),
             Err(_) => {}
         }
-        speaker.link().on_time();
+        handler.link().check_timers();
     }
 }
 
-async fn on_ready(speaker: &mut impl Speaker, ready: Ready) {
-    speaker.link().resume_writing(ready);
+async fn on_ready(handler: &mut impl LinkHandler, ready: Ready) {
+    handler.link().resume_writing(ready);
     if !(ready.is_readable() || ready.is_read_closed()) {
         return;
     }
     for _ in 0..READS_MAX {
-        let read = speaker.link().read(READ_BYTES);
+        let read = handler.link().read(READ_BYTES);
         if read.is_ok() {
-            parse(speaker);
+            parse(handler);
         }
-        settle(speaker);
+        flush_all(handler);
         // A full stream applies backpressure to the connection, as it does to its publishers. A stalled stream does
         // not, since all other traffic on the connection would stall with it.
-        let gates: Vec<_> = speaker.lanes().filter_map(|lane| lane.gate.take()).collect();
-        for gate in gates {
-            let conn = Arc::clone(&speaker.link().conn);
-            let gives_up = || {
-                speaker.link().on_time();
-                gate.may_be_passed()
+        let backpressures: Vec<_> = handler
+            .dispatchers()
+            .filter_map(|dispatcher| dispatcher.backpressure.take())
+            .collect();
+        for backpressure in backpressures {
+            let conn = Arc::clone(&handler.link().conn);
+            let should_stop_waiting = || {
+                handler.link().check_timers();
+                backpressure.can_bypass()
             };
-            held::wait_at(&conn, &gate, gives_up).await;
+            backpressure::wait_for_capacity(&conn, &backpressure, should_stop_waiting).await;
         }
-        let conn = &speaker.link().conn;
+        let conn = &handler.link().conn;
         match read {
             Ok(true) if !conn.is_closed() => {}
             Ok(_) => return,
@@ -88,21 +91,21 @@ async fn on_ready(speaker: &mut impl Speaker, ready: Ready) {
     tokio::task::yield_now().await;
 }
 
-fn parse(speaker: &mut impl Speaker) {
-    let conn = Arc::clone(&speaker.link().conn);
-    let mut buffer = std::mem::take(&mut speaker.link().buffer);
-    speaker.link().missing = 0;
+fn parse(handler: &mut impl LinkHandler) {
+    let conn = Arc::clone(&handler.link().conn);
+    let mut buffer = std::mem::take(&mut handler.link().buffer);
+    handler.link().bytes_needed = 0;
     while !buffer.is_empty() && !conn.is_closed() {
-        let len = match speaker.link().parser.parse(&buffer) {
+        let len = match handler.link().parser.parse(&buffer) {
             Step::Op { op, len } if len < SHARE_BYTES_MIN => {
-                on_op(speaker, &op, None);
+                on_op(handler, &op, None);
                 buffer.advance(len);
-                speaker.link().begin_compression(&mut buffer);
+                handler.link().begin_compression(&mut buffer);
                 continue;
             }
             Step::Op { len, .. } => len,
             Step::Incomplete { needed } => {
-                speaker.link().missing = needed.unwrap_or(0).saturating_sub(buffer.len());
+                handler.link().bytes_needed = needed.unwrap_or(0).saturating_sub(buffer.len());
                 break;
             }
             Step::Fail(error) => {
@@ -116,35 +119,35 @@ fn parse(speaker: &mut impl Speaker) {
             }
         };
         // Large payloads are shared with their receivers, not copied.
-        let whole = buffer.split_to(len).freeze();
-        if let Step::Op { op, .. } = speaker.link().parser.parse(&whole) {
+        let frame = buffer.split_to(len).freeze();
+        if let Step::Op { op, .. } = handler.link().parser.parse(&frame) {
             let body = match &op {
-                RouteOp::Message(message) => Some(whole.slice_ref(message.body)),
+                RouteOp::Message(message) => Some(frame.slice_ref(message.body)),
                 _ => None,
             };
-            on_op(speaker, &op, body.as_ref());
+            on_op(handler, &op, body.as_ref());
         }
-        speaker.link().begin_compression(&mut buffer);
+        handler.link().begin_compression(&mut buffer);
     }
-    speaker.link().buffer = buffer;
+    handler.link().buffer = buffer;
 }
 
-fn on_op(speaker: &mut impl Speaker, op: &RouteOp<'_>, shared: Option<&Bytes>) {
+fn on_op(handler: &mut impl LinkHandler, op: &RouteOp<'_>, shared: Option<&Bytes>) {
     if let RouteOp::Message(message) = op {
-        speaker.link().received.add(message.body.len());
+        handler.link().received.add(message.body.len());
     }
-    if let Err(refused) = speaker.on_op(op, shared) {
-        speaker.link().refuse(refused);
+    if let Err(refused) = handler.on_op(op, shared) {
+        handler.link().refuse(refused);
     }
 }
 
-fn settle(speaker: &mut impl Speaker) {
-    speaker.link().count();
-    for lane in speaker.lanes() {
-        lane.flush();
+fn flush_all(handler: &mut impl LinkHandler) {
+    handler.link().update_counters();
+    for dispatcher in handler.dispatchers() {
+        dispatcher.flush();
         // Do not wait for slow receivers: accounts share a route, and all clients of an account share a leaf node
         // connection.
-        let _slow = lane.take_stalled();
+        let _slow = dispatcher.take_stalled();
     }
-    speaker.link().flush();
+    handler.link().flush();
 }

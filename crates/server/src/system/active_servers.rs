@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::account::Account;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Server;
+use crate::server::Broker;
 
 /// A server is no longer counted after three missed STATSZ reports.
-const SILENCE_MAX: Duration = Duration::from_secs(35);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(35);
 const SERVERS_MAX: usize = 16_384;
 /// The length of a server's public key.
 const ID_BYTES: usize = 56;
@@ -26,36 +26,36 @@ pub(crate) struct ActiveServers {
     /// When each server without a route to this one last reported, by its id.
     last_seen: Mutex<HashMap<String, Instant>>,
     /// Signals a new server, which should get this one's statistics without waiting for the next period.
-    pub(super) newcomer: Notify,
+    pub(super) new_server: Notify,
 }
 
 /// The number of servers, this one included.
-pub(super) fn count(server: &Server) -> usize {
+pub(super) fn count(server: &Broker) -> usize {
     let cluster = server.cluster.get();
     let last_seen = server.active_servers.last_seen.lock().clone();
-    let is_far = |id: &str| !cluster.is_some_and(|cluster| cluster.has_route_to(id));
-    let far = last_seen
+    let is_unrouted = |id: &str| !cluster.is_some_and(|cluster| cluster.has_route_to(id));
+    let unrouted = last_seen
         .iter()
-        .filter(|(id, at)| at.elapsed() < SILENCE_MAX && is_far(id));
-    1 + cluster.map_or(0, |cluster| cluster.remotes()) + far.count()
+        .filter(|(id, at)| at.elapsed() < REPORT_TIMEOUT && is_unrouted(id));
+    1 + cluster.map_or(0, |cluster| cluster.remotes()) + unrouted.count()
 }
 
 /// Subscribes to the reports of other servers. Skipped without gateways and leaf nodes, to save that traffic.
-pub(super) fn follow(server: &Server, system: &Account) {
-    let leafnodes = &server.live.load().leafnodes;
+pub(super) fn subscribe(server: &Broker, system: &Account) {
+    let leafnodes = &server.config.load().leafnodes;
     if server.gateways.get().is_some() || leafnodes.port != 0 || !leafnodes.remotes.is_empty() {
         for subject in ["$SYS.SERVER.*.STATSZ", "$SYS.SERVER.*.SHUTDOWN"] {
-            system.subscribe(&Sub::service(subject.as_bytes(), Arc::new(Reports)));
+            system.subscribe(&Sub::service(subject.as_bytes(), Arc::new(ReportHandler)));
         }
     }
 }
 
 #[derive(Debug)]
-struct Reports;
+struct ReportHandler;
 
-impl Service for Reports {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
-        let (server, subject) = (&lane.server, String::from_utf8_lossy(message.subject));
+impl Service for ReportHandler {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
+        let (server, subject) = (&dispatcher.server, String::from_utf8_lossy(message.subject));
         let id = subject.split('.').nth(2).unwrap_or_default();
         let is_routed = server
             .cluster
@@ -67,10 +67,10 @@ impl Service for Reports {
         } else if let Some(at) = last_seen.get_mut(id) {
             *at = Instant::now();
         } else {
-            last_seen.retain(|_, at| at.elapsed() < SILENCE_MAX);
+            last_seen.retain(|_, at| at.elapsed() < REPORT_TIMEOUT);
             if last_seen.len() < SERVERS_MAX {
                 last_seen.insert(id.to_owned(), Instant::now());
-                server.active_servers.newcomer.notify_one();
+                server.active_servers.new_server.notify_one();
             }
         }
         true

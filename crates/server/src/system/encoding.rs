@@ -13,7 +13,7 @@ const ACCEPT: &str = "Accept-Encoding";
 /// Header with the encoding of the response.
 const CONTENT: &str = "Content-Encoding";
 /// Start of a framed Snappy stream.
-const SNAPPY_BEGIN: &[u8] = b"\xff\x06\x00\x00sNaPpY";
+const SNAPPY_STREAM_IDENTIFIER: &[u8] = b"\xff\x06\x00\x00sNaPpY";
 /// Maximum uncompressed bytes per frame.
 const SNAPPY_FRAME_MAX: usize = 65_536;
 
@@ -58,12 +58,12 @@ impl Encoding {
         let block = out.len();
         match self {
             Self::Identity => out.extend_from_slice(body),
-            Self::Snappy => frames(&mut out, body),
+            Self::Snappy => write_snappy_frames(&mut out, body),
             Self::Gzip => {
-                let mut packer = GzEncoder::new(out, Compression::default());
+                let mut encoder = GzEncoder::new(out, Compression::default());
                 // Writing to memory cannot fail.
-                let _taken = packer.write_all(body);
-                out = packer.finish().unwrap_or_default();
+                let _infallible = encoder.write_all(body);
+                out = encoder.finish().unwrap_or_default();
             }
         }
         (block, out)
@@ -71,12 +71,12 @@ impl Encoding {
 }
 
 /// Appends `body` as a framed Snappy stream.
-fn frames(out: &mut Vec<u8>, body: &[u8]) {
-    out.extend_from_slice(SNAPPY_BEGIN);
+fn write_snappy_frames(out: &mut Vec<u8>, body: &[u8]) {
+    out.extend_from_slice(SNAPPY_STREAM_IDENTIFIER);
     for part in body.chunks(SNAPPY_FRAME_MAX) {
-        let packed = minlz::s2::encode_snappy(part);
-        let (kind, content) = if packed.len() < part.len() {
-            (0_u8, &packed[..])
+        let compressed = minlz::s2::encode_snappy(part);
+        let (kind, content) = if compressed.len() < part.len() {
+            (0_u8, &compressed[..])
         } else {
             (1, part)
         };
@@ -113,11 +113,11 @@ mod tests {
         let body = "a body, a body, a body".repeat(9_000);
         let (block, message) = Encoding::Gzip.message(body.as_bytes());
         assert_eq!(&message[..block], b"NATS/1.0\r\nContent-Encoding: gzip\r\n\r\n");
-        let mut back = String::new();
+        let mut decoded = String::new();
         flate2::read::GzDecoder::new(&message[block..])
-            .read_to_string(&mut back)
+            .read_to_string(&mut decoded)
             .unwrap();
-        assert!(back == body && message.len() < body.len());
+        assert!(decoded == body && message.len() < body.len());
     }
 
     #[test]
@@ -126,11 +126,11 @@ mod tests {
         body.extend((0..200_u8).map(|n| n.wrapping_mul(97)));
         for body in [&body[..], b"{}", b"x"] {
             let (block, message) = Encoding::Snappy.message(body);
-            let mut back = Vec::new();
+            let mut decoded = Vec::new();
             minlz::Reader::new(&message[block..])
-                .read_to_end(&mut back)
+                .read_to_end(&mut decoded)
                 .unwrap();
-            assert!(back == body);
+            assert!(decoded == body);
         }
     }
 

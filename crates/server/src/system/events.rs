@@ -8,19 +8,19 @@ use natterjack_jsapi::advisory::ClientInfo;
 use natterjack_subject::names::nuid;
 use serde_json::{Map, Value, json};
 
-use super::{client_info, say, server_info, tell};
+use super::{client_info, publish_event, publish_json, server_info};
 use crate::account::{Account, GLOBAL_ACCOUNT};
 use crate::clock;
 use crate::conn::{CloseReason, Conn};
-use crate::monitor::{accountz, embed, extend};
-use crate::router::lane::Lane;
-use crate::server::Server;
+use crate::monitor::{accountz, extend, to_json};
+use crate::router::dispatcher::Dispatcher;
+use crate::server::Broker;
 
 /// Subject for clients that an account's auth callout refused.
 const AUTH_ERROR: &[u8] = b"$SYS.ACCOUNT.CLIENT.AUTH.ERR";
 
 /// First fields of every event.
-fn event(server: &Server, kind: &str) -> Map<String, Value> {
+fn event(server: &Broker, kind: &str) -> Map<String, Value> {
     let mut event = Map::new();
     let head = json!({
         "type": format!("io.nats.server.advisory.v1.{kind}"),
@@ -36,23 +36,23 @@ fn event(server: &Server, kind: &str) -> Map<String, Value> {
 fn client(conn: &Conn) -> ClientInfo {
     let info = client_info(conn);
     ClientInfo {
-        name_tag: conn.facts.lock().account.tag(),
+        name_tag: conn.state.lock().account.tag(),
         ..info
     }
 }
 
 /// `client` as JSON, with the fields of its JWT.
-pub(crate) fn with_token(client: &ClientInfo, conn: &Conn) -> Value {
-    let Value::Object(fields) = embed(client) else {
+pub(crate) fn with_jwt_fields(client: &ClientInfo, conn: &Conn) -> Value {
+    let Value::Object(fields) = to_json(client) else {
         return Value::Null;
     };
-    let facts = conn.facts.lock();
-    let tags = facts.admission.as_ref().map(|admission| admission.tags.clone());
+    let state = conn.state.lock();
+    let tags = state.admission.as_ref().map(|admission| admission.tags.clone());
     let mut all = Map::new();
     for (name, value) in fields {
         // The order of nats-server. `name_tag` may be absent; `kind` follows it.
         if name == "name_tag" || name == "kind" {
-            let before = [("jwt", facts.token()), ("issuer_key", facts.issuer())];
+            let before = [("jwt", state.jwt()), ("issuer_key", state.issuer())];
             let before = before.into_iter().filter_map(|(name, text)| Some((name, text?)));
             all.extend(before.map(|(name, text)| (name.to_owned(), text.into())));
         }
@@ -70,14 +70,14 @@ pub(crate) fn with_token(client: &ClientInfo, conn: &Conn) -> Value {
 }
 
 /// Number of connections of `account`, and its traffic.
-pub(super) fn connections(server: &Server, account: &Account) -> Value {
+pub(super) fn connections(server: &Broker, account: &Account) -> Value {
     let mut event = event(server, "account_connections");
     event.extend(accountz::stat(account));
     event.into()
 }
 
 /// Publishes the number of connections of `account`. `$G` is skipped.
-pub(crate) fn on_moved(server: &Arc<Server>, account: &Account) {
+pub(crate) fn publish_account_connections(server: &Arc<Broker>, account: &Account) {
     let name = &account.name;
     if **name == *GLOBAL_ACCOUNT {
         return;
@@ -86,24 +86,24 @@ pub(crate) fn on_moved(server: &Arc<Server>, account: &Account) {
         format!("$SYS.SERVER.ACCOUNT.{name}.CONNS"),
         format!("$SYS.ACCOUNT.{name}.SERVER.CONNS"),
     ] {
-        tell(server, &subject, || connections(server, account));
+        publish_event(server, &subject, || connections(server, account));
     }
 }
 
 /// Publishes that a client has joined an account.
-pub(crate) fn on_connected(server: &Arc<Server>, conn: &Conn) {
-    let account = Arc::clone(&conn.facts.lock().account);
-    on_moved(server, &account);
-    tell(server, &format!("$SYS.ACCOUNT.{}.CONNECT", account.name), || {
+pub(crate) fn on_connected(server: &Arc<Broker>, conn: &Conn) {
+    let account = Arc::clone(&conn.state.lock().account);
+    publish_account_connections(server, &account);
+    publish_event(server, &format!("$SYS.ACCOUNT.{}.CONNECT", account.name), || {
         let mut event = event(server, "client_connect");
-        event.insert("client".into(), with_token(&client(conn), conn));
+        event.insert("client".into(), with_jwt_fields(&client(conn), conn));
         event.into()
     });
 }
 
-fn disconnect(server: &Server, conn: &Conn, reason: &str) -> Value {
+fn disconnect_event(server: &Broker, conn: &Conn, reason: &str) -> Value {
     let mut event = event(server, "client_disconnect");
-    let stopped = conn.facts.lock().stopped;
+    let stopped = conn.state.lock().stopped;
     let client = ClientInfo {
         rtt: conn.round_trip_ns.load(Relaxed),
         stop: Some(stopped.unwrap_or_else(clock::wall)),
@@ -115,7 +115,7 @@ fn disconnect(server: &Server, conn: &Conn, reason: &str) -> Value {
         conn.received_bytes.load(Relaxed),
     );
     let rest = json!({
-        "client": with_token(&client, conn),
+        "client": with_jwt_fields(&client, conn),
         // From the client's perspective.
         "sent": {"msgs": received, "bytes": received_bytes},
         "received": {"msgs": msgs, "bytes": bytes},
@@ -126,63 +126,63 @@ fn disconnect(server: &Server, conn: &Conn, reason: &str) -> Value {
 }
 
 /// Publishes that a client of an account has disconnected.
-pub(crate) fn on_closed(server: &Arc<Server>, conn: &Conn, reason: CloseReason) {
-    let account = Arc::clone(&conn.facts.lock().account);
-    on_moved(server, &account);
-    tell(
+pub(crate) fn on_closed(server: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
+    let account = Arc::clone(&conn.state.lock().account);
+    publish_account_connections(server, &account);
+    publish_event(
         server,
         &format!("$SYS.ACCOUNT.{}.DISCONNECT", account.name),
-        || disconnect(server, conn, reason.text()),
+        || disconnect_event(server, conn, reason.text()),
     );
 }
 
 /// Publishes that the login of a client or leaf node was rejected for `reason`.
-pub(crate) fn on_refused(server: &Arc<Server>, conn: &Conn, reason: CloseReason) {
+pub(crate) fn on_auth_error(server: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
     let subject = format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", server.id);
-    tell(server, &subject, || disconnect(server, conn, reason.text()));
+    publish_event(server, &subject, || disconnect_event(server, conn, reason.text()));
 }
 
 /// Publishes the disconnect of a connection that never joined an account. nats-server attributes it to `$G`.
-pub(crate) fn on_stranger_gone(server: &Arc<Server>, conn: &Conn, reason: CloseReason) {
+pub(crate) fn on_closed_without_account(server: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
     let subject = format!("$SYS.ACCOUNT.{GLOBAL_ACCOUNT}.DISCONNECT");
-    tell(server, &subject, || disconnect(server, conn, reason.text()));
+    publish_event(server, &subject, || disconnect_event(server, conn, reason.text()));
 }
 
 /// Publishes why a client was rejected, in the auth callout's `account`.
-pub(crate) fn on_refused_by(server: &Arc<Server>, conn: &Conn, account: &str, reason: &str) {
+pub(crate) fn on_callout_auth_error(server: &Arc<Broker>, conn: &Conn, account: &str, reason: &str) {
     let Some(account) = server.accounts.get(account) else {
         return;
     };
     if !account.has_interest(AUTH_ERROR, None) {
         return;
     }
-    let mut event = disconnect(server, conn, reason);
+    let mut event = disconnect_event(server, conn, reason);
     event["client"]["acc"] = account.name.to_string().into();
-    let mut lane = Lane::new(server, &account);
-    say(&mut lane, AUTH_ERROR, Some(b""), &event, None);
-    lane.flush();
+    let mut dispatcher = Dispatcher::new(server, &account);
+    publish_json(&mut dispatcher, AUTH_ERROR, Some(b""), &event, None);
+    dispatcher.flush();
 }
 
 /// Publishes that a certificate in the chain of `peer` is revoked, or has no valid OCSP response.
-pub(crate) fn on_revoked_link(server: &Arc<Server>, link: &Value, peer: &Value, reason: &str) {
+pub(crate) fn on_revoked_link(server: &Arc<Broker>, link: &Value, peer: &Value, reason: &str) {
     let subject = format!("$SYS.SERVER.{}.OCSP.PEER.LINK.INVALID", server.id);
-    tell(server, &subject, || {
+    publish_event(server, &subject, || {
         let fields = [("link", link.clone()), ("peer", peer.clone())];
-        revoked(server, "ocsp_peer_link_invalid", fields, reason)
+        ocsp_event(server, "ocsp_peer_link_invalid", fields, reason)
     });
 }
 
 /// Publishes that a connection with the certificate `peer` failed OCSP verification.
-pub(crate) fn on_revoked_peer(server: &Arc<Server>, kind: &str, peer: &Value, reason: &str) {
+pub(crate) fn on_revoked_peer(server: &Arc<Broker>, kind: &str, peer: &Value, reason: &str) {
     let subject = format!("$SYS.SERVER.{}.OCSP.PEER.CONN.REJECT", server.id);
-    tell(server, &subject, || {
+    publish_event(server, &subject, || {
         let fields = [("kind", kind.into()), ("peer", peer.clone())];
-        revoked(server, "ocsp_peer_reject", fields, reason)
+        ocsp_event(server, "ocsp_peer_reject", fields, reason)
     });
 }
 
 /// An OCSP event, in which `fields` precede `server`.
-fn revoked(server: &Server, kind: &str, fields: [(&str, Value); 2], reason: &str) -> Value {
+fn ocsp_event(server: &Broker, kind: &str, fields: [(&str, Value); 2], reason: &str) -> Value {
     let mut event = event(server, kind);
     let this = event.remove("server").unwrap_or_default();
     let rest = [("server", this), ("reason", reason.into())];
@@ -192,15 +192,15 @@ fn revoked(server: &Server, kind: &str, fields: [(&str, Value); 2], reason: &str
 }
 
 /// Publishes the start of lame duck mode.
-pub(crate) fn on_lame_duck(server: &Arc<Server>) {
-    tell(server, &format!("$SYS.SERVER.{}.LAMEDUCK", server.id), || {
+pub(crate) fn on_lame_duck(server: &Arc<Broker>) {
+    publish_event(server, &format!("$SYS.SERVER.{}.LAMEDUCK", server.id), || {
         server_info(server)
     });
 }
 
 /// Publishes the server's shutdown.
-pub(crate) fn on_shutdown(server: &Arc<Server>) {
-    tell(server, &format!("$SYS.SERVER.{}.SHUTDOWN", server.id), || {
+pub(crate) fn on_shutdown(server: &Arc<Broker>) {
+    publish_event(server, &format!("$SYS.SERVER.{}.SHUTDOWN", server.id), || {
         server_info(server)
     });
 }

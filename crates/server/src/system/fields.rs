@@ -7,13 +7,13 @@ use natterjack_jsapi::json::{Json, is_name};
 enum Kind {
     Text,
     Texts,
-    Switch,
+    Bool,
     /// An integer, with the name of its Go type.
     Number(&'static str),
     /// A string, with the name of its Go type.
     Named(&'static str),
 }
-use Kind::{Named, Number, Switch, Text, Texts};
+use Kind::{Bool, Named, Number, Text, Texts};
 
 /// A field's name and kind.
 type Field = (&'static str, Kind);
@@ -24,7 +24,7 @@ const FILTER: &[Field] = &[
     ("server_name", Text),
     ("cluster", Text),
     ("host", Text),
-    ("exact_match", Switch),
+    ("exact_match", Bool),
     ("tags", Texts),
     ("domain", Text),
 ];
@@ -36,9 +36,9 @@ const PAGES: &[(&str, &str, &[Field])] = &[
         "ConnzEventOptions",
         &[
             ("sort", Named("server.SortOpt")),
-            ("auth", Switch),
-            ("subscriptions", Switch),
-            ("subscriptions_detail", Switch),
+            ("auth", Bool),
+            ("subscriptions", Bool),
+            ("subscriptions_detail", Bool),
             ("offset", INT),
             ("limit", INT),
             ("cid", Number("uint64")),
@@ -55,7 +55,7 @@ const PAGES: &[(&str, &str, &[Field])] = &[
         &[
             ("offset", INT),
             ("limit", INT),
-            ("subscriptions", Switch),
+            ("subscriptions", Bool),
             ("account", Text),
             ("test", Text),
         ],
@@ -65,30 +65,30 @@ const PAGES: &[(&str, &str, &[Field])] = &[
         "JszEventOptions",
         &[
             ("account", Text),
-            ("accounts", Switch),
-            ("streams", Switch),
-            ("consumer", Switch),
-            ("direct_consumer", Switch),
-            ("config", Switch),
-            ("leader_only", Switch),
+            ("accounts", Bool),
+            ("streams", Bool),
+            ("consumer", Bool),
+            ("direct_consumer", Bool),
+            ("config", Bool),
+            ("leader_only", Bool),
             ("offset", INT),
             ("limit", INT),
-            ("raft", Switch),
-            ("stream_leader_only", Switch),
+            ("raft", Bool),
+            ("stream_leader_only", Bool),
         ],
     ),
     (
         "HEALTHZ",
         "HealthzEventOptions",
         &[
-            ("js-enabled", Switch),
-            ("js-enabled-only", Switch),
-            ("js-server-only", Switch),
-            ("js-meta-only", Switch),
+            ("js-enabled", Bool),
+            ("js-enabled-only", Bool),
+            ("js-server-only", Bool),
+            ("js-meta-only", Bool),
             ("account", Text),
             ("stream", Text),
             ("consumer", Text),
-            ("details", Switch),
+            ("details", Bool),
         ],
     ),
     (
@@ -96,10 +96,10 @@ const PAGES: &[(&str, &str, &[Field])] = &[
         "GatewayzEventOptions",
         &[
             ("name", Text),
-            ("accounts", Switch),
+            ("accounts", Bool),
             ("account_name", Text),
-            ("subscriptions", Switch),
-            ("subscriptions_detail", Switch),
+            ("subscriptions", Bool),
+            ("subscriptions_detail", Bool),
         ],
     ),
     (
@@ -114,17 +114,17 @@ const PAGES: &[(&str, &str, &[Field])] = &[
     (
         "ROUTEZ",
         "RoutezEventOptions",
-        &[("subscriptions", Switch), ("subscriptions_detail", Switch)],
+        &[("subscriptions", Bool), ("subscriptions_detail", Bool)],
     ),
     (
         "STATZ",
         "AccountStatzEventOptions",
-        &[("accounts", Texts), ("include_unused", Switch)],
+        &[("accounts", Texts), ("include_unused", Bool)],
     ),
     (
         "LEAFZ",
         "LeafzEventOptions",
-        &[("subscriptions", Switch), ("account", Text)],
+        &[("subscriptions", Bool), ("account", Text)],
     ),
     (
         "RAFTZ",
@@ -134,7 +134,7 @@ const PAGES: &[(&str, &str, &[Field])] = &[
     (
         "IPQUEUESZ",
         "IpqueueszEventOptions",
-        &[("all", Switch), ("filter", Text)],
+        &[("all", Bool), ("filter", Text)],
     ),
     ("ACCOUNTZ", "AccountzEventOptions", &[("account", Text)]),
     ("KICK", "KickClientReq", &[("cid", Number("uint64"))]),
@@ -149,13 +149,13 @@ const PAGES: &[(&str, &str, &[Field])] = &[
 /// The Go type name and the fields of an endpoint's request.
 fn fields(page: &str) -> Option<(&'static str, &'static [Field])> {
     let found = PAGES.iter().find(|(name, ..)| *name == page);
-    found.map(|(_, of, fields)| (*of, *fields))
+    found.map(|(_, go_type, fields)| (*go_type, *fields))
 }
 
 /// Canonical name of the field `name`: Go ignores its case.
 pub(super) fn canonical(page: &str, name: &str) -> Option<&'static str> {
-    let (_, own) = fields(page)?;
-    let all = own.iter().chain(FILTER);
+    let (_, page_fields) = fields(page)?;
+    let all = page_fields.iter().chain(FILTER);
     all.map(|(field, _)| *field).find(|field| is_name(name, field))
 }
 
@@ -164,12 +164,12 @@ pub(super) fn canonical(page: &str, name: &str) -> Option<&'static str> {
 /// # Errors
 /// Go's error text for the first mismatch.
 pub(super) fn check(page: &str, body: &Json<'_>) -> Result<(), String> {
-    let Some((name, own)) = fields(page) else {
+    let Some((name, page_fields)) = fields(page) else {
         return Ok(());
     };
-    let given = match body {
+    let object = match body {
         Json::Null => return Ok(()),
-        Json::Object(given, _) => given,
+        Json::Object(object, _) => object,
         _ => {
             let kind = body.kind();
             return Err(format!(
@@ -177,14 +177,14 @@ pub(super) fn check(page: &str, body: &Json<'_>) -> Result<(), String> {
             ));
         }
     };
-    for (key, value) in given {
-        let mut all = own.iter().chain(FILTER);
+    for (key, value) in object {
+        let mut all = page_fields.iter().chain(FILTER);
         if let Some((_, wanted)) = all.find(|(field, _)| is_name(key, field)) {
-            fits(*wanted, value).map_err(|wrong| match wrong {
-                Wrong::Value(got, kind) => {
+            check_type(*wanted, value).map_err(|mismatch| match mismatch {
+                TypeMismatch::Value(got, kind) => {
                     format!("json: cannot unmarshal {got} into Go struct field {name}.{key} of type {kind}")
                 }
-                Wrong::Element(at, got) => {
+                TypeMismatch::Element(at, got) => {
                     format!("json: cannot unmarshal {got} into {name}.{key}.{at} of type string")
                 }
             })?;
@@ -194,35 +194,35 @@ pub(super) fn check(page: &str, body: &Json<'_>) -> Result<(), String> {
 }
 
 /// Which part has the wrong type: the value, or an item of a list.
-enum Wrong {
+enum TypeMismatch {
     Value(String, &'static str),
     Element(usize, &'static str),
 }
 
-fn fits(wanted: Kind, value: &Json<'_>) -> Result<(), Wrong> {
-    let wrong = |name| Err(Wrong::Value(value.kind().to_owned(), name));
+fn check_type(wanted: Kind, value: &Json<'_>) -> Result<(), TypeMismatch> {
+    let mismatch = |name| Err(TypeMismatch::Value(value.kind().to_owned(), name));
     match (wanted, value) {
-        (_, Json::Null) | (Text | Named(_), Json::Text { .. }) | (Switch, Json::Bool(_)) => Ok(()),
+        (_, Json::Null) | (Text | Named(_), Json::Text { .. }) | (Bool, Json::Bool(_)) => Ok(()),
         (Number(name), Json::Number(written)) => {
-            let whole = match name {
+            let is_integer = match name {
                 "uint64" => written.parse::<u64>().is_ok(),
                 _ => written.parse::<i64>().is_ok(),
             };
-            if whole {
+            if is_integer {
                 return Ok(());
             }
-            Err(Wrong::Value(format!("number {written}"), name))
+            Err(TypeMismatch::Value(format!("number {written}"), name))
         }
         (Texts, Json::List(items, _)) => {
-            let odd = items
+            let invalid = items
                 .iter()
                 .position(|item| !matches!(item, Json::Text { .. } | Json::Null));
-            odd.map_or(Ok(()), |at| Err(Wrong::Element(at, items[at].kind())))
+            invalid.map_or(Ok(()), |at| Err(TypeMismatch::Element(at, items[at].kind())))
         }
-        (Text, _) => wrong("string"),
-        (Texts, _) => wrong("[]string"),
-        (Switch, _) => wrong("bool"),
-        (Number(name) | Named(name), _) => wrong(name),
+        (Text, _) => mismatch("string"),
+        (Texts, _) => mismatch("[]string"),
+        (Bool, _) => mismatch("bool"),
+        (Number(name) | Named(name), _) => mismatch(name),
     }
 }
 
@@ -231,15 +231,15 @@ mod tests {
     use super::*;
     use natterjack_jsapi::json::parse::parse;
 
-    fn said(page: &str, body: &str) -> String {
+    fn error_text(page: &str, body: &str) -> String {
         check(page, &parse(body.as_bytes()).unwrap())
             .err()
             .unwrap_or_default()
     }
 
     #[test]
-    fn kinds_are_refused_in_the_words_of_go() {
-        for (page, body, words) in [
+    fn type_errors_match_go() {
+        for (page, body, expected) in [
             (
                 "CONNZ",
                 "[]",
@@ -282,8 +282,8 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                said(page, body),
-                format!("json: cannot unmarshal {words}"),
+                error_text(page, body),
+                format!("json: cannot unmarshal {expected}"),
                 "{page} {body}"
             );
         }
@@ -296,9 +296,9 @@ mod tests {
             "{}",
             r#"{"limit":-5,"state":7,"other":[],"auth":null,"tags":["a"]}"#,
         ] {
-            assert_eq!(said("CONNZ", body), "");
+            assert_eq!(error_text("CONNZ", body), "");
         }
-        assert_eq!(said("IDZ", "[]"), "");
+        assert_eq!(error_text("IDZ", "[]"), "");
         assert_eq!(canonical("CONNZ", "Limit"), Some("limit"));
     }
 }

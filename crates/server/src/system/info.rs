@@ -6,8 +6,8 @@ use natterjack_jsapi::advisory::ClientInfo;
 use serde_json::{Map, Value, json};
 
 use crate::clock;
-use crate::conn::{Conn, Facts, Kind, named_by};
-use crate::server::Server;
+use crate::conn::{Conn, ConnState, Kind, user_name};
+use crate::server::Broker;
 
 /// Capabilities that nats-server reports with JetStream on: JetStream, binary snapshots, replication per account.
 const JETSTREAM_FLAGS: u64 = 7;
@@ -22,9 +22,9 @@ const FEATURES: [(&str, bool); 4] = [
 static SEQUENCE: AtomicU64 = AtomicU64::new(1);
 
 /// Describes the server.
-pub(crate) fn server_info(server: &Server) -> Value {
-    let live = server.live.load();
-    let options = &live.options;
+pub(crate) fn server_info(server: &Broker) -> Value {
+    let config = server.config.load();
+    let options = &config.options;
     let jetstream = server.jetstream().is_some();
     let mut info = Map::new();
     info.insert("name".into(), server.name.clone().into());
@@ -68,24 +68,24 @@ pub(crate) fn feature_flags(options: &natterjack_config::Options) -> Value {
 }
 
 /// The user name for monitoring and events: the authenticated user, or else the one in CONNECT.
-pub(crate) fn shown_user(facts: &Facts) -> Option<String> {
-    facts.user.clone().or_else(|| named_by(&facts.connect, None))
+pub(crate) fn reported_user(state: &ConnState) -> Option<String> {
+    state.user.clone().or_else(|| user_name(&state.connect, None))
 }
 
 /// Describes a client.
 pub(crate) fn client_info(conn: &Conn) -> ClientInfo {
     let is_leaf = conn.kind() == Kind::Leaf;
     let kind = if is_leaf { "Leafnode" } else { "Client" };
-    let facts = conn.facts.lock();
+    let state = conn.state.lock();
     ClientInfo {
         start: Some(conn.started),
-        host: conn.client().ip().to_string(),
+        host: conn.client_address().ip().to_string(),
         id: conn.id,
-        acc: facts.account.name.to_string(),
-        user: shown_user(&facts).unwrap_or_default(),
-        name: facts.connect.name.clone(),
-        lang: facts.connect.lang.clone(),
-        ver: facts.connect.version.clone(),
+        acc: state.account.name.to_string(),
+        user: reported_user(&state).unwrap_or_default(),
+        name: state.connect.name.clone(),
+        lang: state.connect.lang.clone(),
+        ver: state.connect.version.clone(),
         kind: kind.into(),
         client_type: if is_leaf {
             String::new()

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::fields;
 use crate::monitor::connz;
 use crate::monitor::query::Query;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Options whose JSON name differs from their HTTP query parameter.
 const RENAMED: [(&str, &str); 7] = [
@@ -35,16 +35,16 @@ impl Options {
         }
         // Only JetStream responses include the error's offset, and their decoder has a different text for truncated
         // input.
-        let words = |text: &str| match text.split(" at offset").next() {
+        let message = |text: &str| match text.split(" at offset").next() {
             Some("unexpected EOF") => "unexpected end of JSON input".to_owned(),
-            words => words.unwrap_or_default().to_owned(),
+            message => message.unwrap_or_default().to_owned(),
         };
-        fields::check(page, &parse::parse(body).map_err(|e| words(&e.0))?)?;
-        let given: Value = serde_json::from_slice(body).map_err(|e| e.to_string())?;
-        let Value::Object(given) = given else {
+        fields::check(page, &parse::parse(body).map_err(|e| message(&e.0))?)?;
+        let parsed: Value = serde_json::from_slice(body).map_err(|e| e.to_string())?;
+        let Value::Object(parsed) = parsed else {
             return Ok(Self::default());
         };
-        let canonical = given.into_iter().map(|(name, value)| {
+        let canonical = parsed.into_iter().map(|(name, value)| {
             let field = fields::canonical(page, &name).map(str::to_owned);
             (field.unwrap_or(name), value)
         });
@@ -57,7 +57,7 @@ impl Options {
     }
 
     /// Returns a boolean field, or `false`.
-    pub(super) fn switch(&self, name: &str) -> bool {
+    pub(super) fn flag(&self, name: &str) -> bool {
         self.0[name].as_bool().unwrap_or(false)
     }
 
@@ -73,21 +73,21 @@ impl Options {
     }
 
     /// Whether the request is for `server`.
-    pub(super) fn is_for(&self, server: &Server) -> bool {
-        let live = server.live.load();
-        let options = &live.options;
-        let fits = |name: &str, is: &str| {
+    pub(super) fn is_for(&self, server: &Broker) -> bool {
+        let config = server.config.load();
+        let options = &config.options;
+        let matches_filter = |name: &str, actual: &str| {
             let wanted = self.text(name);
-            match self.switch("exact_match") {
+            match self.flag("exact_match") {
                 _ if wanted.is_empty() => true,
-                true => wanted == is,
-                false => is.contains(wanted),
+                true => wanted == actual,
+                false => actual.contains(wanted),
             }
         };
         let domain = self.text("domain");
-        fits("server_name", &server.name)
-            && fits("host", &server.advertised().0)
-            && fits("cluster", &server.cluster_name())
+        matches_filter("server_name", &server.name)
+            && matches_filter("host", &server.advertised().0)
+            && matches_filter("cluster", &server.cluster_name())
             && (domain.is_empty() || domain == options.jetstream.domain)
             && self
                 .texts("tags")
@@ -96,13 +96,13 @@ impl Options {
     }
 
     /// Converts the options to the HTTP query of `page`. `account` overrides the requested account.
-    pub(super) fn query(&self, page: &str, own: Option<&str>) -> Query {
+    pub(super) fn query(&self, page: &str, account: Option<&str>) -> Query {
         let mut pairs = Vec::new();
-        if let Some(own) = own {
-            pairs.push(("acc".to_owned(), own.to_owned()));
+        if let Some(account) = account {
+            pairs.push(("acc".to_owned(), account.to_owned()));
         }
         for (name, value) in self.0.as_object().into_iter().flatten() {
-            let shown = match value {
+            let formatted = match value {
                 Value::String(text) => text.clone(),
                 Value::Bool(_) | Value::Number(_) => value.to_string(),
                 _ => continue,
@@ -118,10 +118,10 @@ impl Options {
                 (_, "subscriptions_detail") if *value == Value::Bool(true) => {
                     pairs.insert(0, ("subs".to_owned(), "detail".to_owned()));
                 }
-                _ => pairs.push((renamed.map_or(name.as_str(), |r| r.1).to_owned(), shown)),
+                _ => pairs.push((renamed.map_or(name.as_str(), |r| r.1).to_owned(), formatted)),
             }
         }
-        Query::of(pairs)
+        Query::from_pairs(pairs)
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(query.text("acc"), Some("A"));
         assert_eq!(query.text("state"), Some("closed"));
         assert_eq!(query.number("limit", 1).unwrap(), 5);
-        assert!(query.switch("subs").unwrap());
+        assert!(query.flag("subs").unwrap());
         let options =
             Options::parse("CONNZ", br#"{"subscriptions_detail":true,"subscriptions":true}"#).unwrap();
         let query = options.query("CONNZ", Some("B"));
@@ -148,8 +148,8 @@ mod tests {
     }
 
     #[test]
-    fn bad_bodies_have_the_words_of_go() {
-        for (body, words) in [
+    fn parse_errors_match_go() {
+        for (body, message) in [
             (
                 "{bad",
                 "invalid character 'b' looking for beginning of object key string",
@@ -160,7 +160,7 @@ mod tests {
                 "json: cannot unmarshal array into Go value of type server.VarzEventOptions",
             ),
         ] {
-            assert_eq!(Options::parse("VARZ", body.as_bytes()).unwrap_err(), words);
+            assert_eq!(Options::parse("VARZ", body.as_bytes()).unwrap_err(), message);
         }
     }
 }

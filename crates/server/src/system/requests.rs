@@ -9,22 +9,22 @@ use super::options::Options;
 use super::{events, server_info, stats, with_message};
 use crate::account::Account;
 use crate::conn::CloseReason;
-use crate::monitor::{Refusal, accountz, connz, facts, healthz, jsz, queues, raftz, slowz, varz};
-use crate::router::lane::Lane;
+use crate::monitor::{HttpError, accountz, connz, healthz, json_page, jsz, queues, raftz, slowz, varz};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Server;
+use crate::server::Broker;
 use crate::{lame_duck, reload};
 
 /// Requests that every account may make about itself.
-const OF_ONESELF: [&str; 3] = [
+const ACCOUNT_SUBJECTS: [&str; 3] = [
     "$SYS.REQ.ACCOUNT.PING.CONNZ",
     "$SYS.REQ.SERVER.PING.CONNZ",
     "$SYS.REQ.ACCOUNT.PING.STATZ",
 ];
 
 /// Subscribes to requests of the system account.
-pub(super) fn serve(server: &Server, account: &Account) {
+pub(super) fn subscribe_system_account(server: &Broker, account: &Account) {
     for subject in [
         "$SYS.REQ.SERVER.PING".to_owned(),
         "$SYS.REQ.SERVER.PING.*".to_owned(),
@@ -36,15 +36,15 @@ pub(super) fn serve(server: &Server, account: &Account) {
 }
 
 /// Subscribes to requests of any other account.
-pub(super) fn serve_others(account: &Account) {
-    for subject in OF_ONESELF {
+pub(super) fn subscribe_regular_account(account: &Account) {
+    for subject in ACCOUNT_SUBJECTS {
         account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(AccountRequests)));
     }
 }
 
 /// Sends the response to one request.
 struct Requester<'a> {
-    lane: &'a mut Lane,
+    dispatcher: &'a mut Dispatcher,
     reply: &'a [u8],
     /// Reply subject of the response itself; `None` for requests through an import.
     no_reply: Option<&'static [u8]>,
@@ -53,25 +53,25 @@ struct Requester<'a> {
 }
 
 impl Requester<'_> {
-    fn say(&mut self, body: &Value) {
+    fn send(&mut self, body: &Value) {
         self.respond(body, None);
     }
 
-    fn say_packed(&mut self, body: &Value) {
+    fn send_compressed(&mut self, body: &Value) {
         self.respond(body, self.encoding);
     }
 
     fn respond(&mut self, body: &Value, encoding: Option<Encoding>) {
         with_message(self.reply, self.no_reply, body, encoding, |response| {
-            self.lane.route_response(response)
+            self.dispatcher.route_response(response)
         });
     }
 
-    fn answer(&mut self, page: Result<Value, Refusal>) {
-        let server = server_info(&self.lane.server);
+    fn send_page(&mut self, page: Result<Value, HttpError>) {
+        let server = server_info(&self.dispatcher.server);
         match page {
-            Ok(data) => self.say_packed(&json!({"server": server, "data": data})),
-            Err((_, text)) => self.say(&json!({
+            Ok(data) => self.send_compressed(&json!({"server": server, "data": data})),
+            Err((_, text)) => self.send(&json!({
                 "server": server,
                 "data": null,
                 "error": {"code": 500, "description": text},
@@ -80,41 +80,44 @@ impl Requester<'_> {
     }
 
     /// Responds to an administrative request with its outcome.
-    fn done(&mut self, outcome: Result<(), String>) {
-        let mut body = json!({"server": server_info(&self.lane.server)});
+    fn send_outcome(&mut self, outcome: Result<(), String>) {
+        let mut body = json!({"server": server_info(&self.dispatcher.server)});
         match outcome {
-            Ok(()) => self.say_packed(&body),
+            Ok(()) => self.send_compressed(&body),
             Err(text) => {
                 body["error"] = json!({"code": 500, "description": text});
-                self.say(&body);
+                self.send(&body);
             }
         }
     }
 
-    fn refuse(&mut self, text: &str) {
-        let server = server_info(&self.lane.server);
+    fn send_bad_request(&mut self, text: &str) {
+        let server = server_info(&self.dispatcher.server);
         let body = json!({"server": server, "error": {"code": 400, "description": text}});
-        self.say(&body);
+        self.send(&body);
     }
 
     /// Runs `make` in a separate task and responds with its result.
-    fn later<F: Future<Output = Result<Value, Refusal>> + Send + 'static>(
+    fn spawn_response<F: Future<Output = Result<Value, HttpError>> + Send + 'static>(
         &self,
-        make: impl FnOnce(Arc<Server>) -> F + Send + 'static,
+        make: impl FnOnce(Arc<Broker>) -> F + Send + 'static,
     ) {
-        let (server, account) = (Arc::clone(&self.lane.server), Arc::clone(&self.lane.account));
+        let (server, account) = (
+            Arc::clone(&self.dispatcher.server),
+            Arc::clone(&self.dispatcher.account),
+        );
         let (reply, no_reply, encoding) = (self.reply.to_vec(), self.no_reply, self.encoding);
         tokio::spawn(async move {
             let page = make(Arc::clone(&server)).await;
-            let mut lane = Lane::new(&server, &account);
+            let mut dispatcher = Dispatcher::new(&server, &account);
             Requester {
-                lane: &mut lane,
+                dispatcher: &mut dispatcher,
                 reply: &reply,
                 no_reply,
                 encoding,
             }
-            .answer(page);
-            lane.flush();
+            .send_page(page);
+            dispatcher.flush();
         });
     }
 }
@@ -124,45 +127,46 @@ impl Requester<'_> {
 struct SystemRequests;
 
 impl Service for SystemRequests {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let subject = String::from_utf8_lossy(message.subject);
         let mut tokens = subject.split('.').skip(2);
-        let (about, who) = (tokens.next(), tokens.next().unwrap_or_default());
-        let what = tokens.next().unwrap_or("STATSZ");
+        let (scope, target) = (tokens.next(), tokens.next().unwrap_or_default());
+        let endpoint = tokens.next().unwrap_or("STATSZ");
         let Some(reply) = message.reply else { return true };
-        let mut asker = Requester {
-            lane,
+        let mut requester = Requester {
+            dispatcher,
             reply,
             no_reply: Some(b""),
             encoding: Encoding::accepted(message.headers()),
         };
-        if what == "IDZ" {
-            let server = &asker.lane.server;
+        if endpoint == "IDZ" {
+            let server = &requester.dispatcher.server;
             let body = json!({"name": server.name, "host": server.advertised().0, "id": server.id});
-            asker.say(&body);
+            requester.send(&body);
             return true;
         }
         let body = message.payload();
         // Invalid requests of these kinds get no response.
-        let quiet = matches!(what, "KICK" | "LDM" | "CONNS");
-        if matches!(what, "KICK" | "LDM") && body.is_empty() {
+        let quiet = matches!(endpoint, "KICK" | "LDM" | "CONNS");
+        if matches!(endpoint, "KICK" | "LDM") && body.is_empty() {
             return true;
         }
-        let options = match Options::parse(what, body) {
+        let options = match Options::parse(endpoint, body) {
             Ok(options) => options,
             Err(_) if quiet => return true,
             Err(text) => {
-                asker.refuse(&text);
+                requester.send_bad_request(&text);
                 return true;
             }
         };
-        if !options.is_for(&asker.lane.server) {
+        if !options.is_for(&requester.dispatcher.server) {
             return true;
         }
-        if about == Some("ACCOUNT") {
-            return of_account(&mut asker, who, what, &options);
+        if scope == Some("ACCOUNT") {
+            return handle_account_request(&mut requester, target, endpoint, &options);
         }
-        of_server(&mut asker, what, &options) || (who != "PING" && admin(&mut asker, what, &options))
+        handle_server_request(&mut requester, endpoint, &options)
+            || (target != "PING" && handle_admin_request(&mut requester, endpoint, &options))
     }
 }
 
@@ -178,35 +182,35 @@ fn health(status: u16, body: &Value) -> Value {
 }
 
 /// Handles a request about the server. Returns `false` for an unknown endpoint.
-fn of_server(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
-    let server = Arc::clone(&asker.lane.server);
-    let query = options.query(what, None);
-    match what {
-        "STATSZ" => asker.say(&stats::figures(&server)),
+fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options: &Options) -> bool {
+    let server = Arc::clone(&requester.dispatcher.server);
+    let query = options.query(endpoint, None);
+    match endpoint {
+        "STATSZ" => requester.send(&stats::statsz(&server)),
         // Only the meta leader responds to a `leader_only` request.
-        "JSZ" if jsz::is_for_leader(&server, &query).is_ok_and(|passes| passes) => {}
-        "JSZ" => asker.later(async move |server| jsz::page(&server, &query).await),
-        "SLOWZ" => asker.later(async move |server| slowz::page(&server, &query).await),
-        "HEALTHZ" if query.text("consumer").is_some() => asker.later(async move |server| {
-            let (status, body) = healthz::check_named(&server, &query, false).await;
-            Ok::<_, Refusal>(health(status.as_u16(), &body))
+        "JSZ" if jsz::is_filtered_by_leader_only(&server, &query).is_ok_and(|passes| passes) => {}
+        "JSZ" => requester.spawn_response(async move |server| jsz::page(&server, &query).await),
+        "SLOWZ" => requester.spawn_response(async move |server| slowz::page(&server, &query).await),
+        "HEALTHZ" if query.text("consumer").is_some() => requester.spawn_response(async move |server| {
+            let (status, body) = healthz::check_with_consumer(&server, &query, false).await;
+            Ok::<_, HttpError>(health(status.as_u16(), &body))
         }),
         "HEALTHZ" => {
             let (status, body) = healthz::check(&server, &query, false);
-            asker.answer(Ok(health(status.as_u16(), &body)));
+            requester.send_page(Ok(health(status.as_u16(), &body)));
         }
         "PROFILEZ" => {
             let error = match options.text("name") {
                 "" => "Profile name not specified".to_owned(),
                 name => format!("Profile {name:?} not found"),
             };
-            asker.answer(Ok(json!({"profile": null, "error": error})));
+            requester.send_page(Ok(json!({"profile": null, "error": error})));
         }
-        "EXPVARZ" => asker.answer(Ok(varz::expvars())),
-        "IPQUEUESZ" => asker.answer(queues::page(&server, &query)),
-        "RAFTZ" => asker.answer(Ok(raftz::page(&server, &query).1)),
-        _ => match facts(&server, &format!("/{}", what.to_lowercase()), &query) {
-            Some(page) => asker.answer(page),
+        "EXPVARZ" => requester.send_page(Ok(varz::expvars())),
+        "IPQUEUESZ" => requester.send_page(queues::page(&server, &query)),
+        "RAFTZ" => requester.send_page(Ok(raftz::page(&server, &query).1)),
+        _ => match json_page(&server, &format!("/{}", endpoint.to_lowercase()), &query) {
+            Some(page) => requester.send_page(page),
             None => return false,
         },
     }
@@ -214,39 +218,42 @@ fn of_server(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
 }
 
 /// Runs an administrative request; returns `false` if it is unknown.
-fn admin(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
-    let server = Arc::clone(&asker.lane.server);
+fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: &Options) -> bool {
+    let server = Arc::clone(&requester.dispatcher.server);
     let client = server.connection(options.number("cid"));
-    let known = |none: &str| client.ok_or_else(|| none.to_owned());
-    match what {
+    let lookup = |error: &str| client.ok_or_else(|| error.to_owned());
+    match endpoint {
         "KICK" => {
-            let leaf = |none: String| {
+            let leaf = |error: String| {
                 let links = server.leafnodes.get().map(|leafs| leafs.links());
                 let mut conns = links.into_iter().flatten().map(|leaf| Arc::clone(&leaf.conn));
-                conns.find(|conn| conn.id == options.number("cid")).ok_or(none)
+                conns.find(|conn| conn.id == options.number("cid")).ok_or(error)
             };
-            let known = known("no such client or leafnode id").or_else(leaf);
-            asker.done(known.map(|conn| conn.close(CloseReason::Kicked)));
+            let lookup = lookup("no such client or leafnode id").or_else(leaf);
+            requester.send_outcome(lookup.map(|conn| conn.close(CloseReason::Kicked)));
         }
         "LDM" => {
-            let known = known("no such client id");
-            asker.done(known.map(|conn| lame_duck::tell_one(&server, &conn)));
+            let lookup = lookup("no such client id");
+            requester.send_outcome(lookup.map(|conn| lame_duck::notify_client(&server, &conn)));
         }
         "RELOAD" => {
-            let (account, reply) = (Arc::clone(&asker.lane.account), asker.reply.to_vec());
-            let encoding = asker.encoding;
+            let (account, reply) = (
+                Arc::clone(&requester.dispatcher.account),
+                requester.reply.to_vec(),
+            );
+            let encoding = requester.encoding;
             // A reload reads files, which must not block the publisher's task.
             tokio::spawn(async move {
                 let outcome = reload::reload(&server).await;
-                let mut lane = Lane::new(&server, &account);
+                let mut dispatcher = Dispatcher::new(&server, &account);
                 Requester {
-                    lane: &mut lane,
+                    dispatcher: &mut dispatcher,
                     reply: &reply,
                     no_reply: Some(b""),
                     encoding,
                 }
-                .done(outcome);
-                lane.flush();
+                .send_outcome(outcome);
+                dispatcher.flush();
             });
         }
         _ => return false,
@@ -255,47 +262,52 @@ fn admin(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
 }
 
 /// Handles a request about the account `name`. Returns `false` for an unknown endpoint.
-fn of_account(asker: &mut Requester<'_>, name: &str, what: &str, options: &Options) -> bool {
-    let server = Arc::clone(&asker.lane.server);
+fn handle_account_request(
+    requester: &mut Requester<'_>,
+    name: &str,
+    endpoint: &str,
+    options: &Options,
+) -> bool {
+    let server = Arc::clone(&requester.dispatcher.server);
     let account = server.accounts.get(name);
-    match (what, account) {
+    match (endpoint, account) {
         ("STATZ", _) if name == "PING" => {
-            let (wanted, unused) = (options.texts("accounts"), options.switch("include_unused"));
-            let page = accountz::stats_of(&server, &wanted, unused);
+            let (names, unused) = (options.texts("accounts"), options.flag("include_unused"));
+            let page = accountz::stats_of(&server, &names, unused);
             if unused || page["account_statz"][0].is_object() {
-                asker.answer(Ok(page));
+                requester.send_page(Ok(page));
             }
         }
         // Accounts without connections are skipped.
         ("STATZ", Some(account)) => {
-            if accountz::is_used(&account) || options.switch("include_unused") {
-                asker.answer(Ok(accountz::stats_of(&server, &[name.to_owned()], true)));
+            if accountz::has_connections(&account) || options.flag("include_unused") {
+                requester.send_page(Ok(accountz::stats_of(&server, &[name.to_owned()], true)));
             }
         }
         ("CONNS", Some(account)) => {
             let other = options.text("acc");
-            if (other.is_empty() || other == name) && accountz::is_used(&account) {
-                asker.say(&events::connections(&server, &account));
+            if (other.is_empty() || other == name) && accountz::has_connections(&account) {
+                requester.send(&events::connections(&server, &account));
             }
         }
         ("STATZ" | "CONNS", None) => {}
-        ("INFO", _) => asker.answer(accountz::detail(&server, name)),
+        ("INFO", _) => requester.send_page(accountz::detail(&server, name)),
         ("JSZ", _) => {
-            let (query, name) = (options.query(what, Some(name)), name.to_owned());
-            asker.later(async move |server| jsz::of_account(&server, &name, &query).await);
+            let (query, name) = (options.query(endpoint, Some(name)), name.to_owned());
+            requester.spawn_response(async move |server| jsz::account_page(&server, &name, &query).await);
         }
         // nats-server omits the server here.
         ("CONNZ", None) => {
-            let query = options.query(what, None);
-            asker.answer(connz::of_nobody(&query));
+            let query = options.query(endpoint, None);
+            requester.send_page(connz::empty_page(&query));
         }
         ("CONNZ" | "SUBSZ" | "LEAFZ", _) => {
-            let mut query = options.query(what, Some(name));
-            if what == "SUBSZ" {
+            let mut query = options.query(endpoint, Some(name));
+            if endpoint == "SUBSZ" {
                 query.add("subs", "true");
             }
-            if let Some(page) = facts(&server, &format!("/{}", what.to_lowercase()), &query) {
-                asker.answer(page);
+            if let Some(page) = json_page(&server, &format!("/{}", endpoint.to_lowercase()), &query) {
+                requester.send_page(page);
             }
         }
         _ => return false,
@@ -308,24 +320,24 @@ fn of_account(asker: &mut Requester<'_>, name: &str, what: &str, options: &Optio
 struct AccountRequests;
 
 impl Service for AccountRequests {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let Some(reply) = message.reply else { return true };
-        let name = lane.account.name.to_string();
-        let what = if message.subject.ends_with(b"STATZ") {
+        let name = dispatcher.account.name.to_string();
+        let endpoint = if message.subject.ends_with(b"STATZ") {
             "STATZ"
         } else {
             "CONNZ"
         };
-        let mut asker = Requester {
-            lane,
+        let mut requester = Requester {
+            dispatcher,
             reply,
             no_reply: None,
             encoding: Encoding::accepted(message.headers()),
         };
-        match Options::parse(what, message.payload()) {
-            Ok(options) => of_account(&mut asker, &name, what, &options),
+        match Options::parse(endpoint, message.payload()) {
+            Ok(options) => handle_account_request(&mut requester, &name, endpoint, &options),
             Err(text) => {
-                asker.refuse(&text);
+                requester.send_bad_request(&text);
                 true
             }
         }

@@ -8,35 +8,35 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use super::{active_servers, on_moved, server_info, tell as tell_one};
+use super::{active_servers, publish_account_connections, publish_event, server_info};
 
 use crate::clock;
 use crate::conn::Conn;
 use crate::gateway::link::Gateway;
 use crate::monitor::{accountz, extend, varz};
 use crate::route::link::Route;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Initial interval of STATSZ reports, which doubles up to `STATS_INTERVAL`.
-const FIRST: Duration = Duration::from_millis(250);
-const EVERY: Duration = Duration::from_secs(10);
+const INITIAL_INTERVAL: Duration = Duration::from_millis(250);
+const STATS_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of connection counts per account.
-const CONNECTIONS_EVERY: Duration = Duration::from_secs(30);
+const CONNECTIONS_INTERVAL: Duration = Duration::from_secs(30);
 
 fn traffic(msgs: u64, bytes: u64) -> Value {
     json!({"msgs": msgs, "bytes": bytes})
 }
 
 /// Traffic with other clusters.
-fn gateways(server: &Server) -> Vec<Value> {
+fn gateway_stats(server: &Broker) -> Vec<Value> {
     let Some(gateways) = server.gateways.get() else {
         return Vec::new();
     };
     let inbound = gateways.inbound();
     let line = |gateway: &Arc<Gateway>| {
-        let of_cluster = || inbound.iter().filter(|link| link.cluster == gateway.cluster);
+        let cluster_links = || inbound.iter().filter(|link| link.cluster == gateway.cluster);
         let sum = |count: fn(&Conn) -> &AtomicU64| -> u64 {
-            of_cluster().map(|link| count(&link.conn).load(Relaxed)).sum()
+            cluster_links().map(|link| count(&link.conn).load(Relaxed)).sum()
         };
         let (msgs, bytes) = gateway.conn.outbound.counts();
         json!({
@@ -44,13 +44,13 @@ fn gateways(server: &Server) -> Vec<Value> {
             "name": gateway.cluster,
             "sent": {"msgs": msgs, "bytes": bytes},
             "received": {"msgs": sum(|conn| &conn.received_messages), "bytes": sum(|conn| &conn.received_bytes)},
-            "inbound_connections": of_cluster().count(),
+            "inbound_connections": cluster_links().count(),
         })
     };
     gateways.outbound().iter().map(line).collect()
 }
 
-fn of_route(route: &Route) -> Value {
+fn route_stats(route: &Route) -> Value {
     let conn = &route.conn;
     let (sent, sent_bytes) = conn.outbound.counts();
     json!({
@@ -66,17 +66,20 @@ fn of_route(route: &Route) -> Value {
 }
 
 /// Statistics of the server.
-pub(super) fn figures(server: &Server) -> Value {
+pub(super) fn statsz(server: &Broker) -> Value {
     let counters = &server.counters;
     let accounts = server.accounts.all();
-    let active = accounts.iter().filter(|a| accountz::is_used(a)).count();
-    let (slow, slow_by_kind) = counters.links.slow.report(counters.slow.load(Relaxed));
-    let (stale, stale_by_kind) = counters.links.stale.report(counters.stale.load(Relaxed));
+    let active = accounts.iter().filter(|a| accountz::has_connections(a)).count();
+    let (slow, slow_by_kind) = counters.links.slow.report(counters.slow_consumers.load(Relaxed));
+    let (stale, stale_by_kind) = counters
+        .links
+        .stale
+        .report(counters.stale_connections.load(Relaxed));
     let cores = varz::cores();
     let [sent, received] = accountz::server_traffic(server);
     let all = [sent, received, counters.sent.get(), counters.received.get()];
     let [sent, received, to_clients, from_clients] = all.map(|(msgs, bytes)| traffic(msgs, bytes));
-    let mut figures = Map::new();
+    let mut fields = Map::new();
     let head = json!({
         "start": server.started.to_string(),
         "mem": varz::memory(),
@@ -92,30 +95,30 @@ pub(super) fn figures(server: &Server) -> Value {
         "received_from_clients": from_clients,
         "slow_consumers": slow,
     });
-    extend(&mut figures, head);
+    extend(&mut fields, head);
     if slow > 0 {
-        figures.insert("slow_consumer_stats".into(), slow_by_kind);
+        fields.insert("slow_consumer_stats".into(), slow_by_kind);
     }
     if stale > 0 {
-        figures.insert("stale_connections".into(), stale.into());
-        figures.insert("stale_connection_stats".into(), stale_by_kind);
+        fields.insert("stale_connections".into(), stale.into());
+        fields.insert("stale_connection_stats".into(), stale_by_kind);
     }
-    let stalled = counters.stalled.load(Relaxed);
+    let stalled = counters.stalled_clients.load(Relaxed);
     if stalled > 0 {
-        figures.insert("stalled_clients".into(), stalled.into());
+        fields.insert("stalled_clients".into(), stalled.into());
     }
     let cluster = server.cluster.get();
     let mut routes = cluster.map_or_else(Vec::new, |cluster| cluster.routes());
     if !routes.is_empty() {
         routes.sort_unstable_by_key(|route| route.conn.id);
-        let routes: Vec<Value> = routes.iter().map(|route| of_route(route)).collect();
-        figures.insert("routes".into(), routes.into());
+        let routes: Vec<Value> = routes.iter().map(|route| route_stats(route)).collect();
+        fields.insert("routes".into(), routes.into());
     }
-    let gateways = gateways(server);
+    let gateways = gateway_stats(server);
     if !gateways.is_empty() {
-        figures.insert("gateways".into(), gateways.into());
+        fields.insert("gateways".into(), gateways.into());
     }
-    figures.insert("active_servers".into(), active_servers::count(server).into());
+    fields.insert("active_servers".into(), active_servers::count(server).into());
     if let Some((mut config, stats)) = varz::jetstream(server) {
         if let Some(config) = config.as_object_mut() {
             config.shift_remove("store_dir");
@@ -132,30 +135,30 @@ pub(super) fn figures(server: &Server) -> Value {
             all["meta"] = meta;
         }
         all["limits"] = limits;
-        figures.insert("jetstream".into(), all);
+        fields.insert("jetstream".into(), all);
     }
-    figures.insert("gomaxprocs".into(), cores.into());
-    json!({"server": server_info(server), "statsz": figures})
+    fields.insert("gomaxprocs".into(), cores.into());
+    json!({"server": server_info(server), "statsz": fields})
 }
 
 /// Publishes statistics periodically.
-pub(super) async fn tell(server: Arc<Server>) {
-    let mut wait = FIRST;
-    let mut connections_at = Instant::now() + CONNECTIONS_EVERY;
+pub(super) async fn publish_periodically(server: Arc<Broker>) {
+    let mut wait = INITIAL_INTERVAL;
+    let mut connections_at = Instant::now() + CONNECTIONS_INTERVAL;
     loop {
         tokio::select! {
-            () = clock::pause(wait) => wait = (wait * 2).min(EVERY),
+            () = clock::pause(wait) => wait = (wait * 2).min(STATS_INTERVAL),
             // The pause lets one report serve all servers that appear together.
-            () = server.active_servers.newcomer.notified() => clock::pause(FIRST).await,
+            () = server.active_servers.new_server.notified() => clock::pause(INITIAL_INTERVAL).await,
         }
-        tell_one(&server, &format!("$SYS.SERVER.{}.STATSZ", server.id), || {
-            figures(&server)
+        publish_event(&server, &format!("$SYS.SERVER.{}.STATSZ", server.id), || {
+            statsz(&server)
         });
         if Instant::now() >= connections_at {
-            connections_at = Instant::now() + CONNECTIONS_EVERY;
+            connections_at = Instant::now() + CONNECTIONS_INTERVAL;
             for account in server.accounts.all() {
-                if accountz::is_used(&account) {
-                    on_moved(&server, &account);
+                if accountz::has_connections(&account) {
+                    publish_account_connections(&server, &account);
                 }
             }
         }

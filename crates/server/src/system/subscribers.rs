@@ -14,22 +14,25 @@ use tokio::sync::Semaphore;
 use super::active_servers;
 use crate::account::Account;
 use crate::clock;
-use crate::monitor::accountz::is_used;
-use crate::router::lane::Lane;
+use crate::monitor::accountz::has_connections;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub, SubRef, Target};
 
-const OF_ONE_SERVER: &[u8] = b"$SYS.REQ.ACCOUNT.NSUBS";
+const NSUBS_SUBJECT: &[u8] = b"$SYS.REQ.ACCOUNT.NSUBS";
 /// How long responses are collected. Servers where the account has no connections do not respond.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Limits concurrent collections; further requests get no response.
 static COLLECTING: Semaphore = Semaphore::const_new(256);
 
 /// Subscribes to both requests in the system account.
-pub(super) fn serve(system: &Account) {
-    system.subscribe(&Sub::service(OF_ONE_SERVER, Arc::new(OfOneServer)));
-    system.subscribe(&Sub::service(b"$SYS.DEBUG.SUBSCRIBERS", Arc::new(OfAllServers)));
+pub(super) fn subscribe(system: &Account) {
+    system.subscribe(&Sub::service(NSUBS_SUBJECT, Arc::new(LocalCountHandler)));
+    system.subscribe(&Sub::service(
+        b"$SYS.DEBUG.SUBSCRIBERS",
+        Arc::new(TotalCountHandler),
+    ));
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -74,8 +77,8 @@ impl CountRequest {
     }
 }
 
-fn answer(lane: &mut Lane, reply: &[u8], count: u64) {
-    lane.route_response(&Routed {
+fn respond(dispatcher: &mut Dispatcher, reply: &[u8], count: u64) {
+    dispatcher.route_response(&Routed {
         subject: reply,
         reply: Some(b""),
         body: count.to_string().as_bytes(),
@@ -84,19 +87,19 @@ fn answer(lane: &mut Lane, reply: &[u8], count: u64) {
 }
 
 #[derive(Debug)]
-struct OfOneServer;
+struct LocalCountHandler;
 
-impl Service for OfOneServer {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+impl Service for LocalCountHandler {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         if let Some(reply) = message.reply
             && let Ok(request) = serde_json::from_slice::<CountRequest>(message.payload())
-            && let Some(account) = lane
+            && let Some(account) = dispatcher
                 .server
                 .accounts
                 .get(&request.acc)
-                .filter(|account| is_used(account))
+                .filter(|account| has_connections(account))
         {
-            answer(lane, reply, request.count(&account));
+            respond(dispatcher, reply, request.count(&account));
         }
         true
     }
@@ -107,7 +110,7 @@ impl Service for OfOneServer {
 struct Sum(AtomicU64);
 
 impl Service for Sum {
-    fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, _: &mut Dispatcher) -> bool {
         let count = serde_json::from_slice::<u32>(message.payload()).unwrap_or(0);
         self.0.fetch_add(count.into(), Ordering::Relaxed);
         true
@@ -115,36 +118,36 @@ impl Service for Sum {
 }
 
 #[derive(Debug)]
-struct OfAllServers;
+struct TotalCountHandler;
 
-impl Service for OfAllServers {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+impl Service for TotalCountHandler {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         // Like nats-server, respond only to clients, and only to requests without headers.
         let (Some(reply), Some(conn), 0) = (message.reply, message.from, message.headers_len) else {
             return true;
         };
-        let account = Arc::clone(&conn.facts.lock().account);
+        let account = Arc::clone(&conn.state.lock().account);
         let mut words = message.payload().trim_ascii().split(|b| *b == b' ');
         let request = CountRequest {
             acc: account.name.to_string(),
             subject: String::from_utf8_lossy(words.next().unwrap_or_default()).into_owned(),
             queue: words.next().map(|queue| STANDARD.encode(queue)),
         };
-        if active_servers::count(&lane.server) == 1 {
-            answer(lane, reply, request.count(&account));
+        if active_servers::count(&dispatcher.server) == 1 {
+            respond(dispatcher, reply, request.count(&account));
         } else {
-            collect(lane, reply.to_vec(), &request);
+            collect(dispatcher, reply.to_vec(), &request);
         }
         true
     }
 }
 
 /// Queries all servers, including this one, and responds with the sum.
-fn collect(lane: &Lane, reply: Vec<u8>, request: &CountRequest) {
+fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
     let Ok(permit) = COLLECTING.try_acquire() else {
         return;
     };
-    let (server, system) = (Arc::clone(&lane.server), Arc::clone(&lane.account));
+    let (server, system) = (Arc::clone(&dispatcher.server), Arc::clone(&dispatcher.account));
     let body = serde_json::to_vec(request).unwrap_or_default();
     tokio::spawn(async move {
         let (inbox, sum) = (
@@ -155,20 +158,20 @@ fn collect(lane: &Lane, reply: Vec<u8>, request: &CountRequest) {
         system.subscribe(&sub);
         // The dispatcher must not live across an await.
         {
-            let mut lane = Lane::new(&server, &system);
-            lane.route(&Routed {
-                subject: OF_ONE_SERVER,
+            let mut dispatcher = Dispatcher::new(&server, &system);
+            dispatcher.route(&Routed {
+                subject: NSUBS_SUBJECT,
                 reply: Some(inbox.as_bytes()),
                 body: &body,
                 ..Routed::default()
             });
-            lane.flush();
+            dispatcher.flush();
         }
-        clock::pause(ANSWER_TIMEOUT).await;
+        clock::pause(RESPONSE_TIMEOUT).await;
         system.unsubscribe(&sub);
-        let mut lane = Lane::new(&server, &system);
-        answer(&mut lane, &reply, sum.0.load(Ordering::Relaxed));
-        lane.flush();
+        let mut dispatcher = Dispatcher::new(&server, &system);
+        respond(&mut dispatcher, &reply, sum.0.load(Ordering::Relaxed));
+        dispatcher.flush();
         drop(permit);
     });
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::server_info;
 use crate::clock;
 use crate::conn::Conn;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Service;
 
@@ -16,12 +16,12 @@ pub(super) const SUBJECT: &[u8] = b"$SYS.REQ.USER.INFO";
 pub(super) struct UserInfo;
 
 impl Service for UserInfo {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let (Some(reply), Some(conn)) = (message.reply, message.from) else {
             return true;
         };
-        let body = json!({"server": server_info(&lane.server), "data": data(conn)}).to_string();
-        lane.route_response(&Routed {
+        let body = json!({"server": server_info(&dispatcher.server), "data": data(conn)}).to_string();
+        dispatcher.route_response(&Routed {
             subject: reply,
             body: body.as_bytes(),
             ..Routed::default()
@@ -31,19 +31,19 @@ impl Service for UserInfo {
 }
 
 fn data(conn: &Conn) -> Value {
-    let facts = conn.facts.lock();
+    let state = conn.state.lock();
     let mut data = Map::new();
-    data.insert("user".into(), facts.user.clone().unwrap_or_default().into());
-    data.insert("account".into(), facts.account.name.to_string().into());
-    data.insert("account_name".into(), facts.account.tag().into());
-    let admission = facts.admission.as_ref();
+    data.insert("user".into(), state.user.clone().unwrap_or_default().into());
+    data.insert("account".into(), state.account.name.to_string().into());
+    data.insert("account_name".into(), state.account.tag().into());
+    let admission = state.admission.as_ref();
     if let Some(admission) = admission.filter(|admission| !admission.name.is_empty()) {
         data.insert("user_name".into(), admission.name.clone().into());
     }
-    if let Some(permissions) = &facts.permissions {
+    if let Some(permissions) = &state.permissions {
         data.insert("permissions".into(), permissions_json(permissions).into());
     }
-    let approved = facts.approval.as_ref().and_then(|approval| approval.expires);
+    let approved = state.approval.as_ref().and_then(|approval| approval.expires);
     if let Some(expiry) = admission.and_then(|admission| admission.expires).or(approved) {
         let left_s = expiry.at_s.saturating_sub(clock::unix_s()).max(0);
         data.insert("expires".into(), left_s.saturating_mul(1_000_000_000).into());
@@ -79,10 +79,10 @@ fn permissions_json(permissions: &Permissions) -> Map<String, Value> {
     ] {
         out.insert(name.into(), rules_json(rules));
     }
-    if let Some(answers) = permissions.responses {
+    if let Some(responses) = permissions.responses {
         out.insert(
             "responses".into(),
-            json!({"max": answers.max, "ttl": answers.expires_ns}),
+            json!({"max": responses.max, "ttl": responses.expires_ns}),
         );
     }
     out

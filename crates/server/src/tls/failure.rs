@@ -9,16 +9,16 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerInco
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// The handshake timed out.
-    Late,
+    Timeout,
     /// The other side closed the connection.
-    Gone {
+    Eof {
         /// Whether it closed in the middle of a handshake message.
-        is_half: bool,
+        is_partial: bool,
     },
     /// The other side does not speak TLS.
     NotTls,
     /// The two sides have no common settings, or one does not trust the other.
-    Refused {
+    Rejected {
         error: Error,
         /// SHA-256 of the certificate that was refused.
         certificate: Option<String>,
@@ -29,9 +29,7 @@ pub(crate) enum Failure {
         key: Option<String>,
     },
     /// The other side's certificate is revoked, or its status is unknown.
-    Revoked {
-        text: &'static str,
-    },
+    Revoked { text: &'static str },
     /// The socket failed.
     Socket(io::Error),
 }
@@ -39,7 +37,7 @@ pub(crate) enum Failure {
 impl Failure {
     /// Whether the failure looks like a load balancer's health probe.
     pub(crate) const fn is_probe(&self) -> bool {
-        matches!(self, Self::Late | Self::NotTls)
+        matches!(self, Self::Timeout | Self::NotTls)
     }
 
     /// Additional detail for the debug log, in nats-server's wording.
@@ -54,10 +52,10 @@ impl Failure {
     }
 
     /// Whether the server's certificate does not match the host name that was dialled.
-    pub(crate) const fn is_about_name(&self) -> bool {
+    pub(crate) const fn is_name_mismatch(&self) -> bool {
         matches!(
             self,
-            Self::Refused {
+            Self::Rejected {
                 error: Error::InvalidCertificate(
                     CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
                 ),
@@ -69,29 +67,29 @@ impl Failure {
     /// The log text, for a connection between `local` and `remote`.
     pub(crate) fn text(&self, local: Option<SocketAddr>, remote: SocketAddr) -> String {
         match self {
-            Self::Late => {
+            Self::Timeout => {
                 let local = local.map_or_else(String::new, |address| address.to_string());
                 format!("read tcp {local}->{remote}: i/o timeout")
             }
-            Self::Gone { is_half: false } => "EOF".into(),
-            Self::Gone { is_half: true } => "unexpected EOF".into(),
+            Self::Eof { is_partial: false } => "EOF".into(),
+            Self::Eof { is_partial: true } => "unexpected EOF".into(),
             Self::NotTls => "tls: first record does not look like a TLS handshake".into(),
             Self::NotPinned { .. } => "certificate not pinned".into(),
             Self::Revoked { text } => (*text).into(),
             Self::Socket(error) => error.to_string(),
-            Self::Refused { error, certificate } => match certificate {
-                Some(certificate) => format!("{} (SHA-256: {certificate})", refusal(error)),
-                None => refusal(error),
+            Self::Rejected { error, certificate } => match certificate {
+                Some(certificate) => format!("{} (SHA-256: {certificate})", error_text(error)),
+                None => error_text(error),
             },
         }
     }
 }
 
-fn refusal(error: &Error) -> String {
+fn error_text(error: &Error) -> String {
     match error {
         Error::NoCertificatesPresented => "tls: client didn't provide a certificate".into(),
         Error::InvalidCertificate(error) => {
-            format!("tls: failed to verify certificate: x509: {}", certificate(error))
+            format!("tls: failed to verify certificate: x509: {}", certificate_error_text(error))
         }
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
         Error::InvalidMessage(InvalidMessage::InvalidServerName)
@@ -117,7 +115,7 @@ fn refusal(error: &Error) -> String {
     }
 }
 
-fn certificate(error: &CertificateError) -> String {
+fn certificate_error_text(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".into(),
         CertificateError::Expired

@@ -27,8 +27,8 @@ fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let blocks = pem::blocks(&file);
     let is_key = matches!(&*blocks, [only] if only.kind.ends_with(PRIVATE_KEY));
     let text = if blocks.is_empty() {
-        let why = pem::why_none(path, &file);
-        format!("tls: failed to find any PEM data in certificate input ({why})")
+        let reason = pem::explain_missing_block(path, &file);
+        format!("tls: failed to find any PEM data in certificate input ({reason})")
     } else if is_key {
         format!(
             "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have \
@@ -54,9 +54,9 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
     let Some(block) = blocks.iter().find(|block| block.kind.ends_with(PRIVATE_KEY)) else {
-        let why = pem::why_none(path, &file);
+        let reason = pem::explain_missing_block(path, &file);
         return Err(match &*blocks {
-            [] => format!("tls: failed to find any PEM data in key input ({why})"),
+            [] => format!("tls: failed to find any PEM data in key input ({reason})"),
             [only] if only.kind == CERTIFICATE => format!(
                 "tls: found a certificate rather than a key in the PEM for the private key ({path} is a certificate)"
             ),
@@ -67,7 +67,7 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
             ),
         });
     };
-    let failed = |why: &str| format!("tls: failed to parse private key ({path} {why})");
+    let failed = |reason: &str| format!("tls: failed to parse private key ({path} {reason})");
     if block.is_encrypted || block.kind.starts_with("ENCRYPTED") {
         return Err(failed(
             "is encrypted, and the server cannot prompt for a password: decrypt it with `openssl pkey` and let only \
@@ -87,14 +87,14 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
     let (cert_file, key_file) = (&pair.cert_file, &pair.key_file);
     let certificates = certificates(cert_file)?;
     let key = private_key(key_file, provider)?;
-    let fits = |certificate: &CertificateDer<'static>| natterjack_tls::is_key_of(&*key, certificate);
-    match fits(&certificates[0]) {
+    let matches_key = |certificate: &CertificateDer<'static>| natterjack_tls::is_key_of(&*key, certificate);
+    match matches_key(&certificates[0]) {
         Ok(true) => {}
         Ok(false) => {
             let other = certificates
                 .iter()
-                .position(|certificate| fits(certificate) == Ok(true));
-            let why = match other {
+                .position(|certificate| matches_key(certificate) == Ok(true));
+            let reason = match other {
                 Some(at) => format!(
                     "{key_file} belongs to certificate {} of {cert_file}: the server's certificate must come first, followed \
                      by its issuers",
@@ -102,12 +102,12 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
                 ),
                 None => format!("{key_file} is not the key of {cert_file}"),
             };
-            let of_other_kind = if is_of_other_kind(&certificates[0], key.algorithm()) {
+            let mismatch = if has_other_key_type(&certificates[0], key.algorithm()) {
                 "type does not match public key type"
             } else {
                 "does not match public key"
             };
-            return Err(format!("tls: private key {of_other_kind} ({why})"));
+            return Err(format!("tls: private key {mismatch} ({reason})"));
         }
         Err(CertificateError::Other(cause)) => return Err(format!("x509: {cause} ({cert_file})")),
         Err(_) => return Err(format!("x509: malformed certificate ({cert_file})")),
@@ -115,7 +115,7 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
     Ok(Arc::new(CertifiedKey::new(certificates, key)))
 }
 
-fn is_of_other_kind(certificate: &CertificateDer<'_>, algorithm: SignatureAlgorithm) -> bool {
+fn has_other_key_type(certificate: &CertificateDer<'_>, algorithm: SignatureAlgorithm) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return false;
     };
@@ -133,8 +133,8 @@ fn is_of_other_kind(certificate: &CertificateDer<'_>, algorithm: SignatureAlgori
 pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
-    let why = match &*blocks {
-        [] => pem::why_none(path, &file),
+    let reason = match &*blocks {
+        [] => pem::explain_missing_block(path, &file),
         blocks => format!("{path} has no certificate, only {}", kinds(blocks)),
     };
     let found: Vec<_> = blocks
@@ -143,14 +143,14 @@ pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, St
         .map(|block| CertificateDer::from(block.der))
         .collect();
     if found.is_empty() {
-        return Err(format!("failed to parse root ca certificate ({why})"));
+        return Err(format!("failed to parse root ca certificate ({reason})"));
     }
     Ok(found)
 }
 
 /// Returns warnings for a chain that loads but that clients may reject: wrong order, a missing intermediate, or outside
 /// its validity period.
-pub(super) fn doubts(
+pub(super) fn chain_warnings(
     path: &str,
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],
@@ -161,38 +161,38 @@ pub(super) fn doubts(
         let subject = certificate.subject().as_raw().to_vec();
         Some((certificate.issuer().as_raw().to_vec(), subject))
     };
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     for at in 1..chain.len() {
         let before = read(chain, at - 1).map(|(issuer, _)| issuer);
         if before.is_some() && before != read(chain, at).map(|(_, subject)| subject) {
             let (at, other) = (at + 1, at);
-            doubts.push(format!(
+            warnings.push(format!(
                 "{path}: certificate {at} is not the issuer of certificate {other}, and clients may refuse the chain"
             ));
         }
     }
-    let Ok((_, own)) = X509Certificate::from_der(&chain[0]) else {
-        return doubts;
+    let Ok((_, leaf)) = X509Certificate::from_der(&chain[0]) else {
+        return warnings;
     };
-    let issuer = own.issuer().as_raw();
+    let issuer = leaf.issuer().as_raw();
     let is_known =
         (0..authorities.len()).any(|at| read(authorities, at).is_some_and(|(_, subject)| subject == issuer));
     // Public CAs set Authority Information Access, and never issue directly from their root.
-    let has_issuer_elsewhere = own
+    let has_aia_extension = leaf
         .extensions()
         .iter()
         .any(|extension| extension.oid.to_id_string() == "1.3.6.1.5.5.7.1.1");
-    if chain.len() == 1 && has_issuer_elsewhere && !is_known && issuer != own.subject().as_raw() {
-        doubts.push(format!(
+    if chain.len() == 1 && has_aia_extension && !is_known && issuer != leaf.subject().as_raw() {
+        warnings.push(format!(
             "{path}: the certificate of the issuer is missing, and clients that know only its root will refuse the server: use \
              the file with the full chain"
         ));
     }
-    let validity = own.validity();
+    let validity = leaf.validity();
     if now > validity.not_after.timestamp() {
-        doubts.push(format!("{path}: the certificate has expired"));
+        warnings.push(format!("{path}: the certificate has expired"));
     } else if now < validity.not_before.timestamp() {
-        doubts.push(format!("{path}: the certificate is not valid yet"));
+        warnings.push(format!("{path}: the certificate is not valid yet"));
     }
-    doubts
+    warnings
 }

@@ -9,43 +9,43 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::failure::Failure;
-use super::peer::take_refused;
+use super::peer::take_rejected;
 use crate::conn::io::tls::Tls;
 
 /// The content types of handshake and alert records.
-const RECORDS: [u8; 2] = [0x16, 0x15];
+const RECORD_TYPES: [u8; 2] = [0x16, 0x15];
 
 /// Limits handshakes to half of the CPUs.
-static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
+static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     Semaphore::new((processors / 2).max(1))
 });
 
 /// Adapts a socket to the `Read` and `Write` that rustls needs. Never blocks.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Raw<'a> {
+pub(crate) struct RawSocket<'a> {
     pub(crate) stream: &'a TcpStream,
     /// The TLS session with a proxy, through which this traffic is tunnelled.
     pub(crate) outer: Option<&'a Tls>,
 }
 
-impl<'a> From<&'a TcpStream> for Raw<'a> {
+impl<'a> From<&'a TcpStream> for RawSocket<'a> {
     fn from(stream: &'a TcpStream) -> Self {
         Self { stream, outer: None }
     }
 }
 
-impl Raw<'_> {
+impl RawSocket<'_> {
     /// Waits until there may be something to read.
     async fn readable(self) -> io::Result<()> {
         match self.outer {
-            Some(tls) if tls.has_more() => Ok(()),
+            Some(tls) if tls.has_buffered_input() => Ok(()),
             _ => self.stream.readable().await,
         }
     }
 }
 
-impl Read for Raw<'_> {
+impl Read for RawSocket<'_> {
     fn read(&mut self, mut buffer: &mut [u8]) -> io::Result<usize> {
         match self.outer {
             None => self.stream.try_read(buffer),
@@ -54,7 +54,7 @@ impl Read for Raw<'_> {
     }
 }
 
-impl Write for Raw<'_> {
+impl Write for RawSocket<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
@@ -72,8 +72,8 @@ impl Write for Raw<'_> {
 }
 
 /// Writes the pending records of `session`. Returns whether there were any.
-async fn flush(mut raw: Raw<'_>, session: &mut Connection) -> Result<bool, Failure> {
-    let has_spoken = session.wants_write();
+async fn flush(mut raw: RawSocket<'_>, session: &mut Connection) -> Result<bool, Failure> {
+    let has_written = session.wants_write();
     while session.wants_write() {
         match session.write_tls(&mut raw) {
             Ok(_) => {}
@@ -83,70 +83,70 @@ async fn flush(mut raw: Raw<'_>, session: &mut Connection) -> Result<bool, Failu
             Err(error) => return Err(Failure::Socket(error)),
         }
     }
-    Ok(has_spoken)
+    Ok(has_written)
 }
 
 /// Whether the other side does not speak TLS. If so, discards its input.
-async fn is_foreign(raw: Raw<'_>, early: &[u8]) -> Result<bool, Failure> {
+async fn is_not_tls(raw: RawSocket<'_>, buffered: &[u8]) -> Result<bool, Failure> {
     if raw.outer.is_some() {
         // A tunnelled stream cannot be peeked at.
         return Ok(false);
     }
     let stream = raw.stream;
     let mut first = [0];
-    match early.first() {
+    match buffered.first() {
         Some(byte) => first[0] = *byte,
         None => match stream.peek(&mut first).await {
-            Ok(0) => return Err(Failure::Gone { is_half: false }),
+            Ok(0) => return Err(Failure::Eof { is_partial: false }),
             Ok(_) => {}
             Err(error) => return Err(Failure::Socket(error)),
         },
     }
-    if RECORDS.contains(&first[0]) {
+    if RECORD_TYPES.contains(&first[0]) {
         return Ok(false);
     }
     // Closing a socket with unread input would send a reset.
-    let _anything = stream.try_read(&mut [0; 4096]);
+    let _ignored = stream.try_read(&mut [0; 4096]);
     Ok(true)
 }
 
 /// Performs the handshake of `session`, starting with the already read bytes `buffered`.
-pub(super) async fn shake(
-    mut raw: Raw<'_>,
+pub(super) async fn run(
+    mut raw: RawSocket<'_>,
     session: &mut Connection,
-    mut early: &[u8],
+    mut buffered: &[u8],
 ) -> Result<(), Failure> {
-    let (mut is_half, mut is_first) = (false, true);
+    let (mut is_partial, mut is_first) = (false, true);
     loop {
         if flush(raw, session).await? {
-            is_half = false;
+            is_partial = false;
         }
-        if !session.is_handshaking() && early.is_empty() {
+        if !session.is_handshaking() && buffered.is_empty() {
             return Ok(());
         }
-        if std::mem::take(&mut is_first) && is_foreign(raw, early).await? {
+        if std::mem::take(&mut is_first) && is_not_tls(raw, buffered).await? {
             return Err(Failure::NotTls);
         }
-        let read = if early.is_empty() {
+        let read = if buffered.is_empty() {
             raw.readable().await.map_err(Failure::Socket)?;
             session.read_tls(&mut raw)
         } else {
-            session.read_tls(&mut early)
+            session.read_tls(&mut buffered)
         };
         match read {
-            Ok(0) => return Err(Failure::Gone { is_half }),
-            Ok(_) => is_half = true,
+            Ok(0) => return Err(Failure::Eof { is_partial }),
+            Ok(_) => is_partial = true,
             Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
             Err(error) => return Err(Failure::Socket(error)),
         }
-        let turn = TURNS.acquire().await;
-        let _earlier = take_refused();
+        let permit = PERMITS.acquire().await;
+        let _stale = take_rejected();
         if let Err(error) = session.process_new_packets() {
-            let certificate = take_refused();
-            drop(turn);
+            let certificate = take_rejected();
+            drop(permit);
             // Sends the alert to the other side, if it fits into the socket.
-            let _told = session.write_tls(&mut raw);
-            return Err(Failure::Refused { error, certificate });
+            let _ignored = session.write_tls(&mut raw);
+            return Err(Failure::Rejected { error, certificate });
         }
     }
 }

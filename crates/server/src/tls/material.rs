@@ -16,7 +16,7 @@ use super::renewal::{Fingerprint, fingerprint};
 use super::trust::{Authorities, ServerVerifier};
 use super::{Certificates, files, peer, provider};
 use crate::clock;
-use crate::ocsp::peer::Guard;
+use crate::ocsp::peer::PeerVerifier;
 
 /// The certificates, keys and CAs of a `tls` block, as rustls configurations.
 #[derive(Debug)]
@@ -31,13 +31,13 @@ pub(crate) struct Material {
     /// When the server's certificate expires, seconds since 1970.
     pub(crate) expires: Option<i64>,
     /// Problems that do not prevent loading, but may make clients reject the certificate.
-    pub(super) doubts: Vec<String>,
+    pub(super) warnings: Vec<String>,
     /// Trusted CAs, if verification is on or `ca_file` is set.
     pub(super) authorities: Option<Arc<Authorities>>,
     /// Certificates of this server.
     pub(crate) certificates: Arc<Certificates>,
     /// Checks the other side's certificates for revocation, if configured.
-    pub(crate) guard: OnceLock<Guard>,
+    pub(crate) ocsp_verifier: OnceLock<PeerVerifier>,
     /// Hash of the files, taken before they were loaded so that no change is missed.
     pub(super) fingerprint: Fingerprint,
 }
@@ -65,11 +65,12 @@ impl Material {
         } else {
             None
         };
-        let own = authorities.as_deref().map_or(&[][..], Authorities::own);
+        let ca_certificates = authorities.as_deref().map_or(&[][..], Authorities::configured);
         let now = clock::wall().0 / 1_000_000_000;
         let pairs = tls.certificates.iter().zip(&keys);
-        let doubts = pairs.flat_map(|(pair, key)| files::doubts(&pair.cert_file, &key.cert, own, now));
-        let doubts = doubts.collect();
+        let warnings = pairs
+            .flat_map(|(pair, key)| files::chain_warnings(&pair.cert_file, &key.cert, ca_certificates, now));
+        let warnings = warnings.collect();
         let first = keys.first().and_then(|key| key.cert.first());
         let expires = first.and_then(peer::expiry);
         let certificates = Arc::new(Certificates {
@@ -95,17 +96,17 @@ impl Material {
             client: client(BTreeSet::new())?.map(Arc::new),
             http: client(tls.pinned.clone())?,
             expires,
-            doubts,
+            warnings,
             authorities,
             certificates,
-            guard: OnceLock::new(),
+            ocsp_verifier: OnceLock::new(),
             fingerprint,
         })
     }
 
     /// All trusted CA certificates.
-    pub(crate) fn known(&self) -> &[CertificateDer<'static>] {
-        self.authorities.as_deref().map_or(&[][..], Authorities::known)
+    pub(crate) fn trusted(&self) -> &[CertificateDer<'static>] {
+        self.authorities.as_deref().map_or(&[][..], Authorities::trusted)
     }
 }
 

@@ -34,9 +34,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(crate) use failure::Failure;
-pub(crate) use handshake::Raw;
+pub(crate) use handshake::RawSocket;
 use material::Material;
-pub(crate) use peer::{Peer, subject_text};
+pub(crate) use peer::{PeerCertificates, subject_text};
 pub(crate) use throttle::Throttle;
 use trust::Authorities;
 
@@ -47,12 +47,12 @@ use crate::gateway;
 pub(crate) struct Endpoint {
     pub(crate) options: Tls,
     material: ArcSwap<Material>,
-    changes: Mutex<renewal::Changes>,
+    changes: Mutex<renewal::ChangeDetector>,
 }
 
 /// The TLS settings of the client listeners: NATS, MQTT and WebSocket.
 #[derive(Debug, Default)]
-pub(crate) struct Clients {
+pub(crate) struct ClientTls {
     /// The configured options.
     pub(crate) encryption: Encryption,
     /// For NATS clients.
@@ -68,7 +68,7 @@ pub(crate) struct Clients {
 pub(crate) struct WebSocketPort {
     pub(crate) options: WebSocket,
     /// TLS settings for WebSocket clients.
-    pub(crate) clients: Arc<Clients>,
+    pub(crate) clients: Arc<ClientTls>,
 }
 
 impl WebSocketPort {
@@ -79,20 +79,20 @@ impl WebSocketPort {
 
 /// All `tls` blocks of a configuration, loaded.
 #[derive(Debug, Default)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedTls {
     /// For clients.
-    pub(crate) clients: Clients,
+    pub(crate) clients: ClientTls,
     /// For routes.
     pub(crate) routes: Option<Endpoint>,
     /// For an account server.
     pub(crate) resolver: Option<Arc<Endpoint>>,
     /// For gateways.
-    pub(crate) gateways: gateway::Encryption,
+    pub(crate) gateways: gateway::GatewayTls,
     /// For leaf nodes.
     pub(crate) leafnodes: Option<Endpoint>,
 }
 
-impl Loaded {
+impl LoadedTls {
     /// Loads the files that `settings` name.
     ///
     /// # Errors
@@ -109,13 +109,13 @@ impl Loaded {
         };
         let encryption = settings.encryption.clone();
         let cluster = settings.cluster.as_ref().map(|cluster| &cluster.tls);
-        let is_asked = matches!(&settings.operators.resolver, Some(Resolver::Url(url)) if url.tls);
-        let resolver = is_asked.then(|| settings.operators.tls.clone().unwrap_or_default());
+        let uses_https = matches!(&settings.operators.resolver, Some(Resolver::Url(url)) if url.tls);
+        let resolver = uses_https.then(|| settings.operators.tls.clone().unwrap_or_default());
         let websocket = |options: &WebSocket| {
             let mut encryption = Encryption::default();
             encryption.tls.clone_from(&options.tls);
             Ok::<_, String>(WebSocketPort {
-                clients: Arc::new(Clients {
+                clients: Arc::new(ClientTls {
                     mqtt: None,
                     endpoint: load(&encryption.tls, false)?,
                     encryption,
@@ -124,19 +124,19 @@ impl Loaded {
                 options: options.clone(),
             })
         };
-        let mut gateways = gateway::Encryption::default();
+        let mut gateways = gateway::GatewayTls::default();
         if let Some(options) = &settings.gateways {
-            gateways.all = load(&options.tls, true)?.map(Arc::new);
+            gateways.default = load(&options.tls, true)?.map(Arc::new);
             for remote in &options.remotes {
                 let endpoint = load(&remote.tls, true)?.map(Arc::new);
                 gateways
-                    .to
+                    .by_cluster
                     .extend(endpoint.map(|endpoint| (remote.name.clone(), endpoint)));
             }
         }
         let leafnodes = settings.leafnodes.as_ref().map(|leafnodes| &leafnodes.tls);
         Ok(Self {
-            clients: Clients {
+            clients: ClientTls {
                 endpoint: load(&encryption.tls, false)?,
                 mqtt: load(&settings.mqtt.tls, false)?,
                 encryption,
@@ -150,8 +150,10 @@ impl Loaded {
     }
 
     /// Logs certificate problems that may make clients reject the server.
-    pub(crate) fn warn(&self) {
-        self.endpoints().iter().for_each(|(_, endpoint)| endpoint.warn());
+    pub(crate) fn log_warnings(&self) {
+        self.endpoints()
+            .iter()
+            .for_each(|(_, endpoint)| endpoint.log_warnings());
     }
 
     /// The endpoints of all listeners and gateway remotes, with nats-server's name for the kind of connection.
@@ -164,11 +166,11 @@ impl Loaded {
             ("Router", self.routes.as_ref()),
             ("Client", websocket),
             ("Leafnode", self.leafnodes.as_ref()),
-            ("Gateway", self.gateways.all.as_deref()),
+            ("Gateway", self.gateways.default.as_deref()),
         ];
         let to = self
             .gateways
-            .to
+            .by_cluster
             .values()
             .map(|endpoint| ("Gateway", Some(&**endpoint)));
         let all = all.into_iter().chain(to);
@@ -206,15 +208,15 @@ impl Certificates {
     pub(crate) fn staple(&self, status: Option<Vec<u8>>) {
         let mut keys = self.keys.load().to_vec();
         if let Some(first) = keys.first_mut() {
-            let mut fresh = CertifiedKey::clone(first);
-            fresh.ocsp = status;
-            *first = Arc::new(fresh);
+            let mut stapled = CertifiedKey::clone(first);
+            stapled.ocsp = status;
+            *first = Arc::new(stapled);
         }
         self.keys.store(Arc::new(keys));
     }
 
     /// Whether the first certificate has an OCSP staple.
-    pub(crate) fn has_status(&self) -> bool {
+    pub(crate) fn has_staple(&self) -> bool {
         self.keys.load().first().is_some_and(|key| key.ocsp.is_some())
     }
 }
@@ -224,15 +226,17 @@ impl ResolvesServerCert for Certificates {
         let host = hello
             .server_name()
             .and_then(|name| ServerName::try_from(name).ok());
-        let names = |key: &CertifiedKey| {
+        let matches_host = |key: &CertifiedKey| {
             let Some(host) = &host else { return true };
-            key.cert.first().is_some_and(|own| verify_host(own, host).is_ok())
+            key.cert
+                .first()
+                .is_some_and(|leaf| verify_host(leaf, host).is_ok())
         };
-        let suits = |key: &&Arc<CertifiedKey>| {
-            names(key) && key.key.choose_scheme(hello.signature_schemes()).is_some()
+        let is_suitable = |key: &&Arc<CertifiedKey>| {
+            matches_host(key) && key.key.choose_scheme(hello.signature_schemes()).is_some()
         };
         let keys = self.keys.load();
-        let found = keys.iter().find(suits);
+        let found = keys.iter().find(is_suitable);
         found.or_else(|| keys.first()).cloned()
     }
 }
@@ -280,9 +284,9 @@ fn provider(tls: &Tls) -> CryptoProvider {
 }
 
 /// Whether `pinned_certs` allow the certificate of `peer`. An empty set allows all.
-pub(crate) fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&Peer>) -> bool {
-    let shown = peer.and_then(|peer| peer.shown.first());
-    pinned.is_empty() || shown.is_some_and(|shown| pinned.contains(&shown.key))
+pub(crate) fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&PeerCertificates>) -> bool {
+    let presented = peer.and_then(|peer| peer.chain.first());
+    pinned.is_empty() || presented.is_some_and(|presented| pinned.contains(&presented.key))
 }
 
 impl Endpoint {
@@ -304,13 +308,13 @@ impl Endpoint {
     ///
     /// # Errors
     /// A file cannot be used; the text names the file and the cause.
-    pub(crate) fn of_client(tls: &Tls) -> Result<Self, String> {
+    pub(crate) fn for_outbound(tls: &Tls) -> Result<Self, String> {
         Self::new(tls, true)
     }
 
-    fn warn(&self) {
-        for doubt in &self.material().doubts {
-            tracing::warn!("{doubt}");
+    fn log_warnings(&self) {
+        for warning in &self.material().warnings {
+            tracing::warn!("{warning}");
         }
     }
 
@@ -320,7 +324,7 @@ impl Endpoint {
     }
 
     /// Whether `pinned_certs` allow the certificate of `peer`.
-    pub(crate) fn accepts(&self, peer: Option<&Peer>) -> bool {
+    pub(crate) fn passes_pins(&self, peer: Option<&PeerCertificates>) -> bool {
         passes_pins(&self.options.pinned, peer)
     }
 
@@ -328,19 +332,20 @@ impl Endpoint {
     ///
     /// # Errors
     /// A certificate is revoked, or its status is unknown.
-    async fn check_status(
+    async fn check_ocsp(
         &self,
-        shown: Option<&[CertificateDer<'static>]>,
+        presented: Option<&[CertificateDer<'static>]>,
         is_server: bool,
     ) -> Result<(), &'static str> {
         let material = self.material();
-        match material.guard.get() {
-            Some(guard) => {
+        match material.ocsp_verifier.get() {
+            Some(verifier) => {
                 // Check the verified chain, since the other side could also present a copy of a revoked issuer that
                 // names no responder.
-                let known = material.authorities.as_ref().zip(shown);
-                let chain = known.and_then(|(authorities, shown)| authorities.chain(shown, is_server));
-                guard.check(&chain.unwrap_or_default(), is_server).await
+                let known = material.authorities.as_ref().zip(presented);
+                let chain =
+                    known.and_then(|(authorities, presented)| authorities.chain(presented, is_server));
+                verifier.check(&chain.unwrap_or_default(), is_server).await
             }
             None if self.options.ocsp_peer.verify => Err("unable to register OCSP verification"),
             None => Ok(()),
@@ -348,21 +353,26 @@ impl Endpoint {
     }
 
     /// The `presented` certificates, followed by their CA certificate if `ca_file` has it.
-    pub(crate) fn chain(&self, mut shown: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
+    pub(crate) fn chain(&self, mut presented: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
         let material = self.material();
-        let own = material.authorities.as_deref().map_or(&[][..], Authorities::own);
-        let issuer = shown.last().and_then(|last| peer::issuer(last, own));
-        shown.extend(issuer.cloned());
-        shown
+        let ca_certificates = material
+            .authorities
+            .as_deref()
+            .map_or(&[][..], Authorities::configured);
+        let issuer = presented
+            .last()
+            .and_then(|last| peer::issuer(last, ca_certificates));
+        presented.extend(issuer.cloned());
+        presented
     }
 
     /// Performs the handshake as the server, starting with the already read bytes `buffered`.
     ///
     /// # Errors
     /// The handshake failed, and the connection must be closed.
-    pub(crate) async fn accept(&self, stream: &TcpStream, early: &[u8]) -> Result<Session, Failure> {
+    pub(crate) async fn accept(&self, stream: &TcpStream, buffered: &[u8]) -> Result<Session, Failure> {
         let session = ServerConnection::new(Arc::clone(&self.material().server));
-        self.shake(stream.into(), session.map(Connection::from), early)
+        self.handshake(stream.into(), session.map(Connection::from), buffered)
             .await
     }
 
@@ -371,43 +381,43 @@ impl Endpoint {
     /// # Errors
     /// As [`Self::accept`].
     pub(crate) async fn connect(&self, stream: &TcpStream, host: &str) -> Result<Session, Failure> {
-        self.connect_by(stream.into(), host).await
+        self.connect_raw(stream.into(), host).await
     }
 
     /// Like [`Self::connect`], over `raw`, which may be tunnelled through a proxy.
     ///
     /// # Errors
     /// As [`Self::accept`].
-    pub(crate) async fn connect_by(&self, raw: Raw<'_>, host: &str) -> Result<Session, Failure> {
-        let wrong = || rustls::Error::General(format!("{host:?} is not a valid server name"));
+    pub(crate) async fn connect_raw(&self, raw: RawSocket<'_>, host: &str) -> Result<Session, Failure> {
+        let invalid_name = || rustls::Error::General(format!("{host:?} is not a valid server name"));
         let session = match (self.material().client.clone(), server_name(host)) {
             (Some(config), Some(name)) => ClientConnection::new(config, name),
-            _ => Err(wrong()),
+            _ => Err(invalid_name()),
         };
-        self.shake(raw, session.map(Connection::from), &[]).await
+        self.handshake(raw, session.map(Connection::from), &[]).await
     }
 
-    async fn shake(
+    async fn handshake(
         &self,
-        mut raw: Raw<'_>,
+        mut raw: RawSocket<'_>,
         session: Result<Connection, rustls::Error>,
-        early: &[u8],
+        buffered: &[u8],
     ) -> Result<Session, Failure> {
-        let mut session = session.map_err(|error| Failure::Refused {
+        let mut session = session.map_err(|error| Failure::Rejected {
             error,
             certificate: None,
         })?;
-        let done = timeout(self.timeout(), handshake::shake(raw, &mut session, early)).await;
-        done.map_err(|_| Failure::Late)??;
-        let peer = session.peer_certificates().and_then(Peer::new);
-        if !self.accepts(peer.as_ref()) {
-            let shown = peer.and_then(|mut peer| peer.shown.drain(..).next());
+        let result = timeout(self.timeout(), handshake::run(raw, &mut session, buffered)).await;
+        result.map_err(|_| Failure::Timeout)??;
+        let peer = session.peer_certificates().and_then(PeerCertificates::new);
+        if !self.passes_pins(peer.as_ref()) {
+            let presented = peer.and_then(|mut peer| peer.chain.drain(..).next());
             return Err(Failure::NotPinned {
-                key: shown.map(|shown| shown.key),
+                key: presented.map(|presented| presented.key),
             });
         }
         let is_server = matches!(session, Connection::Client(_));
-        let checked = self.check_status(session.peer_certificates(), is_server).await;
+        let checked = self.check_ocsp(session.peer_certificates(), is_server).await;
         if let Err(text) = checked {
             if let Some(record) = alert::bad_certificate(session) {
                 // Best effort: the connection is closed either way.
@@ -427,12 +437,12 @@ impl Endpoint {
 pub(crate) struct Session {
     pub(crate) connection: Connection,
     /// The other side's certificates, if it presented any.
-    pub(crate) peer: Option<Peer>,
+    pub(crate) peer: Option<PeerCertificates>,
 }
 
 impl Session {
     /// The version of TLS, and the cipher suite by Go's name.
-    pub(crate) fn terms(&self) -> (&'static str, String) {
+    pub(crate) fn version_and_cipher(&self) -> (&'static str, String) {
         let version = match self.connection.protocol_version() {
             Some(rustls::ProtocolVersion::TLSv1_2) => "1.2",
             _ => "1.3",

@@ -12,17 +12,17 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 
 thread_local! {
     /// SHA-256 of the certificate that was last rejected on this thread.
-    static REFUSED: Cell<Option<[u8; 32]>> = const { Cell::new(None) };
+    static REJECTED: Cell<Option<[u8; 32]>> = const { Cell::new(None) };
 }
 
 /// Records a rejected certificate for the handshake on this thread, since rustls does not report which one it was.
-pub(super) fn note_refused(certificate: &CertificateDer<'_>) {
-    REFUSED.set(Some(Sha256::digest(certificate).into()));
+pub(super) fn record_rejected(certificate: &CertificateDer<'_>) {
+    REJECTED.set(Some(Sha256::digest(certificate).into()));
 }
 
 /// Returns the fingerprint of the certificate rejected on this thread since the last call.
-pub(super) fn take_refused() -> Option<String> {
-    REFUSED.take().map(|digest| HEXLOWER.encode(&digest))
+pub(super) fn take_rejected() -> Option<String> {
+    REJECTED.take().map(|digest| HEXLOWER.encode(&digest))
 }
 
 /// A certificate as `/connz` shows it.
@@ -37,31 +37,31 @@ pub(crate) struct CertificateSummary {
 
 /// Certificates of the other side.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct PeerCertificates {
     /// The names in the leaf certificate.
     pub(crate) names: CertificateNames,
     /// The certificate chain that the other side sent.
-    pub(crate) shown: Vec<CertificateSummary>,
+    pub(crate) chain: Vec<CertificateSummary>,
 }
 
-impl Peer {
+impl PeerCertificates {
     /// Parses the certificates. Returns `None` if there are none, or the first is malformed.
     pub(super) fn new(certificates: &[CertificateDer<'_>]) -> Option<Self> {
         // Only the first is verified, so no later one may take its place.
-        let shown = certificates.iter().map_while(|der| {
+        let summary = certificates.iter().map_while(|der| {
             let (_, certificate) = X509Certificate::from_der(der).ok()?;
             let names = names(&certificate);
-            let shown = CertificateSummary {
+            let summary = CertificateSummary {
                 subject: names.subject_text(),
                 key: HEXLOWER.encode(&Sha256::digest(certificate.public_key().raw)),
                 certificate: HEXLOWER.encode(&Sha256::digest(der)),
             };
-            Some((names, shown))
+            Some((names, summary))
         });
-        let (mut names, shown): (Vec<_>, Vec<_>) = shown.unzip();
+        let (mut names, summary): (Vec<_>, Vec<_>) = summary.unzip();
         (!names.is_empty()).then(|| Self {
             names: names.swap_remove(0),
-            shown,
+            chain: summary,
         })
     }
 }

@@ -13,14 +13,14 @@ pub(super) struct Block {
 }
 
 /// Characters per line of base64.
-const LINE: usize = 64;
+const LINE_LEN: usize = 64;
 
 /// Encodes each of `certificates` as PEM.
-pub(crate) fn texts(certificates: &[CertificateDer<'_>]) -> Vec<String> {
+pub(crate) fn encode_certificates(certificates: &[CertificateDer<'_>]) -> Vec<String> {
     let text = |der: &CertificateDer<'_>| {
-        let letters = BASE64.encode(der);
+        let encoded = BASE64.encode(der);
         let mut text = "-----BEGIN CERTIFICATE-----\n".to_owned();
-        for line in letters.as_bytes().chunks(LINE) {
+        for line in encoded.as_bytes().chunks(LINE_LEN) {
             text.push_str(&String::from_utf8_lossy(line));
             text.push('\n');
         }
@@ -78,7 +78,7 @@ pub(super) fn is_incomplete(file: &[u8]) -> bool {
 }
 
 /// Explains why `path` holds no PEM block; usually the file has another format.
-pub(super) fn why_none(path: &str, file: &[u8]) -> String {
+pub(super) fn explain_missing_block(path: &str, file: &[u8]) -> String {
     match file {
         [] => format!("{path} is empty"),
         // An ASN.1 sequence.
@@ -107,6 +107,6 @@ mod tests {
             ("KEY".to_owned(), true, vec![0, 1, 2]),
         ];
         assert_eq!(read, wanted);
-        assert!(why_none("x", &[0x30, 0x77, 0x82]).contains("DER"));
+        assert!(explain_missing_block("x", &[0x30, 0x77, 0x82]).contains("DER"));
     }
 }

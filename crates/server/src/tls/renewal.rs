@@ -13,8 +13,8 @@ use tokio::task::spawn_blocking;
 
 use super::{Endpoint, WebSocketPort, pem};
 use crate::configuration::read_bytes;
-use crate::ocsp::staple::Watch;
-use crate::server::Server;
+use crate::ocsp::staple::Stapler;
+use crate::server::Broker;
 use crate::{clock, ocsp};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(super) fn fingerprint(tls: &Tls) -> Fingerprint {
 
 /// Decides when changed files are loaded.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct ChangeDetector {
     seen: Fingerprint,
     /// Polls since `seen` changed.
     polls: u64,
@@ -60,13 +60,13 @@ enum Attempt {
     Retry,
 }
 
-impl Changes {
+impl ChangeDetector {
     /// Files are loaded once two polls agree, so that a writer can finish all of them.
-    fn poll(&mut self, loaded: Fingerprint, found: Fingerprint) -> Option<Attempt> {
-        self.polls = if found == self.seen { self.polls + 1 } else { 0 };
-        self.seen = found;
+    fn poll(&mut self, loaded: Fingerprint, current: Fingerprint) -> Option<Attempt> {
+        self.polls = if current == self.seen { self.polls + 1 } else { 0 };
+        self.seen = current;
         match self.polls {
-            _ if found == loaded => None,
+            _ if current == loaded => None,
             1 => Some(Attempt::First),
             polls => (polls % RETRY_POLLS == 1).then_some(Attempt::Retry),
         }
@@ -88,20 +88,20 @@ impl Remotes {
 ///
 /// # Errors
 /// A file cannot be used; the text names the file and the cause.
-pub(crate) fn remote(server: &Arc<Server>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
+pub(crate) fn remote(server: &Arc<Broker>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
     let mut remotes = server.remote_tls.0.lock();
     if let Some(known) = remotes.iter().find(|known| known.options == *tls) {
         return Ok(Arc::clone(known));
     }
-    let endpoint = Arc::new(Endpoint::of_client(tls)?);
-    ocsp::peer::protect(server, "Leafnode", &endpoint);
+    let endpoint = Arc::new(Endpoint::for_outbound(tls)?);
+    ocsp::peer::install_verifier(server, "Leafnode", &endpoint);
     remotes.push(Arc::clone(&endpoint));
     Ok(endpoint)
 }
 
 /// Watches the files of all `tls` blocks until the server is gone.
-pub(crate) fn start(server: &Arc<Server>) {
-    let server: Weak<Server> = Arc::downgrade(server);
+pub(crate) fn start(server: &Arc<Broker>) {
+    let server: Weak<Broker> = Arc::downgrade(server);
     tokio::spawn(async move {
         loop {
             clock::pause(POLL_INTERVAL).await;
@@ -120,8 +120,8 @@ enum Role {
     Resolver,
 }
 
-async fn poll_all(server: &Arc<Server>) {
-    let clients = Arc::clone(&server.live.load().tls);
+async fn poll_all(server: &Arc<Broker>) {
+    let clients = Arc::clone(&server.config.load().tls);
     let websocket = clients.websocket.as_ref().and_then(WebSocketPort::endpoint);
     for endpoint in [clients.endpoint.as_ref(), clients.mqtt.as_ref(), websocket]
         .into_iter()
@@ -141,7 +141,7 @@ async fn poll_all(server: &Arc<Server>) {
     );
     add(Role::Resolver, server.resolver_tls.load_full());
     if let Some(gateways) = server.gateways.get().map(|gateways| gateways.tls.load_full()) {
-        let all = gateways.all.iter().chain(gateways.to.values());
+        let all = gateways.default.iter().chain(gateways.by_cluster.values());
         others.extend(all.map(|one| (Role::Port("Gateway"), Arc::clone(one))));
     }
     others.extend(
@@ -157,20 +157,20 @@ async fn poll_all(server: &Arc<Server>) {
     }
 }
 
-async fn poll(server: &Arc<Server>, role: Role, endpoint: &Endpoint) {
+async fn poll(server: &Arc<Broker>, role: Role, endpoint: &Endpoint) {
     let tls = endpoint.options.clone();
-    let Ok(found) = spawn_blocking(move || fingerprint(&tls)).await else {
+    let Ok(current) = spawn_blocking(move || fingerprint(&tls)).await else {
         return;
     };
     let loaded = endpoint.material().fingerprint;
-    let Some(attempt) = endpoint.changes.lock().poll(loaded, found) else {
+    let Some(attempt) = endpoint.changes.lock().poll(loaded, current) else {
         return;
     };
     let files = paths(&endpoint.options).collect::<Vec<_>>().join(", ");
-    match renew(server, role, endpoint, found).await {
+    match renew(server, role, endpoint, current).await {
         Ok(true) => tracing::info!("Reloaded changed TLS files ({files})"),
-        Err(why) if attempt == Attempt::First => {
-            tracing::error!("Changed TLS files cannot be used, keeping the previous ones: {why}");
+        Err(reason) if attempt == Attempt::First => {
+            tracing::error!("Changed TLS files cannot be used, keeping the previous ones: {reason}");
         }
         Ok(false) | Err(_) => {}
     }
@@ -184,35 +184,35 @@ fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option
             return Err(format!("{path} has an incomplete PEM block"));
         }
     }
-    let fresh = Endpoint::new(tls, is_for_servers)?;
-    Ok((fresh.material().fingerprint == expected && fingerprint(tls) == expected).then_some(fresh))
+    let renewed = Endpoint::new(tls, is_for_servers)?;
+    Ok((renewed.material().fingerprint == expected && fingerprint(tls) == expected).then_some(renewed))
 }
 
 /// Loads and applies the changed files. Returns `false` if they changed again while loading.
 async fn renew(
-    server: &Arc<Server>,
+    server: &Arc<Broker>,
     role: Role,
     endpoint: &Endpoint,
     expected: Fingerprint,
 ) -> Result<bool, String> {
     let (tls, is_for_servers) = (endpoint.options.clone(), endpoint.material().client.is_some());
     let loaded = spawn_blocking(move || load(&tls, is_for_servers, expected)).await;
-    let Some(fresh) = loaded.map_err(|error| error.to_string())?? else {
+    let Some(renewed) = loaded.map_err(|error| error.to_string())?? else {
         return Ok(false);
     };
     let mut staple = None;
     match role {
         Role::Port(kind) => {
-            let live = server.live.load_full();
-            staple = Watch::new(&live.tls.encryption.ocsp, &live.options, kind, &fresh).await?;
-            ocsp::peer::protect(server, kind, &fresh);
+            let config = server.config.load_full();
+            staple = Stapler::new(&config.tls.encryption.ocsp, &config.options, kind, &renewed).await?;
+            ocsp::peer::install_verifier(server, kind, &renewed);
         }
-        Role::Remote => ocsp::peer::protect(server, "Leafnode", &fresh),
+        Role::Remote => ocsp::peer::install_verifier(server, "Leafnode", &renewed),
         Role::Resolver => {}
     }
-    fresh.warn();
-    endpoint.material.store(fresh.material());
-    ocsp::staple::watch(server, staple.into_iter().collect());
+    renewed.log_warnings();
+    endpoint.material.store(renewed.material());
+    ocsp::staple::spawn_refresh_tasks(server, staple.into_iter().collect());
     Ok(true)
 }
 
@@ -222,8 +222,8 @@ mod tests {
 
     #[test]
     fn files_are_loaded_once_they_have_settled() {
-        let mut changes = Changes::default();
-        let mut poll = |found| changes.poll([1; 32], [found; 32]);
+        let mut changes = ChangeDetector::default();
+        let mut poll = |current| changes.poll([1; 32], [current; 32]);
         assert_eq!([1, 1, 2, 3].map(&mut poll), [None, None, None, None]);
         assert_eq!(poll(3), Some(Attempt::First));
         let later: Vec<_> = (0..RETRY_POLLS).filter_map(|_| poll(3)).collect();

@@ -10,9 +10,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Counts {
-    began: Option<Instant>,
+    window_start: Option<Instant>,
     handshakes: u64,
-    refused: u64,
+    rejected: u64,
 }
 
 /// Counts the handshakes of each second.
@@ -26,21 +26,24 @@ impl Throttle {
             return true;
         }
         let mut counts = self.0.lock();
-        if counts.began.is_none_or(|began| began.elapsed() > SECOND) {
-            counts.began = Some(Instant::now());
+        if counts
+            .window_start
+            .is_none_or(|window_start| window_start.elapsed() > SECOND)
+        {
+            counts.window_start = Some(Instant::now());
             counts.handshakes = 0;
         }
         counts.handshakes += 1;
         if counts.handshakes <= limit {
             return true;
         }
-        counts.refused += 1;
-        if counts.refused == 1 {
+        counts.rejected += 1;
+        if counts.rejected == 1 {
             let counts = Arc::clone(&self.0);
             tokio::spawn(async move {
                 clock::pause(SECOND).await;
-                let refused = std::mem::take(&mut counts.lock().refused);
-                tracing::warn!("Rejected {refused} connections due to TLS rate limiting");
+                let rejected = std::mem::take(&mut counts.lock().rejected);
+                tracing::warn!("Rejected {rejected} connections due to TLS rate limiting");
             });
         }
         false

@@ -12,7 +12,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::passes_pins;
-use super::peer::{Peer, note_refused};
+use super::peer::{PeerCertificates, record_rejected};
 
 /// Trusted certificates; verifies clients and servers against them.
 #[derive(Debug)]
@@ -49,22 +49,22 @@ impl Authorities {
     }
 
     /// Certificates in `ca_file`.
-    pub(super) fn own(&self) -> &[CertificateDer<'static>] {
-        if self.is_system { &[] } else { self.known() }
+    pub(super) fn configured(&self) -> &[CertificateDer<'static>] {
+        if self.is_system { &[] } else { self.trusted() }
     }
 
     /// All trusted certificates.
-    pub(super) fn known(&self) -> &[CertificateDer<'static>] {
+    pub(super) fn trusted(&self) -> &[CertificateDer<'static>] {
         self.verifier.trusted()
     }
 
     /// The valid chain from the first of `presented` to a trusted certificate, if there is one.
     pub(super) fn chain(
         &self,
-        shown: &[CertificateDer<'_>],
+        presented: &[CertificateDer<'_>],
         is_server: bool,
     ) -> Option<Vec<CertificateDer<'static>>> {
-        let (first, rest) = shown.split_first()?;
+        let (first, rest) = presented.split_first()?;
         let purpose = if is_server {
             Purpose::Server
         } else {
@@ -86,7 +86,7 @@ impl ClientCertVerifier for Authorities {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verdict = self.verifier.verify_client_cert(end_entity, intermediates, now);
-        verdict.inspect_err(|_| note_refused(end_entity))
+        verdict.inspect_err(|_| record_rejected(end_entity))
     }
 
     fn verify_tls12_signature(
@@ -135,9 +135,12 @@ impl ServerCertVerifier for ServerVerifier {
             let verdict = authorities
                 .verifier
                 .verify_server_cert(end_entity, intermediates, name, ocsp, now);
-            verdict.inspect_err(|_| note_refused(end_entity))?;
+            verdict.inspect_err(|_| record_rejected(end_entity))?;
         }
-        if !passes_pins(&self.pinned, Peer::new(std::slice::from_ref(end_entity)).as_ref()) {
+        if !passes_pins(
+            &self.pinned,
+            PeerCertificates::new(std::slice::from_ref(end_entity)).as_ref(),
+        ) {
             return Err(Error::General("certificate not pinned".into()));
         }
         Ok(ServerCertVerified::assertion())

@@ -16,20 +16,20 @@ const REQUEST_BYTES_MAX: usize = 1024 * 1024 + 4096;
 
 /// The bytes that a client has sent before its WebSocket is open.
 #[derive(Debug)]
-pub(super) struct Head {
+pub(super) struct RequestBuffer {
     input: Vec<u8>,
     /// Bytes that need no budget.
     allowance: usize,
     limit: usize,
     budget: Arc<Semaphore>,
-    borrowed: Vec<OwnedSemaphorePermit>,
+    permits: Vec<OwnedSemaphorePermit>,
     /// Length of `input` before the last read.
     searched: usize,
     /// Whether the last read exceeded the limit or the budget.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
-impl Head {
+impl RequestBuffer {
     pub(super) fn new(pre_auth_bytes_max: usize, budget: Arc<Semaphore>) -> Self {
         // An operator who lowers the setting wants small requests.
         let is_lowered = pre_auth_bytes_max < Limits::default().pre_auth_bytes_max;
@@ -42,9 +42,9 @@ impl Head {
                 pre_auth_bytes_max.max(REQUEST_BYTES_MAX)
             },
             budget,
-            borrowed: Vec::new(),
+            permits: Vec::new(),
             searched: 0,
-            is_cut: false,
+            is_truncated: false,
         }
     }
 
@@ -55,8 +55,9 @@ impl Head {
     pub(super) fn push(&mut self, chunk: &[u8]) {
         self.searched = self.input.len();
         let needed = self.searched + chunk.len();
-        self.is_cut = needed > self.limit || (needed > self.input.capacity() && self.grow(needed).is_none());
-        if !self.is_cut {
+        self.is_truncated =
+            needed > self.limit || (needed > self.input.capacity() && self.grow(needed).is_none());
+        if !self.is_truncated {
             self.input.extend_from_slice(chunk);
         }
     }
@@ -71,7 +72,7 @@ impl Head {
         let more = capacity.saturating_sub(self.input.capacity().max(self.allowance));
         if more > 0 {
             let permit = Arc::clone(&self.budget).try_acquire_many_owned(u32::try_from(more).ok()?);
-            self.borrowed.push(permit.ok()?);
+            self.permits.push(permit.ok()?);
         }
         self.input.reserve_exact(capacity - self.input.len());
         Some(())
@@ -86,16 +87,16 @@ impl Head {
     /// Parses the first request; `None` until it is complete.
     pub(super) fn request(&self) -> Result<Option<Request<'_>>, Refusal> {
         let too_large = || Refusal::new(Status::HeadersTooLarge, "");
-        if self.is_cut {
+        if self.is_truncated {
             return Err(too_large());
         }
         if self.input.len() <= self.allowance {
             return Request::read(&self.input);
         }
         // A large request is parsed once, at its empty line: parsing after each read would take quadratic time.
-        let fresh = &self.input[self.searched.saturating_sub(2)..];
-        let mut line_ends = fresh.iter().enumerate().filter(|(_, byte)| **byte == b'\n');
-        if !line_ends.any(|(at, _)| matches!(fresh[at + 1..], [b'\n', ..] | [b'\r', b'\n', ..])) {
+        let new_input = &self.input[self.searched.saturating_sub(2)..];
+        let mut line_ends = new_input.iter().enumerate().filter(|(_, byte)| **byte == b'\n');
+        if !line_ends.any(|(at, _)| matches!(new_input[at + 1..], [b'\n', ..] | [b'\r', b'\n', ..])) {
             return Ok(None);
         }
         Request::read(&self.input)?.map(Some).ok_or_else(too_large)
@@ -107,8 +108,8 @@ mod tests {
     use super::*;
 
     /// Sends a request with a cookie of `size` bytes, without its last byte.
-    fn unfinished(size: usize, budget: &Arc<Semaphore>) -> Head {
-        let mut head = Head::new(Limits::default().pre_auth_bytes_max, Arc::clone(budget));
+    fn unfinished(size: usize, budget: &Arc<Semaphore>) -> RequestBuffer {
+        let mut head = RequestBuffer::new(Limits::default().pre_auth_bytes_max, Arc::clone(budget));
         let request = format!("GET / HTTP/1.1\r\nHost: h\r\nCookie: {}\r\n\r", "x".repeat(size));
         for chunk in request.as_bytes().chunks(4096) {
             if head.request().is_ok() {

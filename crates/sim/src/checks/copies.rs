@@ -48,7 +48,7 @@ impl World {
     }
 
     /// The streams whose only complete copy is on server `id`.
-    pub(crate) fn only_on(&self, id: ServerId) -> Vec<u64> {
+    pub(crate) fn streams_only_on(&self, id: ServerId) -> Vec<u64> {
         let is_only = |stream: &u64| {
             self.complete_copies(*stream)
                 .is_some_and(|all| all.iter().all(|other| *other == id))
@@ -61,7 +61,7 @@ impl World {
     }
 
     pub(crate) fn forfeit(&self, stream: u64) {
-        self.checks().note(format_args!("stream {stream} is forfeited"));
+        self.checks().trace(format_args!("stream {stream} is forfeited"));
         self.checks().copies.lock().forfeited.insert(stream);
     }
 
@@ -94,12 +94,12 @@ impl World {
             .get(&stream)
             .is_some_and(|(current, _)| *current == group);
         if !is_current && self.disk(id).durable(group).is_some() && !self.is_assigned(id, group) {
-            self.checks().hold(Err(format!(
+            self.checks().record(Err(format!(
                 "stream {stream}: {} deletes a copy from before the stream was recreated",
                 id
             )));
         } else if is_current && self.complete_copies(stream).is_some_and(|all| all == [id]) {
-            self.checks().hold_for(
+            self.checks().record_for_stream(
                 stream,
                 Err(format!("stream {stream}: {} deletes the last complete copy", id)),
             );
@@ -124,7 +124,7 @@ impl World {
                 "stream {stream} continues from {from:?}, though {} has it up to {at}",
                 *id
             );
-            self.checks().hold_for(stream, Err(why));
+            self.checks().record_for_stream(stream, Err(why));
         }
         // Servers that were given up but still exist may keep acknowledging messages among themselves.
         let may_fork =

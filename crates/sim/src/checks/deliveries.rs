@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Held;
+use super::CheckResult;
 
 /// A stream and one of its consumers.
 type Key = (u64, String);
@@ -49,7 +49,7 @@ impl Deliveries {
     }
 
     /// Records that a server delivers `seq`. A server that does not know of its successor yet may redeliver.
-    pub(crate) fn delivered(&mut self, stream: u64, name: &str, seq: u64, progress: Progress) -> Held {
+    pub(crate) fn delivered(&mut self, stream: u64, name: &str, seq: u64, progress: Progress) -> CheckResult {
         let consumer = self.consumer(stream, name);
         consumer.delivered.insert(seq);
         match consumer.confirmed.get(&seq) {
@@ -79,7 +79,7 @@ impl Deliveries {
     }
 
     /// Whether all of `consumers` may have acknowledged the message.
-    pub(crate) fn is_used(&self, stream: u64, consumers: &[String], seq: u64) -> bool {
+    pub(crate) fn is_consumed(&self, stream: u64, consumers: &[String], seq: u64) -> bool {
         let is_done = |name: &String| {
             let consumer = self.0.get(&(stream, name.clone()));
             consumer.is_some_and(|consumer| consumer.sent.contains(&seq))
@@ -88,7 +88,12 @@ impl Deliveries {
     }
 
     /// Checks a consumer that has nothing left to deliver. `all` are the messages that it had to deliver.
-    pub(crate) fn is_drained(&mut self, stream: u64, name: &str, all: impl Iterator<Item = u64>) -> Held {
+    pub(crate) fn check_drained(
+        &mut self,
+        stream: u64,
+        name: &str,
+        all: impl Iterator<Item = u64>,
+    ) -> CheckResult {
         let consumer = self.consumer(stream, name);
         let skipped: Vec<u64> = all.filter(|seq| !consumer.delivered.contains(seq)).collect();
         if skipped.is_empty() {

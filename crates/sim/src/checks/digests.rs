@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use natterjack_raft::member::ServerId;
 use natterjack_store::LogIndex;
 
-use super::Held;
+use super::CheckResult;
 
 /// Digests of applied state, by group and the last entry applied.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ impl Digests {
     }
 
     /// Records the `digest` of `server`'s state after it has applied `group`'s log up to `at`.
-    pub(crate) fn applied(&mut self, group: u64, at: LogIndex, digest: u64, server: ServerId) -> Held {
+    pub(crate) fn applied(&mut self, group: u64, at: LogIndex, digest: u64, server: ServerId) -> CheckResult {
         if self.damaged == Some(server) {
             return Ok(());
         }

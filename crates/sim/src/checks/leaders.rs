@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use natterjack_raft::member::ServerId;
 
-use super::Held;
+use super::CheckResult;
 
 /// Leaders by group and term.
 #[derive(Debug, Default)]
@@ -12,7 +12,7 @@ pub(crate) struct Leaders(BTreeMap<(u64, u64), ServerId>);
 
 impl Leaders {
     /// Records that `server` leads `group` in `term`.
-    pub(crate) fn leads(&mut self, group: u64, term: u64, server: ServerId) -> Held {
+    pub(crate) fn leads(&mut self, group: u64, term: u64, server: ServerId) -> CheckResult {
         let first = *self.0.entry((group, term)).or_insert(server);
         if first == server {
             return Ok(());

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use natterjack_raft::member::{Body, Position, Record, What};
+use natterjack_raft::member::{Body, Payload, Position, Record};
 use natterjack_store::{EntryBody, LogIndex};
 
-use super::Held;
+use super::CheckResult;
 
 #[derive(Debug)]
 struct Seen {
@@ -44,7 +44,12 @@ fn content(body: &Body) -> u64 {
 
 impl Logs {
     /// Records that a member of `group` appends `entries` after the entry `before`.
-    pub(crate) fn appended(&mut self, group: u64, before: Option<Position>, entries: &[Record]) -> Held {
+    pub(crate) fn appended(
+        &mut self,
+        group: u64,
+        before: Option<Position>,
+        entries: &[Record],
+    ) -> CheckResult {
         let mut term = before.map(|before| before.term);
         for Record { at, body } in entries {
             let content = content(body);
@@ -69,12 +74,12 @@ impl Logs {
     }
 
     /// Records that a member of `group` learns that the entry at `at` is committed.
-    pub(crate) fn committed(&mut self, group: u64, at: LogIndex, what: &What) -> Held {
+    pub(crate) fn committed(&mut self, group: u64, at: LogIndex, payload: &Payload) -> CheckResult {
         let mut hasher = DefaultHasher::new();
-        match what {
-            What::Own(_, body) | What::Body(body) => bytes(body).hash(&mut hasher),
-            What::Blank { term, .. } => term.hash(&mut hasher),
-            What::Members(members) => format!("{members:?}").hash(&mut hasher),
+        match payload {
+            Payload::Own(_, body) | Payload::Body(body) => bytes(body).hash(&mut hasher),
+            Payload::Blank { term, .. } => term.hash(&mut hasher),
+            Payload::Members(members) => format!("{members:?}").hash(&mut hasher),
         }
         let content = hasher.finish();
         if *self.committed.entry((group, at)).or_insert(content) == content {

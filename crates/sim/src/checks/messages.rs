@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Held;
+use super::CheckResult;
 
 #[derive(Debug, Default)]
 struct Stream {
@@ -13,7 +13,7 @@ struct Stream {
     by_id: BTreeMap<String, u64>,
     acknowledged: BTreeSet<u64>,
     /// The number of PubAcks, including those for sequences that a forfeited stream has reused.
-    answers: usize,
+    pub_acks: usize,
     /// The last message of each publisher.
     last: BTreeMap<String, u64>,
     /// Messages before this one may have been purged.
@@ -44,18 +44,18 @@ impl Messages {
     }
 
     /// Records that a client requests a purge of everything before `up_to`.
-    pub(crate) fn purges(&mut self, stream_id: u64, up_to: u64) {
+    pub(crate) fn record_purge(&mut self, stream_id: u64, up_to: u64) {
         let stream = self.stream(stream_id);
         stream.purged = stream.purged.max(up_to);
     }
 
     /// Records that a client requests the deletion of `seq`.
-    pub(crate) fn deletes(&mut self, stream_id: u64, seq: u64) {
+    pub(crate) fn record_delete(&mut self, stream_id: u64, seq: u64) {
         self.stream(stream_id).deleted.insert(seq);
     }
 
     /// Records that a client saw message `id` at sequence `seq`.
-    pub(crate) fn seen(&mut self, stream_id: u64, seq: u64, id: &str) -> Held {
+    pub(crate) fn seen(&mut self, stream_id: u64, seq: u64, id: &str) -> CheckResult {
         let stream = self.stream(stream_id);
         let other = stream.by_seq.entry(seq).or_insert_with(|| id.to_owned());
         if other != id {
@@ -71,8 +71,8 @@ impl Messages {
     }
 
     /// Records that a publisher received a PubAck with `seq` for message `id`.
-    pub(crate) fn acknowledged(&mut self, stream_id: u64, seq: u64, id: &str) -> Held {
-        self.stream(stream_id).answers += 1;
+    pub(crate) fn acknowledged(&mut self, stream_id: u64, seq: u64, id: &str) -> CheckResult {
+        self.stream(stream_id).pub_acks += 1;
         self.seen(stream_id, seq, id)?;
         let stream = self.stream(stream_id);
         if stream.acknowledged.insert(seq) {
@@ -92,12 +92,12 @@ impl Messages {
         self.0.values().map(|stream| stream.acknowledged.len()).sum()
     }
 
-    pub(crate) fn answers(&self, stream_id: u64) -> usize {
-        self.0.get(&stream_id).map_or(0, |stream| stream.answers)
+    pub(crate) fn pub_acks(&self, stream_id: u64) -> usize {
+        self.0.get(&stream_id).map_or(0, |stream| stream.pub_acks)
     }
 
     /// Picks an acknowledged message by `random`.
-    pub(crate) fn any(&self, stream_id: u64, random: u64) -> Option<u64> {
+    pub(crate) fn pick(&self, stream_id: u64, random: u64) -> Option<u64> {
         let all = &self.0.get(&stream_id)?.acknowledged;
         let last = *all.last()?;
         all.range(random % (last + 1)..).next().copied()
@@ -126,15 +126,15 @@ impl Messages {
         &mut self,
         stream_id: u64,
         content: &Content,
-        is_used: impl Fn(u64) -> bool,
-    ) -> Held {
+        is_consumed: impl Fn(u64) -> bool,
+    ) -> CheckResult {
         for (seq, id) in &content.messages {
             self.seen(stream_id, *seq, id)?;
         }
-        let there: BTreeSet<u64> = content.messages.iter().map(|(seq, _)| *seq).collect();
-        let gone = self.all(stream_id).filter(|seq| !there.contains(seq));
-        let lost: Vec<u64> = gone
-            .filter(|seq| !self.may_be_removed(stream_id, *seq, content.last_seq) && !is_used(*seq))
+        let stored: BTreeSet<u64> = content.messages.iter().map(|(seq, _)| *seq).collect();
+        let missing = self.all(stream_id).filter(|seq| !stored.contains(seq));
+        let lost: Vec<u64> = missing
+            .filter(|seq| !self.may_be_removed(stream_id, *seq, content.last_seq) && !is_consumed(*seq))
             .collect();
         if lost.is_empty() {
             return Ok(());

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::time::now;
 
 /// The result of a check. The error describes the violation.
-pub(crate) type Held = Result<(), String>;
+pub(crate) type CheckResult = Result<(), String>;
 
 /// The steps of the run, as a hash and optionally as text.
 #[derive(Debug, Default)]
@@ -36,8 +36,8 @@ pub(crate) struct Checks {
     pub(crate) messages: Mutex<messages::Messages>,
     pub(crate) deliveries: Mutex<deliveries::Deliveries>,
     pub(crate) copies: Mutex<copies::Copies>,
-    broken: Mutex<Option<String>>,
-    is_broken: AtomicBool,
+    violation: Mutex<Option<String>>,
+    has_violation: AtomicBool,
     trace: Mutex<Trace>,
 }
 
@@ -50,18 +50,18 @@ impl Checks {
     }
 
     /// Records the result of a check.
-    pub(crate) fn hold(&self, held: Held) {
-        if let Err(why) = held {
-            self.note(format_args!("VIOLATION: {why}"));
-            self.broken.lock().get_or_insert(why);
-            self.is_broken.store(true, Ordering::Relaxed);
+    pub(crate) fn record(&self, result: CheckResult) {
+        if let Err(why) = result {
+            self.trace(format_args!("VIOLATION: {why}"));
+            self.violation.lock().get_or_insert(why);
+            self.has_violation.store(true, Ordering::Relaxed);
         }
     }
 
     /// Records the result of a check on a stream's content, unless the stream is forfeited.
-    pub(crate) fn hold_for(&self, stream: u64, held: Held) {
-        if held.is_err() && !self.is_forfeited(stream) {
-            self.hold(held);
+    pub(crate) fn record_for_stream(&self, stream: u64, result: CheckResult) {
+        if result.is_err() && !self.is_forfeited(stream) {
+            self.record(result);
         }
     }
 
@@ -71,16 +71,16 @@ impl Checks {
     }
 
     /// Whether an invariant was violated, so that the run can end.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.is_broken.load(Ordering::Relaxed)
+    pub(crate) fn has_violation(&self) -> bool {
+        self.has_violation.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn broken(&self) -> Option<String> {
-        self.broken.lock().clone()
+    pub(crate) fn violation(&self) -> Option<String> {
+        self.violation.lock().clone()
     }
 
     /// Writes a line of the trace.
-    pub(crate) fn note(&self, line: fmt::Arguments<'_>) {
+    pub(crate) fn trace(&self, line: fmt::Arguments<'_>) {
         let at = now();
         let text = format!("{:>10.4} {line}", at.as_secs_f64());
         let mut trace = self.trace.lock();

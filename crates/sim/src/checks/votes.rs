@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use natterjack_raft::member::{ServerId, Vote};
 
-use super::Held;
+use super::CheckResult;
 
 /// A group and a server.
 type Member = (u64, ServerId);
@@ -16,13 +16,13 @@ pub(crate) struct Votes {
     /// Candidates, by member and term.
     given: BTreeMap<(Member, u64), ServerId>,
     /// The last vote reported as durable.
-    told: BTreeMap<Member, Vote>,
+    durable: BTreeMap<Member, Vote>,
 }
 
 impl Votes {
     /// Records that `member` learns that `vote` is durable, and may send it.
-    pub(crate) fn told(&mut self, member: Member, vote: Vote) -> Held {
-        self.told.insert(member, vote);
+    pub(crate) fn record_durable(&mut self, member: Member, vote: Vote) -> CheckResult {
+        self.durable.insert(member, vote);
         if vote.committed {
             return Ok(());
         }
@@ -37,21 +37,21 @@ impl Votes {
     }
 
     /// Checks the vote that `member` starts with. A member that knows that it has lost data may have none.
-    pub(crate) fn found(&self, member: Member, found: Option<Vote>) -> Held {
-        let Some(told) = self.told.get(&member) else {
+    pub(crate) fn check_at_start(&self, member: Member, found: Option<Vote>) -> CheckResult {
+        let Some(durable) = self.durable.get(&member) else {
             return Ok(());
         };
         let is_kept = found.is_some_and(|found| {
-            let is_same = found.server == told.server && found.committed >= told.committed;
-            found.term > told.term
-                || found.term == told.term && (is_same || found.committed && !told.committed)
+            let is_same = found.server == durable.server && found.committed >= durable.committed;
+            found.term > durable.term
+                || found.term == durable.term && (is_same || found.committed && !durable.committed)
         });
         if is_kept {
             return Ok(());
         }
         let (group, me) = member;
         Err(format!(
-            "group {group}: {me} gave {told:?} and starts with {found:?}"
+            "group {group}: {me} gave {durable:?} and starts with {found:?}"
         ))
     }
 
@@ -59,7 +59,7 @@ impl Votes {
     /// for itself are dropped, since no other server may have seen them; the one-leader-per-term check covers elections
     /// that it won.
     pub(crate) fn lost(&mut self, server: ServerId) {
-        self.told.retain(|(_, other), _| *other != server);
+        self.durable.retain(|(_, other), _| *other != server);
         self.given
             .retain(|((_, voter), _), candidate| (*voter, *candidate) != (server, server));
     }
@@ -72,7 +72,7 @@ impl Votes {
 
     /// Forgets a member whose replica was removed.
     pub(crate) fn forget(&mut self, member: Member) {
-        self.told.remove(&member);
+        self.durable.remove(&member);
         self.given.retain(|(other, _), _| *other != member);
     }
 }

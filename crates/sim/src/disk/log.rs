@@ -22,8 +22,8 @@ pub(crate) struct Identity {
 
 impl ServerDisk {
     pub(crate) fn storage(&self, identity: Identity, log: Arc<JournalLog>) -> Arc<dyn LogStorage> {
-        self.write();
-        Arc::new(Written {
+        self.schedule_write();
+        Arc::new(CheckedLog {
             identity,
             log,
             disk: self.clone(),
@@ -31,13 +31,13 @@ impl ServerDisk {
     }
 }
 
-struct Written {
+struct CheckedLog {
     identity: Identity,
     log: Arc<JournalLog>,
     disk: ServerDisk,
 }
 
-impl fmt::Debug for Written {
+impl fmt::Debug for CheckedLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CheckedLog")
             .field("log", &self.log)
@@ -45,12 +45,12 @@ impl fmt::Debug for Written {
     }
 }
 
-impl LogStorage for Written {
+impl LogStorage for CheckedLog {
     fn extent(&self) -> Extent {
         let extent = self.log.extent();
-        let apart = self.disk.state.lock().votes.get(&self.identity.key).copied();
+        let overtaking = self.disk.state.lock().votes.get(&self.identity.key).copied();
         Extent {
-            vote: apart.or(extent.vote),
+            vote: overtaking.or(extent.vote),
             ..extent
         }
     }
@@ -68,7 +68,7 @@ impl LogStorage for Written {
                 .last
                 .filter(|last| last.index.next() == first.at.index);
             let matches = checks.logs.lock().appended(self.identity.key, before, &entries);
-            checks.hold_for(self.identity.stream, matches);
+            checks.record_for_stream(self.identity.stream, matches);
         }
         let (disk, group, last) = (
             self.disk.clone(),
@@ -81,11 +81,11 @@ impl LogStorage for Written {
         });
         if has("append-unsynced") {
             self.log.append(entries, Box::new(|_| ()));
-            self.disk.write();
+            self.disk.schedule_write();
             return done(Ok(()));
         }
-        self.log.append(entries, self.disk.heard(done));
-        self.disk.write();
+        self.log.append(entries, self.disk.guard_completion(done));
+        self.disk.schedule_write();
     }
 
     fn vote(&self, vote: Vote, done: Done) {
@@ -93,8 +93,8 @@ impl LogStorage for Written {
         let Identity { stream, group, .. } = self.identity;
         let done: Done = Box::new(move |outcome| {
             if outcome.is_ok() && is_stream(group) {
-                let told = checks.votes.lock().told(key, vote);
-                checks.hold_for(stream, told);
+                let result = checks.votes.lock().record_durable(key, vote);
+                checks.record_for_stream(stream, result);
             }
             done(outcome);
         });
@@ -104,11 +104,11 @@ impl LogStorage for Written {
         }
         if has("vote-unsynced") {
             self.log.vote(vote, Box::new(|_| ()));
-            self.disk.write();
+            self.disk.schedule_write();
             return done(Ok(()));
         }
-        self.log.vote(vote, self.disk.heard(done));
-        self.disk.write();
+        self.log.vote(vote, self.disk.guard_completion(done));
+        self.disk.schedule_write();
     }
 
     fn doubts(&self) -> bool {
@@ -117,7 +117,7 @@ impl LogStorage for Written {
 
     fn trust(&self) {
         self.log.trust();
-        self.disk.write();
+        self.disk.schedule_write();
     }
 
     fn cut(&self, from: LogIndex) {
@@ -126,13 +126,13 @@ impl LogStorage for Written {
 
     fn purge(&self, upto: Position) {
         self.log.purge(upto);
-        self.disk.write();
+        self.disk.schedule_write();
     }
 
     fn restart(&self, at: Position) {
         self.log.restart(at);
         self.disk.set_durable(self.identity.group, Some(at));
-        self.disk.write();
+        self.disk.schedule_write();
     }
 
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>> {

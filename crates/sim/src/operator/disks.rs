@@ -11,7 +11,7 @@ use crate::disk::Image;
 use crate::faults::Outages;
 use crate::healing::is_settled;
 use crate::streams::{Kind, OWN_GROUP, Spec};
-use crate::time::{any, chance, ms, now, pass, random, spawn};
+use crate::time::{chance, ms, now, pick, random, sleep, spawn};
 use crate::world::World;
 
 /// Messages in the longest copy of an imported stream.
@@ -69,12 +69,12 @@ pub(super) fn allow_repeats(world: &World) {
 /// Stops a server and replaces its disk. If the disk has the last copy of a stream, the operator usually notices and
 /// keeps it.
 fn replace_disk(world: &World, id: ServerId, image: Image) -> bool {
-    let only_here = world.only_on(id);
+    let only_here = world.streams_only_on(id);
     if !only_here.is_empty() && chance(80) {
         return false;
     }
     world.stop(id, true);
-    world.checks().note(format_args!("{id} gets another disk"));
+    world.checks().trace(format_args!("{id} gets another disk"));
     only_here.into_iter().for_each(|stream| world.forfeit(stream));
     allow_repeats(world);
     world.disk(id).replace(image);
@@ -90,7 +90,7 @@ pub(super) async fn wipe(world: &World, id: ServerId) {
 
 pub(super) fn destroy(world: &World, id: ServerId) -> bool {
     let is_destroyed = is_expendable(world, id) && replace_disk(world, id, Image::default());
-    world.mark(id, |machine| machine.is_destroyed = is_destroyed);
+    world.update_machine(id, |machine| machine.is_destroyed = is_destroyed);
     is_destroyed
 }
 
@@ -111,7 +111,7 @@ async fn settle(world: &World, outages: &mut Outages) -> bool {
     outages.end(world).await;
     clean_up(world).await;
     // Requests and slow writes may still be in flight.
-    pass(ms(4_000)).await;
+    sleep(ms(4_000)).await;
     world.until(SETTLE_TIMEOUT, || is_settled(world).is_ok()).await
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn restore(world: &World, outages: &mut Outages, id: ServerId, 
         return;
     }
     world.stop(id, true);
-    pass(ms(2_000)).await;
+    sleep(ms(2_000)).await;
     if replace_disk(world, id, image) {
         world.checks().votes.lock().rolled_back(id);
     }
@@ -157,9 +157,9 @@ pub(super) async fn wrong_volumes(world: &World, outages: &mut Outages) {
         create_stream(world, &spec).await;
         spawn(publisher(world.clone(), spec, 0, move || now() > end));
     }
-    pass(ms(random(1_000))).await;
+    sleep(ms(random(1_000))).await;
     outages.end(world).await;
-    pass(ms(4_000)).await;
+    sleep(ms(4_000)).await;
     for (id, image) in images {
         world.stop(id, true);
         world.disk(id).replace(image);
@@ -172,28 +172,28 @@ pub(super) async fn import(world: &World, spec: &Spec) {
     let has_joined = |id| world.servers().is_empty() || world.disk(id).durable(META).is_some();
     let mut servers = world.ids();
     servers.retain(|id| !world.machine(*id).was_removed && has_joined(*id));
-    let Some(&longest) = any(&servers) else { return };
+    let Some(&longest) = pick(&servers) else { return };
     servers.retain(|id| *id != longest && world.machine(*id).cluster == world.machine(longest).cluster);
     servers.truncate(2);
     servers.push(longest);
     let ids: Vec<String> = (1..=IMPORTED).map(|n| format!("old.{n}")).collect();
     for (seq, id) in (1..).zip(&ids) {
         let is_new = world.checks().messages.lock().acknowledged(spec.id, seq, id);
-        world.checks().hold(is_new);
+        world.checks().record(is_new);
     }
     for id in &servers {
         let count = if *id == longest {
             ids.len()
         } else {
-            any(1..ids.len()).unwrap_or(1)
+            pick(1..ids.len()).unwrap_or(1)
         };
         world.stop(*id, false);
         world.disk(*id).repair();
-        world.checks().note(format_args!(
+        world.checks().trace(format_args!(
             "operator: imports {count} messages of {} on {id}",
             spec.name()
         ));
-        world.checks().hold(
+        world.checks().record(
             world
                 .disk(*id)
                 .import(spec, &ids[..count], world.clock(*id))

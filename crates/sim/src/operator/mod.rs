@@ -12,7 +12,7 @@ pub(crate) use requests::create_stream;
 
 use crate::disk::Image;
 use crate::faults::Outages;
-use crate::time::{any, chance, ms, now, pass, random};
+use crate::time::{chance, ms, now, pick, random, sleep};
 use crate::world::World;
 
 const CLUSTERS: [&str; 3] = ["A", "B", "C"];
@@ -94,9 +94,9 @@ impl Operator {
 
     /// Sets up 1 to 9 servers in up to three clusters, some without JetStream.
     pub(crate) fn busy(world: &World) -> Self {
-        let clusters = &CLUSTERS[..any([1, 1, 1, 2, 3]).unwrap_or(1)];
+        let clusters = &CLUSTERS[..pick([1, 1, 1, 2, 3]).unwrap_or(1)];
         let (cluster, plain) = (
-            || *any(clusters).unwrap_or(&CLUSTERS[0]),
+            || *pick(clusters).unwrap_or(&CLUSTERS[0]),
             if chance(25) { 50 } else { 0 },
         );
         world.add(cluster());
@@ -109,7 +109,7 @@ impl Operator {
         }
         let mut actions: Vec<Action> = ALL.into_iter().filter(|_| chance(45)).collect();
         actions.extend((clusters.len() == 1 && chance(15)).then_some(Action::WrongVolumes));
-        world.checks().note(format_args!("operator: {actions:?}"));
+        world.checks().trace(format_args!("operator: {actions:?}"));
         Self::new(actions, 30 + random(50))
     }
 
@@ -124,10 +124,10 @@ impl Operator {
         }
         for id in world.ids() {
             world.start(id).await;
-            pass(ms(random(100))).await;
+            sleep(ms(random(100))).await;
         }
         if let [only] = world.ids()[..] {
-            pass(ms(random(5_000))).await;
+            sleep(ms(random(5_000))).await;
             world.start(world.add(world.machine(only).cluster)).await;
         }
     }
@@ -143,21 +143,21 @@ impl Operator {
 
     pub(crate) async fn act(&mut self, world: &World, outages: &mut Outages) {
         // Wait while there is undetected damage, since recovery could not choose the intact copy.
-        let Some(&action) = any(&self.actions).filter(|_| outages.damaged(world).is_none()) else {
+        let Some(&action) = pick(&self.actions).filter(|_| outages.damaged(world).is_none()) else {
             return;
         };
         if chance(20) {
             self.import(world).await;
         }
         // Usually pick a server that has, or is about to get, a stream.
-        let assigned = any(world.streams())
+        let assigned = pick(world.streams())
             .and_then(|spec| world.assigned(spec))
             .filter(|_| chance(60));
         let id = assigned
-            .and_then(|assigned| any(assigned.members.clone()))
+            .and_then(|assigned| pick(assigned.members.clone()))
             .filter(|id| !world.machine(*id).is_destroyed);
         let id = id.unwrap_or_else(|| world.any_server());
-        world.checks().note(format_args!("operator: {action:?} ({id})"));
+        world.checks().trace(format_args!("operator: {action:?} ({id})"));
         match action {
             Action::Move
             | Action::MoveToCluster
@@ -177,9 +177,9 @@ impl Operator {
             Action::Replace => {
                 if disks::destroy(world, id) {
                     *world.lull().lock() = now()..now() + ms(2_000);
-                    pass(ms(random(1_500))).await;
+                    sleep(ms(random(1_500))).await;
                     requests::remove(world, id);
-                    pass(ms(random(500))).await;
+                    sleep(ms(random(500))).await;
                     add(world, world.machine(id).cluster).await;
                 }
             }
@@ -204,9 +204,9 @@ impl Operator {
 async fn give_up(world: &World, id: ServerId) {
     world.stop(id, false);
     *world.lull().lock() = now()..now() + ms(9_000);
-    pass(ms(2_000)).await;
+    sleep(ms(2_000)).await;
     requests::remove(world, id);
-    pass(ms(3_000 + random(5_000))).await;
+    sleep(ms(3_000 + random(5_000))).await;
     world.start(id).await;
 }
 
@@ -220,11 +220,11 @@ async fn add(world: &World, cluster: &'static str) {
 pub(crate) async fn clean_up(world: &World) {
     let (begin, has_losses) = (now(), world.ids() != world.all_ids());
     let mut rescue_at = begin + RESCUE_AFTER;
-    while has_losses && now() < begin + CLEAN_UP_TIMEOUT && !world.checks().is_broken() {
-        pass(ms(500)).await;
+    while has_losses && now() < begin + CLEAN_UP_TIMEOUT && !world.checks().has_violation() {
+        sleep(ms(500)).await;
         let Some(leader) = world.meta_leader() else {
             if now() >= rescue_at {
-                world.checks().note(format_args!("operator: rescue"));
+                world.checks().trace(format_args!("operator: rescue"));
                 world.servers().iter().for_each(|server| server.rescue());
             }
             continue;
@@ -248,7 +248,7 @@ pub(crate) async fn clean_up(world: &World) {
 /// Adds a server to a cluster that has lost all of its own, if the placement of a stream names that cluster.
 pub(crate) async fn rebuild_clusters(world: World) {
     loop {
-        pass(ms(5_000)).await;
+        sleep(ms(5_000)).await;
         let members = world
             .meta_leader()
             .map(|leader| leader.meta.status().members.all())

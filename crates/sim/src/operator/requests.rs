@@ -13,19 +13,19 @@ use natterjack_raft::member::ServerId;
 use super::Action;
 use crate::server::Server;
 use crate::streams::{ACCOUNT, Spec};
-use crate::time::any;
+use crate::time::pick;
 use crate::world::World;
 
 fn request<F: Future<Output: Debug> + Send + 'static>(
     world: &World,
-    what: String,
+    description: String,
     run: impl FnOnce(Arc<Server>) -> F,
 ) {
     let Some(leader) = world.meta_leader() else { return };
     let (checks, running) = (Arc::clone(world.checks()), run(Arc::clone(&leader)));
     leader.links.spawn(async move {
         let outcome = running.await;
-        checks.note(format_args!("operator: {what}: {outcome:?}"));
+        checks.trace(format_args!("operator: {description}: {outcome:?}"));
     });
 }
 
@@ -49,24 +49,24 @@ pub(crate) async fn create_stream(world: &World, spec: &Spec) -> Option<u64> {
 }
 
 pub(super) fn change_stream(world: &World, action: Action) -> Option<()> {
-    let spec = any(world.streams())?;
+    let spec = pick(world.streams())?;
     let assigned = world.assigned(spec)?;
-    let (server, mut config) = (*any(&assigned.members)?, assigned.config.clone());
+    let (server, mut config) = (*pick(&assigned.members)?, assigned.config.clone());
     match action {
-        Action::Scale => config.num_replicas = any([1, 2, 3, 3, 5])?,
+        Action::Scale => config.num_replicas = pick([1, 2, 3, 3, 5])?,
         Action::MoveToCluster => {
             config.placement = Some(Placement {
-                cluster: any(world.clusters())?,
+                cluster: pick(world.clusters())?,
                 ..Placement::default()
             })
         }
         _ => {}
     }
-    let what = format!(
+    let description = format!(
         "{action:?} of {} ({server}, {} replicas)",
         config.name, config.num_replicas
     );
-    request(world, what, |leader| async move {
+    request(world, description, |leader| async move {
         match action {
             Action::Move => moves::move_off(&*leader, &assigned, server, &[]).await,
             Action::CancelMove => moves::cancel(&*leader, &assigned).await.map(drop),
@@ -78,7 +78,7 @@ pub(super) fn change_stream(world: &World, action: Action) -> Option<()> {
 }
 
 pub(super) fn evacuate(world: &World, id: ServerId) {
-    world.mark(id, |machine| machine.was_evacuated = true);
+    world.update_machine(id, |machine| machine.was_evacuated = true);
     request(world, format!("evacuation of {id}"), |leader| async move {
         moves::evacuate(&*leader, id).await
     });
@@ -86,7 +86,7 @@ pub(super) fn evacuate(world: &World, id: ServerId) {
 
 pub(super) fn remove(world: &World, id: ServerId) {
     request(world, format!("removal of {id}"), |leader| {
-        world.mark(id, |machine| {
+        world.update_machine(id, |machine| {
             (machine.was_removed, machine.was_evacuated) = (true, true)
         });
         super::disks::allow_repeats(world);

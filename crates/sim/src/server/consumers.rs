@@ -11,13 +11,13 @@ use natterjack_cluster::driver::{
 };
 use natterjack_cluster::{Node as _, leadership};
 use natterjack_jetstream::meta::Assigned;
-use natterjack_jetstream::{GroupAct, GroupKey, GroupServers, Now};
+use natterjack_jetstream::{GroupAction, GroupKey, GroupServers, Now};
 use natterjack_jsapi::GoTime;
-use natterjack_raft::member::{Flight, JournalLog};
+use natterjack_raft::member::{JournalLog, ProposalId};
 use natterjack_store::EntryBody;
 use openraft_rt_sim::SimRuntime;
 
-use super::{Member, Site};
+use super::{Member, SimReplica};
 use crate::streams::OWN_GROUP;
 use crate::time::{self, ms};
 
@@ -60,7 +60,7 @@ impl Groups {
     }
 }
 
-impl Site {
+impl SimReplica {
     /// The id of a consumer that this server serves.
     pub(crate) fn served(&mut self, name: &str) -> Option<u32> {
         let consumers = self.group.consumers();
@@ -76,12 +76,12 @@ impl Site {
             return;
         };
         self.links.spawn(async move {
-            let _repeated = links
+            let _retried_later = links
                 .call(leader, |server| async move {
                     server
                         .replica(group)
                         .ok_or(io::ErrorKind::NotFound)?
-                        .with(|site, _| site.inbox.call(call));
+                        .with(|replica, _| replica.inbox.call(call));
                     Ok(bytes::Bytes::new())
                 })
                 .await;
@@ -92,16 +92,16 @@ impl Site {
     pub(super) fn report(&mut self, now: Now) {
         let me = self.links.me;
         if self.driver.raft.is_attached()
-            && let Some(report) = self.group.take_report(now, &mut self.out)
+            && let Some(report) = self.group.take_report(now, &mut self.outbox)
         {
             self.send_to_leader(move |leader, now| leader.group.on_report(me, &report, now));
         }
     }
 
     /// Starts members of new groups, and removes those of groups that have ended.
-    pub(super) fn match_groups(&mut self) {
-        self.groups.is_stale |= self.group.take_group_news();
-        if !self.groups.is_stale || !self.groups.startup.is_over(&self.driver) {
+    pub(super) fn reconcile_groups(&mut self) {
+        self.groups.is_stale |= self.group.take_groups_changed();
+        if !self.groups.is_stale || !self.groups.startup.is_complete(&self.driver) {
             return;
         }
         self.groups.is_stale = false;
@@ -147,21 +147,23 @@ impl Site {
         let base = self
             .groups
             .startup
-            .open(&mut self.group, key, me, log, known.is_some(), &mut self.out);
+            .open(&mut self.group, key, me, log, known.is_some(), &mut self.outbox);
         let base = base.ok_or(io::ErrorKind::NotFound)?;
         let network = Arc::new(
             self.links
                 .group(number, self.identity.stream, base.election_delay),
         );
         let (inbox, events) = (self.inbox.clone(), self.inbox.clone());
-        let sink: Sink = Arc::new(move |event| events.call(move |site, _| site.on_group_event(key, event)));
+        let sink: Sink =
+            Arc::new(move |event| events.call(move |replica, _| replica.on_group_event(key, event)));
         self.links.spawn(async move {
             if let Ok(raft) = base.start(network, sink).await {
-                inbox.call(move |site, _| {
-                    site.groups
+                inbox.call(move |replica, _| {
+                    replica
+                        .groups
                         .drivers
                         .insert(key, Some(ConsumerDriver::new(key, raft)));
-                    site.groups.is_stale = true;
+                    replica.groups.is_stale = true;
                 });
             }
         });
@@ -170,46 +172,46 @@ impl Site {
 
     fn on_group_event(&mut self, key: GroupKey, event: MemberEvent) {
         // The event may be the next entry.
-        self.note_progress(1);
+        self.record_progress(1);
         if let Some(driver) = self.groups.driver(key) {
-            driver.on_event(&mut self.group, event, &mut self.out);
+            driver.on_event(&mut self.group, event, &mut self.outbox);
         }
     }
 
-    fn note_progress(&mut self, ahead: u64) {
+    fn record_progress(&mut self, ahead: u64) {
         let key = self.group.consumer_groups().next().map(|grouped| grouped.key);
         let applied = |key| {
             self.groups
                 .member(key)
-                .and_then(|member| member.mark().at)
+                .and_then(|member| member.applied_state().at)
                 .map_or(0, |at| at.index.0)
         };
-        self.out.progress.own = key.map(|key| (key.token, applied(key) + ahead));
-        self.out.progress.stream = self.driver.applied().0;
+        self.outbox.progress.own = key.map(|key| (key.token, applied(key) + ahead));
+        self.outbox.progress.stream = self.driver.applied().0;
     }
 
     /// Performs the pending actions of the consumer groups.
     pub(super) fn run_groups(&mut self, now: Now) {
-        self.note_progress(0);
+        self.record_progress(0);
         for act in self
             .group
-            .run_groups(!self.driver.is_suspended(), now, &mut self.out)
+            .run_groups(!self.driver.is_suspended(), now, &mut self.outbox)
         {
             match act {
-                GroupAct::Propose {
+                GroupAction::Propose {
                     key,
                     term,
-                    flight,
+                    flight: proposal_id,
                     entry,
                 } => {
                     if let Some(member) = self.groups.member(key) {
-                        member.propose(term, EntryBody::Command(entry), Flight(flight));
+                        member.propose(term, EntryBody::Command(entry), ProposalId(proposal_id));
                     }
                 }
-                GroupAct::Report(summary) => {
+                GroupAction::Report(summary) => {
                     self.send_to_leader(move |leader, _| leader.group.on_summary(&summary))
                 }
-                GroupAct::Transfer { key, .. } => self.transfer_group(key),
+                GroupAction::Transfer { key, .. } => self.transfer_group(key),
                 _ => {}
             }
         }
@@ -225,7 +227,7 @@ impl Site {
             if let Some(member) = member {
                 let _leads_on = leadership::transfer(&member, links.me, &links.peers(), None).await;
             }
-            inbox.call(move |site, _| site.group.resume_group(key));
+            inbox.call(move |replica, _| replica.group.resume_group(key));
         });
     }
 
@@ -236,16 +238,16 @@ impl Site {
         for (&key, driver) in &mut self.groups.drivers {
             let Some(restart) = driver
                 .as_mut()
-                .and_then(|driver| driver.tick(&mut self.group, now, &mut self.out))
+                .and_then(|driver| driver.tick(&mut self.group, now, &mut self.outbox))
             else {
                 continue;
             };
             let inbox = self.inbox.clone();
             self.links.spawn(async move {
                 let started = restart.await;
-                inbox.call(move |site, _| {
-                    site.groups.is_stale = true;
-                    let _repeated = site.groups.driver(key).map(|driver| driver.install(started));
+                inbox.call(move |replica, _| {
+                    replica.groups.is_stale = true;
+                    let _retried_later = replica.groups.driver(key).map(|driver| driver.install(started));
                 });
             });
         }
@@ -260,7 +262,7 @@ impl Site {
                 ready: &ready_servers(staying, &members, &peers),
             },
             now,
-            &mut self.out,
+            &mut self.outbox,
         );
         let is_shrunk = self.group.stream().config().num_replicas <= 2;
         for grouped in self.group.consumer_groups() {
@@ -269,7 +271,7 @@ impl Site {
                 && time::now()
                     >= *self.groups.leaving.entry(grouped.key).or_insert_with(time::now) + SEAL_TIMEOUT
             {
-                self.out
+                self.outbox
                     .checks
                     .deliveries
                     .lock()
@@ -281,17 +283,17 @@ impl Site {
         for (id, _) in Vec::from_iter(
             self.group
                 .consumers()
-                .away()
+                .served_remotely()
                 .filter(|(_, server)| is_lost(*server)),
         ) {
-            self.group.hand_over(id, 0, now, &mut self.out);
+            self.group.hand_over(id, 0, now, &mut self.outbox);
         }
     }
 
     /// Removes the logs of groups that ended before this server started.
     fn sweep_logs(&mut self) {
         if self.groups.is_stale
-            || self.driver.member().doubts()
+            || self.driver.member().is_recovering()
             || std::mem::replace(&mut self.groups.is_swept, true)
         {
             return;

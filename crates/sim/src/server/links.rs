@@ -12,41 +12,41 @@ use natterjack_cluster::membership::identity;
 use natterjack_cluster::membership::quorum::{self, LOST_AFTER, Losses};
 use natterjack_cluster::{LEVEL_RECOVERY, Peer};
 use natterjack_raft::member::{
-    Act, Elections, Heard, Inbox, JournalLog, Mark, ServerId, Start, Transport, Way,
+    AppliedState, Channel, ElectionAction, Elections, Inbox, JournalLog, Liveness, ServerId, Start, Transport,
 };
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 
 use super::{Member, Server};
 use crate::disk::Identity;
-use crate::time::{ms, now, random, spawn, within};
+use crate::time::{ms, now, random, spawn, timeout};
 use crate::world::World;
 
 /// Silence after which a server counts as offline.
-const SILENCE: Duration = ms(1_000);
+const OFFLINE_TIMEOUT: Duration = ms(1_000);
 const CALL_TIMEOUT: Duration = ms(12_000);
 
 /// The heartbeat of a server.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Beat {
+pub(super) struct Heartbeat {
     pub(super) cluster_id: u64,
     pub(super) is_removed: bool,
     leads: Arc<[u64]>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    heard: Heard,
-    beat: Beat,
+struct KnownServer {
+    liveness: Liveness,
+    heartbeat: Heartbeat,
 }
 
-impl Known {
+impl KnownServer {
     fn is_online(&self) -> bool {
-        !self.heard.refuses && now() <= self.heard.at + SILENCE
+        !self.liveness.refuses && now() <= self.liveness.at + OFFLINE_TIMEOUT
     }
 }
 
-struct Seat {
+struct RegisteredMember {
     member: Member,
     elections: Elections,
     campaigns_from: Duration,
@@ -54,10 +54,10 @@ struct Seat {
 
 #[derive(Default)]
 pub(super) struct State {
-    pub(super) beat: Beat,
+    pub(super) heartbeat: Heartbeat,
     pub(super) lost: BTreeSet<ServerId>,
     pub(super) rescue_until: Duration,
-    known: BTreeMap<ServerId, Known>,
+    known: BTreeMap<ServerId, KnownServer>,
     tasks: Vec<AbortHandle>,
     members: Vec<Member>,
     has_ended: bool,
@@ -69,7 +69,7 @@ pub(crate) struct Links {
     incarnation: u64,
     started: Duration,
     pub(super) state: Mutex<State>,
-    seats: Mutex<BTreeMap<u64, Seat>>,
+    registered: Mutex<BTreeMap<u64, RegisteredMember>>,
 }
 
 impl Links {
@@ -80,7 +80,7 @@ impl Links {
             incarnation: random(u64::MAX),
             started: now(),
             state: Mutex::default(),
-            seats: Mutex::default(),
+            registered: Mutex::default(),
         })
     }
 
@@ -95,7 +95,7 @@ impl Links {
 
     /// Ends the process, and returns all members that it has started.
     pub(super) fn end(&self) -> Vec<Member> {
-        self.seats.lock().clear();
+        self.registered.lock().clear();
         let mut state = self.state.lock();
         state.has_ended = true;
         state.tasks.drain(..).for_each(|task| task.abort());
@@ -108,12 +108,12 @@ impl Links {
 
     pub(super) fn peers(&self) -> Vec<Peer> {
         let state = self.state.lock();
-        let peer = |(id, known): (&ServerId, &Known)| Peer {
+        let peer = |(id, known): (&ServerId, &KnownServer)| Peer {
             id: *id,
             cluster: self.world.machine(*id).cluster.into(),
             is_online: known.is_online(),
-            last_heard: now() - known.heard.at,
-            has_jetstream: !known.beat.is_removed,
+            last_seen: now() - known.liveness.at,
+            has_jetstream: !known.heartbeat.is_removed,
             level: LEVEL_RECOVERY,
             ..Peer::default()
         };
@@ -121,26 +121,35 @@ impl Links {
     }
 
     pub(super) fn is_online(&self, id: ServerId) -> bool {
-        self.state.lock().known.get(&id).is_some_and(Known::is_online)
+        self.state
+            .lock()
+            .known
+            .get(&id)
+            .is_some_and(KnownServer::is_online)
     }
 
-    pub(super) fn claims_lead(&self, id: ServerId, group: u64) -> bool {
+    pub(super) fn claims_leadership(&self, id: ServerId, group: u64) -> bool {
         id != self.me
             && self
                 .state
                 .lock()
                 .known
                 .get(&id)
-                .is_some_and(|known| known.is_online() && known.beat.leads.contains(&group))
+                .is_some_and(|known| known.is_online() && known.heartbeat.leads.contains(&group))
     }
 
-    pub(super) fn silent(&self) -> BTreeSet<ServerId> {
+    pub(super) fn unresponsive(&self) -> BTreeSet<ServerId> {
         let state = self.state.lock();
-        let heard = |id: &ServerId| state.known.get(id).map_or(self.started, |known| known.heard.at);
+        let last_seen = |id: &ServerId| {
+            state
+                .known
+                .get(id)
+                .map_or(self.started, |known| known.liveness.at)
+        };
         self.world
             .all_ids()
             .into_iter()
-            .filter(|id| now() >= heard(id) + LOST_AFTER)
+            .filter(|id| now() >= last_seen(id) + LOST_AFTER)
             .collect()
     }
 
@@ -156,8 +165,10 @@ impl Links {
             .into_iter()
             .filter(|id| self.is_online(*id))
             .collect();
-        self.seats.lock().iter().any(|(group, seat)| {
-            quorum::needs_rescue(&seat.member.status(), &online, |id| self.claims_lead(id, *group))
+        self.registered.lock().iter().any(|(group, registered)| {
+            quorum::needs_rescue(&registered.member.status(), &online, |id| {
+                self.claims_leadership(id, *group)
+            })
         })
     }
 
@@ -183,97 +194,105 @@ impl Links {
         if self.has_ended() {
             return Err(io::ErrorKind::NotConnected.into());
         }
-        network.cross(self.me, to).await?;
+        network.transmit(self.me, to).await?;
         let server = self
             .world
             .server(to)
             .filter(|server| !identity::conflict(self.cluster_id(), server.links.cluster_id()));
         let server = server.ok_or(io::ErrorKind::ConnectionRefused)?;
         let links = Arc::clone(&server.links);
-        let reply = within(CALL_TIMEOUT, answer(server))
+        let reply = timeout(CALL_TIMEOUT, answer(server))
             .await
             .filter(|_| !links.has_ended())
             .ok_or(io::ErrorKind::TimedOut)?;
-        network.cross(to, self.me).await?;
+        network.transmit(to, self.me).await?;
         reply
     }
 
     pub(super) fn cluster_id(&self) -> u64 {
-        self.state.lock().beat.cluster_id
+        self.state.lock().heartbeat.cluster_id
     }
 
     /// Receives the heartbeats of all reachable servers.
-    pub(super) fn hear(&self) {
+    pub(super) fn receive_heartbeats(&self) {
         for id in self
             .world
             .all_ids()
             .into_iter()
             .filter(|id| self.world.network().connects(*id, self.me))
         {
-            let beat = self
-                .world
-                .server(id)
-                .map(|server| (server.links.incarnation, server.links.state.lock().beat.clone()));
+            let heartbeat = self.world.server(id).map(|server| {
+                (
+                    server.links.incarnation,
+                    server.links.state.lock().heartbeat.clone(),
+                )
+            });
             let mut state = self.state.lock();
-            if let Some((incarnation, beat)) =
-                beat.filter(|(_, beat)| !identity::conflict(beat.cluster_id, state.beat.cluster_id))
-            {
-                let heard = Heard {
+            if let Some((incarnation, heartbeat)) = heartbeat.filter(|(_, heartbeat)| {
+                !identity::conflict(heartbeat.cluster_id, state.heartbeat.cluster_id)
+            }) {
+                let liveness = Liveness {
                     at: now(),
                     incarnation,
-                    ..Heard::default()
+                    ..Liveness::default()
                 };
-                state.known.insert(id, Known { heard, beat });
+                state.known.insert(id, KnownServer { liveness, heartbeat });
             } else if let Some(known) = state.known.get_mut(&id) {
-                known.heard.refuses = true;
+                known.liveness.refuses = true;
             }
         }
     }
 
     /// Runs the heartbeats and elections of all groups. With `may_request_heartbeats`, members that may have missed a
     /// commit ask their leader for a heartbeat.
-    pub(super) fn run_elections(&self, asks: bool) {
+    pub(super) fn run_elections(&self, may_request_heartbeats: bool) {
         let mut leads = Vec::new();
-        for (group, seat) in &mut *self.seats.lock() {
-            let status = seat.member.status();
-            let heard = |(id, known): (&ServerId, &Known)| {
+        for (group, registered) in &mut *self.registered.lock() {
+            let status = registered.member.status();
+            let liveness = |(id, known): (&ServerId, &KnownServer)| {
                 (
                     *id,
-                    Heard {
-                        leads: known.beat.leads.contains(group),
-                        ..known.heard
+                    Liveness {
+                        leads: known.heartbeat.leads.contains(group),
+                        ..known.liveness
                     },
                 )
             };
             let members = status.members.all();
-            let mut heard = self
+            let mut liveness = self
                 .state
                 .lock()
                 .known
                 .iter()
                 .filter(|(id, _)| **id != self.me && members.contains(id))
-                .map(heard)
+                .map(liveness)
                 .collect();
-            self.with_losses(|losses| losses.add_stand_ins(*group, &status.members, &mut heard, now()));
-            let act = seat.elections.decide(now(), &status, &heard, random(u64::MAX));
-            seat.member
-                .set_leader_alive_for(seat.elections.leader_alive_for());
-            match act {
-                Some(Act::Elect { .. }) if now() < seat.campaigns_from && status.leader.is_none() => {}
-                Some(act) => seat.member.act(act),
-                None if asks && seat.member.may_lack_news(&status) => seat.member.ask_leader(),
+            self.with_losses(|losses| losses.add_stand_ins(*group, &status.members, &mut liveness, now()));
+            let action = registered
+                .elections
+                .decide(now(), &status, &liveness, random(u64::MAX));
+            registered
+                .member
+                .set_leader_alive_for(registered.elections.leader_alive_for());
+            match action {
+                Some(ElectionAction::Elect { .. })
+                    if now() < registered.campaigns_from && status.leader.is_none() => {}
+                Some(action) => registered.member.act(action),
+                None if may_request_heartbeats && registered.member.may_be_stale(&status) => {
+                    registered.member.request_heartbeat()
+                }
                 None => {}
             }
             leads.extend(status.leads.then_some(*group));
         }
-        self.state.lock().beat.leads = leads.into();
+        self.state.lock().heartbeat.leads = leads.into();
         if self.is_rescuing() && !self.needs_rescue() {
             self.state.lock().rescue_until = Duration::ZERO;
         }
     }
 
     fn member(&self, group: u64) -> Option<Member> {
-        Some(Arc::clone(&self.seats.lock().get(&group)?.member))
+        Some(Arc::clone(&self.registered.lock().get(&group)?.member))
     }
 
     /// The network of a group that belongs to `stream`.
@@ -298,21 +317,21 @@ pub(super) struct GroupLinks {
     campaigns_from: Duration,
 }
 
-struct Seated(Arc<Links>, u64, Member);
+struct RegistrationGuard(Arc<Links>, u64, Member);
 
-impl Drop for Seated {
+impl Drop for RegistrationGuard {
     fn drop(&mut self) {
         self.0
-            .seats
+            .registered
             .lock()
-            .retain(|group, seat| *group != self.1 || !Arc::ptr_eq(&seat.member, &self.2));
+            .retain(|group, registered| *group != self.1 || !Arc::ptr_eq(&registered.member, &self.2));
     }
 }
 
 impl Network<SimRuntime> for GroupLinks {
     fn start(
         &self,
-        mark: Mark,
+        applied_state: AppliedState,
         log: Arc<JournalLog>,
         inbox: Inbox,
     ) -> BoxFuture<'_, io::Result<natterjack_raft::Member<SimRuntime>>> {
@@ -321,7 +340,7 @@ impl Network<SimRuntime> for GroupLinks {
         Box::pin(natterjack_raft::Member::start(
             Start {
                 me,
-                mark,
+                mark: applied_state,
                 ..Start::default()
             },
             storage,
@@ -332,19 +351,19 @@ impl Network<SimRuntime> for GroupLinks {
 
     fn register(&self, member: &Member) -> Registration {
         let (links, group) = (&self.links, self.identity.group);
-        let seat = Seat {
+        let registered = RegisteredMember {
             member: Arc::clone(member),
             elections: Elections::new(links.me, group),
             campaigns_from: self.campaigns_from,
         };
-        links.seats.lock().insert(group, seat);
+        links.registered.lock().insert(group, registered);
         links.state.lock().members.push(Arc::clone(member));
-        Box::new(Seated(Arc::clone(links), group, Arc::clone(member)))
+        Box::new(RegistrationGuard(Arc::clone(links), group, Arc::clone(member)))
     }
 }
 
 impl Transport for GroupLinks {
-    async fn call(&self, to: ServerId, request: Bytes, _way: Way) -> io::Result<Bytes> {
+    async fn call(&self, to: ServerId, request: Bytes, _channel: Channel) -> io::Result<Bytes> {
         let (links, group) = (&self.links, self.identity.group);
         let stand_in =
             |losses: Losses<'_>| losses.answer(to, group, &links.member(group)?.status().members, &request);

@@ -3,7 +3,7 @@
 mod consumers;
 mod links;
 mod output;
-mod site;
+mod replica;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
@@ -28,13 +28,13 @@ use natterjack_jsapi::GoTime;
 use natterjack_raft::member::{JournalLog, ServerId};
 use natterjack_store::GroupId;
 use openraft_rt_sim::SimRuntime;
-pub(crate) use output::Letter;
+pub(crate) use output::ClientMessage;
 use parking_lot::Mutex;
-pub(crate) use site::{Handle, Site};
+pub(crate) use replica::{ReplicaHandle, SimReplica};
 
 use crate::disk::ServerDisk;
 use crate::streams::id_of;
-use crate::time::{ms, now, pass};
+use crate::time::{ms, now, sleep};
 use crate::world::World;
 
 const ROUND: Duration = ms(50);
@@ -45,7 +45,7 @@ pub(crate) struct Server {
     pub(crate) links: Arc<Links>,
     pub(crate) meta: MetaState<SimRuntime>,
     disk: ServerDisk,
-    sites: Mutex<BTreeMap<u64, Handle>>,
+    open_replicas: Mutex<BTreeMap<u64, ReplicaHandle>>,
 }
 
 impl Server {
@@ -57,7 +57,7 @@ impl Server {
             links,
             meta,
             disk,
-            sites: Mutex::default(),
+            open_replicas: Mutex::default(),
         });
         meta::join(&*server);
         server.links.spawn(Arc::clone(&server).run());
@@ -69,30 +69,30 @@ impl Server {
 
     async fn run(self: Arc<Self>) {
         for round in 0_u64.. {
-            self.links.hear();
+            self.links.receive_heartbeats();
             self.links.run_elections(round % 10 == 9);
-            for (_, site) in self.replicas() {
-                site.with(Site::round);
+            for (_, replica) in self.replicas() {
+                replica.with(SimReplica::round);
             }
             if round % 20 == 0 {
                 self.meta.save_if_due(self.wall_clock());
             }
-            pass(ROUND).await;
+            sleep(ROUND).await;
         }
     }
 
     /// Ends the process, and returns its members to be stopped.
     pub(crate) fn end(&self) -> Vec<Member> {
         let members = self.links.end();
-        drop(std::mem::take(&mut *self.sites.lock()));
+        drop(std::mem::take(&mut *self.open_replicas.lock()));
         members
     }
 
-    pub(crate) fn site(&self, stream: u64) -> Option<Handle> {
-        self.sites
+    pub(crate) fn replica_of_stream(&self, stream: u64) -> Option<ReplicaHandle> {
+        self.open_replicas
             .lock()
             .values()
-            .find(|site| site.stream == stream)
+            .find(|replica| replica.stream == stream)
             .cloned()
     }
 
@@ -110,7 +110,7 @@ impl Server {
         };
         world
             .checks()
-            .note(format_args!("{}/{group}: {disposal:?}", self.me()));
+            .trace(format_args!("{}/{group}: {disposal:?}", self.me()));
         if disposal == Disposal::Delete {
             world.check_deletion(self.me(), stream, group);
         }
@@ -121,7 +121,7 @@ impl Server {
         ));
     }
 
-    fn note_abandoned(&self, request: rpc::Abandon) {
+    fn record_abandoned(&self, request: rpc::Abandon) {
         let name = self
             .meta
             .assigned(request.group)
@@ -148,7 +148,7 @@ impl Server {
             Service::Requests => {
                 let request = Envelope::decode(&body)?;
                 if request.is::<rpc::Abandon>() {
-                    self.note_abandoned(Envelope::decode(&body)?.open()?);
+                    self.record_abandoned(Envelope::decode(&body)?.open()?);
                 }
                 rpc::answer(self, from, request).await
             }
@@ -159,7 +159,7 @@ impl Server {
 
 impl Node for Server {
     type Rt = SimRuntime;
-    type Replica = Handle;
+    type Replica = ReplicaHandle;
 
     fn meta(&self) -> &MetaState<SimRuntime> {
         &self.meta
@@ -189,30 +189,30 @@ impl Node for Server {
     fn notify(&self, notice: Notice<'_>) {
         let (world, checks) = (&self.links.world, self.links.world.checks());
         match notice {
-            Notice::ClusterId(id) => self.links.state.lock().beat.cluster_id = id,
-            Notice::Removed => self.links.state.lock().beat.is_removed = true,
+            Notice::ClusterId(id) => self.links.state.lock().heartbeat.cluster_id = id,
+            Notice::Removed => self.links.state.lock().heartbeat.is_removed = true,
             Notice::Elected(term) => {
-                checks.note(format_args!("{} is meta leader in term {term}", self.me()));
+                checks.trace(format_args!("{} is meta leader in term {term}", self.me()));
                 if let id @ 1.. = self.links.cluster_id() {
                     let is_only = checks.leaders.lock().leads(id, term, self.me());
-                    checks.hold(is_only);
+                    checks.record(is_only);
                 }
             }
-            Notice::Assigned(assigned) => world.note_assignment(assigned),
+            Notice::Assigned(assigned) => world.trace_assignment(assigned),
             Notice::Recreated(assigned) => world.check_restart(id_of(&assigned.config), None),
             Notice::Promoting(assigned, last) => world.check_restart(id_of(&assigned.config), Some(last)),
             Notice::RepairFailed(group) => {
                 _ = self
                     .replica(group)
-                    .map(|site| site.with(|site, _| site.repair_at = now() + ms(2_000)))
+                    .map(|replica| replica.with(|replica, _| replica.repair_at = now() + ms(2_000)))
             }
-            Notice::Unassigned(_) | Notice::Copied(_) => {}
+            Notice::Unassigned(_) | Notice::SnapshotInstalled(_) => {}
         }
     }
 
     fn poll(&self) -> BoxFuture<'_, ()> {
-        for (group, site) in self.replicas() {
-            site.with(|site, now| site.tick_consumers(self.meta.assigned(group).as_deref(), now));
+        for (group, replica) in self.replicas() {
+            replica.with(|replica, now| replica.tick_consumers(self.meta.assigned(group).as_deref(), now));
         }
         Box::pin(ready(()))
     }
@@ -225,8 +225,8 @@ impl Node for Server {
         self.links.is_online(server)
     }
 
-    fn claims_lead(&self, server: ServerId, group: u64) -> bool {
-        self.links.claims_lead(server, group)
+    fn claims_leadership(&self, server: ServerId, group: u64) -> bool {
+        self.links.claims_leadership(server, group)
     }
 
     fn routed(&self) -> BoxFuture<'_, (usize, usize)> {
@@ -244,23 +244,23 @@ impl Node for Server {
         self.links.is_rescuing()
     }
 
-    fn silent(&self) -> BTreeSet<ServerId> {
-        self.links.silent()
+    fn unresponsive(&self) -> BTreeSet<ServerId> {
+        self.links.unresponsive()
     }
 
     fn set_lost(&self, lost: BTreeSet<ServerId>) {
         self.links.state.lock().lost = lost;
     }
 
-    fn replica(&self, group: u64) -> Option<Handle> {
-        self.sites.lock().get(&group).cloned()
+    fn replica(&self, group: u64) -> Option<ReplicaHandle> {
+        self.open_replicas.lock().get(&group).cloned()
     }
 
-    fn replicas(&self) -> Vec<(u64, Handle)> {
-        self.sites
+    fn replicas(&self) -> Vec<(u64, ReplicaHandle)> {
+        self.open_replicas
             .lock()
             .iter()
-            .map(|(group, site)| (*group, site.clone()))
+            .map(|(group, replica)| (*group, replica.clone()))
             .collect()
     }
 
@@ -274,19 +274,19 @@ impl Node for Server {
 
     fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let site = Handle::open(&self.links, &opening)
+            let replica = ReplicaHandle::open(&self.links, &opening)
                 .await
                 .map_err(|error| error.to_string())?;
-            self.sites.lock().insert(opening.assigned.group, site);
+            self.open_replicas.lock().insert(opening.assigned.group, replica);
             Ok(())
         })
     }
 
     fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let site = self.sites.lock().remove(&group);
-            for member in site
-                .map(|site| site.with(|site, _| site.close()))
+            let replica = self.open_replicas.lock().remove(&group);
+            for member in replica
+                .map(|replica| replica.with(|replica, _| replica.close()))
                 .unwrap_or_default()
             {
                 member.stop().await;
@@ -305,7 +305,11 @@ impl Node for Server {
         Box::pin(ready(Ok(())))
     }
 
-    fn hand_over_replica(&self, replica: Handle, peers: Vec<Peer>) -> BoxFuture<'_, Result<(), String>> {
+    fn transfer_stream_leadership(
+        &self,
+        replica: ReplicaHandle,
+        peers: Vec<Peer>,
+    ) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let member = replica.member().ok_or("it is suspended")?;
             leadership::transfer(&member, self.me(), &peers, None)
@@ -319,19 +323,19 @@ impl Node for Server {
         Vec::new()
     }
 
-    fn run_task(&self, _group: u64, replica: Handle, task: Task) -> BoxFuture<'_, Result<(), String>> {
+    fn run_task(&self, _group: u64, replica: ReplicaHandle, task: Task) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Task::Configure(assigned) = task else {
                 return Err(format!("no simulated client causes {task:?}"));
             };
             let command = Command::Config(Box::new(assigned.config.clone()));
-            replica.with(|site, _| site.term().map(|_| site.group.propose(command, None)));
+            replica.with(|inner, _| inner.term().map(|_| inner.group.propose(command, None)));
             // As in the server, the task lasts until the entry is committed or the leadership ends.
-            let term = replica.with(|site, _| site.term());
-            let is_open = || term.is_some() && replica.with(|site, _| site.term()) == term;
-            pass(ms(250)).await;
+            let term = replica.with(|inner, _| inner.term());
+            let is_open = || term.is_some() && replica.with(|inner, _| inner.term()) == term;
+            sleep(ms(250)).await;
             while is_open() && !same(&replica.config(), &assigned.config) {
-                pass(ms(250)).await;
+                sleep(ms(250)).await;
             }
             Ok(())
         })

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use natterjack_jetstream::{Delivery, Effects, Handed};
+use natterjack_jetstream::{Delivery, Effects, SendResult};
 use natterjack_jsapi::ack::AckSubject;
 
 use crate::checks::Checks;
@@ -12,7 +12,7 @@ use crate::time::random;
 
 /// A message from a server to a client.
 #[derive(Debug)]
-pub(crate) struct Letter {
+pub(crate) struct ClientMessage {
     pub(crate) to: String,
     /// The ack subject, if this is a delivery.
     pub(crate) reply: Option<String>,
@@ -24,38 +24,38 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 /// Collects a replica's outgoing messages.
-pub(crate) struct Out {
+pub(crate) struct Outbox {
     pub(super) stream: u64,
     pub(super) progress: Progress,
     pub(super) checks: Arc<Checks>,
-    pub(crate) letters: Vec<Letter>,
+    pub(crate) messages: Vec<ClientMessage>,
 }
 
-impl Effects for Out {
-    fn deliver(&mut self, delivery: &Delivery<'_>) -> Handed {
+impl Effects for Outbox {
+    fn deliver(&mut self, delivery: &Delivery<'_>) -> SendResult {
         let (reply, id) = (text(delivery.reply), text(delivery.message.payload()));
         if let Some(ack) = AckSubject::parse(reply.as_bytes()) {
             let (name, seq) = (text(ack.consumer), ack.stream_seq);
             let seen = self.checks.messages.lock().seen(self.stream, seq, &id);
-            self.checks.hold_for(self.stream, seen);
+            self.checks.record_for_stream(self.stream, seen);
             let delivered =
                 self.checks
                     .deliveries
                     .lock()
                     .delivered(self.stream, &name, seq, self.progress_of(&name));
-            self.checks.hold_for(self.stream, delivered);
+            self.checks.record_for_stream(self.stream, delivered);
         }
-        self.letters.push(Letter {
+        self.messages.push(ClientMessage {
             to: text(delivery.to),
             reply: Some(reply),
             payload: id,
         });
-        Handed::Taken {
+        SendResult::Taken {
             bytes: delivery.message.body().len(),
         }
     }
 
-    fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed {
+    fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
         let to = text(to);
         // Clients request ack confirmations on `acked.<consumer>.<sequence>`.
         let mut tokens = to.split('.');
@@ -66,19 +66,19 @@ impl Effects for Out {
                 .deliveries
                 .lock()
                 .confirmed(self.stream, name, seq, self.progress_of(name));
-            return Handed::Taken { bytes: 0 };
+            return SendResult::Taken { bytes: 0 };
         }
         let payload = if payload.is_empty() {
             text(headers)
         } else {
             text(payload)
         };
-        self.letters.push(Letter {
+        self.messages.push(ClientMessage {
             to,
             reply: None,
             payload,
         });
-        Handed::Taken { bytes: 0 }
+        SendResult::Taken { bytes: 0 }
     }
 
     fn has_interest(&self, _subject: &[u8], _group: Option<&[u8]>) -> bool {
@@ -96,7 +96,7 @@ impl Effects for Out {
     }
 }
 
-impl Out {
+impl Outbox {
     fn progress_of(&self, consumer: &str) -> Progress {
         Progress {
             own: self.progress.own.filter(|_| consumer == OWN_GROUP),

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::sim::Crash;
-use super::world::{Inode, Op, Tree};
+use super::state::{Inode, Op, Tree};
 
 /// Writes are torn at multiples of this size. It is smaller than any real sector, so that more can go wrong.
-const PIECE_BYTES: usize = 64;
+const TEAR_BYTES: usize = 64;
 
 /// A small deterministic random number generator: a seed always produces the same crash.
 #[derive(Debug)]
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self) -> u64 {
+impl Rng {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -24,13 +24,13 @@ impl Dice {
     }
 
     fn one_in(&mut self, n: u64) -> bool {
-        self.roll().is_multiple_of(n)
+        self.next_u64().is_multiple_of(n)
     }
 }
 
 /// A disk's initial state and its operations up to a crash.
 #[derive(Debug)]
-pub(super) struct Image<'a> {
+pub(super) struct CrashImage<'a> {
     tree: Tree,
     log: &'a [Op],
 }
@@ -38,13 +38,13 @@ pub(super) struct Image<'a> {
 /// How a crash treats unsynced changes. Drawn once per crash, to model disks that lose nearly everything, lose nearly
 /// nothing, or tear writes.
 #[derive(Debug, Clone, Copy)]
-struct Mood {
+struct CrashProfile {
     lose_one_in: u64,
     tear_one_in: u64,
     names_in_order: bool,
 }
 
-impl<'a> Image<'a> {
+impl<'a> CrashImage<'a> {
     pub(super) fn new(base: &Tree, files: usize, log: &'a [Op]) -> Self {
         let mut tree = base.clone();
         tree.files.resize(files.max(tree.files.len()), Vec::new());
@@ -52,38 +52,38 @@ impl<'a> Image<'a> {
     }
 
     pub(super) fn after(mut self, crash: Crash) -> Tree {
-        let lasting = self.lasting();
+        let durable = self.durable_ops();
         let seed = match crash {
             Crash::Keep => {
                 self.log.iter().for_each(|op| self.tree.apply(op));
-                return self.tidy();
+                return self.drop_unreachable();
             }
             Crash::Lose => None,
             Crash::Seed(seed) => Some(seed),
         };
-        let mut dice = Dice(seed.unwrap_or(0));
-        let mood = Mood {
-            lose_one_in: [1, 2, 2, 4, 16][usize::try_from(dice.roll() % 5).unwrap_or(0)],
-            tear_one_in: [2, 4, 1000][usize::try_from(dice.roll() % 3).unwrap_or(0)],
-            names_in_order: dice.one_in(2),
+        let mut rng = Rng(seed.unwrap_or(0));
+        let profile = CrashProfile {
+            lose_one_in: [1, 2, 2, 4, 16][usize::try_from(rng.next_u64() % 5).unwrap_or(0)],
+            tear_one_in: [2, 4, 1000][usize::try_from(rng.next_u64() % 3).unwrap_or(0)],
+            names_in_order: rng.one_in(2),
         };
         let mut stopped: BTreeMap<PathBuf, bool> = BTreeMap::new();
-        for (op, lasts) in self.log.iter().zip(lasting) {
-            if lasts {
+        for (op, is_durable) in self.log.iter().zip(durable) {
+            if is_durable {
                 self.tree.apply(op);
             } else if seed.is_some() {
-                self.perhaps(op, mood, &mut dice, &mut stopped);
+                self.apply_unsynced(op, profile, &mut rng, &mut stopped);
             }
         }
-        self.tidy()
+        self.drop_unreachable()
     }
 
     /// Returns, for each operation, whether a later sync made it durable.
-    fn lasting(&self) -> Vec<bool> {
+    fn durable_ops(&self) -> Vec<bool> {
         let mut files: BTreeMap<Inode, bool> = BTreeMap::new();
         let mut folders: BTreeMap<&Path, bool> = BTreeMap::new();
-        let mut lasting = vec![false; self.log.len()];
-        for (op, lasts) in self.log.iter().zip(&mut lasting).rev() {
+        let mut durable = vec![false; self.log.len()];
+        for (op, is_durable) in self.log.iter().zip(&mut durable).rev() {
             match op {
                 Op::Sync { inode } => {
                     files.insert(*inode, true);
@@ -95,37 +95,43 @@ impl<'a> Image<'a> {
                     folders.insert(path, true);
                 }
                 Op::Write { inode, .. } | Op::Grow { inode, .. } => {
-                    *lasts = files.get(inode).copied().unwrap_or(false);
+                    *is_durable = files.get(inode).copied().unwrap_or(false);
                 }
                 Op::Folder { path }
                 | Op::Link { path, .. }
                 | Op::Unlink { path, .. }
                 | Op::RemoveFolder { path } => {
                     let parent = path.parent().unwrap_or(path);
-                    *lasts = folders.get(parent).copied().unwrap_or(false);
+                    *is_durable = folders.get(parent).copied().unwrap_or(false);
                 }
             }
         }
-        lasting
+        durable
     }
 
     /// Applies an unsynced operation completely, partly, or not at all.
-    fn perhaps(&mut self, op: &Op, mood: Mood, dice: &mut Dice, stopped: &mut BTreeMap<PathBuf, bool>) {
-        let lost = dice.one_in(mood.lose_one_in);
+    fn apply_unsynced(
+        &mut self,
+        op: &Op,
+        profile: CrashProfile,
+        rng: &mut Rng,
+        stopped: &mut BTreeMap<PathBuf, bool>,
+    ) {
+        let lost = rng.one_in(profile.lose_one_in);
         match op {
-            Op::Write { inode, at, data } if !lost && dice.one_in(mood.tear_one_in) => {
-                self.tear(*inode, *at, data, dice);
+            Op::Write { inode, at, data } if !lost && rng.one_in(profile.tear_one_in) => {
+                self.tear(*inode, *at, data, rng);
             }
             Op::Folder { path }
             | Op::Link { path, .. }
             | Op::Unlink { path, .. }
             | Op::RemoveFolder { path }
-                if mood.names_in_order =>
+                if profile.names_in_order =>
             {
                 let parent = path.parent().unwrap_or(path).to_owned();
-                let over = stopped.entry(parent).or_default();
-                *over |= lost;
-                if !*over {
+                let is_stopped = stopped.entry(parent).or_default();
+                *is_stopped |= lost;
+                if !*is_stopped {
                     self.tree.apply(op);
                 }
             }
@@ -134,13 +140,13 @@ impl<'a> Image<'a> {
         }
     }
 
-    fn tear(&mut self, inode: Inode, at: u64, data: &[u8], dice: &mut Dice) {
+    fn tear(&mut self, inode: Inode, at: u64, data: &[u8], rng: &mut Rng) {
         let start = usize::try_from(at).unwrap_or(0);
         let mut from = 0;
         while from < data.len() {
             // Tear at boundaries relative to the file, not to the write.
-            let to = (PIECE_BYTES - (start + from) % PIECE_BYTES + from).min(data.len());
-            if dice.one_in(2) {
+            let to = (TEAR_BYTES - (start + from) % TEAR_BYTES + from).min(data.len());
+            if rng.one_in(2) {
                 self.tree.apply(&Op::Write {
                     inode,
                     at: at + from as u64,
@@ -152,7 +158,7 @@ impl<'a> Image<'a> {
     }
 
     /// Drops files whose folder is gone.
-    fn tidy(mut self) -> Tree {
+    fn drop_unreachable(mut self) -> Tree {
         let reachable = |folders: &std::collections::BTreeSet<PathBuf>, path: &Path| {
             let above = path.ancestors().skip(1);
             above

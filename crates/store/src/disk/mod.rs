@@ -2,11 +2,11 @@
 //! Contains no policy.
 
 mod crash;
+pub(crate) mod direct;
 mod os;
-pub(crate) mod pieces;
 pub mod sim;
 mod staging;
-mod world;
+mod state;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use os::OsDisk;
-pub(crate) use os::is_crowded;
+pub(crate) use os::is_near_map_limit;
 pub use staging::HugePages;
 
 /// Zeros are written in chunks of this many bytes, so that other writes and syncs can interleave.
@@ -31,7 +31,7 @@ pub(crate) static ZEROS: [u8; DIRECT_BYTES] = [0; DIRECT_BYTES];
 
 /// Minimum size of a slice that is written in place instead of being copied first, provided that it is aligned for
 /// direct I/O.
-pub(crate) const LENT_BYTES_MIN: usize = 64 * 1024;
+pub(crate) const ZERO_COPY_BYTES_MIN: usize = 64 * 1024;
 
 /// Files and folders.
 pub trait Disk: Send + Sync + Debug {
@@ -154,13 +154,13 @@ pub trait DiskFile: Send + Sync + Debug {
         let mut zeros = staging::Staging::zeros(len.saturating_sub(at))?;
         let zeros = &zeros.bytes()[..FILL_BYTES];
         while at < len {
-            let room = match direct_rest(at) {
+            let max_len = match page_remainder(at) {
                 0 => FILL_BYTES,
                 rest => rest,
             };
-            let n = usize::try_from(len - at).map_or(room, |n| n.min(room));
-            let whole = room == FILL_BYTES && n.is_multiple_of(DIRECT_BYTES);
-            if !(whole && self.write_direct(&mut [IoSlice::new(&zeros[..n])], at)?) {
+            let n = usize::try_from(len - at).map_or(max_len, |n| n.min(max_len));
+            let is_aligned = max_len == FILL_BYTES && n.is_multiple_of(DIRECT_BYTES);
+            if !(is_aligned && self.write_direct(&mut [IoSlice::new(&zeros[..n])], at)?) {
                 self.write_at(&mut [IoSlice::new(&zeros[..n])], at)?;
             }
             at += n as u64;
@@ -186,9 +186,9 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 /// Whether `error` is transient: no space, file descriptors, locks or memory, or an interrupted call. The operation can
 /// be retried, but the data of a failed sync may still be lost.
-pub(crate) fn passes(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let passing = [
+    let transient = [
         Errno::MFILE,
         Errno::NFILE,
         Errno::NOLCK,
@@ -197,19 +197,19 @@ pub(crate) fn passes(error: &io::Error) -> bool {
         Errno::AGAIN,
     ];
     is_full(error)
-        || passing
+        || transient
             .iter()
             .any(|e| error.raw_os_error() == Some(e.raw_os_error()))
 }
 
 /// Returns the offset of the first byte in `buffer` that is aligned for [`DiskFile::write_direct`]. It may lie beyond
 /// the end of a short buffer.
-pub(crate) fn direct_start(buffer: &[u8]) -> usize {
+pub(crate) fn aligned_start(buffer: &[u8]) -> usize {
     buffer.as_ptr().align_offset(DIRECT_BYTES).min(DIRECT_BYTES)
 }
 
 /// Returns the number of bytes from `at` to the next page boundary; 0 if `at` is on one.
-pub(crate) fn direct_rest(at: u64) -> usize {
+pub(crate) fn page_remainder(at: u64) -> usize {
     let missing = at.next_multiple_of(DIRECT_BYTES as u64) - at;
     usize::try_from(missing).unwrap_or(0)
 }
@@ -241,7 +241,7 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<
 pub fn make_dir(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path
         .ancestors()
-        .take_while(|p| p.file_name().is_some() && !is_listed(disk, p))
+        .take_while(|p| p.file_name().is_some() && !exists(disk, p))
         .collect();
     disk.create_dir_all(path)?;
     for path in missing.into_iter().rev() {
@@ -251,7 +251,7 @@ pub fn make_dir(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 }
 
 /// Whether a file or folder exists at `path`.
-pub(crate) fn is_listed(disk: &dyn Disk, path: &Path) -> bool {
+pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     disk.list(parent(path))
         .is_ok_and(|names| names.iter().any(|n| *n == name))

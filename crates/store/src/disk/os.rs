@@ -66,9 +66,9 @@ impl Disk for OsDisk {
     }
 
     fn free_bytes(&self, folder: &Path) -> Option<u64> {
-        let figures = rustix::fs::statvfs(folder).ok()?;
+        let stats = rustix::fs::statvfs(folder).ok()?;
         // ramfs and some FUSE file systems report no size.
-        (figures.f_blocks > 0).then(|| figures.f_bavail.saturating_mul(figures.f_frsize))
+        (stats.f_blocks > 0).then(|| stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -83,7 +83,7 @@ const MAPPED_MAX: usize = 65_530;
 
 /// Whether so many files are mapped that no more should be mapped permanently. The rest of the system's limit is left
 /// for the allocator, threads and short-lived mappings.
-pub(crate) fn is_crowded() -> bool {
+pub(crate) fn is_near_map_limit() -> bool {
     static LIMIT: OnceLock<usize> = OnceLock::new();
     let limit = LIMIT.get_or_init(|| {
         let text = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
@@ -93,22 +93,22 @@ pub(crate) fn is_crowded() -> bool {
 }
 
 /// A mapping that counts towards [`MAPPED`] until it is dropped.
-struct Counted(Bytes);
+struct CountedMapping(Bytes);
 
-impl Counted {
+impl CountedMapping {
     fn new(mapping: Bytes) -> Self {
         MAPPED.fetch_add(1, Ordering::Relaxed);
         Self(mapping)
     }
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for CountedMapping {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountedMapping {
     fn drop(&mut self) {
         MAPPED.fetch_sub(1, Ordering::Relaxed);
     }
@@ -240,7 +240,7 @@ impl DiskFile for OsFile {
     }
 
     fn map(&self, len: usize) -> io::Result<Bytes> {
-        Ok(Bytes::from_owner(Counted::new(map::map(&self.file, len)?)))
+        Ok(Bytes::from_owner(CountedMapping::new(map::map(&self.file, len)?)))
     }
 }
 

@@ -21,8 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::crash::Image;
-use super::world::{Inode, Op, Tree, World, broken, rename_folder};
+use super::crash::CrashImage;
+use super::state::{DiskState, Inode, Op, Tree, injected_error, rename_folder};
 use super::{Disk, DiskFile};
 
 /// Which unsynced changes survive a crash.
@@ -62,11 +62,11 @@ pub struct Faults {
 
 /// A disk in memory. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct SimDisk(Arc<Mutex<World>>);
+pub struct SimDisk(Arc<Mutex<DiskState>>);
 
 impl SimDisk {
-    pub(super) fn of(tree: Tree) -> Self {
-        Self(Arc::new(Mutex::new(World::of(tree))))
+    pub(super) fn from_tree(tree: Tree) -> Self {
+        Self(Arc::new(Mutex::new(DiskState::from_tree(tree))))
     }
 
     /// Returns the number of changes and syncs so far.
@@ -87,29 +87,29 @@ impl SimDisk {
 
     /// Makes every attempt to open a file or folder fail with this OS error, until called with `None`.
     pub fn refuse_opening(&self, errno: Option<i32>) {
-        self.0.lock().refusal = errno;
+        self.0.lock().open_errno = errno;
     }
 
     /// Bytes in use.
     #[must_use]
     pub fn used(&self) -> u64 {
-        self.0.lock().now.used()
+        self.0.lock().current.used()
     }
 
     /// Returns a possible state of the disk after a crash that follows the first `operations` operations.
     #[must_use]
     pub fn crash(&self, operations: usize, crash: Crash) -> Self {
-        let world = self.0.lock();
-        let end = operations.min(world.log.len());
-        let files = world.now.files.len();
-        Self::of(Image::new(&world.base, files, &world.log[..end]).after(crash))
+        let state = self.0.lock();
+        let end = operations.min(state.log.len());
+        let files = state.current.files.len();
+        Self::from_tree(CrashImage::new(&state.base, files, &state.log[..end]).after(crash))
     }
 
     /// Names and lengths of all files.
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, usize)> {
-        let world = self.0.lock();
-        let tree = &world.now;
+        let state = self.0.lock();
+        let tree = &state.current;
         tree.names
             .iter()
             .map(|(p, n)| (p.clone(), tree.files[*n].len()))
@@ -119,7 +119,7 @@ impl SimDisk {
     /// Returns a hash of all names and contents, which is the same for equal disks.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
-        self.0.lock().now.fingerprint()
+        self.0.lock().current.fingerprint()
     }
 
     /// Returns an independent copy of the disk, including its operation log.
@@ -131,17 +131,17 @@ impl SimDisk {
     /// Content of a file.
     #[must_use]
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
-        let world = self.0.lock();
-        Some(world.now.files[*world.now.names.get(path)?].clone())
+        let state = self.0.lock();
+        Some(state.current.files[*state.current.names.get(path)?].clone())
     }
 
     /// Flips a bit of a file without logging an operation. Returns `false` if the file or the byte does not exist.
     pub fn flip(&self, path: &Path, byte: usize, bit: u8) -> bool {
-        let mut world = self.0.lock();
-        let Some(inode) = world.now.names.get(path).copied() else {
+        let mut state = self.0.lock();
+        let Some(inode) = state.current.names.get(path).copied() else {
             return false;
         };
-        match world.now.files[inode].get_mut(byte) {
+        match state.current.files[inode].get_mut(byte) {
             Some(found) => {
                 *found ^= 1 << (bit % 8);
                 true
@@ -153,16 +153,16 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.0.lock();
+        let mut state = self.0.lock();
         let mut missing: Vec<&Path> = path
             .ancestors()
-            .take_while(|p| p.parent().is_some() && !world.now.folders.contains(*p))
+            .take_while(|p| p.parent().is_some() && !state.current.folders.contains(*p))
             .collect();
         while let Some(path) = missing.pop() {
-            if world.change_fails() {
-                return Err(broken());
+            if state.change_fails() {
+                return Err(injected_error());
             }
-            world.run(Op::Folder {
+            state.run(Op::Folder {
                 path: path.to_owned(),
             });
         }
@@ -170,9 +170,9 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let mut world = self.0.lock();
-        world.read()?;
-        let names = world.now.names.keys().chain(&world.now.folders);
+        let mut state = self.0.lock();
+        state.read()?;
+        let names = state.current.names.keys().chain(&state.current.folders);
         Ok(names
             .filter(|p| p.parent() == Some(path))
             .filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned()))
@@ -180,45 +180,45 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut world = self.0.lock();
-        world.may_open()?;
-        if let Some(inode) = world.now.names.get(path).copied() {
+        let mut state = self.0.lock();
+        state.check_open()?;
+        if let Some(inode) = state.current.names.get(path).copied() {
             return Ok(Arc::new(SimFile(self.clone(), inode)));
         }
         let parent = path.parent().unwrap_or(path);
-        if parent.parent().is_some() && !world.now.folders.contains(parent) {
+        if parent.parent().is_some() && !state.current.folders.contains(parent) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        if world.change_fails() {
-            return Err(broken());
+        if state.change_fails() {
+            return Err(injected_error());
         }
-        let inode = world.make_file(path);
+        let inode = state.make_file(path);
         Ok(Arc::new(SimFile(self.clone(), inode)))
     }
 
     fn open_existing(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let mut world = self.0.lock();
-        world.may_open()?;
-        world.read()?;
-        let inode = world.now.names.get(path).copied();
+        let mut state = self.0.lock();
+        state.check_open()?;
+        state.read()?;
+        let inode = state.current.names.get(path).copied();
         let inode = inode.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         Ok(Arc::new(SimFile(self.clone(), inode)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut world = self.0.lock();
-        let inode = world.now.names.get(from).copied();
+        let mut state = self.0.lock();
+        let inode = state.current.names.get(from).copied();
         let Some(inode) = inode else {
-            return rename_folder(&mut world, from, to);
+            return rename_folder(&mut state, from, to);
         };
-        if world.change_fails() {
-            return Err(broken());
+        if state.change_fails() {
+            return Err(injected_error());
         }
-        world.run(Op::Link {
+        state.run(Op::Link {
             path: to.to_owned(),
             inode,
         });
-        world.run(Op::Unlink {
+        state.run(Op::Unlink {
             path: from.to_owned(),
             inode,
         });
@@ -226,13 +226,13 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.0.lock();
-        let inode = world.now.names.get(path).copied();
+        let mut state = self.0.lock();
+        let inode = state.current.names.get(path).copied();
         let inode = inode.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-        if world.change_fails() {
-            return Err(broken());
+        if state.change_fails() {
+            return Err(injected_error());
         }
-        world.run(Op::Unlink {
+        state.run(Op::Unlink {
             path: path.to_owned(),
             inode,
         });
@@ -240,38 +240,45 @@ impl Disk for SimDisk {
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.0.lock();
+        let mut state = self.0.lock();
         let under = |p: &&PathBuf| p.starts_with(path);
-        let files = world.now.names.iter().filter(|(p, _)| p.starts_with(path));
+        let files = state.current.names.iter().filter(|(p, _)| p.starts_with(path));
         let files: Vec<_> = files.map(|(p, n)| (p.clone(), *n)).collect();
-        let folders: Vec<_> = world.now.folders.iter().filter(under).rev().cloned().collect();
+        let folders: Vec<_> = state
+            .current
+            .folders
+            .iter()
+            .filter(under)
+            .rev()
+            .cloned()
+            .collect();
         for (path, inode) in files {
-            if world.change_fails() {
-                return Err(broken());
+            if state.change_fails() {
+                return Err(injected_error());
             }
-            world.run(Op::Unlink { path, inode });
+            state.run(Op::Unlink { path, inode });
         }
         for path in folders {
-            world.run(Op::RemoveFolder { path });
+            state.run(Op::RemoveFolder { path });
         }
         Ok(())
     }
 
     fn free_bytes(&self, _folder: &Path) -> Option<u64> {
-        let world = self.0.lock();
-        world
+        let state = self.0.lock();
+        state
             .faults
             .capacity
-            .map(|all| all.saturating_sub(world.now.used()))
+            .map(|all| all.saturating_sub(state.current.used()))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.0.lock();
-        world.may_open()?;
-        if world.sync_fails() {
-            return Err(world.failure());
+        let mut state = self.0.lock();
+        state.check_open()?;
+        if state.sync_fails() {
+            return Err(state.failure());
         }
-        world.run(Op::SyncFolder {
+        state.run(Op::SyncFolder {
             path: path.to_owned(),
         });
         Ok(())
@@ -283,39 +290,39 @@ struct SimFile(SimDisk, Inode);
 
 impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.0.lock().now.files[self.1].len() as u64)
+        Ok(self.0.0.lock().current.files[self.1].len() as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut world = self.0.0.lock();
-        world.read()?;
-        let file = &world.now.files[self.1];
+        let mut state = self.0.0.lock();
+        state.read()?;
+        let file = &state.current.files[self.1];
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
         let n = buffer.len().min(file.len() - start);
         buffer[..n].copy_from_slice(&file[start..start + n]);
-        world.make_stale(self.1, start, &mut buffer[..n]);
+        state.make_stale(self.1, start, &mut buffer[..n]);
         Ok(n)
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
         let mut data = Vec::with_capacity(slices.iter().map(|s| s.len()).sum());
         slices.iter().for_each(|s| data.extend_from_slice(s));
-        let mut world = self.0.0.lock();
-        let have = world.now.files[self.1].len() as u64;
+        let mut state = self.0.0.lock();
+        let have = state.current.files[self.1].len() as u64;
         let more = (offset + data.len() as u64).saturating_sub(have);
         let mut outcome = Ok(());
-        let room = world.room(more);
+        let room = state.fitting_bytes(more);
         if room < more {
             let cut = usize::try_from(more - room).unwrap_or(usize::MAX);
             data.truncate(data.len().saturating_sub(cut));
             outcome = Err(io::ErrorKind::StorageFull.into());
         }
-        if world.change_fails() {
+        if state.change_fails() {
             data.truncate(data.len() / 2);
-            outcome = Err(broken());
+            outcome = Err(injected_error());
         }
         if !data.is_empty() {
-            world.run(Op::Write {
+            state.run(Op::Write {
                 inode: self.1,
                 at: offset,
                 data,
@@ -325,41 +332,41 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut world = self.0.0.lock();
+        let mut state = self.0.0.lock();
         let inode = self.1;
-        if world.sync_fails() {
-            world.run(Op::SyncFailed { inode });
-            return Err(world.failure());
+        if state.sync_fails() {
+            state.run(Op::SyncFailed { inode });
+            return Err(state.failure());
         }
-        world.run(Op::Sync { inode });
+        state.run(Op::Sync { inode });
         Ok(())
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        let mut world = self.0.0.lock();
-        let more = len.saturating_sub(world.now.files[self.1].len() as u64);
+        let mut state = self.0.0.lock();
+        let more = len.saturating_sub(state.current.files[self.1].len() as u64);
         if more == 0 {
             return Ok(());
         }
-        if world.room(more) < more {
+        if state.fitting_bytes(more) < more {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if world.change_fails() {
-            return Err(broken());
+        if state.change_fails() {
+            return Err(injected_error());
         }
-        world.run(Op::Grow { inode: self.1, len });
+        state.run(Op::Grow { inode: self.1, len });
         Ok(())
     }
 
     fn map(&self, len: usize) -> io::Result<Bytes> {
-        let mut world = self.0.0.lock();
-        world.read()?;
-        let file = &world.now.files[self.1];
+        let mut state = self.0.0.lock();
+        state.read()?;
+        let file = &state.current.files[self.1];
         let mut content = file
             .get(..len)
             .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?
             .to_vec();
-        world.make_stale(self.1, 0, &mut content);
+        state.make_stale(self.1, 0, &mut content);
         Ok(content.into())
     }
 }

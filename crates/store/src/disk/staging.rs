@@ -13,7 +13,7 @@ use super::FILL_BYTES;
 const HUGE_BYTES: usize = 2 * 1024 * 1024;
 /// A buffer smaller than a huge page divided by this gets none: zeroing the huge page would cost more than its writes
 /// gain.
-const HUGE_SHARE: usize = 4;
+const HUGE_MIN_DIVISOR: usize = 4;
 
 /// Memory for which the system uses transparent huge pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) fn new(bytes: usize) -> io::Result<Self> {
-        if bytes < HUGE_BYTES / HUGE_SHARE {
+        if bytes < HUGE_BYTES / HUGE_MIN_DIVISOR {
             let (map, used) = (MmapMut::map_anon(bytes)?, 0..bytes);
             return Ok(Self { map, used });
         }
@@ -59,7 +59,7 @@ impl Staging {
         let map = MmapMut::map_anon(pages + HUGE_BYTES)?;
         let address = map.as_ptr().addr();
         let start = address.next_multiple_of(HUGE_BYTES) - address;
-        let _small_pages_serve_too = map.advise_range(Advice::HugePage, start, pages);
+        let _best_effort = map.advise_range(Advice::HugePage, start, pages);
         Ok(Self {
             map,
             used: start..start + bytes,

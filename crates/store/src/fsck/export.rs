@@ -5,21 +5,21 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{find_records, laid_out, list_numbers, pool, quarantined};
+use super::{find_records, list_group_dirs, pool, quarantined, segment_from_entry};
 use crate::batch::EntryBody;
+use crate::crypto::Encryption;
 use crate::damage;
 use crate::disk::{Disk, read_file};
-use crate::group::read_group;
+use crate::group::read_group_checkpoint;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::recover;
-use crate::journal::waiting::Waiting;
+use crate::journal::replay::RecoveredEntry;
 use crate::log::Checkpoint;
 use crate::record::{Message, RecordView, flags};
-use crate::seal::Encryption;
 use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
 use crate::segment::parse_name;
-use crate::segment::pool::Pool;
+use crate::segment::pool::SegmentContext;
 use crate::segment::write;
 
 /// One exported item of a group.
@@ -59,23 +59,24 @@ pub fn export(
     let vault = pool.vault.as_deref();
     let mut journal = recover::read(disk, root, vault)?.entries;
     export_from(disk, root, &pool, &mut journal, each)?;
-    let streams: BTreeSet<GroupId> = numbers(disk.as_ref(), &root.join("streams"))?;
-    let asides = quarantined::streams(disk.as_ref(), root)?;
+    let streams: BTreeSet<GroupId> = group_ids(disk.as_ref(), &root.join("streams"))?;
+    let quarantined_dirs = quarantined::streams(disk.as_ref(), root)?;
     for group in streams {
         let dir = crate::stream_folder(root, group);
         let mut exporter = Exporter::new(group, each);
         match Checkpoint::read(disk.as_ref(), vault, &dir)?.newest {
             Some(checkpoint) => exporter.segments(disk.as_ref(), &pool, &dir, &checkpoint)?,
-            None => exporter.loose(disk.as_ref(), &pool, &dir)?,
+            None => exporter.segments_without_checkpoint(disk.as_ref(), &pool, &dir)?,
         }
         exporter.entries(journal.remove(&group).unwrap_or_default())?;
     }
-    for (group, dir) in asides {
-        let checkpoint = Checkpoint::read_as(disk.as_ref(), vault, &dir, &quarantined::before(&dir))?.newest;
+    for (group, dir) in quarantined_dirs {
+        let checkpoint =
+            Checkpoint::read_as(disk.as_ref(), vault, &dir, &quarantined::original_dir(&dir))?.newest;
         let mut exporter = Exporter::new(group, each);
         match checkpoint {
             Some(checkpoint) => exporter.segments(disk.as_ref(), &pool, &dir, &checkpoint)?,
-            None => exporter.loose(disk.as_ref(), &pool, &dir)?,
+            None => exporter.segments_without_checkpoint(disk.as_ref(), &pool, &dir)?,
         }
         // Empty if another stream with the same id was exported first.
         exporter.entries(journal.remove(&group).unwrap_or_default())?;
@@ -102,31 +103,31 @@ pub fn export_groups(
 fn export_from(
     disk: &Arc<dyn Disk>,
     root: &Path,
-    pool: &Pool,
-    journal: &mut HashMap<GroupId, Vec<Waiting>>,
+    pool: &SegmentContext,
+    journal: &mut HashMap<GroupId, Vec<RecoveredEntry>>,
     each: &mut dyn FnMut(&Exported<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let vault = pool.vault.as_deref();
-    let streams: BTreeSet<GroupId> = numbers(disk.as_ref(), &root.join("streams"))?;
-    let known = numbers(disk.as_ref(), &root.join("groups"))?;
+    let streams: BTreeSet<GroupId> = group_ids(disk.as_ref(), &root.join("streams"))?;
+    let known = group_ids(disk.as_ref(), &root.join("groups"))?;
     let groups: BTreeSet<GroupId> = known.into_iter().chain(journal.keys().copied()).collect();
-    let asides = quarantined::streams(disk.as_ref(), root)?;
-    let is_aside = |group: &GroupId| asides.iter().any(|(id, _)| id == group);
-    for group in groups.difference(&streams).filter(|group| !is_aside(group)) {
+    let quarantined_dirs = quarantined::streams(disk.as_ref(), root)?;
+    let is_quarantined = |group: &GroupId| quarantined_dirs.iter().any(|(id, _)| id == group);
+    for group in groups.difference(&streams).filter(|group| !is_quarantined(group)) {
         let dir = root.join("groups").join(format!("{:08x}", group.0));
-        let (state, _) = read_group(disk.as_ref(), vault, &dir, &mut |_| {})?;
+        let (state, _) = read_group_checkpoint(disk.as_ref(), vault, &dir, &mut |_| {})?;
         let mut exporter = Exporter::new(*group, each);
         if let Some((applied, state)) = &state {
             exporter.applied = *applied;
-            exporter.give(Content::State(state))?;
+            exporter.emit(Content::State(state))?;
         }
         exporter.entries(journal.remove(group).unwrap_or_default())?;
     }
     Ok(())
 }
 
-fn numbers(disk: &dyn Disk, dir: &Path) -> io::Result<BTreeSet<GroupId>> {
-    let names = list_numbers(disk, dir)?;
+fn group_ids(disk: &dyn Disk, dir: &Path) -> io::Result<BTreeSet<GroupId>> {
+    let names = list_group_dirs(disk, dir)?;
     let ids = names.iter().filter_map(|n| u32::from_str_radix(n, 16).ok());
     Ok(ids.map(GroupId).collect())
 }
@@ -149,7 +150,7 @@ impl<'a> Exporter<'a> {
         }
     }
 
-    fn give(&mut self, content: Content<'_>) -> io::Result<()> {
+    fn emit(&mut self, content: Content<'_>) -> io::Result<()> {
         (self.each)(&Exported {
             group: self.group,
             content,
@@ -157,35 +158,35 @@ impl<'a> Exporter<'a> {
     }
 
     fn message(&mut self, record: RecordView<'_>) -> io::Result<()> {
-        let holds_nothing = record.flags() & (flags::SKIP | flags::LOST) != 0;
-        if holds_nothing || record.seq() <= self.last {
+        let is_placeholder = record.flags() & (flags::SKIP | flags::LOST) != 0;
+        if is_placeholder || record.seq() <= self.last {
             return Ok(());
         }
         self.last = record.seq();
-        self.give(Content::Message(record))
+        self.emit(Content::Message(record))
     }
 
     fn segments(
         &mut self,
         disk: &dyn Disk,
-        pool: &Arc<Pool>,
+        pool: &Arc<SegmentContext>,
         dir: &Path,
         checkpoint: &Checkpoint,
     ) -> io::Result<()> {
         self.applied = checkpoint.applied;
-        self.give(Content::State(&checkpoint.owner))?;
+        self.emit(Content::State(&checkpoint.owner))?;
         for entry in &checkpoint.segments {
-            let mut segment = laid_out(entry);
+            let mut segment = segment_from_entry(entry);
             let [path, _] = segment.paths(dir);
-            let stored = read_file(disk, &path).or_else(|_| read_file(disk, &damage::aside(&path)));
+            let stored = read_file(disk, &path).or_else(|_| read_file(disk, &damage::quarantine_path(&path)));
             let Ok(data) = stored else { continue };
-            let [path, _] = segment.paths(&quarantined::before(dir));
+            let [path, _] = segment.paths(&quarantined::original_dir(dir));
             segment.data = Data::open(pool, &path, entry.id(), data.into())?;
             find_records(&mut segment);
-            let mut cursor = Cursor::whole(&segment);
+            let mut cursor = Cursor::all(&segment);
             while let Some((_, found)) = cursor.step() {
-                if let Some(passing) = found {
-                    self.message(passing.record())?;
+                if let Some(msg) = found {
+                    self.message(msg.record())?;
                 }
             }
         }
@@ -193,7 +194,12 @@ impl<'a> Exporter<'a> {
     }
 
     /// Exports a stream without a checkpoint, including deleted messages.
-    fn loose(&mut self, disk: &dyn Disk, pool: &Arc<Pool>, dir: &Path) -> io::Result<()> {
+    fn segments_without_checkpoint(
+        &mut self,
+        disk: &dyn Disk,
+        pool: &Arc<SegmentContext>,
+        dir: &Path,
+    ) -> io::Result<()> {
         let mut names = disk.list(dir)?;
         names.sort_unstable();
         for name in names {
@@ -201,11 +207,11 @@ impl<'a> Exporter<'a> {
                 continue;
             };
             let content = read_file(disk, &dir.join(&name))?.into();
-            let path = quarantined::before(dir).join(&name);
+            let path = quarantined::original_dir(dir).join(&name);
             let data = Data::open(pool, &path, id, content)?;
             let offsets = write::scan(&data, id.base, data.end());
             for at in offsets.into_iter().filter(|at| *at != crate::segment::HOLE) {
-                if let Some(message) = data.from(at as usize).and_then(Message::check) {
+                if let Some(message) = data.bytes_from(at as usize).and_then(Message::check) {
                     self.message(message.view())?;
                 }
             }
@@ -213,7 +219,7 @@ impl<'a> Exporter<'a> {
         Ok(())
     }
 
-    fn entries(&mut self, entries: Vec<Waiting>) -> io::Result<()> {
+    fn entries(&mut self, entries: Vec<RecoveredEntry>) -> io::Result<()> {
         let applied = self.applied;
         for entry in entries.into_iter().filter(|e| e.index > applied) {
             let Ok(entry) = entry.read() else {
@@ -225,7 +231,7 @@ impl<'a> Exporter<'a> {
                         self.message(record)?;
                     }
                 }
-                EntryBody::Command(bytes) => self.give(Content::Command(bytes))?,
+                EntryBody::Command(bytes) => self.emit(Content::Command(bytes))?,
             }
         }
         Ok(())

@@ -8,11 +8,11 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::contents::SeqRanges;
 use super::files::{self, FRAMES_AT, Headers};
-use super::frame::{BODY_AT, ERASED, ERASED_AT, Frame, Kind, Read, Seed, stride};
-use super::held::Spans;
+use super::frame::{BODY_AT, ERASED, ERASED_AT, Frame, Kind, Parsed, Seed, stride};
 use super::scan::next_frame;
-use super::tail::Tail;
+use super::tail::TailPage;
 use super::writer::Writer;
 use crate::disk::{DiskFile, read_open};
 use crate::ids::{GroupId, LogIndex, Seq};
@@ -27,16 +27,16 @@ pub(crate) struct Erasure {
     /// Last entry that is no longer needed; for a replica, the LSN of its last such frame.
     pub(crate) applied: LogIndex,
     /// Whether the group is a replica; set by the journal.
-    pub(crate) of_member: bool,
+    pub(crate) is_replica: bool,
     pub(crate) seqs: Vec<Seq>,
     /// Set when the erasure is complete. After a failure the journal only drops its reference.
     pub(crate) done: Arc<AtomicBool>,
 }
 
 impl Erasure {
-    fn wants(&self, frame: &Frame) -> bool {
+    fn covers(&self, frame: &Frame) -> bool {
         let end = frame.base_seq.0.saturating_add(u64::from(frame.count));
-        let at = if self.of_member { frame.lsn } else { frame.index.0 };
+        let at = if self.is_replica { frame.lsn } else { frame.index.0 };
         frame.group == self.group
             && frame.kind == Kind::Messages
             && at <= self.applied.0
@@ -46,21 +46,21 @@ impl Erasure {
 
 /// The end of a file's frames, and the offset and length of each frame to erase.
 #[derive(Debug, Default)]
-struct Walk {
+struct EraseTargets {
     end: u64,
-    doomed: Vec<(u64, usize)>,
+    frames: Vec<(u64, usize)>,
 }
 
-fn walk(seed: &Seed, content: &[u8], erasure: &Erasure) -> Walk {
+fn find_targets(seed: &Seed, content: &[u8], erasure: &Erasure) -> EraseTargets {
     let mut at = usize::try_from(FRAMES_AT).unwrap_or(usize::MAX);
-    let mut walk = Walk {
+    let mut targets = EraseTargets {
         end: FRAMES_AT,
-        doomed: Vec::new(),
+        frames: Vec::new(),
     };
     while let Some(bytes) = content.get(at..) {
         let (frame, len) = match Frame::read(seed, bytes) {
-            Read::Whole(frame, len) | Read::Damaged(frame, len) => (frame, len),
-            Read::Nothing => match next_frame(seed, content, at) {
+            Parsed::Intact(frame, len) | Parsed::Damaged(frame, len) => (frame, len),
+            Parsed::Absent => match next_frame(seed, content, at) {
                 Some(next) => {
                     at = next;
                     continue;
@@ -68,39 +68,39 @@ fn walk(seed: &Seed, content: &[u8], erasure: &Erasure) -> Walk {
                 None => break,
             },
         };
-        if erasure.wants(&frame) {
-            walk.doomed.push((at as u64, len));
+        if erasure.covers(&frame) {
+            targets.frames.push((at as u64, len));
         }
         at += stride(len);
-        walk.end = at as u64;
+        targets.end = at as u64;
     }
-    walk
+    targets
 }
 
 /// Erases the entries of `erasure` in an open file. With `stale`, also zeroes everything after the last frame.
 fn erase_in(file: &dyn DiskFile, id: u64, erasure: &Erasure, stale: bool) -> io::Result<()> {
     let content = read_open(file)?;
-    let walk = match files::read_headers(id, &content) {
-        Headers::Found(header, _) => walk(&header.seed(), &content, erasure),
-        Headers::Unused => Walk {
+    let targets = match files::read_headers(id, &content) {
+        Headers::Found(header, _) => find_targets(&header.seed(), &content, erasure),
+        Headers::Unused => EraseTargets {
             end: FRAMES_AT,
-            ..Walk::default()
+            ..EraseTargets::default()
         },
         Headers::Damaged | Headers::Unknown(_) => return Ok(()),
     };
-    if !walk.doomed.is_empty() {
-        for (at, _) in &walk.doomed {
+    if !targets.frames.is_empty() {
+        for (at, _) in &targets.frames {
             file.write_at(&mut [IoSlice::new(&[ERASED])], at + ERASED_AT as u64)?;
         }
         file.sync_data()?;
     }
-    for (at, len) in &walk.doomed {
+    for (at, len) in &targets.frames {
         zero(file, at + BODY_AT as u64, at + *len as u64)?;
     }
     if stale {
-        zero(file, walk.end, content.len() as u64)?;
+        zero(file, targets.end, content.len() as u64)?;
     }
-    if stale || !walk.doomed.is_empty() {
+    if stale || !targets.frames.is_empty() {
         file.sync_data()?;
     }
     Ok(())
@@ -120,9 +120,9 @@ impl Writer {
     /// Runs erasures. A failed erasure is dropped, and its stream retries it.
     pub(super) fn erase(&mut self, erasures: Vec<Erasure>) {
         for mut erasure in erasures {
-            if self.heads.has(erasure.group) {
+            if self.hard_states.contains(erasure.group) {
                 // Replicas purge their log first. Remaining frames are overwritten when the file is recycled.
-                erasure.of_member = true;
+                erasure.is_replica = true;
                 erasure.applied = self.released.get(&erasure.group).copied().unwrap_or_default();
             }
             if self.shared.poison().is_some() {
@@ -132,7 +132,7 @@ impl Writer {
                 Ok(()) => erasure.done.store(true, Ordering::Release),
                 // The error may come from syncing the current file, whose unsynced entries may then be lost. Other
                 // files are already durable.
-                Err(error) => drop(self.doubt(&[], error)),
+                Err(error) => drop(self.on_sync_error(&[], error)),
             }
         }
     }
@@ -140,13 +140,13 @@ impl Writer {
     fn erase_one(&mut self, erasure: &Erasure) -> io::Result<()> {
         let (group, seqs) = (erasure.group, &erasure.seqs);
         if let Some(current) = &mut self.current {
-            let stale = current.contents.stale.may_hold(group, seqs);
-            if stale || current.contents.messages.may_hold(group, seqs) {
-                current.tail = Tail::default();
+            let stale = current.contents.stale.may_contain(group, seqs);
+            if stale || current.contents.messages.may_contain(group, seqs) {
+                current.tail = TailPage::default();
                 erase_in(current.file.as_ref(), current.id, erasure, stale)?;
             }
             if stale {
-                current.contents.stale = Spans::default();
+                current.contents.stale = SeqRanges::default();
             }
         }
         self.files.erase(group, seqs, &mut |file, id, stale| {

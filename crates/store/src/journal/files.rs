@@ -5,18 +5,18 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::contents::{FileContents, SeqRanges};
 use super::frame::Seed;
 pub(crate) use super::header::{FRAMES_AT, HEADERS_BYTES, Header, Headers, Salt, read_headers};
 use super::header::{SECOND_AT, salt};
-use super::held::{Contents, Spans};
 use super::newest::{Newest, Record};
-use super::part::Heads;
-use super::preallocate::{Ahead, Made, Ready, Source, Spare, Wanted};
-use super::source::{Codec, Source as Reader};
-use super::tail::Tail;
-use crate::disk::{Disk, DiskFile, ZEROS, passes};
+use super::preallocate::{FileSpec, Preallocator, Prepared, Ready, Source, Spare};
+use super::reader::{Codec, FrameReader as Reader};
+use super::replica::HardStates;
+use super::tail::TailPage;
+use crate::crypto::{AEAD_OVERHEAD, Sealer, Vault};
+use crate::disk::{Disk, DiskFile, ZEROS, is_transient};
 use crate::ids::{GroupId, LogIndex, Seq};
-use crate::seal::{SEAL_BYTES, Sealer, Vault};
 
 /// Extension of a damaged file that is quarantined once it is no longer needed.
 const DAMAGED: &str = "damaged";
@@ -37,7 +37,7 @@ pub(crate) fn purpose(id: u64) -> Vec<u8> {
 }
 
 /// Error for a file that is encrypted with another key.
-pub(crate) fn sealed_with_another_key(id: u64) -> io::Error {
+pub(crate) fn wrong_key_error(id: u64) -> io::Error {
     let text = format!(
         "journal {} is encrypted with a key that KEYS does not hold",
         name(id)
@@ -51,10 +51,10 @@ pub(crate) struct Files {
     disk: Arc<dyn Disk>,
     vault: Option<Arc<Vault>>,
     dir: PathBuf,
-    full: BTreeMap<u64, Contents>,
-    spare: Vec<(u64, Contents)>,
+    full: BTreeMap<u64, FileContents>,
+    spare: Vec<(u64, FileContents)>,
     spares_max: usize,
-    ahead: Ahead,
+    preallocator: Preallocator,
     /// The preallocated next file.
     next: Option<Ready>,
     /// The `NEWEST` file, which names the current file.
@@ -77,7 +77,7 @@ impl Files {
             full: BTreeMap::new(),
             spare: Vec::new(),
             spares_max,
-            ahead: Ahead::default(),
+            preallocator: Preallocator::default(),
             next: None,
         }
     }
@@ -87,23 +87,23 @@ impl Files {
     }
 
     /// Bytes that encryption adds to the body of a frame.
-    pub(crate) const fn seal_bytes(&self) -> usize {
-        if self.vault.is_some() { SEAL_BYTES } else { 0 }
+    pub(crate) const fn encryption_overhead(&self) -> usize {
+        if self.vault.is_some() { AEAD_OVERHEAD } else { 0 }
     }
 
     /// Highest LSN that may be lost, see [`Record::lost_lsn`].
-    pub(super) const fn lost(&self) -> u64 {
-        self.newest.record().lost
+    pub(super) const fn lost_lsn(&self) -> u64 {
+        self.newest.record().lost_lsn
     }
 
     /// Returns the write counter of `NEWEST`, if that names file `id`.
-    pub(super) fn count_if_named(&self, id: u64) -> Option<u64> {
+    pub(super) fn newest_count_for(&self, id: u64) -> Option<u64> {
         let record = self.newest.record();
         (record.id == id).then_some(record.count)
     }
 
     /// Registers file `id` as full.
-    pub(crate) fn add_full(&mut self, id: u64, contents: Contents) {
+    pub(crate) fn add_full(&mut self, id: u64, contents: FileContents) {
         self.full.insert(id, contents);
     }
 
@@ -113,20 +113,20 @@ impl Files {
     }
 
     /// Whether an encrypted store still has an unencrypted file.
-    pub(crate) fn has_readable(&self) -> bool {
-        self.vault.is_some() && self.full.values().any(|c| !c.sealed)
+    pub(crate) fn has_unencrypted(&self) -> bool {
+        self.vault.is_some() && self.full.values().any(|c| !c.encrypted)
     }
 
     /// Records that `group` is a replica from now on, see [`FileContents::convert_to_replica`].
-    pub(super) fn join(&mut self, group: GroupId, lsn: u64) {
+    pub(super) fn convert_to_replica(&mut self, group: GroupId, lsn: u64) {
         self.full
             .values_mut()
-            .for_each(|contents| contents.join(group, lsn));
+            .for_each(|contents| contents.convert_to_replica(group, lsn));
     }
 
     /// Returns the files whose entries no group needs.
-    pub(super) fn free(&self, released: &HashMap<GroupId, LogIndex>) -> Vec<u64> {
-        let is_free = |(_, contents): &(&u64, &Contents)| {
+    pub(super) fn freeable(&self, released: &HashMap<GroupId, LogIndex>) -> Vec<u64> {
+        let is_free = |(_, contents): &(&u64, &FileContents)| {
             let mut highest = contents.highest.iter();
             highest.all(|(group, last)| released.get(group).is_some_and(|r| r >= last))
         };
@@ -146,14 +146,18 @@ impl Files {
     }
 
     /// Frees the files that no group needs. A few are kept for recycling, the rest are removed.
-    pub(super) fn release(&mut self, released: &HashMap<GroupId, LogIndex>, heads: &Heads) -> io::Result<()> {
-        let mut free = self.free(released);
-        free.retain(|id| !heads.are_in(*id));
+    pub(super) fn release(
+        &mut self,
+        released: &HashMap<GroupId, LogIndex>,
+        hard_states: &HardStates,
+    ) -> io::Result<()> {
+        let mut free = self.freeable(released);
+        free.retain(|id| !hard_states.any_in_file(*id));
         self.unlist(&free)?;
         for id in free {
             let contents = self.full.remove(&id).unwrap_or_default();
             let path = self.path(id);
-            let usable = (contents.sealed || self.vault.is_none()) && !contents.doubtful;
+            let usable = (contents.encrypted || self.vault.is_none()) && !contents.sync_failed;
             if contents.damaged {
                 self.disk.rename(&path, &path.with_extension(DAMAGED))?;
             } else if usable && self.spare.len() < self.spares_max {
@@ -188,7 +192,7 @@ impl Files {
         };
         // Write even if no file is listed: a killed process may not have synced the copy that unlisted them. Unlisted
         // files are freed even if the write fails, since a full disk may have no space for a first `NEWEST`.
-        let written = self.newest.name(id, bytes, needed);
+        let written = self.newest.set_current(id, bytes, needed);
         if is_listed { written } else { Ok(()) }
     }
 
@@ -202,19 +206,19 @@ impl Files {
     /// Removes the preallocated next file. Segments need the space more: without them no journal file is ever freed.
     pub(crate) fn drop_next(&mut self) {
         // The outcome does not matter, since the file is created again when needed.
-        let _unused = self.settle();
+        let _unused = self.await_prepared();
         if let Some(ready) = self.next.take() {
             let path = self.path(ready.id);
             drop(ready);
             // If this fails, recovery removes the unused file.
-            let _left = self.disk.remove(&path);
+            let _ignored = self.disk.remove(&path);
         }
     }
 
     /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
     /// `large` says whether recent rounds were large.
     pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool) {
-        if self.ahead.has(id) {
+        if self.preallocator.was_requested(id) {
             return;
         }
         let source = match self.spare.pop() {
@@ -225,27 +229,27 @@ impl Files {
             }),
             None => Source::Fresh,
         };
-        let wanted = Wanted {
+        let wanted = FileSpec {
             id,
             path: self.path(id),
             bytes,
             large,
         };
-        self.ahead.begin(&self.disk, &self.dir, wanted, source);
+        self.preallocator.begin(&self.disk, &self.dir, wanted, source);
     }
 
     /// Waits for the preallocation of the next file.
-    pub(super) fn settle(&mut self) -> Result<(), CreateError> {
-        match self.ahead.finish() {
+    pub(super) fn await_prepared(&mut self) -> Result<(), CreateError> {
+        match self.preallocator.finish() {
             None => Ok(()),
-            Some(Made::Ready(ready)) => {
+            Some(Prepared::Ready(ready)) => {
                 self.next = Some(ready);
                 Ok(())
             }
-            Some(Made::Failed(error, spare)) => {
+            Some(Prepared::Failed(error, spare)) => {
                 self.spare.extend(spare);
                 match error {
-                    CreateError::Sync(error) if !passes(&error) => Err(CreateError::Sync(error)),
+                    CreateError::Sync(error) if !is_transient(&error) => Err(CreateError::Sync(error)),
                     // Retried when the file is needed.
                     CreateError::Write(_) | CreateError::Sync(_) => Ok(()),
                 }
@@ -260,28 +264,28 @@ impl Files {
         &mut self,
         id: u64,
         first_lsn: u64,
-        follows: u64,
+        prev_lsn: u64,
         current: Option<u64>,
-        has_members: bool,
+        has_replicas: bool,
     ) -> Result<Created, CreateError> {
-        self.settle()?;
+        self.await_prepared()?;
         let ready = match self.next.take() {
             Some(ready) => ready,
-            None => self.make(id)?,
+            None => self.create_now(id)?,
         };
         let (salt, sealer) = match &self.vault {
             None => (Salt::Plain(salt()), None),
             Some(vault) => {
-                let (key, sealer) = vault.begin(&purpose(id)).map_err(CreateError::Write)?;
-                (Salt::Sealed(key), Some(sealer))
+                let (key, sealer) = vault.new_file_key(&purpose(id)).map_err(CreateError::Write)?;
+                (Salt::Encrypted(key), Some(sealer))
             }
         };
         let header = Header {
             id,
             first_lsn,
-            follows,
+            prev_lsn,
             salt,
-            has_members,
+            has_replicas,
         };
         let bytes = header.encode();
         // Write full pages, since the kernel would have to read a partial page first.
@@ -295,25 +299,28 @@ impl Files {
         }
         ready.file.sync_data().map_err(CreateError::Sync)?;
         let needed = self.full.keys().copied().chain(current).collect();
-        let named = ready.file.len().and_then(|len| self.newest.name(id, len, needed));
+        let named = ready
+            .file
+            .len()
+            .and_then(|len| self.newest.set_current(id, len, needed));
         if let Err(error) = named {
             self.next = Some(ready);
             return Err(CreateError::Write(error));
         }
         Ok(Created {
-            source: has_members.then(|| self.reader(&header, &ready.file)),
+            reader: has_replicas.then(|| self.reader(&header, &ready.file)),
             file: ready.file,
             seed: header.seed(),
             sealer,
             stale: ready.contents.into_stale(),
-            tail: Tail::behind(&bytes),
+            tail: TailPage::with_prefix(&bytes),
         })
     }
 
     /// Returns a reader for the frames of the file with `header`.
     fn reader(&self, header: &Header, file: &Arc<dyn DiskFile>) -> Arc<Reader> {
         let sealer = match (&self.vault, header.salt) {
-            (Some(vault), Salt::Sealed(key)) => vault.open(&key, &purpose(header.id)),
+            (Some(vault), Salt::Encrypted(key)) => vault.open(&key, &purpose(header.id)),
             _ => None,
         };
         let codec = Codec {
@@ -327,9 +334,9 @@ impl Files {
     }
 
     /// Creates file `id` synchronously, when none was preallocated.
-    fn make(&mut self, id: u64) -> Result<Ready, CreateError> {
+    fn create_now(&mut self, id: u64) -> Result<Ready, CreateError> {
         let path = self.path(id);
-        let mut contents = Contents::default();
+        let mut contents = FileContents::default();
         if let Some((old, _)) = self.spare.last() {
             self.disk
                 .rename(&self.path(*old), &path)
@@ -350,20 +357,20 @@ impl Files {
         seqs: &[Seq],
         erase: &mut dyn FnMut(&dyn DiskFile, u64, bool) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.settle().map_err(|error| match error {
+        self.await_prepared().map_err(|error| match error {
             CreateError::Write(error) | CreateError::Sync(error) => error,
         })?;
         let full = self.full.iter_mut().filter(|(_, c)| !c.damaged);
         let spare = self.spare.iter_mut().map(|(id, contents)| (&*id, contents));
         let next = self.next.iter_mut().map(|n| (&n.id, &mut n.contents));
         for (id, contents) in full.chain(spare).chain(next) {
-            let stale = contents.stale.may_hold(group, seqs);
-            if stale || contents.messages.may_hold(group, seqs) {
+            let stale = contents.stale.may_contain(group, seqs);
+            if stale || contents.messages.may_contain(group, seqs) {
                 let file = self.disk.open_existing(&self.dir.join(name(*id)))?;
                 erase(file.as_ref(), *id, stale)?;
             }
             if stale {
-                contents.stale = Spans::default();
+                contents.stale = SeqRanges::default();
             }
         }
         Ok(())
@@ -375,12 +382,12 @@ impl Files {
 pub(crate) struct Created {
     pub(crate) file: Arc<dyn DiskFile>,
     /// Reads back entries of replicas; `None` if the file cannot have any.
-    pub(super) source: Option<Arc<Reader>>,
+    pub(super) reader: Option<Arc<Reader>>,
     pub(crate) seed: Seed,
     pub(crate) sealer: Option<Sealer>,
     /// Messages that may be left over from before the file was recycled.
-    pub(crate) stale: Spans,
-    pub(super) tail: Tail,
+    pub(crate) stale: SeqRanges,
+    pub(super) tail: TailPage,
 }
 
 /// Why a file could not be created.

@@ -11,7 +11,7 @@
 //! `lsn` is the log sequence number, which counts the frames of all groups. `synced` is the last durable LSN at the
 //! time of writing: an invalid frame up to that LSN is damage, a later one may be a torn write.
 
-use super::correct::{Polynomial, flipped};
+use super::bitflip::{Polynomial, find_flipped_bit};
 use crate::batch::{Batch, EntryBody};
 use crate::ids::{GroupId, LogIndex, Seq};
 
@@ -28,32 +28,35 @@ pub(crate) const BODY_AT: usize = 64;
 /// Initial values of a file's frame checksums.
 #[derive(Debug, Clone)]
 pub(crate) struct Seed {
-    head: crc32fast::Hasher,
+    header_crc: crc32fast::Hasher,
     /// Initial value of the frame checksum, if that is a CRC-32C.
-    whole: Option<u32>,
+    frame_crc: Option<u32>,
 }
 
 impl Seed {
     /// Seed for files whose frames have a CRC-32C.
     pub(crate) fn new(file: u64, salt: &[u8]) -> Self {
-        let whole = crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), salt);
+        let frame_crc = crc32c::crc32c_append(crc32c::crc32c(&file.to_le_bytes()), salt);
         Self {
-            whole: Some(whole),
-            ..Self::plain(file, salt)
+            frame_crc: Some(frame_crc),
+            ..Self::crc32_only(file, salt)
         }
     }
 
     /// Seed for files with CRC-32 only: encrypted ones, and those of earlier versions.
-    pub(crate) fn plain(file: u64, salt: &[u8]) -> Self {
+    pub(crate) fn crc32_only(file: u64, salt: &[u8]) -> Self {
         let mut head = crc32fast::Hasher::new();
         head.update(&file.to_le_bytes());
         head.update(salt);
-        Self { head, whole: None }
+        Self {
+            header_crc: head,
+            frame_crc: None,
+        }
     }
 
     /// Polynomial of the frame checksum.
     pub(super) const fn polynomial(&self) -> Polynomial {
-        match self.whole {
+        match self.frame_crc {
             Some(_) => Polynomial::Castagnoli,
             None => Polynomial::Ieee,
         }
@@ -62,13 +65,13 @@ impl Seed {
 
 /// Result of parsing a possible frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Read {
+pub(crate) enum Parsed {
     /// An intact frame, and its length without padding.
-    Whole(Frame, usize),
+    Intact(Frame, usize),
     /// An intact header with a damaged body.
     Damaged(Frame, usize),
     /// No frame.
-    Nothing,
+    Absent,
 }
 
 /// Kinds of frames.
@@ -79,11 +82,11 @@ pub(crate) enum Kind {
     /// A command of the group's owner.
     Command,
     /// A marker, with an empty or all-zero body. It only records which frames are durable, or pads to a page boundary.
-    Mark,
+    Marker,
     /// An entry of raft itself, which the group's owner does not see.
-    Own,
+    Raft,
     /// A replica's hard state: its vote and the start of its log.
-    Head,
+    HardState,
 }
 
 impl Kind {
@@ -91,9 +94,9 @@ impl Kind {
         match self {
             Self::Messages => 1,
             Self::Command => 2,
-            Self::Mark => 3,
-            Self::Own => 4,
-            Self::Head => 5,
+            Self::Marker => 3,
+            Self::Raft => 4,
+            Self::HardState => 5,
         }
     }
 
@@ -101,9 +104,9 @@ impl Kind {
         match byte {
             1 => Some(Self::Messages),
             2 => Some(Self::Command),
-            3 => Some(Self::Mark),
-            4 => Some(Self::Own),
-            5 => Some(Self::Head),
+            3 => Some(Self::Marker),
+            4 => Some(Self::Raft),
+            5 => Some(Self::HardState),
             _ => None,
         }
     }
@@ -137,12 +140,12 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 
 impl Frame {
     /// Returns a marker frame, which belongs to no group and records that frames up to `synced` are durable.
-    pub(crate) const fn mark(lsn: u64, synced: u64) -> Self {
+    pub(crate) const fn marker(lsn: u64, synced: u64) -> Self {
         Self {
             lsn,
             synced,
             group: GroupId(0),
-            kind: Kind::Mark,
+            kind: Kind::Marker,
             is_erased: false,
             count: 0,
             term: 0,
@@ -152,12 +155,12 @@ impl Frame {
     }
 
     /// Encodes the `base_seq` field of a hard state frame.
-    pub(crate) const fn head_field(since: u64, restarts: bool) -> Seq {
-        Seq(since | if restarts { RESTARTS } else { 0 })
+    pub(crate) const fn hard_state_field(void_through: u64, restarts: bool) -> Seq {
+        Seq(void_through | if restarts { RESTARTS } else { 0 })
     }
 
     /// For a hard state frame: the group's frames up to this LSN are void.
-    pub(crate) const fn since(&self) -> u64 {
+    pub(crate) const fn void_through(&self) -> u64 {
         self.base_seq.0 & !RESTARTS
     }
 
@@ -177,22 +180,24 @@ impl Frame {
         out[28] = self.kind.to_byte();
         out[ERASED_AT] = if self.is_erased { ERASED } else { 0 };
         let count = match (self.kind, seed.polynomial()) {
-            (Kind::Command | Kind::Own | Kind::Head, Polynomial::Castagnoli) => Polynomial::Ieee.hash(body),
+            (Kind::Command | Kind::Raft | Kind::HardState, Polynomial::Castagnoli) => {
+                Polynomial::Ieee.hash(body)
+            }
             _ => self.count,
         };
         out[32..36].copy_from_slice(&count.to_le_bytes());
         out[36..44].copy_from_slice(&self.term.to_le_bytes());
         out[44..52].copy_from_slice(&self.index.0.to_le_bytes());
         out[52..60].copy_from_slice(&self.base_seq.0.to_le_bytes());
-        let head_crc = head_checksum(seed, &out);
-        out[HEADER_BYTES..].copy_from_slice(&head_crc.to_le_bytes());
+        let header_crc = header_checksum(seed, &out);
+        out[HEADER_BYTES..].copy_from_slice(&header_crc.to_le_bytes());
         let crc = checksum(seed, &out, body);
         out[4..8].copy_from_slice(&crc.to_le_bytes());
         Some(out)
     }
 
     /// Associated data for encrypting the body, which binds it to this header.
-    pub(crate) fn place(&self) -> [u8; 41] {
+    pub(crate) fn associated_data(&self) -> [u8; 41] {
         let mut out = [0; 41];
         out[0..8].copy_from_slice(&self.lsn.to_le_bytes());
         out[8..12].copy_from_slice(&self.group.0.to_le_bytes());
@@ -205,23 +210,23 @@ impl Frame {
     }
 
     /// Reads the frame at the start of `bytes`.
-    pub(crate) fn read(seed: &Seed, bytes: &[u8]) -> Read {
-        let Some((frame, len)) = Self::head(seed, bytes) else {
-            return Read::Nothing;
+    pub(crate) fn read(seed: &Seed, bytes: &[u8]) -> Parsed {
+        let Some((frame, len)) = Self::read_header(seed, bytes) else {
+            return Parsed::Absent;
         };
         let Some((header, body)) = bytes.get(..len).and_then(|b| b.split_first_chunk()) else {
-            return Read::Nothing;
+            return Parsed::Absent;
         };
         if frame.is_erased || checksum(seed, header, body) == u32::from_le_bytes(field(bytes, 4)) {
-            Read::Whole(frame, len)
+            Parsed::Intact(frame, len)
         } else {
-            Read::Damaged(frame, len)
+            Parsed::Damaged(frame, len)
         }
     }
 
     /// Parses the header at the start of `bytes`, if it is intact and belongs to this file. Also returns the frame's
     /// length without padding.
-    fn head(seed: &Seed, bytes: &[u8]) -> Option<(Self, usize)> {
+    fn read_header(seed: &Seed, bytes: &[u8]) -> Option<(Self, usize)> {
         let header: &[u8; BODY_AT] = bytes.first_chunk()?;
         let len = usize::try_from(u32::from_le_bytes(field(header, 0))).ok()?;
         // Cheap checks first, since a search calls this for every eighth byte.
@@ -230,7 +235,7 @@ impl Frame {
             return None;
         }
         let kind = Kind::from_byte(header[28])?;
-        if head_checksum(seed, header) != u32::from_le_bytes(field(header, HEADER_BYTES)) {
+        if header_checksum(seed, header) != u32::from_le_bytes(field(header, HEADER_BYTES)) {
             return None;
         }
         let frame = Self {
@@ -248,7 +253,7 @@ impl Frame {
     }
 
     /// Tries to correct a single flipped bit in the header at the start of `bytes`. Returns whether it succeeded.
-    pub(crate) fn mend_head(seed: &Seed, bytes: &mut [u8]) -> bool {
+    pub(crate) fn repair_header(seed: &Seed, bytes: &mut [u8]) -> bool {
         let Some(header) = bytes.first_chunk::<BODY_AT>() else {
             return false;
         };
@@ -257,10 +262,10 @@ impl Frame {
             if (4..8).contains(&(bit / 8)) {
                 continue;
             }
-            let mut tried = *header;
-            tried[bit / 8] ^= 1 << (bit % 8);
-            if Self::head(seed, &tried).is_some() {
-                bytes[..BODY_AT].copy_from_slice(&tried);
+            let mut candidate = *header;
+            candidate[bit / 8] ^= 1 << (bit % 8);
+            if Self::read_header(seed, &candidate).is_some() {
+                bytes[..BODY_AT].copy_from_slice(&candidate);
                 return true;
             }
         }
@@ -269,7 +274,7 @@ impl Frame {
 
     /// Corrects a single flipped bit in the body or the frame checksum of the `len`-byte frame at the start of `bytes`.
     /// Returns the bit's position, so that the caller can undo the correction.
-    pub(crate) fn mend_body(seed: &Seed, bytes: &mut [u8], len: usize) -> Option<(usize, u8)> {
+    pub(crate) fn repair_body(seed: &Seed, bytes: &mut [u8], len: usize) -> Option<(usize, u8)> {
         let (header, body) = bytes.get(..len)?.split_first_chunk()?;
         let difference = checksum(seed, header, body) ^ u32::from_le_bytes(field(bytes, 4));
         let (at, bit) = if difference.is_power_of_two() {
@@ -277,7 +282,7 @@ impl Frame {
             let bit = usize::try_from(difference.trailing_zeros()).ok()?;
             (4 + bit / 8, u8::try_from(bit % 8).ok()?)
         } else {
-            let (at, bit) = flipped(seed.polynomial(), body.len(), difference)?;
+            let (at, bit) = find_flipped_bit(seed.polynomial(), body.len(), difference)?;
             (BODY_AT + at, bit)
         };
         bytes[at] ^= 1 << bit;
@@ -288,26 +293,30 @@ impl Frame {
     pub(crate) fn entry(&self, body: bytes::Bytes) -> Option<EntryBody> {
         match self.kind {
             _ if self.is_erased => None,
-            Kind::Messages => Some(EntryBody::Messages(Batch::read(body, self.base_seq, self.count))),
-            Kind::Command | Kind::Own | Kind::Head => Some(EntryBody::Command(body)),
-            Kind::Mark => None,
+            Kind::Messages => Some(EntryBody::Messages(Batch::from_disk(
+                body,
+                self.base_seq,
+                self.count,
+            ))),
+            Kind::Command | Kind::Raft | Kind::HardState => Some(EntryBody::Command(body)),
+            Kind::Marker => None,
         }
     }
 }
 
 fn checksum(seed: &Seed, header: &[u8; BODY_AT], body: &[u8]) -> u32 {
-    let parts = head_under(header, BODY_AT).into_iter().chain([body]);
-    if let Some(whole) = seed.whole {
-        return parts.fold(whole, crc32c::crc32c_append);
+    let parts = checksummed_parts(header, BODY_AT).into_iter().chain([body]);
+    if let Some(frame_crc) = seed.frame_crc {
+        return parts.fold(frame_crc, crc32c::crc32c_append);
     }
-    let mut hasher = seed.head.clone();
+    let mut hasher = seed.header_crc.clone();
     parts.for_each(|part| hasher.update(part));
     hasher.finalize()
 }
 
-fn head_checksum(seed: &Seed, header: &[u8; BODY_AT]) -> u32 {
-    let mut hasher = seed.head.clone();
-    head_under(header, HEADER_BYTES)
+fn header_checksum(seed: &Seed, header: &[u8; BODY_AT]) -> u32 {
+    let mut hasher = seed.header_crc.clone();
+    checksummed_parts(header, HEADER_BYTES)
         .into_iter()
         .for_each(|part| hasher.update(part));
     hasher.finalize()
@@ -315,7 +324,7 @@ fn head_checksum(seed: &Seed, header: &[u8; BODY_AT]) -> u32 {
 
 /// Returns the parts of the header up to `end` that checksums cover: all but the frame checksum, with the erased byte
 /// as zero.
-fn head_under(header: &[u8; BODY_AT], end: usize) -> [&[u8]; 4] {
+fn checksummed_parts(header: &[u8; BODY_AT], end: usize) -> [&[u8]; 4] {
     [
         &header[0..4],
         &header[8..ERASED_AT],

@@ -1,25 +1,25 @@
 //! Encodes and decodes the header of a journal file, which is stored twice. Does no I/O.
 
 use super::frame::Seed;
-use crate::seal::{FILE_KEY_BYTES, FileKey};
+use crate::crypto::{FILE_KEY_BYTES, FileKey};
 
 /// First bytes of a journal file.
 const MAGIC: [u8; 8] = *b"NJJRNL03";
 /// First bytes of an encrypted journal file.
-const SEALED_MAGIC: [u8; 8] = *b"NJJRNL02";
+const ENCRYPTED_MAGIC: [u8; 8] = *b"NJJRNL02";
 /// First bytes of a journal file that may have entries of replicas.
-const MEMBERS_MAGIC: [u8; 8] = *b"NJJRNL04";
-const SEALED_MEMBERS_MAGIC: [u8; 8] = *b"NJJRNL05";
+const REPLICAS_MAGIC: [u8; 8] = *b"NJJRNL04";
+const ENCRYPTED_REPLICAS_MAGIC: [u8; 8] = *b"NJJRNL05";
 /// First bytes of a journal file of earlier versions, whose frames have CRC-32 only.
 const OLD_MAGIC: [u8; 8] = *b"NJJRNL01";
 /// Prefix of the magic in every version; two digits follow.
-const FAMILY: &[u8] = b"NJJRNL";
+const MAGIC_PREFIX: &[u8] = b"NJJRNL";
 /// Offset of the second copy, far enough away that one bad sector does not hit both.
 pub(super) const SECOND_AT: u64 = 4096;
 /// Bytes of a header.
 const HEADER_BYTES: usize = 64;
 /// Length of the checksummed part of an encrypted file's header.
-const SEALED_END: usize = 32 + FILE_KEY_BYTES;
+const ENCRYPTED_END: usize = 32 + FILE_KEY_BYTES;
 /// Offset of the first frame.
 pub(crate) const FRAMES_AT: u64 = SECOND_AT + HEADER_BYTES as u64;
 /// Number of leading bytes of a file that include both headers.
@@ -30,10 +30,10 @@ pub(crate) struct Header {
     pub(crate) id: u64,
     pub(crate) first_lsn: u64,
     /// LSN of the last valid frame before this file; recovery may have discarded later ones.
-    pub(crate) follows: u64,
+    pub(crate) prev_lsn: u64,
     pub(crate) salt: Salt,
     /// Whether the file may have entries of replicas.
-    pub(crate) has_members: bool,
+    pub(crate) has_replicas: bool,
 }
 
 /// Salt of a file's checksums, and its key if it is encrypted.
@@ -42,15 +42,15 @@ pub(crate) enum Salt {
     Plain(u64),
     /// Salt of a file of an earlier version.
     Old(u64),
-    Sealed(FileKey),
+    Encrypted(FileKey),
 }
 
 impl Header {
     pub(crate) fn seed(&self) -> Seed {
         match self.salt {
             Salt::Plain(salt) => Seed::new(self.id, &salt.to_le_bytes()),
-            Salt::Old(salt) => Seed::plain(self.id, &salt.to_le_bytes()),
-            Salt::Sealed(key) => Seed::plain(self.id, &key.salt),
+            Salt::Old(salt) => Seed::crc32_only(self.id, &salt.to_le_bytes()),
+            Salt::Encrypted(key) => Seed::crc32_only(self.id, &key.salt),
         }
     }
 
@@ -61,26 +61,26 @@ impl Header {
         out[16..24].copy_from_slice(&self.first_lsn.to_le_bytes());
         let end = match self.salt {
             Salt::Plain(salt) | Salt::Old(salt) => {
-                let magic = match (self.salt, self.has_members) {
+                let magic = match (self.salt, self.has_replicas) {
                     (Salt::Old(_), _) => OLD_MAGIC,
-                    (_, true) => MEMBERS_MAGIC,
+                    (_, true) => REPLICAS_MAGIC,
                     (_, false) => MAGIC,
                 };
                 out[0..8].copy_from_slice(&magic);
                 out[24..32].copy_from_slice(&salt.to_le_bytes());
-                out[32..40].copy_from_slice(&self.follows.to_le_bytes());
+                out[32..40].copy_from_slice(&self.prev_lsn.to_le_bytes());
                 40
             }
-            Salt::Sealed(key) => {
-                let magic = if self.has_members {
-                    SEALED_MEMBERS_MAGIC
+            Salt::Encrypted(key) => {
+                let magic = if self.has_replicas {
+                    ENCRYPTED_REPLICAS_MAGIC
                 } else {
-                    SEALED_MAGIC
+                    ENCRYPTED_MAGIC
                 };
                 out[0..8].copy_from_slice(&magic);
-                out[24..32].copy_from_slice(&self.follows.to_le_bytes());
-                out[32..SEALED_END].copy_from_slice(&key.to_bytes());
-                SEALED_END
+                out[24..32].copy_from_slice(&self.prev_lsn.to_le_bytes());
+                out[32..ENCRYPTED_END].copy_from_slice(&key.to_bytes());
+                ENCRYPTED_END
             }
         };
         let crc = crc32fast::hash(&out[0..end]);
@@ -92,14 +92,14 @@ impl Header {
         let head: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
         let number = |at: usize| head[at..at + 8].try_into().ok().map(u64::from_le_bytes);
         let magic: [u8; 8] = *head.first_chunk()?;
-        let has_members = [MEMBERS_MAGIC, SEALED_MEMBERS_MAGIC].contains(&magic);
-        let (end, salt, follows) = if [MAGIC, MEMBERS_MAGIC].contains(&magic) {
+        let has_replicas = [REPLICAS_MAGIC, ENCRYPTED_REPLICAS_MAGIC].contains(&magic);
+        let (end, salt, prev_lsn) = if [MAGIC, REPLICAS_MAGIC].contains(&magic) {
             (40, Salt::Plain(number(24)?), number(32)?)
         } else if magic == OLD_MAGIC {
             (40, Salt::Old(number(24)?), number(32)?)
-        } else if [SEALED_MAGIC, SEALED_MEMBERS_MAGIC].contains(&magic) {
-            let key = FileKey::from_bytes(head[32..SEALED_END].first_chunk()?)?;
-            (SEALED_END, Salt::Sealed(key), number(24)?)
+        } else if [ENCRYPTED_MAGIC, ENCRYPTED_REPLICAS_MAGIC].contains(&magic) {
+            let key = FileKey::from_bytes(head[32..ENCRYPTED_END].first_chunk()?)?;
+            (ENCRYPTED_END, Salt::Encrypted(key), number(24)?)
         } else {
             return None;
         };
@@ -108,8 +108,8 @@ impl Header {
             id: number(8)?,
             first_lsn: number(16)?,
             salt,
-            follows,
-            has_members,
+            prev_lsn,
+            has_replicas,
         })
     }
 }
@@ -137,7 +137,7 @@ pub(crate) fn read_headers(id: u64, content: &[u8]) -> Headers {
         .iter()
         .zip(&found)
         .any(|(c, f)| f.is_none() && c.iter().any(|b| *b != 0));
-    if let Some(magic) = unknown(copies) {
+    if let Some(magic) = unknown_magic(copies) {
         return Headers::Unknown(magic);
     }
     match found.iter().flatten().find(|h| h.id == id) {
@@ -149,15 +149,15 @@ pub(crate) fn read_headers(id: u64, content: &[u8]) -> Headers {
 }
 
 /// Recognises the magic of a later version. Both copies must have it, since damage would affect only one.
-fn unknown([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
+fn unknown_magic([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     let magic = *first.first_chunk::<8>()?;
-    let digits = magic.strip_prefix(FAMILY)?;
+    let digits = magic.strip_prefix(MAGIC_PREFIX)?;
     let is_known = [
         MAGIC,
-        SEALED_MAGIC,
+        ENCRYPTED_MAGIC,
         OLD_MAGIC,
-        MEMBERS_MAGIC,
-        SEALED_MEMBERS_MAGIC,
+        REPLICAS_MAGIC,
+        ENCRYPTED_REPLICAS_MAGIC,
     ]
     .contains(&magic);
     (!is_known && digits.iter().all(u8::is_ascii_digit) && second.starts_with(&magic)).then_some(magic)

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::AppendError;
 use super::frame::{BODY_AT, Frame, Kind, Seed, stride};
 use super::writer::Entry;
-use crate::batch::{EntryBody, is_lent};
-use crate::disk::{DIRECT_BYTES, ZEROS, direct_rest};
+use crate::batch::{EntryBody, is_zero_copy};
+use crate::crypto::{AEAD_OVERHEAD, Sealer};
+use crate::disk::{DIRECT_BYTES, ZEROS, page_remainder};
 use crate::ids::{GroupId, Seq};
-use crate::seal::{SEAL_BYTES, Sealer};
 
 /// Maximum padding between frames, bytes.
 pub(super) const GAP_BYTES_MAX: usize = DIRECT_BYTES + BODY_AT;
@@ -31,12 +31,12 @@ pub(super) struct FrameContext<'a> {
 /// The frames of a round.
 #[derive(Default)]
 pub(super) struct Layout {
-    heads: Vec<[u8; BODY_AT]>,
+    headers: Vec<[u8; BODY_AT]>,
     bodies: Vec<Bytes>,
     /// Frames that hold entries.
     pub(super) entries: Vec<Frame>,
     /// Frames of replicas: index in `entries`, file offset and length.
-    pub(super) of_members: Vec<(usize, u64, usize)>,
+    pub(super) replica_frames: Vec<(usize, u64, usize)>,
     /// Bytes of all frames with padding.
     pub(super) total: u64,
     /// LSN of the next frame.
@@ -48,9 +48,9 @@ impl Layout {
     ///
     /// # Errors
     /// When an entry is too large for a frame.
-    pub(super) fn new(place: &FrameContext<'_>, entries: &[Entry]) -> Result<Self, AppendError> {
+    pub(super) fn new(context: &FrameContext<'_>, entries: &[Entry]) -> Result<Self, AppendError> {
         let mut out = Self {
-            next_lsn: place.lsn,
+            next_lsn: context.lsn,
             ..Self::default()
         };
         for entry in entries {
@@ -59,17 +59,17 @@ impl Layout {
                 EntryBody::Command(_) => (Kind::Command, 0, Seq::ZERO),
             };
             let mut term = 1;
-            if let Some(part) = &entry.part {
-                (kind, base_seq) = part.fields(kind, base_seq, (place.released)(entry.group));
-                term = part.term;
+            if let Some(replica) = &entry.replica {
+                (kind, base_seq) = replica.fields(kind, base_seq, (context.released)(entry.group));
+                term = replica.term;
             }
             let plain = body_bytes(&entry.body);
-            if place.large && place.sealer.is_none() && is_lent(plain) {
-                out.fill_page(place)?;
+            if context.large && context.sealer.is_none() && is_zero_copy(plain) {
+                out.fill_page(context)?;
             }
             let frame = Frame {
                 lsn: out.next_lsn,
-                synced: place.synced,
+                synced: context.synced,
                 group: entry.group,
                 kind,
                 is_erased: false,
@@ -78,21 +78,21 @@ impl Layout {
                 index: entry.index,
                 base_seq,
             };
-            let body = sealed(place.sealer, &frame, plain)?;
-            if entry.part.is_some() {
-                out.of_members
-                    .push((out.entries.len(), place.at + out.total, BODY_AT + body.len()));
+            let body = encrypt_body(context.sealer, &frame, plain)?;
+            if entry.replica.is_some() {
+                out.replica_frames
+                    .push((out.entries.len(), context.at + out.total, BODY_AT + body.len()));
             }
-            out.push(place, &frame, body)?;
+            out.push(context, &frame, body)?;
             out.entries.push(frame);
         }
         Ok(out)
     }
 
-    fn push(&mut self, place: &FrameContext<'_>, frame: &Frame, body: Bytes) -> Result<(), AppendError> {
-        let head = frame.encode(place.seed, &body);
-        self.heads
-            .push(head.ok_or_else(|| AppendError::Io("entry is too large".into()))?);
+    fn push(&mut self, context: &FrameContext<'_>, frame: &Frame, body: Bytes) -> Result<(), AppendError> {
+        let header = frame.encode(context.seed, &body);
+        self.headers
+            .push(header.ok_or_else(|| AppendError::Io("entry is too large".into()))?);
         self.total += stride(BODY_AT + body.len()) as u64;
         self.bodies.push(body);
         self.next_lsn += 1;
@@ -101,22 +101,22 @@ impl Layout {
 
     /// Pads to the next page boundary with a marker frame, so that the next body has the same alignment in the file as
     /// in memory and can be written without a copy.
-    fn fill_page(&mut self, place: &FrameContext<'_>) -> Result<(), AppendError> {
-        let gap = match direct_rest(place.at + self.total) {
+    fn fill_page(&mut self, context: &FrameContext<'_>) -> Result<(), AppendError> {
+        let gap = match page_remainder(context.at + self.total) {
             0 => return Ok(()),
             rest if rest < BODY_AT => rest + DIRECT_BYTES,
             rest => rest,
         };
-        let mark = Frame::mark(self.next_lsn, place.synced);
-        self.push(place, &mark, Bytes::from_static(&ZEROS[..gap - BODY_AT]))
+        let marker = Frame::marker(self.next_lsn, context.synced);
+        self.push(context, &marker, Bytes::from_static(&ZEROS[..gap - BODY_AT]))
     }
 
     /// Returns the slices to write, in order: headers, bodies and padding.
     pub(super) fn parts(&self) -> Vec<&[u8]> {
-        let mut parts: Vec<&[u8]> = Vec::with_capacity(self.heads.len() * 3 + 1);
-        for (head, body) in self.heads.iter().zip(&self.bodies) {
+        let mut parts: Vec<&[u8]> = Vec::with_capacity(self.headers.len() * 3 + 1);
+        for (header, body) in self.headers.iter().zip(&self.bodies) {
             let len = BODY_AT + body.len();
-            parts.extend([&head[..], body, &ZEROS[..stride(len) - len]]);
+            parts.extend([&header[..], body, &ZEROS[..stride(len) - len]]);
         }
         parts
     }
@@ -131,13 +131,13 @@ pub(super) const fn body_bytes(body: &EntryBody) -> &Bytes {
 }
 
 /// The body of `frame`, encrypted if there is a key.
-fn sealed(sealer: Option<&Sealer>, frame: &Frame, body: &Bytes) -> Result<Bytes, AppendError> {
+fn encrypt_body(sealer: Option<&Sealer>, frame: &Frame, body: &Bytes) -> Result<Bytes, AppendError> {
     let Some(sealer) = sealer else {
         return Ok(body.clone());
     };
-    let mut out = Vec::with_capacity(body.len() + SEAL_BYTES);
+    let mut out = Vec::with_capacity(body.len() + AEAD_OVERHEAD);
     sealer
-        .seal(&frame.place(), body, &mut out)
+        .seal(&frame.associated_data(), body, &mut out)
         .map_err(|e| AppendError::Io(e.to_string()))?;
     Ok(out.into())
 }
@@ -146,9 +146,9 @@ fn sealed(sealer: Option<&Sealer>, frame: &Frame, body: &Bytes) -> Result<Bytes,
 mod tests {
     use super::*;
     use crate::batch::BatchBuilder;
-    use crate::disk::LENT_BYTES_MIN;
+    use crate::disk::ZERO_COPY_BYTES_MIN;
     use crate::ids::LogIndex;
-    use crate::journal::frame::Read;
+    use crate::journal::frame::Parsed;
     use crate::record::NewRecord;
 
     const AT: u64 = 5000;
@@ -157,7 +157,7 @@ mod tests {
         let record = NewRecord {
             seq: Seq(seq),
             subject: b"a",
-            payload: &[7; LENT_BYTES_MIN + DIRECT_BYTES],
+            payload: &[7; ZERO_COPY_BYTES_MIN + DIRECT_BYTES],
             ..NewRecord::default()
         };
         assert!(builder.push(&record));
@@ -171,11 +171,11 @@ mod tests {
                 group: GroupId(1),
                 index: LogIndex(n),
                 body: batch(&mut builder, n),
-                part: None,
+                replica: None,
             })
             .collect();
         let seed = Seed::new(1, b"salt");
-        let place = FrameContext {
+        let context = FrameContext {
             seed: &seed,
             sealer: None,
             at: AT,
@@ -184,12 +184,12 @@ mod tests {
             released: &|_| 0,
             large,
         };
-        let layout = Layout::new(&place, &entries).unwrap();
+        let layout = Layout::new(&context, &entries).unwrap();
         let bytes = layout.parts().concat();
         assert_eq!(bytes.len() as u64, layout.total);
         let (mut found, mut at) = (Vec::new(), 0);
         while at < bytes.len() {
-            let Read::Whole(frame, len) = Frame::read(&seed, &bytes[at..]) else {
+            let Parsed::Intact(frame, len) = Frame::read(&seed, &bytes[at..]) else {
                 panic!("no frame at {at}");
             };
             assert_eq!(frame.lsn, 10 + found.len() as u64);
@@ -205,24 +205,20 @@ mod tests {
     }
 
     #[test]
-    fn frames_whose_bodies_are_lent_begin_with_a_page() {
+    fn zero_copy_frames_are_page_aligned() {
         // The builder does not align its first batch.
         let found = frames(true);
         let later: Vec<_> = found.iter().filter(|f| f.2 > 1).collect();
         assert_eq!(later.len(), 2);
         for (at, _, index) in later {
-            assert_eq!(direct_rest(AT + *at as u64), 0, "entry {index}");
+            assert_eq!(page_remainder(AT + *at as u64), 0, "entry {index}");
         }
-        assert!(found.iter().any(|f| f.1 == Kind::Mark));
-        assert_eq!(
-            frames(false).len(),
-            3,
-            "frames that are copied need no padding"
-        );
+        assert!(found.iter().any(|f| f.1 == Kind::Marker));
+        assert_eq!(frames(false).len(), 3, "frames that are copied need no padding");
     }
 
     #[test]
-    fn the_rest_of_a_page_that_holds_no_head_takes_the_next_page_as_well() {
+    fn gap_too_small_for_a_header_extends_over_the_next_page() {
         let seed = Seed::new(1, b"salt");
         for (rest, expected) in [
             (0, 0),
@@ -231,7 +227,7 @@ mod tests {
             (64, 64),
             (4088, 4088),
         ] {
-            let place = FrameContext {
+            let context = FrameContext {
                 seed: &seed,
                 sealer: None,
                 at: 3 * DIRECT_BYTES as u64 - rest,
@@ -241,7 +237,7 @@ mod tests {
                 large: true,
             };
             let mut layout = Layout::default();
-            layout.fill_page(&place).unwrap();
+            layout.fill_page(&context).unwrap();
             assert_eq!(layout.total, expected as u64, "{rest} bytes are left");
             assert!(layout.parts().concat().len() == expected);
         }

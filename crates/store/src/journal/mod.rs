@@ -15,29 +15,29 @@
 //! A file is synced before the next one is started, and is freed once all groups have released its entries after a
 //! checkpoint. A crash leaves every synced frame, possibly followed by a torn tail that recovery discards.
 
-mod again;
-pub(crate) mod correct;
+pub(crate) mod bitflip;
+mod contents;
 mod erase;
 pub(crate) mod files;
 pub(crate) mod frame;
 mod header;
-mod held;
+mod inline_commit;
 mod layout;
-mod lend;
+mod main_loop;
 mod newest;
-pub(crate) mod part;
 mod preallocate;
+pub(crate) mod reader;
 pub(crate) mod recover;
+pub(crate) mod replay;
+pub(crate) mod replica;
 mod reserve;
-mod room;
+mod retry;
 mod round;
 mod scan;
-pub(crate) mod source;
+mod space;
 mod stats;
 mod tail;
-pub(crate) mod waiting;
 mod witness;
-mod work;
 mod writer;
 
 use std::collections::HashMap;
@@ -49,15 +49,15 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use crate::batch::EntryBody;
+use crate::crypto::Vault;
 use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
-use crate::seal::Vault;
+use contents::FileContents;
 pub(crate) use erase::Erasure;
 use files::Files;
 pub(crate) use frame::BODY_AT;
-use held::Contents;
-pub use lend::{Borrower, Rounds};
-pub(crate) use room::Uncopied;
+pub use inline_commit::{InlineCommitter, InlineWriter};
+pub(crate) use space::UndrainedBytes;
 pub use stats::JournalStats;
 
 /// Name of the file that reserves space for a full disk.
@@ -105,7 +105,7 @@ pub(crate) struct Pending {
     pub(crate) refused: Arc<AtomicBool>,
     pub(crate) relaxed: bool,
     /// Extra fields if the entry belongs to a replica's log.
-    pub(crate) part: Option<Arc<part::Part>>,
+    pub(crate) replica: Option<Arc<replica::ReplicaFields>>,
     pub(crate) done: Completion,
 }
 
@@ -124,14 +124,14 @@ struct Queue {
     ended: bool,
     flush: Vec<std::sync::mpsc::SyncSender<()>>,
     poison: Option<String>,
-    lending: lend::Lending,
+    inline: inline_commit::InlineState,
 }
 
 impl Queue {
     /// Whether there is work other than entries, which only the journal thread does.
-    const fn has_chores(&self) -> bool {
-        let is_asked = !self.flush.is_empty() || !self.released.is_empty() || !self.erasures.is_empty();
-        is_asked || self.is_full || self.stop
+    const fn has_maintenance(&self) -> bool {
+        let has_requests = !self.flush.is_empty() || !self.released.is_empty() || !self.erasures.is_empty();
+        has_requests || self.is_full || self.stop
     }
 
     fn take_pending(&mut self) -> Vec<Pending> {
@@ -140,14 +140,14 @@ impl Queue {
     }
 
     const fn is_idle(&self) -> bool {
-        self.pending.is_empty() && !self.has_chores()
+        self.pending.is_empty() && !self.has_maintenance()
     }
 }
 
 pub(crate) struct Shared {
     queue: Mutex<Queue>,
     wake: Condvar,
-    borrower: OnceLock<Box<dyn Borrower>>,
+    committer: OnceLock<Box<dyn InlineCommitter>>,
     stats: Mutex<JournalStats>,
     /// Groups that pin old files and are asked to checkpoint.
     pinning: Mutex<Vec<GroupId>>,
@@ -157,13 +157,13 @@ pub(crate) struct Shared {
     /// Whether free space barely exceeds what segments will need.
     low: AtomicBool,
     /// Total bytes of all streams' messages that are not in a segment yet.
-    uncopied: Arc<AtomicU64>,
+    undrained: Arc<AtomicU64>,
     /// Last durable LSN.
     synced: AtomicU64,
     /// Start of the write in progress.
     writing_since: Mutex<Option<Instant>>,
     /// Reasons for write retries, for the server's log.
-    troubles: Mutex<Vec<String>>,
+    warnings: Mutex<Vec<String>>,
 }
 
 impl Shared {
@@ -182,9 +182,9 @@ impl Shared {
 }
 
 /// Unblocks all waiting callers when the journal thread exits, even by a panic.
-struct Ended(Arc<Shared>);
+struct ExitGuard(Arc<Shared>);
 
-impl Drop for Ended {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         let mut queue = self.0.queue.lock();
         (queue.stop, queue.ended) = (true, true);
@@ -217,7 +217,7 @@ pub(crate) struct Journal {
     shared: Arc<Shared>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     /// The journal thread's writer, for inline commits.
-    lent: Weak<Mutex<writer::Writer>>,
+    inline_writer: Weak<Mutex<writer::Writer>>,
     /// The writer in a simulation, which runs every round itself.
     stepped: Option<Mutex<writer::Writer>>,
 }
@@ -237,10 +237,10 @@ pub(crate) struct Start {
     /// LSN of the last valid frame.
     pub(crate) last_lsn: u64,
     pub(crate) next_file: u64,
-    pub(crate) files: Vec<(u64, Contents)>,
+    pub(crate) files: Vec<(u64, FileContents)>,
     pub(crate) released: HashMap<GroupId, LogIndex>,
     /// Latest hard state of each replica.
-    pub(crate) heads: HashMap<GroupId, part::ReplicaHead>,
+    pub(crate) hard_states: HashMap<GroupId, replica::HardState>,
     /// Content of `NEWEST`, which names the current file.
     pub(crate) newest: newest::Record,
     /// Path of `WITNESS`, which records how far the journal was durable.
@@ -259,46 +259,54 @@ impl Journal {
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
             wake: Condvar::new(),
-            borrower: OnceLock::new(),
+            committer: OnceLock::new(),
             stats: Mutex::default(),
             pinning: Mutex::default(),
             full: AtomicBool::new(false),
             out_of_space: AtomicBool::new(false),
             low: AtomicBool::new(false),
-            uncopied: Arc::default(),
+            undrained: Arc::default(),
             synced: AtomicU64::new(start.next_lsn.saturating_sub(1)),
             writing_since: Mutex::default(),
-            troubles: Mutex::default(),
+            warnings: Mutex::default(),
         });
-        let held = reserve::Reserve::new(Arc::clone(&disk), dir.join(RESERVE), settings.reserve_bytes);
-        let room = room::Room::new(Arc::clone(&disk), dir.clone());
+        let reserve = reserve::Reserve::new(Arc::clone(&disk), dir.join(RESERVE), settings.reserve_bytes);
+        let free_space = space::FreeSpace::new(Arc::clone(&disk), dir.clone());
         let witness = witness::Witness::new(Arc::clone(&disk), std::mem::take(&mut start.witness));
         let mut files = Files::new(disk, vault, &dir, SPARES_MAX, std::mem::take(&mut start.newest));
         for (id, contents) in std::mem::take(&mut start.files) {
             files.add_full(id, contents);
         }
-        let writer = writer::Writer::new(Arc::clone(&shared), settings, files, held, room, witness, start);
+        let writer = writer::Writer::new(
+            Arc::clone(&shared),
+            settings,
+            files,
+            reserve,
+            free_space,
+            witness,
+            start,
+        );
         if settings.is_stepped {
             return Ok(Self {
                 shared,
                 thread: Mutex::default(),
-                lent: Weak::new(),
+                inline_writer: Weak::new(),
                 stepped: Some(Mutex::new(writer)),
             });
         }
         let writer = Arc::new(Mutex::new(writer));
-        let lent = Arc::downgrade(&writer);
+        let inline_writer = Arc::downgrade(&writer);
         let thread = std::thread::Builder::new().name("journal".into()).spawn({
-            let ended = Ended(Arc::clone(&shared));
+            let guard = ExitGuard(Arc::clone(&shared));
             move || {
-                let _until_here = ended;
+                let _guard = guard;
                 writer::Writer::run(&writer);
             }
         })?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),
-            lent,
+            inline_writer,
             stepped: None,
         })
     }
@@ -317,13 +325,13 @@ impl Journal {
             EntryBody::Command(body) => body.len(),
         };
         queue.pending.push(pending);
-        self.shared.announce(queue, lend::BYTES_MAX);
+        self.shared.dispatch(queue, inline_commit::BYTES_MAX);
         Ok(())
     }
 
     /// Queues an entry of a replica. If the journal is closed or poisoned, returns the entry's completion with the
     /// error.
-    pub(crate) fn send(&self, pending: Pending) -> Result<(), (Completion, AppendError)> {
+    pub(crate) fn append_replica(&self, pending: Pending) -> Result<(), (Completion, AppendError)> {
         let mut queue = self.shared.queue.lock();
         if let Some(why) = &queue.poison {
             return Err((pending.done, AppendError::Poisoned(why.clone())));
@@ -333,14 +341,14 @@ impl Journal {
         }
         queue.bytes += layout::body_bytes(&pending.body).len();
         queue.pending.push(pending);
-        self.shared.announce(queue, lend::REPLICA_BYTES_MAX);
+        self.shared.dispatch(queue, inline_commit::REPLICA_BYTES_MAX);
         Ok(())
     }
 
     /// Offers small rounds to `committer` from now on, unless another committer is already registered.
-    pub(crate) fn lend(&self, borrower: Box<dyn Borrower>) -> Rounds {
-        let _only_the_first = self.shared.borrower.set(borrower);
-        Rounds(Weak::clone(&self.lent))
+    pub(crate) fn enable_inline_commit(&self, committer: Box<dyn InlineCommitter>) -> InlineWriter {
+        let _already_set = self.shared.committer.set(committer);
+        InlineWriter(Weak::clone(&self.inline_writer))
     }
 
     /// Last durable LSN.
@@ -419,7 +427,7 @@ impl Journal {
     /// Reports that a segment or checkpoint ran out of space. The reserve is released for them, and messages are
     /// refused until there is more space. Otherwise the journal would keep filling its existing files, and nothing
     /// could be drained from them.
-    pub(crate) fn give_way(&self) {
+    pub(crate) fn notify_disk_full(&self) {
         self.shared.queue.lock().is_full = true;
         self.shared.wake.notify_one();
     }
@@ -440,13 +448,13 @@ impl Journal {
     }
 
     /// Returns a counter for a stream's bytes that are not in segments yet.
-    pub(crate) fn uncopied(&self) -> Uncopied {
-        Uncopied::new(Arc::clone(&self.shared.uncopied))
+    pub(crate) fn undrained_counter(&self) -> UndrainedBytes {
+        UndrainedBytes::new(Arc::clone(&self.shared.undrained))
     }
 
     /// Takes the reasons for write retries since the last call.
-    pub(crate) fn take_troubles(&self) -> Vec<String> {
-        std::mem::take(&mut self.shared.troubles.lock())
+    pub(crate) fn take_warnings(&self) -> Vec<String> {
+        std::mem::take(&mut self.shared.warnings.lock())
     }
 
     /// Returns how long the current round has been in progress or the next one has been queued, whichever is longer.
@@ -468,7 +476,7 @@ impl Journal {
         let thread = self.thread.lock().take();
         // A completion may drop the last reference. The journal thread then exits without being joined.
         let is_other = |t: &std::thread::JoinHandle<()>| t.thread().id() != std::thread::current().id();
-        if let Some(thread) = thread.filter(|t| is_other(t) && !lend::is_writing()) {
+        if let Some(thread) = thread.filter(|t| is_other(t) && !inline_commit::is_writing()) {
             let _panicked = thread.join();
         }
     }

@@ -7,18 +7,18 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::codec::{In, Out, unknown_format};
+use crate::codec::{Decoder, Encoder, unknown_format};
 use crate::disk::{Disk, DiskFile, ZEROS, read_file};
 
 const NAME: &str = "NEWEST";
 const MAGIC: [u8; 8] = *b"NJNEWE01";
 /// Prefix of the magic in every version; two digits follow.
-const FAMILY: &[u8] = b"NJNEWE";
+const MAGIC_PREFIX: &[u8] = b"NJNEWE";
 /// Offset of the second copy.
 const SECOND_AT: usize = 4096;
 const FILE_BYTES: u64 = 2 * SECOND_AT as u64;
 /// Bytes that the checksum covers.
-const CHECKED: usize = 40;
+const CHECKED_BYTES: usize = 40;
 /// Maximum number of needed files that a copy lists, so that it fits in one page.
 const NEEDED_MAX: usize = 500;
 
@@ -32,7 +32,7 @@ pub(crate) struct Record {
     /// Size of that file when it became current, bytes. Files never shrink.
     pub(super) bytes: u64,
     /// Highest LSN that may be lost. A replica without a later hard state cannot trust its vote or log.
-    pub(crate) lost: u64,
+    pub(crate) lost_lsn: u64,
     /// Journal files that must exist. The list may be incomplete; earlier versions wrote none.
     pub(super) needed: Vec<u64>,
 }
@@ -40,10 +40,10 @@ pub(crate) struct Record {
 impl Record {
     fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        for field in [self.count, self.id, self.bytes, self.lost] {
+        for field in [self.count, self.id, self.bytes, self.lost_lsn] {
             out.extend_from_slice(&field.to_le_bytes());
         }
-        let mut list = Out::default();
+        let mut list = Encoder::default();
         list.len(self.needed.len().min(NEEDED_MAX));
         for id in self.needed.iter().take(NEEDED_MAX) {
             list.u64(*id);
@@ -56,9 +56,9 @@ impl Record {
     }
 
     fn decode(copy: &[u8]) -> Option<Self> {
-        let (checked, rest) = copy.split_at_checked(CHECKED)?;
+        let (checked, rest) = copy.split_at_checked(CHECKED_BYTES)?;
         let number = |at: usize| checked[at..at + 8].try_into().ok().map(u64::from_le_bytes);
-        let mut rest = In(rest);
+        let mut rest = Decoder(rest);
         let crc = rest.u32()?;
         if !checked.starts_with(&MAGIC) || crc32fast::hash(checked) != crc {
             return None;
@@ -67,7 +67,7 @@ impl Record {
             count: number(8)?,
             id: number(16)?,
             bytes: number(24)?,
-            lost: number(32)?,
+            lost_lsn: number(32)?,
             needed: decode_needed(checked, rest.0).unwrap_or_default(),
         })
     }
@@ -84,7 +84,7 @@ fn list_checksum(checked: &[u8], list: &[u8]) -> u32 {
 
 /// Decodes the list at the start of `bytes`, if it belongs to the `checked` fields.
 fn decode_needed(checked: &[u8], bytes: &[u8]) -> Option<Vec<u64>> {
-    let mut fields = In(bytes);
+    let mut fields = Decoder(bytes);
     let count = fields.count().filter(|count| *count <= NEEDED_MAX)?;
     let needed = (0..count).map(|_| fields.u64()).collect::<Option<Vec<u64>>>()?;
     let list = bytes.get(..bytes.len() - fields.0.len())?;
@@ -93,39 +93,39 @@ fn decode_needed(checked: &[u8], bytes: &[u8]) -> Option<Vec<u64>> {
 
 /// Result of reading both copies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Found {
+pub(super) struct Copies {
     /// The newer intact copy.
     pub(super) record: Record,
     /// Whether both copies are intact. If not, the current journal file may be later than the one named.
-    pub(super) is_whole: bool,
+    pub(super) both_intact: bool,
 }
 
 /// Reads `NEWEST` in the journal's folder. Stores of earlier versions have none.
 ///
 /// # Errors
 /// On an I/O error, and when a later version wrote the file.
-pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Found> {
+pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Copies> {
     let path = dir.join(NAME);
     let content = match read_file(disk, &path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Copies::default()),
         content => content?,
     };
     let copies = [&content[..], content.get(SECOND_AT..).unwrap_or_default()];
-    if let Some(magic) = unknown(copies) {
+    if let Some(magic) = unknown_magic(copies) {
         return Err(unknown_format(&path, magic));
     }
     let found = copies.map(Record::decode);
     let newer = found.iter().flatten().max_by_key(|record| record.count);
-    Ok(Found {
+    Ok(Copies {
         record: newer.cloned().unwrap_or_default(),
-        is_whole: found.iter().all(Option::is_some),
+        both_intact: found.iter().all(Option::is_some),
     })
 }
 
 /// Recognises the magic of a later version. Both copies must have it.
-fn unknown([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
+fn unknown_magic([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     let magic = *first.first_chunk::<8>()?;
-    let digits = magic.strip_prefix(FAMILY)?;
+    let digits = magic.strip_prefix(MAGIC_PREFIX)?;
     let is_later = magic != MAGIC && digits.iter().all(u8::is_ascii_digit);
     (is_later && second.starts_with(&magic)).then_some(magic)
 }
@@ -157,7 +157,7 @@ impl Newest {
     ///
     /// # Errors
     /// On an I/O error. `NEWEST` then still names the previous file, and the call can be retried.
-    pub(super) fn name(&mut self, id: u64, bytes: u64, needed: Vec<u64>) -> io::Result<()> {
+    pub(super) fn set_current(&mut self, id: u64, bytes: u64, needed: Vec<u64>) -> io::Result<()> {
         self.write(Record {
             id,
             bytes,
@@ -206,23 +206,26 @@ mod tests {
         disk.create_dir_all(Path::new("/j")).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         let mut newest = Newest::new(Arc::new(disk.clone()), Path::new("/j"), Record::default());
-        ids.for_each(|id| newest.name(id, 100 * id, (0..10 * id).collect()).unwrap());
+        ids.for_each(|id| newest.set_current(id, 100 * id, (0..10 * id).collect()).unwrap());
         disk
     }
 
     #[test]
-    fn the_last_named_file_counts() {
-        let Found { record, is_whole } = read(&written(3..=7), Path::new("/j")).unwrap();
+    fn latest_write_wins() {
+        let Copies { record, both_intact } = read(&written(3..=7), Path::new("/j")).unwrap();
         assert_eq!(
-            (record.id, record.bytes, record.lost, is_whole),
+            (record.id, record.bytes, record.lost_lsn, both_intact),
             (7, 700, 0, true)
         );
     }
 
     #[test]
     fn a_long_list_of_needed_files_is_cut() {
-        let Found { record, is_whole } = read(&written(59..=60), Path::new("/j")).unwrap();
-        assert_eq!((record.id, record.needed.len(), is_whole), (60, NEEDED_MAX, true));
+        let Copies { record, both_intact } = read(&written(59..=60), Path::new("/j")).unwrap();
+        assert_eq!(
+            (record.id, record.needed.len(), both_intact),
+            (60, NEEDED_MAX, true)
+        );
     }
 
     #[test]
@@ -245,7 +248,7 @@ mod tests {
     fn damage_in_a_copy_is_noticed() {
         let disk = written(3..=7);
         assert!(disk.flip(&Path::new("/j").join(NAME), SECOND_AT + 17, 1));
-        let Found { record, is_whole } = read(&disk, Path::new("/j")).unwrap();
-        assert_eq!((record.id, is_whole), (6, false));
+        let Copies { record, both_intact } = read(&disk, Path::new("/j")).unwrap();
+        assert_eq!((record.id, both_intact), (6, false));
     }
 }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use super::contents::FileContents;
 use super::files::CreateError;
-use super::held::Contents;
 use crate::disk::{Disk, DiskFile};
 
 /// The file to preallocate.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct FileSpec {
     pub(super) id: u64,
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
@@ -20,8 +20,8 @@ pub(super) struct Wanted {
     pub(super) large: bool,
 }
 
-impl Wanted {
-    fn set_aside(&self, file: &dyn DiskFile) -> io::Result<()> {
+impl FileSpec {
+    fn allocate(&self, file: &dyn DiskFile) -> io::Result<()> {
         if self.large {
             file.reserve(self.bytes)
         } else {
@@ -36,7 +36,7 @@ pub(super) struct Spare {
     pub(super) path: PathBuf,
     pub(super) id: u64,
     /// Summary of its old entries.
-    pub(super) contents: Contents,
+    pub(super) contents: FileContents,
 }
 
 /// Origin of a preallocated file.
@@ -54,40 +54,40 @@ pub(super) struct Ready {
     pub(super) id: u64,
     pub(super) file: Arc<dyn DiskFile>,
     /// Entries left over from before it was recycled.
-    pub(super) contents: Contents,
+    pub(super) contents: FileContents,
 }
 
 /// Result of a preallocation.
 #[derive(Debug)]
-pub(super) enum Made {
+pub(super) enum Prepared {
     Ready(Ready),
     /// The error, and the recycled file if it is still usable.
-    Failed(CreateError, Option<(u64, Contents)>),
+    Failed(CreateError, Option<(u64, FileContents)>),
 }
 
 /// Runs the preallocation of the next file.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
-    thread: Option<JoinHandle<Made>>,
+pub(super) struct Preallocator {
+    thread: Option<JoinHandle<Prepared>>,
     /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
     tried: Option<u64>,
 }
 
-impl Ahead {
+impl Preallocator {
     /// Whether the preallocation of file `id` was already started.
-    pub(super) fn has(&self, id: u64) -> bool {
+    pub(super) fn was_requested(&self, id: u64) -> bool {
         self.tried == Some(id)
     }
 
     /// Starts preallocating a file.
-    pub(super) fn begin(&mut self, disk: &Arc<dyn Disk>, dir: &Path, wanted: Wanted, source: Source) {
-        self.tried = Some(wanted.id);
+    pub(super) fn begin(&mut self, disk: &Arc<dyn Disk>, dir: &Path, spec: FileSpec, source: Source) {
+        self.tried = Some(spec.id);
         let (disk, dir) = (Arc::clone(disk), dir.to_owned());
         let make = move || match source {
-            Source::Spare(spare) => rename(disk.as_ref(), &dir, &wanted, spare),
-            Source::Fresh => match fresh(disk.as_ref(), &dir, &wanted) {
-                Ok(ready) => Made::Ready(ready),
-                Err(error) => Made::Failed(error, None),
+            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &spec, spare),
+            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &spec) {
+                Ok(ready) => Prepared::Ready(ready),
+                Err(error) => Prepared::Failed(error, None),
             },
         };
         // If the thread cannot start, the file is created when needed.
@@ -96,56 +96,56 @@ impl Ahead {
     }
 
     /// Waits for the file.
-    pub(super) fn finish(&mut self) -> Option<Made> {
-        let made = self.thread.take()?.join();
+    pub(super) fn finish(&mut self) -> Option<Prepared> {
+        let prepared = self.thread.take()?.join();
         // After a panic, which is logged, the file is created when needed.
-        made.ok()
+        prepared.ok()
     }
 }
 
-impl Drop for Ahead {
+impl Drop for Preallocator {
     fn drop(&mut self) {
         // No thread may touch the disk after the journal has ended.
         let _unused = self.finish();
     }
 }
 
-fn rename(disk: &dyn Disk, dir: &Path, wanted: &Wanted, spare: Spare) -> Made {
+fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, spare: Spare) -> Prepared {
     let Spare { path, id, contents } = spare;
-    if let Err(error) = disk.rename(&path, &wanted.path) {
-        return Made::Failed(CreateError::Write(error), Some((id, contents)));
+    if let Err(error) = disk.rename(&path, &spec.path) {
+        return Prepared::Failed(CreateError::Write(error), Some((id, contents)));
     }
-    let id = wanted.id;
+    let id = spec.id;
     // The new header must not appear under the old name.
     if let Err(error) = disk.sync_dir(dir) {
-        return Made::Failed(CreateError::Sync(error), Some((id, contents)));
+        return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
     }
-    let file = match disk.open_existing(&wanted.path) {
+    let file = match disk.open_existing(&spec.path) {
         Ok(file) => file,
-        Err(error) => return Made::Failed(CreateError::Write(error), Some((id, contents))),
+        Err(error) => return Prepared::Failed(CreateError::Write(error), Some((id, contents))),
     };
     // A shorter file is used as it is if the disk is full.
-    if file.len().is_ok_and(|len| len < wanted.bytes)
-        && wanted.set_aside(file.as_ref()).is_ok()
+    if file.len().is_ok_and(|len| len < spec.bytes)
+        && spec.allocate(file.as_ref()).is_ok()
         && let Err(error) = file.sync_data()
     {
-        return Made::Failed(CreateError::Sync(error), Some((id, contents)));
+        return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
     }
-    Made::Ready(Ready { id, file, contents })
+    Prepared::Ready(Ready { id, file, contents })
 }
 
-fn fresh(disk: &dyn Disk, dir: &Path, wanted: &Wanted) -> Result<Ready, CreateError> {
-    let file = disk.open(&wanted.path).map_err(CreateError::Write)?;
-    if let Err(error) = wanted.set_aside(file.as_ref()) {
+fn create_fresh(disk: &dyn Disk, dir: &Path, spec: &FileSpec) -> Result<Ready, CreateError> {
+    let file = disk.open(&spec.path).map_err(CreateError::Write)?;
+    if let Err(error) = spec.allocate(file.as_ref()) {
         // The space is needed elsewhere. If removal fails, recovery removes the unused file.
-        let _left = disk.remove(&wanted.path);
+        let _ignored = disk.remove(&spec.path);
         return Err(CreateError::Write(error));
     }
     file.sync_data().map_err(CreateError::Sync)?;
     disk.sync_dir(dir).map_err(CreateError::Sync)?;
     Ok(Ready {
-        id: wanted.id,
+        id: spec.id,
         file,
-        contents: Contents::default(),
+        contents: FileContents::default(),
     })
 }

@@ -22,20 +22,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Start;
+use super::contents::{FileContents, SeqRanges};
 use super::files::{self, Headers, Salt};
 use super::frame::{BODY_AT, Frame, Kind};
-use super::held::{Contents, Spans};
 use super::newest::{self, Newest, Record};
-use super::part::{ReplicaHead, kept};
-use super::scan::{Found, How, Note, Scan};
-use super::waiting::Waiting;
+use super::replay::RecoveredEntry;
+use super::replica::{HardState, hard_state_of};
+use super::scan::{Integrity, Scan, ScannedFrame, Suspicion};
 use super::witness::{self, Claim};
 use crate::batch::{Batch, EntryBody};
 use crate::codec::unknown_format;
+use crate::crypto::Vault;
 use crate::disk::{Disk, is_full};
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::record::{self, NewRecord, RecordView, flags};
-use crate::seal::Vault;
 use crate::seeded;
 
 /// Name of the journal's folder in the store.
@@ -46,11 +46,11 @@ pub(crate) const FOLDER: &str = "journal";
 pub(crate) struct Recovered {
     pub(crate) start: Start,
     /// Entries of each group, in order.
-    pub(crate) entries: HashMap<GroupId, Vec<Waiting>>,
+    pub(crate) entries: HashMap<GroupId, Vec<RecoveredEntry>>,
     /// Groups with erased entries, whose remaining entries are incomplete.
     pub(crate) erased: HashSet<GroupId>,
     /// Latest hard state of each replica.
-    pub(crate) heads: HashMap<GroupId, ReplicaHead>,
+    pub(crate) hard_states: HashMap<GroupId, HardState>,
     /// Groups with damaged entries.
     pub(crate) damaged: HashSet<GroupId>,
     /// Descriptions of damage.
@@ -62,14 +62,14 @@ pub(crate) struct Recovered {
     /// Whether all files are empty. A new journal cannot be told from one whose content is lost.
     pub(crate) is_blank: bool,
     /// `NEWEST` as it was read.
-    named: newest::Found,
+    newest: newest::Copies,
     /// File and offset of each frame after a torn write.
-    cut: Vec<(u64, u64)>,
+    torn: Vec<(u64, u64)>,
     /// Files without valid content. After a crash during a rename, one may be a second name of a file in use.
     unused: Vec<u64>,
     /// File, offset and bytes of valid frames that may exist only in the page cache. After a failed sync, another sync
     /// would not write them.
-    unsure: Vec<(u64, u64, Bytes)>,
+    unsynced: Vec<(u64, u64, Bytes)>,
 }
 
 /// Reads the journal of the store in `root`, and discards a torn tail on disk.
@@ -77,8 +77,8 @@ pub(crate) fn recover(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) 
     let mut recovered = read(disk, root, vault)?;
     let dir = &root.join(FOLDER);
     // Write `NEWEST` first: it records the loss of files that are about to be removed.
-    recovered.name_newest(disk, dir)?;
-    recovered.cut_off(disk, dir)?;
+    recovered.write_newest(disk, dir)?;
+    recovered.discard_torn_tail(disk, dir)?;
     Ok(recovered)
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     let synced = found.iter().map(|f| f.frame.synced).max().unwrap_or(0);
     let highest = found.last().map_or(0, |f| f.frame.lsn);
     let first = scan.first_lsn.unwrap_or(1);
-    let cut = found.split_off(whole_until(&found, first, synced));
+    let torn = found.split_off(valid_prefix_len(&found, first, synced));
     let mut recovered = Recovered {
         start: Start {
             // Skip the LSNs of discarded frames, so that a later recovery cannot confuse them with new ones.
@@ -111,46 +111,51 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
             next_file: ids.last().map_or(0, |id| *id).max(newest.record.id) + 1,
             files: Vec::new(),
             released: HashMap::new(),
-            heads: HashMap::new(),
+            hard_states: HashMap::new(),
             newest: newest.record.clone(),
             witness: root.join(witness::NAME),
         },
-        named: newest,
-        heads: HashMap::new(),
+        newest,
+        hard_states: HashMap::new(),
         damaged: HashSet::new(),
         entries: HashMap::new(),
         erased: HashSet::new(),
         damage: Vec::new(),
         lossy: false,
         has_gap: false,
-        unsure: found
+        unsynced: found
             .iter()
             .filter(|f| f.frame.lsn > synced)
             .map(|f| (f.file, f.offset, f.bytes.clone()))
             .collect(),
         is_blank: !scan.unused.is_empty() && scan.first_lsn.is_none(),
         unused: [std::mem::take(&mut scan.unused), std::mem::take(&mut scan.blank)].concat(),
-        cut: cut.iter().map(|f| (f.file, f.offset)).collect(),
+        torn: torn.iter().map(|f| (f.file, f.offset)).collect(),
     };
-    let mut contents: HashMap<u64, Contents> = ids
+    let mut contents: HashMap<u64, FileContents> = ids
         .iter()
         .filter(|id| !recovered.unused.contains(*id))
-        .map(|id| (*id, unread()))
+        .map(|id| (*id, unknown_contents()))
         .collect();
-    for id in &scan.sealed {
-        contents.entry(*id).or_insert_with(unread).sealed = true;
+    for id in &scan.encrypted {
+        contents.entry(*id).or_insert_with(unknown_contents).encrypted = true;
     }
-    recovered.note_damage(std::mem::take(&mut scan.notes), synced, &mut contents);
+    recovered.report_damage(std::mem::take(&mut scan.suspicions), synced, &mut contents);
     let claim = witness::read(disk.as_ref(), &recovered.start.witness)?;
     // Blank files are removed before the journal starts.
     contents.retain(|id, _| !recovered.unused.contains(id));
-    recovered.note_losses(found.last().map_or(0, |f| f.file), &ids, &scan, claim);
-    let heads = found.iter().filter(|item| item.frame.kind == Kind::Head);
-    recovered.heads = heads
-        .map(|item| (item.frame.group, kept(&item.frame, item.file, Bytes::new())))
+    recovered.report_losses(found.last().map_or(0, |f| f.file), &ids, &scan, claim);
+    let hard_states = found.iter().filter(|item| item.frame.kind == Kind::HardState);
+    recovered.hard_states = hard_states
+        .map(|item| {
+            (
+                item.frame.group,
+                hard_state_of(&item.frame, item.file, Bytes::new()),
+            )
+        })
         .collect();
     for item in found {
-        recovered.take(&item, synced, &mut contents);
+        recovered.add_frame(&item, synced, &mut contents);
     }
     recovered.read_votes();
     recovered.start.files = contents.into_iter().collect();
@@ -159,10 +164,14 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
 
 /// Describes the loss of the file that `NEWEST` names as current, if it is missing or has shrunk. `last_file` is the
 /// last file with entries, and `sizes` has the sizes of all readable files.
-fn lost_newest(newest: &newest::Found, last_file: u64, sizes: &HashMap<u64, u64>) -> Option<String> {
+fn describe_lost_newest(
+    newest: &newest::Copies,
+    last_file: u64,
+    sizes: &HashMap<u64, u64>,
+) -> Option<String> {
     let Record { id, bytes, .. } = newest.record;
     // Entries in a later file come from an earlier version, which frees files without updating `NEWEST`.
-    if id == 0 || id < last_file || !newest.is_whole {
+    if id == 0 || id < last_file || !newest.both_intact {
         return None;
     }
     let loss = match sizes.get(&id) {
@@ -177,9 +186,9 @@ fn lost_newest(newest: &newest::Found, last_file: u64, sizes: &HashMap<u64, u64>
 }
 
 /// Describes the loss of each needed file that is not among `ids`. `last_file` is the last file with entries.
-fn lost_needed(newest: &newest::Found, last_file: u64, ids: &[u64]) -> Vec<String> {
+fn describe_lost_needed(newest: &newest::Copies, last_file: u64, ids: &[u64]) -> Vec<String> {
     // The list may be outdated for the same reasons as in `describe_lost_newest`.
-    if newest.record.id < last_file || !newest.is_whole {
+    if newest.record.id < last_file || !newest.both_intact {
         return Vec::new();
     }
     let lost = newest.record.needed.iter().filter(|id| !ids.contains(id));
@@ -189,10 +198,10 @@ fn lost_needed(newest: &newest::Found, last_file: u64, ids: &[u64]) -> Vec<Strin
 }
 
 /// Describes a rollback: the journal ends at LSN `end`, but `WITNESS` recorded a later frame as durable.
-fn lost_end(newest: &newest::Found, claim: Claim, end: u64) -> Option<String> {
+fn describe_lost_end(newest: &newest::Copies, claim: Claim, end: u64) -> Option<String> {
     // A damaged copy of `NEWEST` may have been the write that voids the claim.
-    let holds = newest.is_whole && newest.record.count <= claim.count;
-    (holds && end < claim.frame).then(|| {
+    let is_valid = newest.both_intact && newest.record.count <= claim.count;
+    (is_valid && end < claim.frame).then(|| {
         format!(
             "journal: it ends with entry {end}, though entry {} was on disk; it was put back to an earlier state, or lost its end",
             claim.frame
@@ -204,14 +213,14 @@ fn lost_end(newest: &newest::Found, claim: Claim, end: u64) -> Option<String> {
 ///
 /// # Errors
 /// If a file is encrypted or has an unknown format, and on an I/O error.
-pub(crate) fn refuse_sealed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+pub(crate) fn reject_encrypted(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for id in disk.list(dir)?.iter().filter_map(|n| files::id_of(n)) {
-        let mut head = vec![0; files::HEADERS_BYTES];
+        let mut state = vec![0; files::HEADERS_BYTES];
         let file = disk.open_existing(&dir.join(files::name(id)))?;
-        let read = file.read_at(&mut head, 0)?;
-        match files::read_headers(id, &head[..read]) {
-            Headers::Found(header, _) if matches!(header.salt, Salt::Sealed(_)) => {
-                return Err(files::sealed_with_another_key(id));
+        let read = file.read_at(&mut state, 0)?;
+        match files::read_headers(id, &state[..read]) {
+            Headers::Found(header, _) if matches!(header.salt, Salt::Encrypted(_)) => {
+                return Err(files::wrong_key_error(id));
             }
             Headers::Unknown(magic) => return Err(unknown_format(&dir.join(files::name(id)), magic)),
             Headers::Found(..) | Headers::Unused | Headers::Damaged => {}
@@ -221,27 +230,28 @@ pub(crate) fn refuse_sealed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Summary for a file from before this start, whose stale content is unknown.
-fn unread() -> Contents {
-    Contents {
-        stale: Spans::unknown(),
-        ..Contents::default()
+fn unknown_contents() -> FileContents {
+    FileContents {
+        stale: SeqRanges::unknown(),
+        ..FileContents::default()
     }
 }
 
 /// Returns how many leading frames of `found` are valid, given that LSNs should start at `first`. Frames from the first
 /// gap or unverified frame above `synced` on belong to a torn write.
-fn whole_until(found: &[Found], first: u64, synced: u64) -> usize {
+fn valid_prefix_len(found: &[ScannedFrame], first: u64, synced: u64) -> usize {
     let mut next = first;
     for (n, item) in found.iter().enumerate() {
-        let unsure = matches!(item.how, How::Guessed | How::Broken) && item.frame.lsn > synced;
+        let is_unverified =
+            matches!(item.integrity, Integrity::Unconfirmed | Integrity::Corrupt) && item.frame.lsn > synced;
         // A file is synced before the next one begins, so the gap left by a freed file is never a torn write.
         let follows_freed = item.frame.lsn == item.file_first
             && item.frame.lsn > next
             && found[..n].last().is_none_or(|before| before.file + 1 < item.file);
         let gap = item.frame.lsn != next && !follows_freed;
         // Files in between may have been freed, but frames missing within a file were in it.
-        let torn = item.frame.lsn > next.max(item.file_first) && item.frame.lsn - 1 > synced;
-        if unsure || torn || (gap && next > synced) {
+        let is_torn = item.frame.lsn > next.max(item.file_first) && item.frame.lsn - 1 > synced;
+        if is_unverified || is_torn || (gap && next > synced) {
             return n;
         }
         next = item.frame.lsn + 1;
@@ -251,8 +261,13 @@ fn whole_until(found: &[Found], first: u64, synced: u64) -> usize {
 
 impl Recovered {
     /// Reports suspected damage that lies before the durable LSN, where it cannot be a torn write.
-    fn note_damage(&mut self, notes: Vec<Note>, synced: u64, contents: &mut HashMap<u64, Contents>) {
-        for note in notes.into_iter().filter(|note| note.behind < synced) {
+    fn report_damage(
+        &mut self,
+        notes: Vec<Suspicion>,
+        synced: u64,
+        contents: &mut HashMap<u64, FileContents>,
+    ) {
+        for note in notes.into_iter().filter(|note| note.after_lsn < synced) {
             contents.entry(note.file).or_default().damaged = true;
             self.lossy |= note.lossy;
             self.has_gap |= note.lossy;
@@ -262,12 +277,15 @@ impl Recovered {
 
     /// Reports losses that only `NEWEST` and `WITNESS` reveal, and determines the next content of `NEWEST`. `last_file`
     /// is the last of the files `ids` that has entries.
-    fn note_losses(&mut self, last_file: u64, ids: &[u64], scan: &Scan<'_>, claim: Claim) {
-        let end = self.start.last_lsn.max(scan.follows);
-        let loss = lost_newest(&self.named, last_file, &scan.sizes);
-        let loss = loss.or_else(|| lost_end(&self.named, claim, end));
+    fn report_losses(&mut self, last_file: u64, ids: &[u64], scan: &Scan<'_>, claim: Claim) {
+        let end = self.start.last_lsn.max(scan.max_prev_lsn);
+        let loss = describe_lost_newest(&self.newest, last_file, &scan.sizes);
+        let loss = loss.or_else(|| describe_lost_end(&self.newest, claim, end));
         let loss = loss.filter(|_| !seeded::has("newest-forgotten"));
-        for text in loss.into_iter().chain(lost_needed(&self.named, last_file, ids)) {
+        for text in loss
+            .into_iter()
+            .chain(describe_lost_needed(&self.newest, last_file, ids))
+        {
             (self.lossy, self.has_gap) = (true, true);
             self.damage.push(text);
         }
@@ -278,17 +296,18 @@ impl Recovered {
         // The next write must void the claim, even if `NEWEST` was lost or rolled back.
         newest.count = newest.count.max(claim.count);
         if self.has_gap {
-            newest.lost = self.start.next_lsn - 1;
+            newest.lost_lsn = self.start.next_lsn - 1;
         }
         if self.has_gap || newest.id < last_file {
             (newest.id, newest.bytes) = (last_file, 0);
         }
     }
 
-    fn name_newest(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
+    fn write_newest(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
         let wanted = self.start.newest.clone();
         // An empty store gets `NEWEST` with its first entry.
-        let is_written = wanted == Record::default() || self.named.is_whole && wanted == self.named.record;
+        let is_written =
+            wanted == Record::default() || self.newest.both_intact && wanted == self.newest.record;
         if is_written {
             return Ok(());
         }
@@ -305,78 +324,79 @@ impl Recovered {
         Ok(())
     }
 
-    fn take(&mut self, item: &Found, synced: u64, contents: &mut HashMap<u64, Contents>) {
+    fn add_frame(&mut self, item: &ScannedFrame, synced: u64, contents: &mut HashMap<u64, FileContents>) {
         let group = item.frame.group;
-        let content = contents.entry(item.file).or_insert_with(unread);
-        let place = format!("journal {}: the entry at {}", files::name(item.file), item.offset);
+        let content = contents.entry(item.file).or_insert_with(unknown_contents);
+        let location = format!("journal {}: the entry at {}", files::name(item.file), item.offset);
         // A torn write can leave old bytes that differ in a single bit, so above the durable LSN this is not damage.
         // Corrected frames are rewritten before any new frame is written.
-        let how = match item.how {
-            How::Mended if item.frame.lsn > synced => How::Whole,
-            how => how,
+        let integrity = match item.integrity {
+            Integrity::Repaired if item.frame.lsn > synced => Integrity::Intact,
+            integrity => integrity,
         };
-        if how != How::Whole {
+        if integrity != Integrity::Intact {
             content.damaged = true;
         }
-        let waiting = match (how, &item.source) {
-            (How::Whole, Some(source)) => Waiting::written(item, Arc::clone(source)),
+        let entry = match (integrity, &item.reader) {
+            (Integrity::Intact, Some(source)) => RecoveredEntry::in_file(item, Arc::clone(source)),
             _ => self
-                .salvaged(how, item, &place)
-                .map(|body| Waiting::held(&item.frame, body)),
+                .salvaged(integrity, item, &location)
+                .map(|body| RecoveredEntry::from_body(&item.frame, body)),
         };
-        if item.frame.kind == Kind::Head && item.frame.restarts() {
+        if item.frame.kind == Kind::HardState && item.frame.restarts() {
             // A log that restarted needs nothing from before.
             self.damaged.remove(&group);
         }
-        if item.frame.kind == Kind::Mark {
+        if item.frame.kind == Kind::Marker {
             // A marker belongs to no group.
-        } else if self.heads.contains_key(&group) {
-            content.note_member(&item.frame);
+        } else if self.hard_states.contains_key(&group) {
+            content.record_replica(&item.frame);
         } else {
-            content.note(&item.frame);
+            content.record(&item.frame);
         }
         if item.frame.is_erased {
             self.erased.insert(group);
         }
-        self.entries.entry(group).or_default().extend(waiting);
+        self.entries.entry(group).or_default().extend(entry);
     }
 
     /// Reads the vote of each replica's latest hard state, and releases the frames that it voids.
     fn read_votes(&mut self) {
         let (entries, damaged) = (&self.entries, &mut self.damaged);
-        self.heads.retain(|group, kept| {
+        self.hard_states.retain(|group, state| {
             let of_group = entries.get(group).map(Vec::as_slice).unwrap_or_default();
-            let is_newest = |entry: &&Waiting| entry.frame().is_some_and(|frame| frame.lsn == kept.lsn);
-            let vote = of_group.iter().rfind(is_newest).and_then(Waiting::command);
+            let is_newest =
+                |entry: &&RecoveredEntry| entry.frame().is_some_and(|frame| frame.lsn == state.lsn);
+            let vote = of_group.iter().rfind(is_newest).and_then(RecoveredEntry::command);
             // A replica that lost its vote could vote twice, so it counts as damaged.
             damaged.extend(vote.is_none().then_some(*group));
-            kept.vote = vote.unwrap_or_default();
+            state.vote = vote.unwrap_or_default();
             true
         });
-        self.start.heads.clone_from(&self.heads);
+        self.start.hard_states.clone_from(&self.hard_states);
         let released = self
-            .heads
+            .hard_states
             .iter()
-            .map(|(group, kept)| (*group, LogIndex(kept.since)));
+            .map(|(group, state)| (*group, LogIndex(state.void_through)));
         self.start.released = released.collect();
     }
 
     /// Reports a damaged entry and returns its readable part.
-    fn salvaged(&mut self, how: How, item: &Found, place: &str) -> Option<EntryBody> {
+    fn salvaged(&mut self, integrity: Integrity, item: &ScannedFrame, location: &str) -> Option<EntryBody> {
         let Frame { group, index, .. } = item.frame;
-        match how {
-            How::Whole => item.frame.entry(item.body.clone()),
-            How::Mended | How::Guessed => {
+        match integrity {
+            Integrity::Intact => item.frame.entry(item.body.clone()),
+            Integrity::Repaired | Integrity::Unconfirmed => {
                 self.damage
-                    .push(format!("{place} had a flipped bit, which was corrected"));
+                    .push(format!("{location} had a flipped bit, which was corrected"));
                 item.frame.entry(item.body.clone())
             }
-            How::Broken => {
+            Integrity::Corrupt => {
                 self.damage
-                    .push(format!("{place} (group {group}, index {index}) is corrupt"));
+                    .push(format!("{location} (group {group}, index {index}) is corrupt"));
                 self.lossy = true;
-                let since = self.heads.get(&group).map_or(0, |head| head.since);
-                if item.frame.kind != Kind::Mark && item.frame.lsn > since {
+                let void_through = self.hard_states.get(&group).map_or(0, |state| state.void_through);
+                if item.frame.kind != Kind::Marker && item.frame.lsn > void_through {
                     self.damaged.insert(group);
                 }
                 (item.frame.kind == Kind::Messages)
@@ -387,14 +407,14 @@ impl Recovered {
 
     /// Zeroes the headers of torn frames, rewrites valid frames that may not be durable, syncs, and removes unused
     /// files. Runs before anything new is written.
-    fn cut_off(&self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
-        let heads = self.cut.iter().map(|(file, at)| (*file, *at, &[0; BODY_AT][..]));
+    fn discard_torn_tail(&self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
+        let headers = self.torn.iter().map(|(file, at)| (*file, *at, &[0; BODY_AT][..]));
         let frames = self
-            .unsure
+            .unsynced
             .iter()
             .map(|(file, at, bytes)| (*file, *at, &bytes[..]));
         let mut open = HashMap::new();
-        for (file, at, bytes) in heads.chain(frames) {
+        for (file, at, bytes) in headers.chain(frames) {
             let handle = match open.entry(file) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(disk.open_existing(&dir.join(files::name(file)))?),
@@ -426,13 +446,13 @@ fn salvage(body: &[u8], base: Seq, count: u32) -> Batch {
             let _stride = record::encode(&lost, &mut out);
             next = next.next();
         }
-        if let Some((place, view)) = found {
-            out.extend_from_slice(&body[place..place + view.stride()]);
-            at = place + view.stride();
+        if let Some((offset, view)) = found {
+            out.extend_from_slice(&body[offset..offset + view.stride()]);
+            at = offset + view.stride();
             next = next.next();
         }
     }
-    Batch::read(out.into(), base, count)
+    Batch::from_disk(out.into(), base, count)
 }
 
 /// Finds the next intact record at or after `at` whose sequence is in `next..end`.
@@ -454,8 +474,8 @@ mod tests {
     use super::*;
 
     /// Counts the valid frames among `entries`, each given as (file, first LSN of the file, LSN).
-    fn counted(entries: &[(u64, u64, u64)], synced: u64) -> usize {
-        let found = entries.iter().map(|(file, file_first, lsn)| Found {
+    fn count_valid(entries: &[(u64, u64, u64)], synced: u64) -> usize {
+        let found = entries.iter().map(|(file, file_first, lsn)| ScannedFrame {
             frame: Frame {
                 lsn: *lsn,
                 synced: 0,
@@ -469,32 +489,32 @@ mod tests {
             },
             bytes: Bytes::new(),
             body: Bytes::new(),
-            source: None,
+            reader: None,
             len: 0,
             file: *file,
             file_first: *file_first,
             offset: 0,
-            how: How::Whole,
+            integrity: Integrity::Intact,
         });
-        whole_until(&found.collect::<Vec<_>>(), 1, synced)
+        valid_prefix_len(&found.collect::<Vec<_>>(), 1, synced)
     }
 
     #[test]
     fn frames_after_a_torn_write_are_void() {
-        assert_eq!(counted(&[(1, 1, 1), (1, 1, 2), (1, 1, 4)], 1), 2);
+        assert_eq!(count_valid(&[(1, 1, 1), (1, 1, 2), (1, 1, 4)], 1), 2);
         // Also when the files before it were freed.
-        assert_eq!(counted(&[(1, 1, 1), (3, 24, 26)], 23), 1);
-        assert_eq!(counted(&[(1, 1, 1), (3, 24, 24), (3, 24, 26)], 23), 2);
+        assert_eq!(count_valid(&[(1, 1, 1), (3, 24, 26)], 23), 1);
+        assert_eq!(count_valid(&[(1, 1, 1), (3, 24, 24), (3, 24, 26)], 23), 2);
     }
 
     #[test]
     fn freed_files_leave_no_gap() {
-        assert_eq!(counted(&[(1, 1, 1), (3, 24, 24), (3, 24, 25)], 23), 3);
+        assert_eq!(count_valid(&[(1, 1, 1), (3, 24, 24), (3, 24, 25)], 23), 3);
         // The last frame of a freed file may be above the durable LSN that later frames record.
-        assert_eq!(counted(&[(1, 1, 1), (3, 31, 31)], 28), 2);
+        assert_eq!(count_valid(&[(1, 1, 1), (3, 31, 31)], 28), 2);
         // So may all of its frames.
-        assert_eq!(counted(&[(1, 1, 1), (3, 3, 3)], 1), 2);
+        assert_eq!(count_valid(&[(1, 1, 1), (3, 3, 3)], 1), 2);
         // A frame missing below the durable LSN was on disk: that is damage, not a torn write.
-        assert_eq!(counted(&[(1, 1, 1), (1, 1, 3), (1, 1, 4)], 3), 3);
+        assert_eq!(count_valid(&[(1, 1, 1), (1, 1, 3), (1, 1, 4)], 3), 3);
     }
 }

@@ -9,9 +9,9 @@ use crate::disk::Disk;
 
 /// Reallocating the reserve needs its size divided by this in extra free space. The released space is meant for
 /// segments and checkpoints, which free more.
-const HEADROOM_SHARE: u64 = 4;
+const HEADROOM_DIVISOR: u64 = 4;
 /// Interval between attempts to reallocate the reserve.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) struct Reserve {
@@ -19,7 +19,7 @@ pub(crate) struct Reserve {
     path: PathBuf,
     bytes: u64,
     held: bool,
-    tried: Option<Instant>,
+    last_attempt: Option<Instant>,
 }
 
 impl Reserve {
@@ -30,40 +30,40 @@ impl Reserve {
             path,
             bytes,
             held: false,
-            tried: None,
+            last_attempt: None,
         };
-        reserve.held = reserve.set_aside(bytes);
+        reserve.held = reserve.allocate(bytes);
         reserve
     }
 
     /// Releases the space.
-    pub(crate) fn give_up(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.held = false;
         // If this fails, there is less space but no other harm.
-        let _left = self.disk.remove(&self.path);
+        let _ignored = self.disk.remove(&self.path);
     }
 
     /// Whether the reserve was released and has not been reallocated.
-    pub(crate) const fn is_given_up(&self) -> bool {
+    pub(crate) const fn is_released(&self) -> bool {
         !self.held
     }
 
     /// Whether the reserve is allocated. If not, retries at most once per [`RETRY_INTERVAL`].
     pub(crate) fn is_held(&mut self) -> bool {
-        if !self.held && self.tried.is_none_or(|at| at.elapsed() >= RETRY) {
-            self.tried = Some(Instant::now());
-            let is_plenty = self.set_aside(self.bytes + self.bytes / HEADROOM_SHARE);
-            self.give_up();
-            self.held = is_plenty && self.set_aside(self.bytes);
+        if !self.held && self.last_attempt.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
+            self.last_attempt = Some(Instant::now());
+            let has_headroom = self.allocate(self.bytes + self.bytes / HEADROOM_DIVISOR);
+            self.release();
+            self.held = has_headroom && self.allocate(self.bytes);
         }
         self.held
     }
 
     /// Reserves `bytes`; returns whether there was enough space.
-    fn set_aside(&mut self, bytes: u64) -> bool {
+    fn allocate(&mut self, bytes: u64) -> bool {
         let taken = self.disk.open(&self.path).and_then(|file| file.reserve(bytes));
         if taken.is_err() {
-            self.give_up();
+            self.release();
         }
         taken.is_ok()
     }

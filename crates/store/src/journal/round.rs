@@ -15,7 +15,7 @@ pub(super) struct Round {
     /// Whether the round has a replica's hard state, which is always synced.
     pub(super) has_vote: bool,
     /// The appends to complete, in order, each with whether its entry is in `frames`.
-    waiting: Vec<Waiting>,
+    waiters: Vec<Waiter>,
 }
 
 /// Size of a round, which decides how it is written. A round that is not synced at once counts as small.
@@ -29,7 +29,7 @@ pub(super) enum Size {
     Large,
 }
 
-pub(super) struct Waiting {
+pub(super) struct Waiter {
     done: Completion,
     /// The group's flag to set when its messages are refused.
     refused: Option<Arc<AtomicBool>>,
@@ -38,20 +38,23 @@ pub(super) struct Waiting {
 
 impl Round {
     /// Adds an entry. Messages after refused ones are refused too, since their sequences depend on them.
-    pub(super) fn take(&mut self, item: Pending) {
-        let is_messages = !is_command(&item.body) && item.part.is_none();
+    pub(super) fn push(&mut self, item: Pending) {
+        let is_messages = !is_command(&item.body) && item.replica.is_none();
         let is_written = !is_messages || !item.refused.load(Ordering::Acquire);
         if is_written {
             self.needs_sync |= !item.relaxed;
-            self.has_vote |= item.part.as_ref().is_some_and(|part| part.is_head());
+            self.has_vote |= item
+                .replica
+                .as_ref()
+                .is_some_and(|replica| replica.is_hard_state());
             self.frames.push(Entry {
                 group: item.group,
                 index: item.index,
                 body: item.body,
-                part: item.part,
+                replica: item.replica,
             });
         }
-        self.waiting.push(Waiting {
+        self.waiters.push(Waiter {
             done: item.done,
             refused: is_messages.then_some(item.refused),
             is_written,
@@ -59,52 +62,52 @@ impl Round {
     }
 
     /// Whether a round that hit a full disk is worth retrying with only its commands and replica entries.
-    pub(super) fn may_shrink(&self) -> bool {
-        let kept = self.frames.iter().filter(|f| f.is_kept()).count();
-        let has_members = self.frames.iter().any(|f| f.part.is_some());
-        kept > 0 && (kept < self.frames.len() || has_members)
+    pub(super) fn can_retry_without_messages(&self) -> bool {
+        let kept = self.frames.iter().filter(|f| f.survives_full_disk()).count();
+        let has_replicas = self.frames.iter().any(|f| f.replica.is_some());
+        kept > 0 && (kept < self.frames.len() || has_replicas)
     }
 
     /// Drops the messages from the round. Commands may still fit, and deletions free space. Entries of replicas stay,
     /// since a raft log cannot have gaps.
     pub(super) fn refuse_messages(&mut self) {
-        self.frames.retain(Entry::is_kept);
-        for waiting in self.waiting.iter_mut().filter(|w| w.refused.is_some()) {
-            waiting.is_written = false;
+        self.frames.retain(Entry::survives_full_disk);
+        for waiter in self.waiters.iter_mut().filter(|w| w.refused.is_some()) {
+            waiter.is_written = false;
         }
     }
 
     /// Takes out the entries of replicas, to be written once there is space.
-    pub(super) fn hold_members(&mut self) -> Vec<Pending> {
-        if self.frames.iter().all(|f| f.part.is_none()) {
+    pub(super) fn defer_replica_entries(&mut self) -> Vec<Pending> {
+        if self.frames.iter().all(|f| f.replica.is_none()) {
             return Vec::new();
         }
         let mut frames = std::mem::take(&mut self.frames).into_iter();
-        let mut held = Vec::new();
-        for waiting in std::mem::take(&mut self.waiting) {
-            let frame = if waiting.is_written { frames.next() } else { None };
+        let mut deferred = Vec::new();
+        for waiter in std::mem::take(&mut self.waiters) {
+            let frame = if waiter.is_written { frames.next() } else { None };
             match frame {
-                Some(frame) if frame.part.is_some() => held.push(Pending {
+                Some(frame) if frame.replica.is_some() => deferred.push(Pending {
                     group: frame.group,
                     index: frame.index,
                     body: frame.body,
-                    part: frame.part,
+                    replica: frame.replica,
                     refused: Arc::default(),
                     relaxed: false,
-                    done: waiting.done,
+                    done: waiter.done,
                 }),
-                _ => self.waiting.push(waiting),
+                _ => self.waiters.push(waiter),
             }
         }
-        held
+        deferred
     }
 
-    pub(super) fn tell(self, outcome: &Result<(), AppendError>) {
-        for Waiting {
+    pub(super) fn complete(self, outcome: &Result<(), AppendError>) {
+        for Waiter {
             done,
             refused,
             is_written,
-        } in self.waiting
+        } in self.waiters
         {
             let outcome = if is_written {
                 outcome.clone()

@@ -39,7 +39,7 @@ impl JournalStats {
     ];
 
     /// Counts a sync.
-    pub(super) fn note_sync(&mut self, took: Duration) {
+    pub(super) fn record_sync(&mut self, took: Duration) {
         self.syncs += 1;
         self.sync_time += took;
         let nth = Self::SYNC_BOUNDS.partition_point(|bound| *bound < took);
@@ -52,11 +52,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_counts_where_it_belongs() {
+    fn syncs_are_counted_in_the_right_bucket() {
         let mut stats = JournalStats::default();
         assert!(JournalStats::SYNC_BOUNDS.is_sorted());
         for micros in [1, 50, 51, 1_000_000, 1_000_001] {
-            stats.note_sync(Duration::from_micros(micros));
+            stats.record_sync(Duration::from_micros(micros));
         }
         assert_eq!((stats.syncs, stats.sync_counts.iter().sum()), (5, 5u64));
         assert_eq!((stats.sync_counts[0], stats.sync_counts[1]), (2, 1));

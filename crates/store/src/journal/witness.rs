@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::writer::Writer;
-use crate::codec::{In, Out, seal, unseal};
+use crate::codec::{Decoder, Encoder, open_envelope, wrap_envelope};
 use crate::disk::{Disk, DiskFile, read_file};
 
 /// Name of the file in the store's folder.
 pub(super) const NAME: &str = "WITNESS";
 const MAGIC: [u8; 8] = *b"NJWITN01";
 /// Delay between a change of the claim and its write.
-const DELAY: Duration = Duration::from_secs(1);
+const WRITE_DELAY: Duration = Duration::from_secs(1);
 /// The write delay in steps, for simulations, which must not depend on the clock.
 const DELAY_STEPS: u32 = 16;
 
@@ -32,14 +32,14 @@ pub(super) struct Claim {
 
 impl Claim {
     fn encode(self) -> Vec<u8> {
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         out.u64(self.count);
         out.u64(self.frame);
-        seal(MAGIC, &out.0)
+        wrap_envelope(MAGIC, &out.0)
     }
 
     fn decode(file: &[u8]) -> Option<Self> {
-        let mut fields = In(unseal(MAGIC, file)?);
+        let mut fields = Decoder(open_envelope(MAGIC, file)?);
         Some(Self {
             count: fields.u64()?,
             frame: fields.u64()?,
@@ -94,7 +94,7 @@ impl Witness {
             return self.steps >= DELAY_STEPS;
         }
         let now = Instant::now();
-        *self.due.get_or_insert_with(|| now + DELAY) <= now
+        *self.due.get_or_insert_with(|| now + WRITE_DELAY) <= now
     }
 
     fn write(&mut self, claim: Claim) -> io::Result<()> {
@@ -111,17 +111,17 @@ impl Witness {
 
 impl Writer {
     /// Rewrites an outdated `WITNESS` after the write delay, or at once if the journal `is_stopping`.
-    pub(super) fn update_witness(&mut self, stops: bool) {
+    pub(super) fn update_witness(&mut self, is_stopping: bool) {
         // Without a current file, the journal may already have freed the last durable frame.
         let current = self.current.as_ref();
-        let count = current.and_then(|current| self.files.count_if_named(current.id));
+        let count = current.and_then(|current| self.files.newest_count_for(current.id));
         let frame = self.witness.durable;
         let claim = count.map(|count| Claim { count, frame });
         let Some(claim) = claim.filter(|claim| frame > 0 && *claim != self.witness.written) else {
             self.witness.due = None;
             return;
         };
-        if stops || self.witness.is_due(self.settings.is_stepped) {
+        if is_stopping || self.witness.is_due(self.settings.is_stepped) {
             // After a failure the file stays outdated until the journal grows again.
             let _outdated = self.witness.write(claim);
         }

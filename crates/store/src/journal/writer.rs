@@ -7,25 +7,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::again::Patience;
+use super::contents::FileContents;
 use super::files::{CreateError, FRAMES_AT, Files};
 use super::frame::{BODY_AT, Frame, Seed, stride};
-use super::held::Contents;
+use super::inline_commit::SyncLatency;
 use super::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
-use super::lend::Pace;
-use super::part::{Heads, Part};
+use super::reader::FrameReader;
+use super::replica::{HardStates, ReplicaFields};
 use super::reserve::Reserve;
-use super::room::Room;
+use super::retry::Backoff;
 use super::round::{Round, Size, is_command};
-use super::source::Source;
-use super::tail::{Tail, piece_bytes};
+use super::space::FreeSpace;
+use super::tail::{TailPage, direct_write_bytes};
 use super::witness::Witness;
 use super::{AppendError, Pending, Settings, Shared, Start, SyncMode};
 use crate::batch::EntryBody;
-use crate::disk::pieces::Pieces;
-use crate::disk::{DiskFile, ZEROS, direct_rest, is_full, passes};
+use crate::crypto::Sealer;
+use crate::disk::direct::DirectWriter;
+use crate::disk::{DiskFile, ZEROS, is_full, is_transient, page_remainder};
 use crate::ids::{GroupId, LogIndex};
-use crate::seal::Sealer;
 use crate::seeded;
 
 /// Maximum number of entries per round.
@@ -36,13 +36,13 @@ const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// a page or two gain nothing.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 /// A synced round of at least the file size divided by this is large: its bodies are written without a copy.
-const LARGE_SHARE: u64 = 128;
+const LARGE_ROUND_DIVISOR: u64 = 128;
 /// File space is allocated ahead in steps of this size, bytes.
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 /// The step while space is low, bytes.
 const LOW_RESERVE_BYTES: u64 = 512 * 1024;
 /// The next file is preallocated once one part in this many of the current file is used.
-const AHEAD_SHARE: u64 = 4;
+const PREPARE_DIVISOR: u64 = 4;
 /// Maximum of unsynced bytes, which are also kept in memory.
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Allocated bytes of a file that only commands may use, so that deletions can be logged on a full disk.
@@ -54,10 +54,10 @@ pub(super) struct Entry {
     pub(super) index: LogIndex,
     pub(super) body: EntryBody,
     /// Extra fields if the entry belongs to a replica's log.
-    pub(super) part: Option<Arc<Part>>,
+    pub(super) replica: Option<Arc<ReplicaFields>>,
 }
 
-pub(super) struct Current {
+pub(super) struct CurrentFile {
     pub(super) id: u64,
     seed: Seed,
     sealer: Option<Sealer>,
@@ -67,26 +67,27 @@ pub(super) struct Current {
     large: u64,
     reserved: u64,
     /// Reads back entries of replicas; `None` if the file cannot have any.
-    pub(super) source: Option<Arc<Source>>,
+    pub(super) reader: Option<Arc<FrameReader>>,
     /// Bytes after `at` that may contain refused frames from a partly failed write.
-    soiled: u64,
-    pub(super) contents: Contents,
+    dirty_bytes: u64,
+    pub(super) contents: FileContents,
     /// The last partial page. Any other write to the file must reset it.
-    pub(super) tail: Tail,
+    pub(super) tail: TailPage,
 }
 
-impl Current {
+impl CurrentFile {
     /// Appends `frames`, of `total` bytes, to the file.
-    fn put(
+    fn append(
         &mut self,
-        pieces: &mut Pieces,
+        direct_writer: &mut DirectWriter,
         mut frames: Vec<&[u8]>,
         total: u64,
         direct: bool,
     ) -> io::Result<()> {
         frames.push(self.padding(total));
         let file = self.file.as_ref();
-        self.tail.write(pieces, file, self.at, &frames, total, direct)
+        self.tail
+            .write(direct_writer, file, self.at, &frames, total, direct)
     }
 
     /// Returns zeros to pad `total` bytes of frames to the end of the page or file; the next frames overwrite them. The
@@ -94,7 +95,7 @@ impl Current {
     fn padding(&self, total: u64) -> &'static [u8] {
         let end = self.at + total;
         let rest = usize::try_from(self.reserved.saturating_sub(end)).unwrap_or(usize::MAX);
-        &ZEROS[..direct_rest(end).min(rest)]
+        &ZEROS[..page_remainder(end).min(rest)]
     }
 }
 
@@ -103,11 +104,11 @@ pub(super) struct Writer {
     pub(super) settings: Settings,
     pub(super) files: Files,
     pub(super) reserve: Reserve,
-    pub(super) room: Room,
+    pub(super) free_space: FreeSpace,
     pub(super) witness: Witness,
-    pub(super) pace: Pace,
-    pieces: Pieces,
-    pub(super) current: Option<Current>,
+    pub(super) sync_latency: SyncLatency,
+    direct_writer: DirectWriter,
+    pub(super) current: Option<CurrentFile>,
     pub(super) next_lsn: u64,
     /// LSN of the last valid frame written.
     pub(super) last_lsn: u64,
@@ -118,22 +119,22 @@ pub(super) struct Writer {
     pub(super) unsynced: Vec<Entry>,
     unsynced_bytes: usize,
     /// Whether `unsynced` is in no valid file, and must be rewritten first.
-    pub(super) is_behind: bool,
+    pub(super) needs_rewrite: bool,
     /// Error of the last write, if it is transient.
-    hitch: Option<io::Error>,
+    transient_error: Option<io::Error>,
     /// Last LSN that a marker records as durable.
     pub(super) marked: u64,
     pub(super) dirty_since: Option<Instant>,
     /// Time of the next poll for free space, while the disk is full.
-    pub(super) look_at: Option<Instant>,
+    pub(super) space_poll_at: Option<Instant>,
     pub(super) released: HashMap<GroupId, LogIndex>,
-    pub(super) heads: Heads,
+    pub(super) hard_states: HardStates,
     /// Entries of replicas that wait for space.
-    pub(super) held: Vec<Pending>,
+    pub(super) deferred: Vec<Pending>,
     /// Whether the file header must announce entries of replicas, which earlier versions take for damage.
-    needs_mark: bool,
+    needs_replica_header: bool,
     /// Whether writes may use the space for commands.
-    is_pressed: bool,
+    may_use_command_space: bool,
 }
 
 impl Writer {
@@ -142,7 +143,7 @@ impl Writer {
         settings: Settings,
         files: Files,
         reserve: Reserve,
-        room: Room,
+        free_space: FreeSpace,
         witness: Witness,
         start: Start,
     ) -> Self {
@@ -151,7 +152,7 @@ impl Writer {
             last_lsn,
             next_file,
             released,
-            heads,
+            hard_states,
             ..
         } = start;
         let synced = next_lsn.saturating_sub(1);
@@ -160,10 +161,10 @@ impl Writer {
             settings,
             files,
             reserve,
-            room,
+            free_space,
             witness,
-            pace: Pace::default(),
-            pieces: Pieces::new(piece_bytes(settings.file_bytes)),
+            sync_latency: SyncLatency::default(),
+            direct_writer: DirectWriter::new(direct_write_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
             last_lsn,
@@ -171,58 +172,58 @@ impl Writer {
             synced,
             unsynced: Vec::new(),
             unsynced_bytes: 0,
-            is_behind: false,
-            hitch: None,
+            needs_rewrite: false,
+            transient_error: None,
             marked: synced,
             dirty_since: None,
-            look_at: None,
+            space_poll_at: None,
             released,
-            heads: Heads::new(heads),
-            held: Vec::new(),
-            needs_mark: false,
-            is_pressed: false,
+            hard_states: HardStates::new(hard_states),
+            deferred: Vec::new(),
+            needs_replica_header: false,
+            may_use_command_space: false,
         }
     }
 
-    pub(super) fn round(&mut self, pending: Vec<Pending>) {
+    pub(super) fn commit_round(&mut self, pending: Vec<Pending>) {
         if let Some(why) = self.shared.poison() {
             return fail(pending, &AppendError::Poisoned(why));
         }
         let mut round = Round::default();
         for item in pending {
-            round.take(item);
+            round.push(item);
         }
-        let is_forced = round.has_vote || round.needs_sync && self.settings.sync == SyncMode::Always;
-        let outcome = match self.put_round(&round.frames, is_forced) {
-            Err(AppendError::Full) if round.may_shrink() => {
+        let must_sync = round.has_vote || round.needs_sync && self.settings.sync == SyncMode::Always;
+        let outcome = match self.write_round(&round.frames, must_sync) {
+            Err(AppendError::Full) if round.can_retry_without_messages() => {
                 round.refuse_messages();
-                self.is_pressed = true;
-                let outcome = self.put_round(&round.frames, true);
-                self.is_pressed = false;
+                self.may_use_command_space = true;
+                let outcome = self.write_round(&round.frames, true);
+                self.may_use_command_space = false;
                 outcome
             }
             outcome => outcome,
         };
         if outcome == Err(AppendError::Full) {
-            self.held.extend(round.hold_members());
+            self.deferred.extend(round.defer_replica_entries());
         }
-        round.tell(&outcome);
+        round.complete(&outcome);
     }
 
     /// Writes `frames`, and syncs them if `must_sync`. Retries after transient errors.
-    pub(super) fn put_round(&mut self, frames: &[Entry], is_forced: bool) -> Result<(), AppendError> {
-        let mut patience = Patience::default();
+    pub(super) fn write_round(&mut self, frames: &[Entry], must_sync: bool) -> Result<(), AppendError> {
+        let mut backoff = Backoff::default();
         loop {
-            let written = self.write(frames, is_forced);
-            let Some(why) = self.hitch.take() else {
+            let written = self.write(frames, must_sync);
+            let Some(why) = self.transient_error.take() else {
                 written?;
                 break;
             };
-            if !patience.wait(&self.shared, &why) {
+            if !backoff.wait(&self.shared, &why) {
                 return Err(self.poison(&why));
             }
         }
-        if is_forced {
+        if must_sync {
             return self.sync(frames);
         }
         self.dirty_since.get_or_insert_with(Instant::now);
@@ -234,34 +235,34 @@ impl Writer {
         Ok(())
     }
 
-    fn write(&mut self, frames: &[Entry], is_forced: bool) -> Result<(), AppendError> {
-        if self.is_behind {
-            self.write_again(&[])?;
+    fn write(&mut self, frames: &[Entry], must_sync: bool) -> Result<(), AppendError> {
+        if self.needs_rewrite {
+            self.rewrite_unsynced(&[])?;
         }
         let total: usize = frames
             .iter()
-            .map(|f| stride(BODY_AT + body_bytes(&f.body).len() + self.files.seal_bytes()))
+            .map(|f| stride(BODY_AT + body_bytes(&f.body).len() + self.files.encryption_overhead()))
             .sum();
-        let commands = self.is_pressed || frames.iter().all(|f| is_command(&f.body));
-        self.needs_mark = frames.iter().any(|f| f.part.is_some());
+        let commands = self.may_use_command_space || frames.iter().all(|f| is_command(&f.body));
+        self.needs_replica_header = frames.iter().any(|f| f.replica.is_some());
         let may_write = commands || self.has_reserve() && self.has_room(total as u64);
         if !may_write {
             return Err(self.refuse());
         }
         // Do this before starting another file, since the LSNs of refused frames are reused.
-        self.clean()?;
+        self.zero_failed_write()?;
         let size = match total as u64 {
-            _ if !is_forced => Size::Small,
-            total if total >= self.settings.file_bytes / LARGE_SHARE => Size::Large,
+            _ if !must_sync => Size::Small,
+            total if total >= self.settings.file_bytes / LARGE_ROUND_DIVISOR => Size::Large,
             MEDIUM_BYTES_MIN.. => Size::Medium,
             _ => Size::Small,
         };
         let between = usize::from(size == Size::Large) * frames.len() * GAP_BYTES_MAX;
         self.ensure_file((total + between) as u64, commands)?;
-        self.put_frames(frames, size)
+        self.append_frames(frames, size)
             .map_err(|error| match error.downcast::<AppendError>() {
                 Ok(refused) => refused,
-                Err(error) => self.failed(&error),
+                Err(error) => self.on_write_error(&error),
             })?;
         if !commands {
             self.shared.full.store(false, Ordering::Relaxed);
@@ -270,49 +271,50 @@ impl Writer {
     }
 
     /// Appends `frames` to the current file.
-    pub(super) fn put_frames(&mut self, frames: &[Entry], size: Size) -> io::Result<()> {
+    pub(super) fn append_frames(&mut self, frames: &[Entry], size: Size) -> io::Result<()> {
         let (large, direct) = (size == Size::Large, size != Size::Small);
-        let (heads, released) = (&self.heads, &self.released);
-        let let_go = |group| match released.get(&group) {
-            Some(lsn) if heads.has(group) => lsn.0,
+        let (hard_states, released) = (&self.hard_states, &self.released);
+        let released_lsn = |group| match released.get(&group) {
+            Some(lsn) if hard_states.contains(group) => lsn.0,
             _ => 0,
         };
         let Some(current) = &mut self.current else {
             return Err(io::Error::other("the journal has no file"));
         };
-        let place = FrameContext {
+        let context = FrameContext {
             seed: &current.seed,
             sealer: current.sealer.as_ref(),
             at: current.at,
             lsn: self.next_lsn,
             synced: self.synced,
-            released: &let_go,
+            released: &released_lsn,
             large,
         };
-        let layout = Layout::new(&place, frames).map_err(io::Error::other)?;
-        if let Err(error) = current.put(&mut self.pieces, layout.parts(), layout.total, direct) {
-            current.soiled = current.soiled.max(layout.total);
+        let layout = Layout::new(&context, frames).map_err(io::Error::other)?;
+        if let Err(error) = current.append(&mut self.direct_writer, layout.parts(), layout.total, direct) {
+            current.dirty_bytes = current.dirty_bytes.max(layout.total);
             return Err(error);
         }
         current.at += layout.total;
         current.large += if large { layout.total } else { 0 };
         // While space is low no file is preallocated, since segments need the space more.
-        if current.at > self.settings.file_bytes / AHEAD_SHARE && !self.shared.low.load(Ordering::Relaxed) {
-            let mostly = current.large > current.at / 2;
+        if current.at > self.settings.file_bytes / PREPARE_DIVISOR && !self.shared.low.load(Ordering::Relaxed)
+        {
+            let mostly_large = current.large > current.at / 2;
             self.files
-                .prepare(self.next_file, self.settings.file_bytes, mostly);
+                .prepare(self.next_file, self.settings.file_bytes, mostly_large);
             if self.settings.is_stepped {
-                let _made_when_needed = self.files.settle();
+                let _ignored = self.files.await_prepared();
             }
         }
         let noted = layout.entries.iter().zip(frames);
         noted
-            .filter(|(_, entry)| entry.part.is_none())
-            .for_each(|(frame, _)| current.contents.note(frame));
-        if !layout.of_members.is_empty() {
-            self.note_members(frames, &layout);
+            .filter(|(_, entry)| entry.replica.is_none())
+            .for_each(|(frame, _)| current.contents.record(frame));
+        if !layout.replica_frames.is_empty() {
+            self.record_replica_frames(frames, &layout);
         }
-        self.room.note(layout.total);
+        self.free_space.record_write(layout.total);
         self.next_lsn = layout.next_lsn;
         self.last_lsn = layout.next_lsn.saturating_sub(1);
         let mut stats = self.shared.stats.lock();
@@ -327,7 +329,7 @@ impl Writer {
     fn refuse(&mut self) -> AppendError {
         if !self.shared.full.swap(true, Ordering::Relaxed) {
             // Checkpoints free files.
-            self.ask_pinning();
+            self.update_pinning();
         }
         let has_entries = self.current.as_ref().is_some_and(|c| c.at > FRAMES_AT);
         if has_entries && self.files.full_count() == 0 {
@@ -335,15 +337,15 @@ impl Writer {
             if let Err(refused) = self.roll() {
                 return refused;
             }
-            self.heads.lets_go = true;
+            self.hard_states.needs_release = true;
         }
         AppendError::Full
     }
 
     /// Whether `entries` with bodies of `bytes` fit in the space already allocated in the current file.
     pub(super) fn has_space_for(&self, entries: usize, bytes: usize) -> bool {
-        let most = bytes + entries * stride(BODY_AT + self.files.seal_bytes() + 1);
-        let has_space = |c: &Current| c.at + most as u64 + self.command_bytes() <= c.reserved;
+        let max_bytes = bytes + entries * stride(BODY_AT + self.files.encryption_overhead() + 1);
+        let has_space = |c: &CurrentFile| c.at + max_bytes as u64 + self.command_bytes() <= c.reserved;
         self.current.as_ref().is_some_and(has_space)
     }
 
@@ -357,13 +359,14 @@ impl Writer {
     fn ensure_file(&mut self, bytes: u64, commands: bool) -> Result<(), AppendError> {
         let spare = if commands { 0 } else { self.command_bytes() };
         // A file never grows beyond its configured size: syncs would wait for its new length and for zeros.
-        let is_marked = |c: &Current| c.source.is_some() || !self.needs_mark;
-        let has_room = |c: &Current| c.at <= FRAMES_AT || c.at + bytes + spare <= self.settings.file_bytes;
-        let fits = |c: &Current| is_marked(c) && has_room(c);
+        let has_header = |c: &CurrentFile| c.reader.is_some() || !self.needs_replica_header;
+        let has_room =
+            |c: &CurrentFile| c.at <= FRAMES_AT || c.at + bytes + spare <= self.settings.file_bytes;
+        let fits = |c: &CurrentFile| has_header(c) && has_room(c);
         if !self.current.as_ref().is_some_and(fits) {
             let rolled = self.roll();
-            let stay = |c: &Current| {
-                commands && c.at + bytes <= c.reserved && (c.source.is_some() || !self.needs_mark)
+            let stay = |c: &CurrentFile| {
+                commands && c.at + bytes <= c.reserved && (c.reader.is_some() || !self.needs_replica_header)
             };
             match rolled {
                 Err(AppendError::Full) if self.current.as_ref().is_some_and(stay) => return Ok(()),
@@ -391,7 +394,7 @@ impl Writer {
             return Err(AppendError::Closed);
         };
         if let Err(error) = current.file.fill(wanted) {
-            return Err(self.failed(&error));
+            return Err(self.on_write_error(&error));
         }
         current.reserved = wanted;
         Ok(())
@@ -404,65 +407,71 @@ impl Writer {
             && let Err(error) = current.file.sync_data()
         {
             // This also starts a new file.
-            return self.doubt(&[], error);
+            return self.on_sync_error(&[], error);
         }
         match self.begin_file() {
             Ok(()) => Ok(()),
             // After a transient error, the header can be written and the name synced again.
-            Err(CreateError::Sync(error)) if !passes(&error) => Err(self.poison(&error)),
-            Err(CreateError::Write(error) | CreateError::Sync(error)) => Err(self.failed(&error)),
+            Err(CreateError::Sync(error)) if !is_transient(&error) => Err(self.poison(&error)),
+            Err(CreateError::Write(error) | CreateError::Sync(error)) => Err(self.on_write_error(&error)),
         }
     }
 
     /// Starts a new file. The current one must be synced, or its unsynced entries be about to be rewritten.
     pub(super) fn begin_file(&mut self) -> Result<(), CreateError> {
         // If this fails, the next release retries.
-        let _left = self.files.release(&self.released, &self.heads);
-        let has_members = self.needs_mark || !self.heads.is_empty();
+        let _ignored = self.files.release(&self.released, &self.hard_states);
+        let has_replicas = self.needs_replica_header || !self.hard_states.is_empty();
         let current = self.current.as_ref().map(|current| current.id);
         let files = &mut self.files;
-        let created = files.create(self.next_file, self.next_lsn, self.last_lsn, current, has_members)?;
+        let created = files.create(
+            self.next_file,
+            self.next_lsn,
+            self.last_lsn,
+            current,
+            has_replicas,
+        )?;
         let reserved = created.file.len().map_err(CreateError::Write)?;
-        let old = self.current.replace(Current {
+        let old = self.current.replace(CurrentFile {
             id: self.next_file,
             seed: created.seed,
             file: created.file,
             at: FRAMES_AT,
             large: 0,
             reserved,
-            source: created.source,
-            soiled: 0,
+            reader: created.reader,
+            dirty_bytes: 0,
             tail: created.tail,
-            contents: Contents {
-                sealed: created.sealer.is_some(),
+            contents: FileContents {
+                encrypted: created.sealer.is_some(),
                 stale: created.stale,
-                ..Contents::default()
+                ..FileContents::default()
             },
             sealer: created.sealer,
         });
         self.next_file += 1;
         if let Some(old) = old {
             self.files.add_full(old.id, old.contents);
-            self.ask_pinning();
+            self.update_pinning();
         }
         Ok(())
     }
 
     /// Zeroes frames that a failed write may have left: they were refused and must never be recovered.
-    fn clean(&mut self) -> Result<(), AppendError> {
-        let Some(current) = self.current.as_mut().filter(|c| c.soiled > 0) else {
+    fn zero_failed_write(&mut self) -> Result<(), AppendError> {
+        let Some(current) = self.current.as_mut().filter(|c| c.dirty_bytes > 0) else {
             return Ok(());
         };
-        let until = (current.at + current.soiled).min(current.file.len().unwrap_or(current.at));
+        let until = (current.at + current.dirty_bytes).min(current.file.len().unwrap_or(current.at));
         let zeros = vec![0; usize::try_from(until.saturating_sub(current.at)).unwrap_or(0)];
         if let Err(error) = current.file.write_at(&mut [IoSlice::new(&zeros)], current.at) {
-            return Err(self.failed(&error));
+            return Err(self.on_write_error(&error));
         }
         if let Err(error) = current.file.sync_data() {
-            return self.doubt(&[], error);
+            return self.on_sync_error(&[], error);
         }
-        current.soiled = 0;
-        current.tail = Tail::default();
+        current.dirty_bytes = 0;
+        current.tail = TailPage::default();
         Ok(())
     }
 
@@ -473,9 +482,9 @@ impl Writer {
 
     /// Handles a failed sync of the current file. After a transient error, rewrites its unsynced entries and `entries`
     /// to a new file. Otherwise poisons the journal.
-    pub(super) fn doubt(&mut self, entries: &[Entry], error: io::Error) -> Result<(), AppendError> {
-        if passes(&error) {
-            self.write_again(entries)
+    pub(super) fn on_sync_error(&mut self, entries: &[Entry], error: io::Error) -> Result<(), AppendError> {
+        if is_transient(&error) {
+            self.rewrite_unsynced(entries)
         } else {
             Err(self.poison(&error))
         }
@@ -490,79 +499,80 @@ impl Writer {
         if !seeded::has("journal-unsynced")
             && let Err(error) = current.file.sync_data()
         {
-            return self.doubt(last, error);
+            return self.on_sync_error(last, error);
         }
-        self.note_synced();
+        self.on_synced();
         let took = began.elapsed();
-        self.pace.note(took);
-        self.shared.stats.lock().note_sync(took);
+        self.sync_latency.record(took);
+        self.shared.stats.lock().record_sync(took);
         Ok(())
     }
 
     /// Records that everything written is durable.
-    pub(super) fn note_synced(&mut self) {
+    pub(super) fn on_synced(&mut self) {
         self.synced = self.next_lsn - 1;
         // Not `synced`, which may be a frame that recovery discarded.
         self.witness.durable = self.last_lsn;
         self.shared.synced.store(self.synced, Ordering::Release);
         self.dirty_since = None;
-        self.is_behind = false;
+        self.needs_rewrite = false;
         self.unsynced_bytes = 0;
         self.unsynced.clear();
-        self.settle_heads();
+        self.commit_hard_states();
     }
 
     pub(super) fn sync_now(&mut self) {
         // A failure poisons the journal, and the next append reports it.
         if self.shared.poison().is_none() {
-            if self.is_behind {
-                let _full_still = self.write_again(&[]);
+            if self.needs_rewrite {
+                let _still_full = self.rewrite_unsynced(&[]);
             } else if self.synced + 1 < self.next_lsn {
                 let _poisoned = self.sync(&[]);
             }
         }
         // Reset even without a sync, since a whole round may have been refused.
-        self.dirty_since = self.is_behind.then(Instant::now);
+        self.dirty_since = self.needs_rewrite.then(Instant::now);
     }
 
     /// Writes a marker frame that records the durable LSN, without a sync.
-    pub(super) fn mark(&mut self) {
+    pub(super) fn write_marker(&mut self) {
         self.marked = self.synced;
         let bytes = BODY_AT as u64;
         let Some(current) = &mut self.current else { return };
-        if current.at + bytes > current.reserved || current.soiled > 0 || self.shared.poison().is_some() {
+        if current.at + bytes > current.reserved || current.dirty_bytes > 0 || self.shared.poison().is_some()
+        {
             return;
         }
-        let frame = Frame::mark(self.next_lsn, self.synced);
-        let Some(head) = frame.encode(&current.seed, &[]) else {
+        let frame = Frame::marker(self.next_lsn, self.synced);
+        let Some(header) = frame.encode(&current.seed, &[]) else {
             return;
         };
-        let written = current.put(&mut self.pieces, vec![&head], bytes, false);
+        let written = current.append(&mut self.direct_writer, vec![&header], bytes, false);
         if written.is_ok() {
             current.at += bytes;
             self.last_lsn = self.next_lsn;
             self.next_lsn += 1;
         } else {
-            current.soiled = bytes;
+            current.dirty_bytes = bytes;
         }
     }
 
     /// Handles a failed write. On a full disk, refuses messages until there is space. Other transient errors are
     /// retried, and anything else poisons the journal.
-    pub(super) fn failed(&mut self, error: &io::Error) -> AppendError {
+    pub(super) fn on_write_error(&mut self, error: &io::Error) -> AppendError {
         if is_full(error) {
             self.shared.full.store(true, Ordering::Relaxed);
             self.shared.out_of_space.store(true, Ordering::Relaxed);
-            self.reserve.give_up();
+            self.reserve.release();
             // The current file may need to grow, and the preallocated one would hold the space for that.
             self.files.drop_next();
             self.files.drop_spares();
             // Checkpoints free files.
-            self.ask_pinning();
+            self.update_pinning();
             return AppendError::Full;
         }
-        if passes(error) {
-            self.hitch = Some(io::Error::new(error.kind(), error.to_string()));
+        if is_transient(error) {
+            self.transient_error = Some(io::Error::new(error.kind(), error.to_string()));
             return AppendError::Io(error.to_string());
         }
         self.poison(error)
@@ -619,7 +629,7 @@ mod tests {
             next_file: 1,
             files: Vec::new(),
             released: HashMap::new(),
-            heads: HashMap::new(),
+            hard_states: HashMap::new(),
             newest: super::super::newest::Record::default(),
             witness: dir.join("WITNESS"),
         };
@@ -632,15 +642,15 @@ mod tests {
         let journal = journal(folder.path().to_owned());
         for n in 1..=200 {
             let (sender, receiver) = mpsc::channel();
-            let batch = Batch::read(Bytes::from(vec![1; 8 * 1024]), Seq(n), 1);
+            let batch = Batch::from_disk(Bytes::from(vec![1; 8 * 1024]), Seq(n), 1);
             let pending = Pending {
                 group: GroupId(1),
                 index: LogIndex(n),
                 body: EntryBody::Messages(batch),
                 refused: Arc::default(),
                 relaxed: false,
-                part: None,
-                done: Box::new(move |told| sender.send(told).unwrap()),
+                replica: None,
+                done: Box::new(move |result| sender.send(result).unwrap()),
             };
             journal.append(pending).unwrap();
             receiver.recv().unwrap().unwrap();

@@ -23,7 +23,7 @@ impl StreamLog {
         let follows = batch.base_seq == self.last().next();
         for (at, record) in batch.records() {
             if record.seq() > self.last().next() {
-                self.give_up(self.last().next(), record.seq());
+                self.skip_missing(self.last().next(), record.seq());
             }
             if record.seq() != self.last().next() {
                 continue;
@@ -32,10 +32,10 @@ impl StreamLog {
         }
         let is_all = follows && self.last().next().0 - batch.base_seq.0 == u64::from(batch.count);
         if is_all && self.storage == Storage::File && !self.compress {
-            self.whole_batches.push(batch, &self.tail);
+            self.intact_batches.push(batch, &self.tail);
         }
         self.spill_subjects();
-        self.relieve_tail();
+        self.drain_if_large();
         self.dirty_since_ns.get_or_insert(self.last_append_ns);
     }
 
@@ -50,7 +50,7 @@ impl StreamLog {
         if record.flags() & flags::SKIP != 0 {
             if record.flags() & flags::LOST != 0 {
                 self.lost.get_mut().insert(seq, 0);
-                self.context.damage.lost(self.group, seq);
+                self.context.damage.report_lost(self.group, seq);
             }
             self.push_hole();
             return;
@@ -62,18 +62,18 @@ impl StreamLog {
         }
         self.state.msgs += 1;
         self.state.bytes += accounted;
-        self.uncopied.add(bytes.len() as u64);
+        self.undrained.add(bytes.len() as u64);
         self.bytes_since_checkpoint += bytes.len() as u64;
         let before = self.add_to_subject(record.subject(), seq);
         self.tail.push_back(Some(bytes));
-        self.note_ttl(seq, record);
+        self.track_ttl(seq, record);
         if let Some(max) = self.limits.max_per_subject
             && let Some(before) = before
             && before.count >= max
         {
             self.trim_subject(record.subject(), before.last, before.count + 1 - max, removed);
         }
-        self.enforce(removed);
+        self.enforce_limits(removed);
     }
 
     /// Removes the messages that a rollup replaces.
@@ -106,7 +106,7 @@ impl StreamLog {
     fn trim_subject(&mut self, subject: &[u8], last: Seq, excess: u64, removed: &mut dyn Removed) {
         for _ in 0..excess {
             let oldest = if self.limits.max_per_subject == Some(1) && excess == 1 {
-                self.exact(subject, last)
+                self.check_or_scan_oldest(subject, last)
             } else {
                 self.oldest(subject)
             };
@@ -116,9 +116,9 @@ impl StreamLog {
     }
 
     /// Returns `last` if it is a live message of `subject`; otherwise scans for the subject's oldest message.
-    fn exact(&self, subject: &[u8], last: Seq) -> Option<Seq> {
-        let is_it = self.read(last).is_ok_and(|m| m.subject() == subject);
-        if is_it {
+    fn check_or_scan_oldest(&self, subject: &[u8], last: Seq) -> Option<Seq> {
+        let is_match = self.read(last).is_ok_and(|m| m.subject() == subject);
+        if is_match {
             Some(last)
         } else {
             self.scan_oldest(subject)
@@ -128,8 +128,8 @@ impl StreamLog {
     /// The oldest live message of `subject`.
     fn oldest(&mut self, subject: &[u8]) -> Option<Seq> {
         let known = self.subjects.oldest(subject);
-        let is_its = |seq: &Seq| self.read(*seq).is_ok_and(|m| m.subject() == subject);
-        known.filter(is_its).or_else(|| self.find_history(subject))
+        let is_match = |seq: &Seq| self.read(*seq).is_ok_and(|m| m.subject() == subject);
+        known.filter(is_match).or_else(|| self.find_history(subject))
     }
 
     fn scan_oldest(&self, subject: &[u8]) -> Option<Seq> {
@@ -164,7 +164,7 @@ impl StreamLog {
     }
 
     /// Removes the oldest messages until the stream is within its limits.
-    pub(super) fn enforce(&mut self, removed: &mut dyn Removed) {
+    pub(super) fn enforce_limits(&mut self, removed: &mut dyn Removed) {
         while self.state.msgs > 0 {
             let too_many = self.limits.max_msgs.is_some_and(|max| self.state.msgs > max);
             let too_large = self.limits.max_bytes.is_some_and(|max| self.state.bytes > max);
@@ -182,7 +182,7 @@ impl StreamLog {
             (None, _) => false,
         };
         self.limits = limits;
-        self.keep_histories();
+        self.update_history_mode();
         if let Some(max) = limits.max_per_subject.filter(|_| tightened) {
             let mut over: Vec<(Vec<u8>, u64)> = Vec::new();
             self.each_subject(&Filter::all(), &mut |text, state| {
@@ -196,7 +196,7 @@ impl StreamLog {
             }
         }
         // Checkpoints do not store limits, so only the removals make the stream dirty.
-        self.enforce(removed);
+        self.enforce_limits(removed);
     }
 
     /// Removes the `count` oldest messages of `subject`.
@@ -209,7 +209,7 @@ impl StreamLog {
 
     /// Turns per-subject histories on when `max_msgs_per_subject` is above 1, which often needs a subject's oldest
     /// message. Histories of existing messages are built now if they all fit in memory, else on demand per subject.
-    fn keep_histories(&mut self) {
+    fn update_history_mode(&mut self) {
         let wanted = self.limits.max_per_subject.is_some_and(|max| max > 1);
         if !self.subjects.set_histories(wanted) {
             return;
@@ -226,7 +226,7 @@ impl StreamLog {
                 .add_history(message.subject(), message.seq())
                 .is_err()
             {
-                self.learn_again();
+                self.rebuild_subject_index();
                 return;
             }
             from = message.seq().next();
@@ -235,11 +235,11 @@ impl StreamLog {
 
     /// Skips the sequences `from..to`. When replaying a damaged journal, they are reported as lost. Otherwise they were
     /// refused, for example on a full disk.
-    fn give_up(&mut self, from: Seq, to: Seq) {
+    fn skip_missing(&mut self, from: Seq, to: Seq) {
         if self.context.lossy && self.applied <= self.replay_end {
             let lost = (from.0..to.0).take(LOST_MAX).map(|seq| (Seq(seq), 0));
             self.lost.get_mut().extend(lost);
-            self.context.damage.note(format!(
+            self.context.damage.report(format!(
                 "group {}: messages {from} to {} are missing from the journal",
                 self.group,
                 to.previous()

@@ -24,14 +24,14 @@ use bytes::Bytes;
 
 use super::drain::RETRY_NS;
 use super::rebuild::SavedIndexes;
-use super::verify::damaged;
+use super::verify::damaged_slots;
 use super::{CHECKPOINT_AGE_NS, StreamLog};
-use crate::codec::{In, Out};
-use crate::disk::{Disk, DiskFile, is_full, passes, read_file, read_open, replace_file};
+use crate::codec::{Decoder, Encoder};
+use crate::crypto::{self, Vault};
+use crate::disk::{Disk, DiskFile, is_full, is_transient, read_file, read_open, replace_file};
 use crate::ids::{LogIndex, Seq};
 use crate::journal::Journal;
 use crate::log::Storage;
-use crate::seal::{self, Vault};
 use crate::segment::data::Data;
 use crate::segment::{Segment, SegmentId};
 use crate::store::Context;
@@ -41,7 +41,7 @@ const MAGIC: [u8; 8] = *b"NJCKPT01";
 const NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 
 /// Minimum time between checkpoints of a replica that pins old journal files, nanoseconds.
-const PINNED_NS: i64 = 10_000_000_000;
+const PINNED_INTERVAL_NS: i64 = 10_000_000_000;
 
 /// A segment's entry in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,12 +88,12 @@ pub(crate) struct Checkpoint {
     pub(crate) erase: Vec<Erase>,
     /// Deleted messages that are still to be overwritten in the journal.
     pub(crate) scrub: Vec<Seq>,
-    pub(crate) learnt: Option<SavedIndexes>,
+    pub(crate) indexes: Option<SavedIndexes>,
 }
 
 impl Checkpoint {
     fn encode(&self, vault: Option<&Vault>, dir: &Path) -> io::Result<Vec<u8>> {
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         out.u64(self.applied.0);
         out.bytes(&self.label);
         out.bytes(&self.owner);
@@ -131,15 +131,15 @@ impl Checkpoint {
         for seq in &self.scrub {
             out.u64(seq.0);
         }
-        if let Some(learnt) = &self.learnt {
+        if let Some(learnt) = &self.indexes {
             learnt.encode(&mut out);
         }
-        seal::seal_file(vault, MAGIC, &dir.join(NAMES[0]), &out.0)
+        crypto::encode_file(vault, MAGIC, &dir.join(NAMES[0]), &out.0)
     }
 
     fn decode(vault: Option<&Vault>, path: &Path, file: &Bytes) -> Option<Self> {
-        let content = seal::unseal_file(vault, MAGIC, path, file)?;
-        let mut fields = In(&content);
+        let content = crypto::decode_file(vault, MAGIC, path, file)?;
+        let mut fields = Decoder(&content);
         let mut checkpoint = Self {
             applied: LogIndex(fields.u64()?),
             label: Bytes::copy_from_slice(fields.bytes()?),
@@ -183,7 +183,7 @@ impl Checkpoint {
             checkpoint.scrub.push(Seq(fields.u64()?));
         }
         if !fields.0.is_empty() {
-            checkpoint.learnt = Some(SavedIndexes::decode(&mut fields)?);
+            checkpoint.indexes = Some(SavedIndexes::decode(&mut fields)?);
         }
         Some(checkpoint)
     }
@@ -209,24 +209,24 @@ impl Checkpoint {
         disk: &dyn Disk,
         vault: Option<&Vault>,
         dir: &Path,
-        made_as: &Path,
+        original_dir: &Path,
     ) -> io::Result<Copies> {
         let mut copies = Copies::default();
-        let mut whole = 0;
+        let mut intact = 0;
         for name in NAMES {
             let path = dir.join(name);
             let Ok(file) = read_file(disk, &path) else {
                 continue;
             };
             let file = Bytes::from(file);
-            copies.plain |= !seal::is_sealed(&file);
-            let Some(found) = Self::decode(vault, &made_as.join(name), &file) else {
-                seal::refuse_unknown(MAGIC, &path, &file)?;
+            copies.unencrypted |= !crypto::is_encrypted(&file);
+            let Some(found) = Self::decode(vault, &original_dir.join(name), &file) else {
+                crypto::reject_unknown_format(MAGIC, &path, &file)?;
                 copies.damaged.push(path);
                 continue;
             };
-            whole += 1;
-            copies.alike = whole == NAMES.len() && copies.newest.as_ref() == Some(&found);
+            intact += 1;
+            copies.identical = intact == NAMES.len() && copies.newest.as_ref() == Some(&found);
             if copies.newest.as_ref().is_none_or(|n| n.applied < found.applied) {
                 copies.newest = Some(found);
             }
@@ -241,9 +241,9 @@ pub(crate) struct Copies {
     /// The newest intact copy.
     pub(crate) newest: Option<Checkpoint>,
     /// Whether both copies are intact and equal.
-    pub(crate) alike: bool,
+    pub(crate) identical: bool,
     /// Whether any copy is unencrypted.
-    pub(crate) plain: bool,
+    pub(crate) unencrypted: bool,
     /// Paths of the damaged copies.
     pub(crate) damaged: Vec<PathBuf>,
 }
@@ -259,9 +259,9 @@ impl StreamLog {
         if self.storage == Storage::Memory {
             return;
         }
-        self.place_tail();
+        self.assign_tail();
         self.jobs.removed_at_checkpoint = std::mem::take(&mut self.jobs.removed);
-        let keep = self.keep_learnt(changed);
+        let capture = self.capture_indexes(changed);
         self.jobs.garbage_at_checkpoint = self.jobs.garbage.len();
         self.jobs.truncations_at_checkpoint = self.jobs.truncations;
         self.jobs.erase_at_checkpoint = self.jobs.erase.len();
@@ -279,35 +279,36 @@ impl StreamLog {
             lost: self.lost.lock().keys().copied().collect(),
             erase: self.jobs.erase.clone(),
             scrub: self.jobs.to_scrub(),
-            learnt: None,
+            indexes: None,
         };
         let open: Vec<_> = self
             .segments
             .iter()
             .filter(|s| s.live_bytes > 0 && s.index.is_none())
-            .map(|s| (s.paths(&self.dir), s.pinned()))
+            .map(|s| (s.paths(&self.dir), s.snapshot()))
             .collect();
         let (disk, dir, group) = (Arc::clone(&self.context.disk), self.dir.clone(), self.group);
         let vault = self.context.pool.vault.clone();
         let (context, member) = (Arc::clone(&self.context), self.member.clone());
         let unwritten = Arc::clone(&self.jobs.unwritten);
         // Before the first checkpoint, the folder's entry in its parent has not been synced.
-        let unnamed = (self.checkpointed == LogIndex(0)).then(|| self.dir.parent().map(Path::to_owned));
+        let unsynced_parent =
+            (self.checkpointed == LogIndex(0)).then(|| self.dir.parent().map(Path::to_owned));
         // The worker runs this after the segment writes that are already queued.
         self.jobs.checkpoint = Some(self.worker.submit(move || -> io::Result<LogIndex> {
             let journal = &context.journal;
-            may_begin(&context, &unwritten, member.is_some())?;
+            check_can_checkpoint(&context, &unwritten, member.is_some())?;
             for ([data, _], segment) in &open {
                 let file = disk.open_existing(data)?;
-                force_segment(journal, file.as_ref(), segment)?;
+                sync_segment(journal, file.as_ref(), segment)?;
             }
-            if let Some((keep, mortal)) = keep {
-                let kept = keep.finish(&|synced| force(journal, synced))?;
-                checkpoint.learnt = kept.map(|subjects| SavedIndexes { subjects, mortal });
+            if let Some((capture, ttl_pages)) = capture {
+                let saved = capture.finish(&|synced| poison_on_failure(journal, synced))?;
+                checkpoint.indexes = saved.map(|subjects| SavedIndexes { subjects, ttl_pages });
             }
-            force(journal, disk.sync_dir(&dir))?;
-            if let Some(above) = unnamed.flatten() {
-                force(journal, disk.sync_dir(&above))?;
+            poison_on_failure(journal, disk.sync_dir(&dir))?;
+            if let Some(parent) = unsynced_parent.flatten() {
+                poison_on_failure(journal, disk.sync_dir(&parent))?;
             }
             checkpoint.write(disk.as_ref(), vault.as_deref(), &dir)?;
             match &member {
@@ -328,9 +329,9 @@ impl StreamLog {
                 if self.member.is_some() {
                     // A replica purges its log once the other replicas have the entries, so more checkpoints would not
                     // unpin the journal.
-                    self.jobs.pinned_retry_ns = now_ns.saturating_add(PINNED_NS);
+                    self.jobs.pinned_retry_ns = now_ns.saturating_add(PINNED_INTERVAL_NS);
                 }
-                self.context.figures.checkpointed();
+                self.context.counters.checkpointed();
                 for erase in self
                     .jobs
                     .erase
@@ -340,29 +341,29 @@ impl StreamLog {
                     self.submit_erase(erase);
                 }
                 self.submit_scrub(applied);
-                let gone: Vec<PathBuf> = self
+                let obsolete: Vec<PathBuf> = self
                     .jobs
                     .garbage
                     .drain(..self.jobs.garbage_at_checkpoint)
                     .collect();
-                if gone.is_empty() {
+                if obsolete.is_empty() {
                     return;
                 }
                 let disk = Arc::clone(&self.context.disk);
                 let _outcome = self.worker.submit(move || {
-                    for path in gone {
+                    for path in obsolete {
                         // If this fails, the file is removed when the stream is next opened.
-                        let _left = disk.remove(&path);
+                        let _ignored = disk.remove(&path);
                     }
                 });
             }
             Err(error) => {
                 if is_full(&error) {
-                    self.context.journal.give_way();
+                    self.context.journal.notify_disk_full();
                 }
                 self.context
                     .damage
-                    .trouble(format!("group {}: a checkpoint failed: {error}", self.group));
+                    .warn(format!("group {}: a checkpoint failed: {error}", self.group));
                 self.jobs.removed |= self.jobs.removed_at_checkpoint;
                 self.dirty_since_ns = Some(now_ns.saturating_sub(CHECKPOINT_AGE_NS - RETRY_NS));
                 self.jobs.checkpoint_retry_ns = now_ns.saturating_add(RETRY_NS);
@@ -372,8 +373,8 @@ impl StreamLog {
 }
 
 /// Fails unless a checkpoint can be written now.
-fn may_begin(context: &Context, unwritten: &AtomicUsize, is_member: bool) -> io::Result<()> {
-    if context.is_hurried() {
+fn check_can_checkpoint(context: &Context, unwritten: &AtomicUsize, is_member: bool) -> io::Result<()> {
+    if context.is_shutdown_overdue() {
         return Err(io::Error::other("the store is closed"));
     }
     if unwritten.load(Ordering::Relaxed) > 0 {
@@ -394,9 +395,9 @@ fn may_begin(context: &Context, unwritten: &AtomicUsize, is_member: bool) -> io:
 /// Poisons the journal if a sync failed: the content of the disk is unknown, and another sync would not repair it. The
 /// journal still has everything. Transient errors, such as a full disk, are exempt: the next attempt writes the data
 /// again.
-pub(crate) fn force(journal: &Journal, synced: io::Result<()>) -> io::Result<()> {
+pub(crate) fn poison_on_failure(journal: &Journal, synced: io::Result<()>) -> io::Result<()> {
     if let Err(error) = &synced
-        && !passes(error)
+        && !is_transient(error)
     {
         journal.set_poison(&error.to_string());
     }
@@ -408,23 +409,23 @@ pub(crate) fn force(journal: &Journal, synced: io::Result<()>) -> io::Result<()>
 ///
 /// # Errors
 /// On an I/O error. The journal is poisoned unless the error is transient and every record is still intact.
-pub(crate) fn force_segment(journal: &Journal, file: &dyn DiskFile, segment: &Segment) -> io::Result<()> {
+pub(crate) fn sync_segment(journal: &Journal, file: &dyn DiskFile, segment: &Segment) -> io::Result<()> {
     let Err(error) = file.sync_data() else {
         return Ok(());
     };
-    let again = || {
+    let rewrite = || {
         let content = Bytes::from(read_open(file)?);
-        let mut copy = segment.pinned();
+        let mut copy = segment.snapshot();
         if let Data::Plain(bytes) = &mut copy.data {
             // Includes records written since the owner submitted the job.
             *bytes = content.clone();
         }
-        if !damaged(&copy).is_empty() {
+        if !damaged_slots(&copy).is_empty() {
             return Err(io::Error::other("records are missing"));
         }
         file.write_at(&mut [IoSlice::new(&content)], 0)
     };
-    if !passes(&error) || again().is_err() {
+    if !is_transient(&error) || rewrite().is_err() {
         journal.set_poison(&error.to_string());
     }
     Err(error)
@@ -474,22 +475,22 @@ mod tests {
                 len: 24,
             }],
             scrub: vec![Seq(7)],
-            learnt: Some(SavedIndexes {
-                mortal: vec![1, 9],
+            indexes: Some(SavedIndexes {
+                ttl_pages: vec![1, 9],
                 ..SavedIndexes::default()
             }),
             ..Checkpoint::default()
         };
         checkpoint.write(&disk, None, folder.path()).unwrap();
         let both = Checkpoint::read(&disk, None, folder.path()).unwrap();
-        assert_eq!((both.newest.as_ref(), both.alike), (Some(&checkpoint), true));
+        assert_eq!((both.newest.as_ref(), both.identical), (Some(&checkpoint), true));
         let first = folder.path().join(NAMES[0]);
         let mut bytes = std::fs::read(&first).unwrap();
         bytes[40] ^= 1;
         std::fs::write(&first, bytes).unwrap();
         let one = Checkpoint::read(&disk, None, folder.path()).unwrap();
         assert_eq!(
-            (one.newest, one.alike, one.damaged),
+            (one.newest, one.identical, one.damaged),
             (Some(checkpoint), false, vec![first])
         );
     }

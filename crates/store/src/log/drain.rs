@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use super::checkpoint::{Erase, force_segment};
+use super::checkpoint::{Erase, sync_segment};
 use super::layout::{SegmentLayout, lay_out};
-use super::rewrite::Rewriting;
+use super::rewrite::RewriteJob;
 use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
 use crate::disk::is_full;
 use crate::ids::{LogIndex, Seq};
@@ -28,11 +28,11 @@ pub(super) const RETRY_NS: i64 = 1_000_000_000;
 
 /// Records that are being written to a segment.
 #[derive(Debug)]
-pub(super) struct Draining {
+pub(super) struct DrainJob {
     pub(super) segment: SegmentId,
     pub(super) at: u64,
     /// Layout of the records at the front of the tail.
-    pub(super) laid: SegmentLayout,
+    pub(super) layout: SegmentLayout,
     /// The block file, if the segment is compressed or encrypted.
     pub(super) blocks: Option<Arc<Blocks>>,
     pub(super) outcome: Option<Outcome<io::Result<Appended>>>,
@@ -44,11 +44,11 @@ pub(super) struct Draining {
 /// Background work in progress.
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
-    pub(super) draining: VecDeque<Draining>,
+    pub(super) draining: VecDeque<DrainJob>,
     /// Number of failed writes in `draining`: no checkpoint may cover them.
     pub(super) unwritten: Arc<AtomicUsize>,
     pub(super) sealing: Vec<(SegmentId, Outcome<io::Result<Sealed>>)>,
-    pub(super) rewriting: Option<Rewriting>,
+    pub(super) rewriting: Option<RewriteJob>,
     /// Sealed segments that still need an index.
     pub(super) unindexed: Vec<SegmentId>,
     pub(super) checkpoint: Option<Outcome<io::Result<LogIndex>>>,
@@ -72,7 +72,7 @@ pub(super) struct Jobs {
     /// Erased messages to overwrite in the journal once a checkpoint records their deletion.
     pub(super) scrub: Vec<Seq>,
     pub(super) scrub_at_checkpoint: usize,
-    pub(super) scrubbing: Option<Scrubbing>,
+    pub(super) scrubbing: Option<ScrubJob>,
     /// Number of unreadable mapped pages as of the last check.
     pub(super) faults: u64,
     /// Whether the owner expects nobody to read new messages.
@@ -81,7 +81,7 @@ pub(super) struct Jobs {
 
 /// A running request to overwrite erased messages in the journal.
 #[derive(Debug)]
-pub(super) struct Scrubbing {
+pub(super) struct ScrubJob {
     seqs: Vec<Seq>,
     done: Arc<AtomicBool>,
 }
@@ -89,8 +89,8 @@ pub(super) struct Scrubbing {
 impl Jobs {
     /// Messages that are still to be overwritten in the journal.
     pub(super) fn to_scrub(&self) -> Vec<Seq> {
-        let under_way = self.scrubbing.iter().flat_map(|s| &s.seqs);
-        under_way.chain(&self.scrub).copied().collect()
+        let in_progress = self.scrubbing.iter().flat_map(|s| &s.seqs);
+        in_progress.chain(&self.scrub).copied().collect()
     }
 }
 
@@ -119,22 +119,22 @@ impl StreamLog {
     }
 
     /// Assigns all records of the tail to segments, and queues their writes.
-    pub(super) fn place_tail(&mut self) {
-        while self.tail_placed < self.tail.len() {
-            self.place_some();
+    pub(super) fn assign_tail(&mut self) {
+        while self.tail_assigned < self.tail.len() {
+            self.assign_to_segment();
         }
     }
 
     /// Assigns records until one segment is full.
-    fn place_some(&mut self) {
-        let from = Seq(self.tail_base.0 + self.tail_placed as u64);
+    fn assign_to_segment(&mut self) {
+        let from = Seq(self.tail_base.0 + self.tail_assigned as u64);
         let fits = self
             .segments
             .back()
             .is_some_and(|s| !s.sealed && s.end() == from && s.len < self.segment_bytes);
         if !fits {
             self.seal_last();
-            self.avoid_garbage(from);
+            self.pick_free_generation(from);
             self.segments.push_back(self.new_segment(from));
         }
         let limit = self.segment_bytes;
@@ -143,25 +143,25 @@ impl StreamLog {
         };
         let at = segment.len;
         let is_plain = segment.data.blocks().is_none() && self.storage == Storage::File;
-        let tail = self.tail.range(self.tail_placed..);
-        let laid = lay_out(
+        let tail = self.tail.range(self.tail_assigned..);
+        let layout = lay_out(
             segment,
             limit,
             from,
             tail,
-            is_plain.then_some(&self.whole_batches),
+            is_plain.then_some(&self.intact_batches),
         );
-        let covers = laid.covers;
-        self.tail_placed += covers;
+        let covers = layout.covers;
+        self.tail_assigned += covers;
         let (id, blocks) = (segment.id(), segment.data.blocks());
         if self.storage == Storage::Memory {
-            self.place_in_memory(&laid.parts, covers);
+            self.copy_to_memory_segment(&layout.parts, covers);
             return;
         }
-        let mut job = Draining {
+        let mut job = DrainJob {
             segment: id,
             at,
-            laid,
+            layout,
             blocks,
             outcome: None,
             failed: Arc::default(),
@@ -175,7 +175,7 @@ impl StreamLog {
     }
 
     /// Copies records to a memory segment, which is sealed at once.
-    fn place_in_memory(&mut self, records: &[Bytes], covers: usize) {
+    fn copy_to_memory_segment(&mut self, records: &[Bytes], covers: usize) {
         if let Some(segment) = self.segments.back_mut() {
             let start = usize::try_from(RECORDS_AT).unwrap_or(0);
             let mut data = Vec::with_capacity(usize::try_from(segment.len).unwrap_or(0));
@@ -192,15 +192,15 @@ impl StreamLog {
         self.drop_front(covers);
     }
 
-    fn submit_drain(&self, job: &mut Draining) {
+    fn submit_drain(&self, job: &mut DrainJob) {
         let target = self.target(job.segment);
         let segment = self.segments.iter().find(|s| s.id() == job.segment);
         let file = segment.and_then(|s| s.file.clone());
-        let gathered = segment.map(|s| Arc::clone(&s.gathered)).unwrap_or_default();
+        let collected = segment.map(|s| Arc::clone(&s.collected)).unwrap_or_default();
         let records = NewRecords {
             at: job.at,
-            parts: job.laid.parts.clone(),
-            count: job.laid.count,
+            parts: job.layout.parts.clone(),
+            count: job.layout.count,
             // A removal reads its message.
             is_unread: self.jobs.is_unread && !self.jobs.removed && !self.jobs.removed_at_checkpoint,
         };
@@ -208,7 +208,7 @@ impl StreamLog {
         let (failed, unwritten) = (Arc::clone(&job.failed), Arc::clone(&self.jobs.unwritten));
         let blocks = job.blocks.clone();
         job.outcome = Some(self.worker.submit(move || {
-            let appended = write::append(&target, file, blocks, &gathered, &records, cap);
+            let appended = write::append(&target, file, blocks, &collected, &records, cap);
             match (
                 failed.swap(appended.is_err(), Ordering::Relaxed),
                 appended.is_err(),
@@ -224,11 +224,11 @@ impl StreamLog {
     /// Removes written records from the tail; they are read from their segment from now on.
     fn drop_front(&mut self, covers: usize) {
         for record in self.tail.drain(..covers.min(self.tail.len())) {
-            self.uncopied.take(record.map_or(0, |b| b.len() as u64));
+            self.undrained.sub(record.map_or(0, |b| b.len() as u64));
         }
         self.tail_base = Seq(self.tail_base.0 + covers as u64);
-        self.whole_batches.drop_before(self.tail_base);
-        self.tail_placed -= covers.min(self.tail_placed);
+        self.intact_batches.drop_before(self.tail_base);
+        self.tail_assigned -= covers.min(self.tail_assigned);
         if self.tail.is_empty() && self.tail.capacity() > 1024 {
             self.tail = VecDeque::new();
         }
@@ -237,7 +237,7 @@ impl StreamLog {
 
     /// Picks a generation whose file names are not scheduled for removal. After a truncation, a base sequence can
     /// recur.
-    fn avoid_garbage(&mut self, base: Seq) {
+    fn pick_free_generation(&mut self, base: Seq) {
         let mut generation = self.generation;
         while self.is_garbage(SegmentId { base, generation }) {
             generation += 2;
@@ -297,12 +297,12 @@ impl StreamLog {
     pub(super) fn submit_seal(&mut self, n: usize) {
         let segment = &self.segments[n];
         let (id, len) = (segment.id(), segment.len);
-        let (blocks, gathered) = (segment.data.blocks(), Arc::clone(&segment.gathered));
+        let (blocks, collected) = (segment.data.blocks(), Arc::clone(&segment.collected));
         let Offsets::Ram(offsets) = &segment.offsets else {
             return;
         };
         let offsets = Arc::clone(offsets);
-        let copy = segment.pinned();
+        let copy = segment.snapshot();
         let target = self.target(id);
         let (journal, unwritten) = (
             Arc::clone(&self.context.journal),
@@ -315,14 +315,14 @@ impl StreamLog {
                 return Err(io::Error::other("not all of its messages are written yet"));
             }
             let file = target.disk.open_existing(&target.dir.join(data_name(id)))?;
-            force_segment(&journal, file.as_ref(), &copy)?;
-            write::seal(&target, &file, blocks, len, &offsets, &gathered)
+            sync_segment(&journal, file.as_ref(), &copy)?;
+            write::seal(&target, &file, blocks, len, &offsets, &collected)
         });
         self.jobs.sealing.push((id, outcome));
     }
 
     /// Drops failed writes whose messages are all deleted: on a full disk nothing else would free them.
-    fn forget_deleted(&mut self) {
+    fn drop_obsolete_writes(&mut self) {
         while let Some(first) = self.jobs.draining.front() {
             let dead = self
                 .segments
@@ -333,7 +333,7 @@ impl StreamLog {
             }
             self.jobs.unwritten.fetch_sub(1, Ordering::Relaxed);
             if let Some(job) = self.jobs.draining.pop_front() {
-                self.drop_front(job.laid.covers);
+                self.drop_front(job.layout.covers);
             }
         }
     }
@@ -352,24 +352,24 @@ impl StreamLog {
     }
 
     /// Drains a large tail from the append path, for when messages arrive faster than upkeep runs.
-    pub(super) fn relieve_tail(&mut self) {
+    pub(super) fn drain_if_large(&mut self) {
         // Drain earlier while the store exceeds its memory budget.
-        let piece = if self.share.is_over() {
+        let threshold = if self.share.is_over() {
             DRAIN_SMALL_BYTES
         } else {
             DRAIN_BYTES
         };
-        if self.uncopied.bytes() < piece
-            || self.storage == Storage::Memory && self.uncopied.bytes() < DRAIN_BYTES
+        if self.undrained.bytes() < threshold
+            || self.storage == Storage::Memory && self.undrained.bytes() < DRAIN_BYTES
         {
             return;
         }
         self.collect_drained(self.last_append_ns);
-        if self.jobs.draining.is_empty() && self.uncopied.bytes() >= piece {
-            self.place_tail();
+        if self.jobs.draining.is_empty() && self.undrained.bytes() >= threshold {
+            self.assign_tail();
         }
         // Replay may block on the worker, so that the journal's content is never in memory all at once.
-        if self.applied <= self.replay_end && self.uncopied.bytes() > REPLAY_BYTES_MAX {
+        if self.applied <= self.replay_end && self.undrained.bytes() > REPLAY_BYTES_MAX {
             self.worker.drain();
             self.collect_drained(self.last_append_ns);
         }
@@ -389,11 +389,11 @@ impl StreamLog {
 
     /// Installs finished segment writes, and retries failed ones.
     fn collect_drained(&mut self, now_ns: i64) {
-        self.forget_deleted();
-        let holds_back = self.holds_back();
+        self.drop_obsolete_writes();
+        let must_defer = self.must_defer_writes();
         while let Some(first) = self.jobs.draining.front_mut() {
             let Some(outcome) = &first.outcome else {
-                if now_ns < first.retry_ns || holds_back {
+                if now_ns < first.retry_ns || must_defer {
                     break;
                 }
                 let Some(mut job) = self.jobs.draining.pop_front() else {
@@ -413,12 +413,12 @@ impl StreamLog {
                 }
                 Some(Err(error)) => {
                     if is_full(&error) {
-                        self.context.journal.give_way();
+                        self.context.journal.notify_disk_full();
                     }
                     // The journal has the tail as well, so waiting loses nothing.
                     self.context
                         .damage
-                        .trouble(format!("group {}: writing a segment failed: {error}", self.group));
+                        .warn(format!("group {}: writing a segment failed: {error}", self.group));
                     first.outcome = None;
                     first.retry_ns = now_ns.saturating_add(RETRY_NS);
                     break;
@@ -427,14 +427,14 @@ impl StreamLog {
         }
     }
 
-    fn install(&mut self, job: &Draining, appended: Appended) {
+    fn install(&mut self, job: &DrainJob, appended: Appended) {
         if let Some(segment) = self.segments.iter_mut().find(|s| s.id() == job.segment) {
             segment.data = appended.data;
             segment.file = appended.file;
         }
-        let bytes = job.laid.parts.iter().map(Bytes::len).sum();
-        self.context.figures.drained(bytes);
-        self.drop_front(job.laid.covers);
+        let bytes = job.layout.parts.iter().map(Bytes::len).sum();
+        self.context.counters.drained(bytes);
+        self.drop_front(job.layout.covers);
     }
 
     fn collect_sealed(&mut self) {
@@ -456,7 +456,7 @@ impl StreamLog {
                 (Err(error), _) => {
                     self.context
                         .damage
-                        .trouble(format!("group {}: sealing a segment failed: {error}", self.group));
+                        .warn(format!("group {}: sealing a segment failed: {error}", self.group));
                 }
                 (Ok(_), None) => {}
             }
@@ -476,11 +476,11 @@ impl StreamLog {
         self.context.journal.erase(Erasure {
             group: self.group,
             applied,
-            of_member: false,
+            is_replica: false,
             seqs: seqs.clone(),
             done: Arc::clone(&done),
         });
-        self.jobs.scrubbing = Some(Scrubbing { seqs, done });
+        self.jobs.scrubbing = Some(ScrubJob { seqs, done });
     }
 
     fn collect_scrubbed(&mut self) {
@@ -498,7 +498,7 @@ impl StreamLog {
                 "group {}: overwriting deleted messages in the journal failed",
                 self.group
             );
-            self.context.damage.trouble(text);
+            self.context.damage.warn(text);
             self.jobs.scrub.splice(0..0, job.seqs);
         }
     }
@@ -517,7 +517,7 @@ impl StreamLog {
             {
                 context
                     .damage
-                    .trouble(format!("overwriting a deleted message failed: {error}"));
+                    .warn(format!("overwriting a deleted message failed: {error}"));
             }
         });
     }

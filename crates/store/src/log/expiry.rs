@@ -16,25 +16,25 @@ pub(super) const fn page_of(seq: Seq) -> u64 {
 
 impl StreamLog {
     /// Records the expiry of a message with its own TTL.
-    pub(super) fn note_ttl(&mut self, seq: Seq, record: RecordView<'_>) {
+    pub(super) fn track_ttl(&mut self, seq: Seq, record: RecordView<'_>) {
         let ttl = record.ttl_s();
         if ttl > 0 && ttl != TTL_NEVER {
             let ends = record
                 .ts_ns()
                 .saturating_add(i64::from(ttl).saturating_mul(SECOND_NS));
             self.ttl.insert((ends, seq));
-            self.mortal.insert(page_of(seq));
+            self.ttl_pages.insert(page_of(seq));
         }
     }
 
     /// Loads the TTLs of the messages in `pages`; messages in other pages have none.
-    pub(super) fn learn_ttls(&mut self, pages: &[u64]) {
+    pub(super) fn load_ttls(&mut self, pages: &[u64]) {
         for page in pages {
             let end = Seq((page + 1).saturating_mul(PAGE));
             let mut from = Seq(page.saturating_mul(PAGE));
             while let Some(seq) = self.next_live(from).filter(|seq| *seq < end) {
                 if let Ok(message) = self.read(seq) {
-                    self.note_ttl(seq, message.view());
+                    self.track_ttl(seq, message.view());
                 }
                 from = seq.next();
             }
@@ -46,7 +46,7 @@ impl StreamLog {
     }
 
     /// The oldest message that the age limit applies to.
-    fn oldest_mortal(&mut self) -> Option<(Seq, i64)> {
+    fn oldest_expirable(&mut self) -> Option<(Seq, i64)> {
         self.limits.max_age_ns?;
         loop {
             let seq = self.next_live(self.age_cursor.max(self.state.first_seq))?;
@@ -69,7 +69,7 @@ impl StreamLog {
         let by_ttl = self.ttl.first().map(|(ends, _)| *ends);
         let age = self.limits.max_age_ns.and_then(|a| i64::try_from(a).ok());
         let by_age = self
-            .oldest_mortal()
+            .oldest_expirable()
             .and_then(|(_, ts)| Some(ts.saturating_add(age?)));
         match (by_ttl, by_age) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -81,7 +81,7 @@ impl StreamLog {
         let mut due = Vec::new();
         if let Some(age) = self.limits.max_age_ns.and_then(|a| i64::try_from(a).ok()) {
             let oldest = now_ns.saturating_sub(age);
-            let mut from = self.oldest_mortal().map(|(seq, _)| seq);
+            let mut from = self.oldest_expirable().map(|(seq, _)| seq);
             while let Some(seq) = from.filter(|_| due.len() < max) {
                 let Ok(message) = self.read(seq) else { break };
                 if message.ts_ns() > oldest {

@@ -11,19 +11,19 @@ use crate::subjects::SubjectState;
 use crate::traits::TooMany;
 
 /// Maximum number of subjects per page whose last message needs a search.
-const UNSURE_MAX: usize = 256;
+const UNRESOLVED_MAX: usize = 256;
 /// From this many matching subjects on, a backward scan is faster than a lookup per subject.
-const FEW: usize = 1024;
+const SUBJECT_LOOKUPS_MAX: usize = 1024;
 
 /// One page of a walk over last messages.
 #[derive(Default)]
 struct Page {
     /// Subjects whose last message needs a search.
-    unsure: Vec<Vec<u8>>,
+    unresolved: Vec<Vec<u8>>,
     /// Subject after which the next page starts; `None` after the last page.
     after: Option<Vec<u8>>,
     /// Whether the callback stopped the walk.
-    is_enough: bool,
+    is_stopped: bool,
 }
 
 impl StreamLog {
@@ -50,7 +50,7 @@ impl StreamLog {
 
     /// Returns the last message at or before `up_to` that matches `filter`. Looks up each matching subject if there are
     /// few. Otherwise scans backwards, which soon finds a match.
-    pub(super) fn last_of_few(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
+    pub(super) fn last_by_subjects(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
         if filter.is_all() || up_to < self.last() {
             return self.find_last(filter, up_to);
         }
@@ -58,12 +58,12 @@ impl StreamLog {
         self.each_last(filter, up_to, &mut |seq| {
             last = last.max(Some(seq));
             subjects += 1;
-            if subjects == FEW {
+            if subjects == SUBJECT_LOOKUPS_MAX {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         });
-        if subjects == FEW {
+        if subjects == SUBJECT_LOOKUPS_MAX {
             return self.find_last(filter, up_to);
         }
         last
@@ -100,10 +100,10 @@ impl StreamLog {
     ) {
         for n in 0..filters_of(filter).len() {
             let mut after = Some(Vec::new());
-            while let Some(behind) = after {
-                let page = self.page_of_lasts(filter, n, &behind, up_to, each);
-                let mut lasts = page.unsure.iter().filter_map(|s| self.last_before(s, up_to));
-                if page.is_enough || lasts.any(|last| each(last).is_break()) {
+            while let Some(start_after) = after {
+                let page = self.page_of_lasts(filter, n, &start_after, up_to, each);
+                let mut lasts = page.unresolved.iter().filter_map(|s| self.last_before(s, up_to));
+                if page.is_stopped || lasts.any(|last| each(last).is_break()) {
                     return;
                 }
                 after = page.after;
@@ -116,19 +116,19 @@ impl StreamLog {
         &mut self,
         filter: &FilterSet,
         n: usize,
-        behind: &[u8],
+        start_after: &[u8],
         up_to: Seq,
         each: &mut dyn FnMut(Seq) -> ControlFlow<()>,
     ) -> Page {
         let mut page = Page::default();
-        self.each_subject_once(filter, n, behind, &mut |text, state| {
+        self.each_subject_once(filter, n, start_after, &mut |text, state| {
             if !state.last_stale && state.last <= up_to {
-                page.is_enough = each(state.last).is_break();
+                page.is_stopped = each(state.last).is_break();
             } else {
-                page.unsure.push(text.to_vec());
-                page.after = (page.unsure.len() == UNSURE_MAX).then(|| text.to_vec());
+                page.unresolved.push(text.to_vec());
+                page.after = (page.unresolved.len() == UNRESOLVED_MAX).then(|| text.to_vec());
             }
-            if page.is_enough || page.after.is_some() {
+            if page.is_stopped || page.after.is_some() {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
@@ -154,7 +154,7 @@ impl StreamLog {
         each: &mut dyn FnMut(&[u8], SubjectState) -> ControlFlow<()>,
     ) {
         let filters = filters_of(filter);
-        self.each_subject_behind(&filters[n], after, &mut |text, state| {
+        self.each_subject_after(&filters[n], after, &mut |text, state| {
             if filter.first_match(text).is_some_and(|first| first < n) {
                 return ControlFlow::Continue(());
             }

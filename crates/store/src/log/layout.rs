@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::batch::{Batch, is_lent};
+use crate::batch::{Batch, is_zero_copy};
 use crate::disk::{DIRECT_BYTES, ZEROS};
 use crate::ids::Seq;
 use crate::journal::BODY_AT;
-use crate::segment::gathered::are_large;
+use crate::segment::collector::are_large;
 use crate::segment::{HOLE, Offsets, Segment};
 
 /// Contiguous records of one entry.
 #[derive(Debug)]
-struct Whole {
+struct IntactBatch {
     base: Seq,
     count: usize,
     bytes: Bytes,
 }
 
-impl Whole {
+impl IntactBatch {
     /// Sequence after the batch's last record.
     const fn end(&self) -> Seq {
         Seq(self.base.0 + self.count as u64)
@@ -29,7 +29,7 @@ impl Whole {
 
     /// Whether the batch is written without a copy.
     fn is_large(&self) -> bool {
-        is_lent(&self.bytes) && are_large(self.count, self.bytes.len() as u64)
+        is_zero_copy(&self.bytes) && are_large(self.count, self.bytes.len() as u64)
     }
 }
 
@@ -41,46 +41,46 @@ fn gap(at: u64) -> usize {
 
 /// Batches whose records are all in the tail, by first sequence.
 #[derive(Debug, Default)]
-pub(super) struct WholeBatches(VecDeque<Whole>);
+pub(super) struct IntactBatches(VecDeque<IntactBatch>);
 
-impl WholeBatches {
+impl IntactBatches {
     /// Adds the batch that `tail` ends with, unless one of its records was already removed.
     pub(super) fn push(&mut self, batch: &Batch, tail: &VecDeque<Option<Bytes>>) {
-        let whole = Whole {
+        let intact = IntactBatch {
             base: batch.base_seq,
             count: batch.count as usize,
             bytes: batch.body.clone(),
         };
-        let kept = tail.iter().rev().take(whole.count).flatten().map(Bytes::len);
-        if (whole.count > 1 || whole.is_large()) && kept.sum::<usize>() == whole.bytes.len() {
-            self.0.push_back(whole);
+        let kept = tail.iter().rev().take(intact.count).flatten().map(Bytes::len);
+        if (intact.count > 1 || intact.is_large()) && kept.sum::<usize>() == intact.bytes.len() {
+            self.0.push_back(intact);
         }
     }
 
     /// Drops the batch that contains the removed message `seq`, so that its memory is freed with its last record.
-    pub(super) fn forget(&mut self, seq: Seq) {
-        let n = self.0.partition_point(|whole| whole.end() <= seq);
-        if self.0.get(n).is_some_and(|whole| whole.base <= seq) {
+    pub(super) fn remove(&mut self, seq: Seq) {
+        let n = self.0.partition_point(|intact| intact.end() <= seq);
+        if self.0.get(n).is_some_and(|intact| intact.base <= seq) {
             self.0.remove(n);
         }
     }
 
     /// The batch that begins with `seq`.
-    fn at(&self, seq: Seq) -> Option<&Whole> {
-        let n = self.0.partition_point(|whole| whole.base < seq);
-        self.0.get(n).filter(|whole| whole.base == seq)
+    fn at(&self, seq: Seq) -> Option<&IntactBatch> {
+        let n = self.0.partition_point(|intact| intact.base < seq);
+        self.0.get(n).filter(|intact| intact.base == seq)
     }
 
     /// Drops batches before `seq`.
     pub(super) fn drop_before(&mut self, seq: Seq) {
-        while self.0.front().is_some_and(|whole| whole.base < seq) {
+        while self.0.front().is_some_and(|intact| intact.base < seq) {
             self.0.pop_front();
         }
     }
 
     /// Drops batches that reach `end` or beyond.
     pub(super) fn truncate(&mut self, end: Seq) {
-        while self.0.back().is_some_and(|whole| whole.end() > end) {
+        while self.0.back().is_some_and(|intact| intact.end() > end) {
             self.0.pop_back();
         }
     }
@@ -104,11 +104,11 @@ pub(super) fn lay_out<'a>(
     limit: u64,
     from: Seq,
     tail: impl Iterator<Item = &'a Option<Bytes>> + Clone,
-    whole_batches: Option<&WholeBatches>,
+    intact_batches: Option<&IntactBatches>,
 ) -> SegmentLayout {
-    let mut laid = SegmentLayout::default();
+    let mut layout = SegmentLayout::default();
     let Offsets::Ram(offsets) = &mut segment.offsets else {
-        return laid;
+        return layout;
     };
     let offsets = Arc::make_mut(offsets);
     // Records before this index belong to a batch that is written as one slice.
@@ -118,17 +118,19 @@ pub(super) fn lay_out<'a>(
             if segment.len >= limit {
                 break;
             }
-            let whole = whole_batches.and_then(|w| w.at(Seq(from.0 + n as u64)));
-            let fits = |whole: &&Whole| whole.is_large() || segment.len + whole.bytes.len() as u64 <= limit;
-            let is_there = |whole: &&Whole| tail.clone().skip(n).take(whole.count).all(Option::is_some);
-            if let Some(whole) = whole.filter(fits).filter(is_there) {
-                if whole.is_large() {
+            let intact = intact_batches.and_then(|w| w.at(Seq(from.0 + n as u64)));
+            let fits =
+                |intact: &&IntactBatch| intact.is_large() || segment.len + intact.bytes.len() as u64 <= limit;
+            let is_complete =
+                |intact: &&IntactBatch| tail.clone().skip(n).take(intact.count).all(Option::is_some);
+            if let Some(intact) = intact.filter(fits).filter(is_complete) {
+                if intact.is_large() {
                     let gap = gap(segment.len);
-                    laid.parts.push(Bytes::from_static(&ZEROS[..gap]));
+                    layout.parts.push(Bytes::from_static(&ZEROS[..gap]));
                     segment.len += gap as u64;
                 }
-                laid.parts.push(whole.bytes.clone());
-                within = n + whole.count;
+                layout.parts.push(intact.bytes.clone());
+                within = n + intact.count;
             }
         }
         match record {
@@ -136,9 +138,9 @@ pub(super) fn lay_out<'a>(
                 offsets.push(u32::try_from(segment.len).unwrap_or(HOLE));
                 segment.len += bytes.len() as u64;
                 segment.live_bytes += bytes.len() as u64;
-                laid.count += 1;
+                layout.count += 1;
                 if n >= within {
-                    laid.parts.push(bytes.clone());
+                    layout.parts.push(bytes.clone());
                 }
             }
             None => {
@@ -146,8 +148,8 @@ pub(super) fn lay_out<'a>(
                 segment.deleted.insert(segment.slots);
             }
         }
-        laid.covers += 1;
+        layout.covers += 1;
         segment.slots += 1;
     }
-    laid
+    layout
 }

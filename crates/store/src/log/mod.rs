@@ -39,11 +39,11 @@ use parking_lot::Mutex;
 
 use crate::batch::Committed;
 use crate::ids::{GroupId, LogIndex, Seq};
-use crate::journal::Uncopied;
+use crate::journal::UndrainedBytes;
 use crate::member;
 use crate::memory::Share;
 use crate::record::{Message, RecordView};
-use crate::segment::{Segment, cursor::Passing};
+use crate::segment::{Segment, cursor::MessageRef};
 use crate::store::Context;
 use crate::subjects::{SubjectState, Subjects};
 use crate::traits::{Due, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep};
@@ -52,7 +52,7 @@ use std::sync::Arc;
 
 pub(crate) use checkpoint::{Checkpoint, Copies, SegmentEntry};
 pub(crate) use open::{MemberReplay, Opened, Replay, StreamFiles};
-pub(crate) use salvage::{Leftovers, read_loose, segments_in};
+pub(crate) use salvage::{OrphanSegments, scan_segment_file, segments_in};
 pub use snapshot::Snapshot;
 
 /// Where a stream keeps its messages.
@@ -97,9 +97,9 @@ const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 /// Age of changes at which a checkpoint is due, nanoseconds.
 const CHECKPOINT_AGE_NS: i64 = 60_000_000_000;
 /// Time between verifications of all stored messages, nanoseconds.
-const VERIFY_AGAIN_NS: i64 = 24 * 3600 * 1_000_000_000;
+const VERIFY_INTERVAL_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// A segment is rewritten when less than one in this many bytes is live.
-const COMPACT_SHARE: u64 = 2;
+const COMPACT_LIVE_DIVISOR: u64 = 2;
 /// Minimum space that rewriting a segment must free, bytes.
 const COMPACT_BYTES_MIN: u64 = 1024 * 1024;
 
@@ -116,7 +116,7 @@ pub(crate) struct StreamLog {
     group: GroupId,
     dir: PathBuf,
     storage: Storage,
-    charged_as: Storage,
+    accounted_as: Storage,
     segment_bytes: u64,
     /// Whether new segments are compressed.
     compress: bool,
@@ -125,26 +125,26 @@ pub(crate) struct StreamLog {
     /// Generation of new segments.
     generation: u32,
     tail: VecDeque<Option<Bytes>>,
-    whole_batches: layout::WholeBatches,
+    intact_batches: layout::IntactBatches,
     tail_base: Seq,
     /// Bytes in the tail.
-    uncopied: Uncopied,
+    undrained: UndrainedBytes,
     /// Records at the front of the tail that are already assigned to a segment.
-    tail_placed: usize,
+    tail_assigned: usize,
     subjects: Subjects,
     /// Subject indexes of messages that are not in an indexed segment.
     chunks: spans::Chunks,
     /// The stream's share of the memory budget.
     share: Share,
     /// Memory of offsets and segment indexes as of the last upkeep, bytes.
-    places_bytes: usize,
+    index_bytes: usize,
     /// Earliest time to retry a failed write of the subject index, nanoseconds.
     subjects_retry_ns: i64,
     state: State,
     limits: Limits,
     ttl: BTreeSet<(i64, Seq)>,
     /// Pages of sequences with messages that have, or had, their own TTL.
-    mortal: BTreeSet<u64>,
+    ttl_pages: BTreeSet<u64>,
     /// Cursor for the age limit: live messages before it never expire.
     age_cursor: Seq,
     /// Damaged messages and their sizes; reads may find more.
@@ -169,14 +169,14 @@ pub(crate) struct StreamLog {
 
 impl StreamLog {
     /// Makes the stream a replica with this log.
-    pub(crate) fn join(&mut self, log: Arc<member::Log>) {
+    pub(crate) fn attach_raft_log(&mut self, log: Arc<member::Log>) {
         self.member = Some(log);
     }
 
     /// Size of a message as nats-server counts it.
     fn accounted(&self, record: RecordView<'_>) -> u64 {
         accounted(
-            self.charged_as,
+            self.accounted_as,
             record.subject().len(),
             record.headers().len(),
             record.payload().len(),
@@ -271,7 +271,7 @@ impl MsgStore for StreamLog {
         self.find_next(filter, from)
     }
 
-    fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(Passing<'_>) -> ControlFlow<()>) {
+    fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>) {
         self.walk(filter, from, each);
     }
 
@@ -280,7 +280,7 @@ impl MsgStore for StreamLog {
     }
 
     fn last_passing(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
-        self.last_of_few(filter, up_to)
+        self.last_by_subjects(filter, up_to)
     }
 
     fn last_for(&mut self, subject: &[u8]) -> Option<Seq> {
@@ -347,14 +347,14 @@ impl MsgStore for StreamLog {
     }
 
     fn is_behind(&self) -> bool {
-        let bytes = self.uncopied.bytes();
-        let is_large = crate::segment::gathered::are_large(self.tail.len(), bytes);
-        let most = if is_large {
+        let bytes = self.undrained.bytes();
+        let is_large = crate::segment::collector::are_large(self.tail.len(), bytes);
+        let max_bytes = if is_large {
             LARGE_TAIL_BYTES_MAX
         } else {
             TAIL_BYTES_MAX
         };
-        bytes > most && self.is_draining() || self.is_spilling()
+        bytes > max_bytes && self.is_draining() || self.is_spilling()
     }
 
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes) {
@@ -362,12 +362,12 @@ impl MsgStore for StreamLog {
     }
 
     fn snapshot(&mut self, applied: LogIndex, owner_state: Bytes) -> Snapshot {
-        self.pin(applied, owner_state)
+        self.take_snapshot(applied, owner_state)
     }
 
     fn stuck_bytes(&self) -> u64 {
         let is_stuck = self.has_failed_copy() && !self.context.journal.is_out_of_space();
-        if is_stuck { self.uncopied.bytes() } else { 0 }
+        if is_stuck { self.undrained.bytes() } else { 0 }
     }
 
     fn is_verified(&self) -> bool {
@@ -384,16 +384,16 @@ impl MsgStore for StreamLog {
 
     fn set_label(&mut self, label: Bytes) {
         self.write_label(label);
-        self.changed();
+        self.mark_dirty();
     }
 
     fn memory_bytes(&self) -> usize {
-        let held: u64 = match self.storage {
+        let in_segments: u64 = match self.storage {
             Storage::File => 0,
             Storage::Memory => self.segments.iter().map(|s| s.data.end()).sum(),
         };
-        let held = usize::try_from(held).unwrap_or(usize::MAX);
-        self.subjects.memory_bytes() + self.tail_memory_bytes() + self.place_memory_bytes() + held
+        let in_segments = usize::try_from(in_segments).unwrap_or(usize::MAX);
+        self.subjects.memory_bytes() + self.tail_memory_bytes() + self.index_memory_bytes() + in_segments
     }
 
     fn destroy(self: Box<Self>) {
@@ -402,7 +402,7 @@ impl MsgStore for StreamLog {
             let (disk, dir) = (Arc::clone(&self.context.disk), self.dir.clone());
             let _outcome = self.worker.submit(move || {
                 // If this fails, the next start removes the folder.
-                let _left = disk.remove_dir_all(&dir);
+                let _ignored = disk.remove_dir_all(&dir);
             });
         }
     }

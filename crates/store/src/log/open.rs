@@ -10,14 +10,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::checkpoint::{Checkpoint, SegmentEntry};
-use super::layout::WholeBatches;
+use super::layout::IntactBatches;
 use super::salvage::segments_in;
-use super::subjects::no_subjects;
+use super::subjects::empty_subject_index;
 use super::verify::Verify;
 use super::{SEGMENT_BYTES, SEGMENT_BYTES_MIN, Storage, StreamLog, StreamOptions};
 use crate::ids::{GroupId, LogIndex, Seq};
-use crate::journal::Uncopied;
-use crate::journal::waiting::{Waiting, gaps};
+use crate::journal::UndrainedBytes;
+use crate::journal::replay::{RecoveredEntry, gaps};
 use crate::label::Label;
 use crate::memory::Share;
 use crate::segment::data::Data;
@@ -30,12 +30,12 @@ use crate::traits::{Limits, MsgStore as _, State};
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     /// The entries, in order.
-    pub(crate) entries: Vec<Waiting>,
+    pub(crate) entries: Vec<RecoveredEntry>,
     /// Whether some entries were securely erased after a checkpoint covered them.
     pub(crate) is_erased: bool,
     /// Whether messages after the last entry may be missing. Never set for a replica, which gets later messages from its
     /// log or its leader.
-    pub(crate) is_cut: bool,
+    pub(crate) may_be_truncated: bool,
     /// Set if the stream is a replica, whose log replays committed entries only.
     pub(crate) member: Option<MemberReplay>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Opened {
     /// The owner's state and its index, if there was a checkpoint.
     pub(crate) checkpoint: Option<(LogIndex, Bytes)>,
     /// Entries to be applied.
-    pub(crate) entries: Vec<Waiting>,
+    pub(crate) entries: Vec<RecoveredEntry>,
 }
 
 /// Location of a stream's files.
@@ -64,7 +64,7 @@ pub(crate) struct Opened {
 pub(crate) struct StreamFiles {
     pub(crate) dir: PathBuf,
     /// Storage whose accounting applies to the messages.
-    pub(crate) charged_as: Storage,
+    pub(crate) accounted_as: Storage,
 }
 
 impl StreamLog {
@@ -85,33 +85,33 @@ impl StreamLog {
             options.segment_bytes
         };
         let share = Share::new(Arc::clone(&context.memory));
-        let uncopied = match options.storage {
-            Storage::File => context.journal.uncopied(),
+        let undrained = match options.storage {
+            Storage::File => context.journal.undrained_counter(),
             // A memory stream needs no disk space.
-            Storage::Memory => Uncopied::default(),
+            Storage::Memory => UndrainedBytes::default(),
         };
-        let subjects = no_subjects(&context, &files.dir, options.storage);
+        let subjects = empty_subject_index(&context, &files.dir, options.storage);
         Ok(Self {
             worker: context.worker.for_stream(),
             context,
             group,
             dir: files.dir,
             storage: options.storage,
-            charged_as: files.charged_as,
+            accounted_as: files.accounted_as,
             compress: false,
             segment_bytes: wanted.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES),
             label: options.label.clone(),
             segments: VecDeque::new(),
             generation: 0,
             tail: VecDeque::new(),
-            whole_batches: WholeBatches::default(),
+            intact_batches: IntactBatches::default(),
             tail_base: Seq(1),
-            uncopied,
-            tail_placed: 0,
+            undrained,
+            tail_assigned: 0,
             subjects,
             chunks: super::spans::Chunks::default(),
             share,
-            places_bytes: 0,
+            index_bytes: 0,
             subjects_retry_ns: 0,
             state: State {
                 first_seq: Seq(1),
@@ -119,7 +119,7 @@ impl StreamLog {
             },
             limits: Limits::default(),
             ttl: BTreeSet::new(),
-            mortal: BTreeSet::new(),
+            ttl_pages: BTreeSet::new(),
             age_cursor: Seq::ZERO,
             lost: Mutex::default(),
             is_miscounted: false,
@@ -152,8 +152,9 @@ impl StreamLog {
                 entries: journal.entries,
             });
         }
-        log.subjects.number_behind(log.run_numbers()?.into_iter().max());
-        let (newest, is_healed) = log.read_checkpoint()?;
+        log.subjects
+            .start_numbers_after(log.run_numbers()?.into_iter().max());
+        let (newest, both_intact) = log.read_checkpoint()?;
         let Some(checkpoint) = newest else {
             log.remove_runs(&Checkpoint::default())?;
             if let Some(member) = journal.member {
@@ -175,15 +176,15 @@ impl StreamLog {
                 entries,
             });
         };
-        if is_healed {
+        if both_intact {
             // Do this first: loading may write new runs, which the checkpoint does not list.
             log.remove_runs(&checkpoint)?;
         }
         log.load_checkpoint(&checkpoint)?;
         let mut entries = journal.entries;
         entries.retain(|entry| entry.index > checkpoint.applied);
-        if is_healed {
-            entries = log.fill_gaps(entries, &checkpoint, journal.is_cut)?;
+        if both_intact {
+            entries = log.fill_gaps(entries, &checkpoint, journal.may_be_truncated)?;
         }
         log.replay_end = entries.last().map_or(checkpoint.applied, |e| e.index);
         Ok(Opened {
@@ -203,7 +204,7 @@ impl StreamLog {
             self.skip_to(end.previous(), self.state.last_ts_ns);
         }
         let (dir, count) = (self.dir.display(), self.state.msgs);
-        self.context.damage.note(format!(
+        self.context.damage.report(format!(
             "{dir}: no usable checkpoint; {count} messages are taken from segments"
         ));
         Ok(())
@@ -231,27 +232,27 @@ impl StreamLog {
         for path in &found.damaged {
             damage.quarantine(disk, path);
         }
-        let healed = match &found.newest {
-            Some(newest) if !found.alike || found.plain && vault.is_some() => {
+        let repaired = match &found.newest {
+            Some(newest) if !found.identical || found.unencrypted && vault.is_some() => {
                 newest.write(disk, vault, &self.dir)
             }
             _ => Ok(()),
         };
-        if let Err(error) = &healed {
+        if let Err(error) = &repaired {
             let dir = self.dir.display();
-            damage.trouble(format!("{dir}: a copy of the checkpoint is missing: {error}"));
+            damage.warn(format!("{dir}: a copy of the checkpoint is missing: {error}"));
         }
-        Ok((found.newest, healed.is_ok()))
+        Ok((found.newest, repaired.is_ok()))
     }
 
     /// Opens a stream without a checkpoint. The journal may still have all entries of a new stream. For an older
     /// stream, segments supply the messages that the journal lacks.
-    fn open_without_checkpoint(&mut self, journal: Replay) -> io::Result<Vec<Waiting>> {
+    fn open_without_checkpoint(&mut self, journal: Replay) -> io::Result<Vec<RecoveredEntry>> {
         let none = Checkpoint::default();
         let mut missing = gaps(&journal.entries, LogIndex(0), Seq(1), false);
         // Messages refused on a full disk leave a gap that no segment can fill, also before commands.
         if let Some(start) = missing.last().filter(|gap| gap.seqs.end == Seq(u64::MAX))
-            && self.leftovers(start.seqs.start)?.end() <= start.seqs.start
+            && self.orphan_segments(start.seqs.start)?.end() <= start.seqs.start
         {
             missing.pop();
         }
@@ -261,12 +262,13 @@ impl StreamLog {
         let segments = segments_in(self.context.disk.as_ref(), &self.dir)?;
         // The first entry may not have the lowest sequence, if the stream was truncated after it.
         let lowest = journal.entries.iter().filter_map(|entry| entry.first).min();
-        let is_behind = segments
+        let has_older_segments = segments
             .first()
             .is_some_and(|id| lowest.is_none_or(|lowest| id.base < lowest));
-        let is_whole = missing.is_empty() && !journal.entries.is_empty() && !journal.is_erased && !is_behind;
-        if is_whole {
-            return self.fill_gaps(journal.entries, &none, journal.is_cut);
+        let is_complete =
+            missing.is_empty() && !journal.entries.is_empty() && !journal.is_erased && !has_older_segments;
+        if is_complete {
+            return self.fill_gaps(journal.entries, &none, journal.may_be_truncated);
         }
         let mut entries = journal.entries;
         let last = missing.last();
@@ -278,11 +280,11 @@ impl StreamLog {
         let mut n = 0;
         entries.retain(|entry| {
             n += 1;
-            n > at || entry.behind.is_some_and(|behind| behind > end)
+            n > at || entry.end.is_some_and(|entry_end| entry_end > end)
         });
         if !self.segments.is_empty() || !entries.is_empty() {
             let (dir, count) = (self.dir.display(), self.state.msgs);
-            self.context.damage.note(format!(
+            self.context.damage.report(format!(
                 "{dir}: no usable checkpoint; {count} messages are taken from segments, and consumers only from what the journal has"
             ));
         }
@@ -305,14 +307,14 @@ impl StreamLog {
             let segment = self.open_segment(entry)?;
             self.segments.push_back(segment);
         }
-        self.note_unindexed(checkpoint);
+        self.queue_unindexed(checkpoint);
         // An unsealed segment is not continued: entries in the journal start a new one.
         if let Some(last) = self.segments.back_mut() {
             last.sealed = true;
         }
-        self.recall(checkpoint);
-        self.account_places();
-        self.account();
+        self.restore_indexes(checkpoint);
+        self.update_index_memory();
+        self.update_memory_share();
         self.state.first_ts_ns = self.timestamp(self.state.first_seq).unwrap_or(0);
         for erase in &checkpoint.erase {
             self.submit_erase(*erase);
@@ -325,22 +327,22 @@ impl StreamLog {
 
     /// Restores the subject index and TTLs from the checkpoint if its files are intact; otherwise rebuilds them from
     /// the messages.
-    fn recall(&mut self, checkpoint: &Checkpoint) {
+    fn restore_indexes(&mut self, checkpoint: &Checkpoint) {
         let mut both = self.segments.iter().zip(&checkpoint.segments);
-        let whole = both.all(|(segment, entry)| segment.live() == 0 || segment.data.end() >= entry.len);
-        let learnt = checkpoint.learnt.as_ref();
-        if let Some(learnt) = learnt.filter(|_| whole) {
-            let recalled = self.subjects.recall(&learnt.subjects);
-            let Err(path) = recalled else {
-                self.learn_ttls(&learnt.mortal);
+        let is_complete = both.all(|(segment, entry)| segment.live() == 0 || segment.data.end() >= entry.len);
+        let indexes = checkpoint.indexes.as_ref();
+        if let Some(indexes) = indexes.filter(|_| is_complete) {
+            let restored = self.subjects.restore(&indexes.subjects);
+            let Err(path) = restored else {
+                self.load_ttls(&indexes.ttl_pages);
                 self.verify = Verify::all(checkpoint.last_seq);
                 return;
             };
             let text = "the subject index is corrupt and is being rebuilt";
-            self.context.damage.note(format!("{}: {text}", path.display()));
+            self.context.damage.report(format!("{}: {text}", path.display()));
         }
         self.build_subjects();
-        self.changed();
+        self.mark_dirty();
     }
 
     fn open_segment(&self, entry: &SegmentEntry) -> io::Result<Segment> {
@@ -356,7 +358,7 @@ impl StreamLog {
         }
         let [data_path, index_path] = segment.paths(&self.dir);
         let disk = self.context.disk.as_ref();
-        let is_there = match disk.open_existing(&data_path) {
+        let exists = match disk.open_existing(&data_path) {
             Ok(file) => {
                 let len = usize::try_from(file.len()?).unwrap_or(0);
                 let content = self.context.pool.content(&data_path, file.as_ref(), len)?;
@@ -377,15 +379,19 @@ impl StreamLog {
             offsets.resize(segment.slots, HOLE);
             segment.offsets = Offsets::Ram(Arc::new(offsets));
         }
-        if segment.lacks_end() {
-            let text = if is_there {
-                format!("the file is truncated to {} of {} bytes", segment.data.end(), entry.len)
+        if segment.is_truncated() {
+            let text = if exists {
+                format!(
+                    "the file is truncated to {} of {} bytes",
+                    segment.data.end(),
+                    entry.len
+                )
             } else {
                 "the file is missing".to_owned()
             };
             self.context
                 .damage
-                .note(format!("{}: {text}", data_path.display()));
+                .report(format!("{}: {text}", data_path.display()));
         }
         Ok(segment)
     }
@@ -396,21 +402,21 @@ impl StreamLog {
         let content = self.context.pool.content(path, file.as_ref(), len).ok()?.bytes();
         let index = SegmentIndex::open(Some(&self.context.pool), path, &content, entry.base);
         if index.is_none() && index::is_outdated(self.context.pool.vault.as_deref(), path, &content) {
-            self.context.damage.remark(format!(
+            self.context.damage.notice(format!(
                 "{}: the index is of an earlier version and is being rebuilt",
                 path.display()
             ));
         } else if index.is_none() {
             // The index can be rebuilt from the records.
-            self.context.damage.note(format!(
+            self.context.damage.report(format!(
                 "{}: the index is corrupt and is not used",
                 path.display()
             ));
         }
         let index = index.filter(|i| i.slots as u64 == entry.slots && i.data_len == entry.len)?;
         drop(content);
-        let anew = self.context.pool.content(path, file.as_ref(), len).ok()?;
-        Some(index.kept_as(anew, &self.context.pool, path))
+        let remapped = self.context.pool.content(path, file.as_ref(), len).ok()?;
+        Some(index.with_backing(remapped, &self.context.pool, path))
     }
 
     /// Removes segment files that the checkpoint does not refer to, left by interrupted jobs. The journal has all of
@@ -436,7 +442,7 @@ impl StreamLog {
     }
 
     /// Sets the owner's text from the label file if the checkpoint has none.
-    pub(crate) fn recall_label(&mut self, text: &Bytes) {
+    pub(crate) fn restore_label(&mut self, text: &Bytes) {
         if self.label.is_empty() {
             self.label.clone_from(text);
         }
@@ -457,7 +463,7 @@ impl StreamLog {
             let dir = self.dir.display();
             self.context
                 .damage
-                .trouble(format!("{dir}: the label cannot be written: {error}"));
+                .warn(format!("{dir}: the label cannot be written: {error}"));
         }
     }
 }

@@ -3,7 +3,7 @@
 use natterjack_subject::{Filter, FilterSet};
 
 use super::StreamLog;
-use super::layout::WholeBatches;
+use super::layout::IntactBatches;
 use crate::ids::Seq;
 use crate::traits::{Purge, Removed};
 
@@ -14,9 +14,9 @@ impl StreamLog {
             .up_to
             .unwrap_or_else(|| self.last().next())
             .min(self.last().next());
-        let is_whole = filter.is_none() && purge.keep == 0 && end > self.last();
+        let is_all = filter.is_none() && purge.keep == 0 && end > self.last();
         let count = match filter {
-            None if is_whole && !removed.listens() => self.purge_whole(),
+            None if is_all && !removed.listens() => self.purge_all(),
             None => self.purge_front(end, purge.keep, removed),
             Some(filter) => self.purge_filtered(filter, end, purge.keep, removed),
         };
@@ -41,7 +41,7 @@ impl StreamLog {
     }
 
     /// Removes all messages at once, for callers that need no notification per message.
-    fn purge_whole(&mut self) -> u64 {
+    fn purge_all(&mut self) -> u64 {
         let count = self.state.msgs;
         if count == 0 {
             return 0;
@@ -61,16 +61,16 @@ impl StreamLog {
             segment.live_bytes = 0;
         }
         self.tail.iter_mut().for_each(|record| *record = None);
-        self.whole_batches = WholeBatches::default();
-        self.uncopied.clear();
+        self.intact_batches = IntactBatches::default();
+        self.undrained.clear();
         self.subjects.reset(&self.worker);
         self.ttl.clear();
-        self.mortal.clear();
+        self.ttl_pages.clear();
         self.lost.get_mut().clear();
         (self.state.msgs, self.state.bytes) = (0, 0);
         self.advance_first(self.last().next());
         self.jobs.removed = true;
-        self.changed();
+        self.mark_dirty();
         count
     }
 

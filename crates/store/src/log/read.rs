@@ -38,7 +38,7 @@ impl StreamLog {
             Ok(Some(message)) => Ok(message),
             Ok(None) => Err(LoadError::Deleted),
             Err(()) => {
-                self.note_lost(seq, segment, slot);
+                self.mark_lost(seq, segment, slot);
                 Err(LoadError::Lost)
             }
         }
@@ -51,7 +51,7 @@ impl StreamLog {
         }
         let segment = &self.segments[self.segment_of(seq)?];
         let slot = segment.slot(seq)?;
-        match segment.head(slot) {
+        match segment.meta(slot) {
             Some((head, _)) => Some(head.ts_ns),
             None => segment.view(slot).map(|m| m.ts_ns()),
         }
@@ -121,7 +121,7 @@ impl StreamLog {
         } else if from <= self.state.first_seq {
             self.count_all(filter)
         } else {
-            self.count_behind(filter, from)
+            self.count_pending_from(filter, from)
         };
         PendingCount { count, up_to }
     }
@@ -155,11 +155,11 @@ impl StreamLog {
 
     /// Counts matching messages from `from` on. If the total is known and it is less work, counts the earlier messages
     /// and subtracts them.
-    fn count_behind(&mut self, filter: &FilterSet, from: Seq) -> u64 {
-        let behind = self.segments.len() - self.segments.partition_point(|s| s.end() <= from);
+    fn count_pending_from(&mut self, filter: &FilterSet, from: Seq) -> u64 {
+        let remaining = self.segments.len() - self.segments.partition_point(|s| s.end() <= from);
         let total = match filter.filters() {
             // Lost messages may be included in only one of the two counts.
-            [one] if behind > self.segments.len() / 2 && !self.has_lost() => self.count_at_once(one),
+            [one] if remaining > self.segments.len() / 2 && !self.has_lost() => self.count_from_index(one),
             _ => None,
         };
         match total {
@@ -184,10 +184,14 @@ impl StreamLog {
     fn count_live(&self, span: &Span<'_>) -> u64 {
         let live = match span.segment {
             Some(segment) => {
-                let slots = span.places(segment.base);
+                let slots = span.storage_slots(segment.base);
                 slots.len() - segment.deleted.count(slots.start, slots.end)
             }
-            None => self.tail.range(span.places(self.tail_base)).flatten().count(),
+            None => self
+                .tail
+                .range(span.storage_slots(self.tail_base))
+                .flatten()
+                .count(),
         };
         live as u64
     }

@@ -12,7 +12,7 @@ use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, map, write};
 
 impl StreamLog {
     /// Queues the segments that need an index.
-    pub(super) fn note_unindexed(&mut self, checkpoint: &Checkpoint) {
+    pub(super) fn queue_unindexed(&mut self, checkpoint: &Checkpoint) {
         let both = self.segments.iter().zip(&checkpoint.segments);
         let lacking = both.filter(|(segment, entry)| self.lacks_index(segment, entry));
         self.jobs.unindexed = lacking.map(|(s, _)| s.id()).collect();
@@ -20,8 +20,8 @@ impl StreamLog {
 
     fn lacks_index(&self, segment: &Segment, entry: &SegmentEntry) -> bool {
         // A truncated segment gets no index, which would hide that the missing records ever existed.
-        let is_whole = segment.data.end() >= entry.len && entry.len > RECORDS_AT;
-        if !entry.sealed || segment.index.is_some() || segment.live() == 0 || !is_whole {
+        let is_complete = segment.data.end() >= entry.len && entry.len > RECORDS_AT;
+        if !entry.sealed || segment.index.is_some() || segment.live() == 0 || !is_complete {
             return false;
         }
         let [_, path] = segment.paths(&self.dir);
@@ -36,7 +36,7 @@ impl StreamLog {
     }
 
     /// Reports segments whose files can no longer be read completely, and drops unreadable indexes, which are rebuilt.
-    pub(super) fn look_for_torn_files(&mut self) {
+    pub(super) fn check_mapping_faults(&mut self) {
         let faults = map::faults();
         if std::mem::replace(&mut self.jobs.faults, faults) == faults {
             return;
@@ -44,13 +44,13 @@ impl StreamLog {
         for segment in &mut self.segments {
             let [data, index] = segment.paths(&self.dir);
             let damage = &self.context.damage;
-            if segment.data.is_torn() {
+            if segment.data.has_faults() {
                 let text = "a part of the file cannot be read; its messages are damaged";
-                damage.note_once(format!("{}: {text}", data.display()));
+                damage.report_once(format!("{}: {text}", data.display()));
             }
-            if segment.index.as_ref().is_some_and(|index| index.is_torn()) {
+            if segment.index.as_ref().is_some_and(|index| index.has_faults()) {
                 let text = "a part of the file cannot be read; it is being rebuilt from the records";
-                damage.note_once(format!("{}: {text}", index.display()));
+                damage.report_once(format!("{}: {text}", index.display()));
                 let mut offsets = write::scan(&segment.data, segment.base, segment.len);
                 offsets.resize(segment.slots, HOLE);
                 segment.offsets = Offsets::Ram(Arc::new(offsets));

@@ -9,14 +9,14 @@ use crate::traits::Removed;
 
 /// Details of a removed message.
 #[derive(Default)]
-struct Leaving {
+struct RemovedMessage {
     subject: Vec<u8>,
     accounted: u64,
 }
 
 impl StreamLog {
-    fn leaving(&self, record: RecordView<'_>) -> Leaving {
-        Leaving {
+    fn describe_record(&self, record: RecordView<'_>) -> RemovedMessage {
+        RemovedMessage {
             subject: record.subject().to_vec(),
             accounted: self.accounted(record),
         }
@@ -26,12 +26,12 @@ impl StreamLog {
         if seq < self.state.first_seq || seq > self.last() {
             return false;
         }
-        let gone = if let Some(slot) = self.tail_slot(seq) {
+        let details = if let Some(slot) = self.tail_slot(seq) {
             self.remove_from_tail(seq, slot, erase)
         } else {
             self.remove_from_segment(seq, erase)
         };
-        let Some(gone) = gone else { return false };
+        let Some(details) = details else { return false };
         if erase {
             self.pins.erase(seq);
         }
@@ -39,33 +39,33 @@ impl StreamLog {
             self.jobs.scrub.push(seq);
         }
         self.state.msgs -= 1;
-        self.state.bytes = self.state.bytes.saturating_sub(gone.accounted);
+        self.state.bytes = self.state.bytes.saturating_sub(details.accounted);
         self.lost.get_mut().remove(&seq);
-        if gone.subject.is_empty() && !seeded::has("damage-uncounted") {
+        if details.subject.is_empty() && !seeded::has("damage-uncounted") {
             self.is_miscounted = true;
             if self.member.is_some() {
                 // From now on limits would evict different messages here than on other replicas, so everything from the
                 // first message on must be copied again.
                 self.lost.get_mut().insert(self.state.first_seq.previous(), 0);
             }
-        } else if !gone.subject.is_empty() {
-            self.take_from_subject(&gone.subject, seq);
-            removed.removed(seq, &gone.subject);
+        } else if !details.subject.is_empty() {
+            self.remove_from_subject(&details.subject, seq);
+            removed.removed(seq, &details.subject);
         }
         if seq == self.state.first_seq {
             self.advance_first(seq.next());
         }
         self.jobs.removed = true;
-        self.changed();
+        self.mark_dirty();
         true
     }
 
-    fn remove_from_tail(&mut self, seq: Seq, slot: usize, erase: bool) -> Option<Leaving> {
+    fn remove_from_tail(&mut self, seq: Seq, slot: usize, erase: bool) -> Option<RemovedMessage> {
         let bytes = self.tail.get_mut(slot)?.take()?;
-        self.uncopied.take(bytes.len() as u64);
-        self.whole_batches.forget(seq);
-        let gone = RecordView::check(&bytes).map(|record| self.leaving(record));
-        if slot < self.tail_placed
+        self.undrained.sub(bytes.len() as u64);
+        self.intact_batches.remove(seq);
+        let details = RecordView::check(&bytes).map(|record| self.describe_record(record));
+        if slot < self.tail_assigned
             && let Some(n) = self.segment_of(seq)
         {
             let segment = &mut self.segments[n];
@@ -80,16 +80,16 @@ impl StreamLog {
                 }
             }
         }
-        gone
+        details
     }
 
-    fn remove_from_segment(&mut self, seq: Seq, erase: bool) -> Option<Leaving> {
+    fn remove_from_segment(&mut self, seq: Seq, erase: bool) -> Option<RemovedMessage> {
         let n = self.segment_of(seq)?;
         let slot = self.segments[n].slot(seq)?;
         if self.segments[n].deleted.contains(slot) {
             return None;
         }
-        let (stride, gone) = self.leaving_segment(n, slot);
+        let (stride, details) = self.describe_slot(n, slot);
         let segment = &mut self.segments[n];
         segment.deleted.insert(slot);
         segment.live_bytes = segment.live_bytes.saturating_sub(stride);
@@ -99,26 +99,29 @@ impl StreamLog {
         if self.segments[n].live() == 0 && self.segments[n].sealed {
             self.drop_segment(n);
         }
-        Some(gone)
+        Some(details)
     }
 
     /// Returns the size and details of a record in a segment, from the index if possible, which avoids reading the
     /// record.
-    fn leaving_segment(&self, n: usize, slot: usize) -> (u64, Leaving) {
+    fn describe_slot(&self, n: usize, slot: usize) -> (u64, RemovedMessage) {
         let segment = &self.segments[n];
         // The index has sizes as counted for file storage.
-        let head = segment.head(slot).filter(|_| self.charged_as == Storage::File);
-        if let Some((head, subjects)) = head {
-            let gone = Leaving {
-                subject: head.subject(&subjects).to_vec(),
-                accounted: u64::from(head.accounted),
+        let meta = segment.meta(slot).filter(|_| self.accounted_as == Storage::File);
+        if let Some((meta, subjects)) = meta {
+            let details = RemovedMessage {
+                subject: meta.subject(&subjects).to_vec(),
+                accounted: u64::from(meta.accounted),
             };
-            return (u64::from(head.stride), gone);
+            return (u64::from(meta.stride), details);
         }
         match segment.view(slot) {
-            Some(message) => (message.view().stride() as u64, self.leaving(message.view())),
+            Some(message) => (
+                message.view().stride() as u64,
+                self.describe_record(message.view()),
+            ),
             // A damaged message is removed too, but its size is unknown.
-            None => (0, Leaving::default()),
+            None => (0, RemovedMessage::default()),
         }
     }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::checkpoint::Erase;
-use super::{COMPACT_BYTES_MIN, COMPACT_SHARE, Storage, StreamLog};
+use super::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, Storage, StreamLog};
 use crate::ids::Seq;
 use crate::record::RecordView;
 use crate::segment::data::Data;
@@ -27,11 +27,11 @@ use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
 use crate::worker::Outcome;
 
 /// The first segment is not rewritten while its deleted bytes are less than the stream's size divided by this.
-const FRONT_SHARE: u64 = 4;
+const FIRST_SEGMENT_DIVISOR: u64 = 4;
 
 /// A segment that is being rewritten.
 #[derive(Debug)]
-pub(super) struct Rewriting {
+pub(super) struct RewriteJob {
     /// The segment before the rewrite.
     pub(super) old: SegmentId,
     new: SegmentId,
@@ -48,8 +48,9 @@ const fn rewritten(old: SegmentId) -> SegmentId {
 
 impl StreamLog {
     /// Seals the last segment early if it is sparse and space is low, since only sealed segments are rewritten.
-    pub(super) fn end_sparse_last(&mut self) {
-        let is_sparse = |s: &Segment| s.len >= COMPACT_BYTES_MIN && s.live_bytes * COMPACT_SHARE < s.len;
+    pub(super) fn seal_sparse_last(&mut self) {
+        let is_sparse =
+            |s: &Segment| s.len >= COMPACT_BYTES_MIN && s.live_bytes * COMPACT_LIVE_DIVISOR < s.len;
         if self.context.journal.is_low()
             && self.jobs.draining.is_empty()
             && self.segments.back().is_some_and(is_sparse)
@@ -60,10 +61,10 @@ impl StreamLog {
 
     /// Whether `segment` is the first of a file stream, and its `dead` bytes are few compared with the stream's size.
     /// Limits and acks remove messages from the front, so a rewritten copy would soon be deleted.
-    fn is_left_to_limits(&self, segment: &Segment, dead: u64) -> bool {
+    fn expires_soon(&self, segment: &Segment, dead: u64) -> bool {
         self.storage == Storage::File
             && segment.base <= self.state.first_seq
-            && dead.saturating_mul(FRONT_SHARE) < self.state.bytes
+            && dead.saturating_mul(FIRST_SEGMENT_DIVISOR) < self.state.bytes
             && !self.context.journal.is_low()
     }
 
@@ -72,17 +73,17 @@ impl StreamLog {
         if self.jobs.rewriting.is_some() {
             return;
         }
-        let sealing = self.storage == Storage::File && self.context.pool.vault.is_some();
+        let must_encrypt = self.storage == Storage::File && self.context.pool.vault.is_some();
         let wanted = |s: &&Segment| {
             let dead = s.len.saturating_sub(RECORDS_AT).saturating_sub(s.live_bytes);
             let sparse = dead >= COMPACT_BYTES_MIN.min(self.segment_bytes / 4)
-                && s.live_bytes * COMPACT_SHARE < s.len
-                && !self.is_left_to_limits(s, dead);
-            let scattered = || self.compress && s.data.blocks().is_some_and(|b| b.is_scattered());
+                && s.live_bytes * COMPACT_LIVE_DIVISOR < s.len
+                && !self.expires_soon(s, dead);
+            let is_fragmented = || self.compress && s.data.blocks().is_some_and(|b| b.is_fragmented());
             s.sealed
                 && s.live() > 0
                 && s.end() <= self.tail_base
-                && (sparse || (sealing && !s.data.is_sealed()) || scattered())
+                && (sparse || (must_encrypt && !s.data.is_encrypted()) || is_fragmented())
                 && self.jobs.sealing.iter().all(|j| j.0.base != s.base)
                 // An interrupted rewrite may have left a file of that name, and the next checkpoint would then remove
                 // the new file.
@@ -111,7 +112,7 @@ impl StreamLog {
                 write::rewrite(&target, &data, &offsets, &deleted)
             }
         });
-        self.jobs.rewriting = Some(Rewriting { old, new, outcome });
+        self.jobs.rewriting = Some(RewriteJob { old, new, outcome });
     }
 
     pub(super) fn collect_rewritten(&mut self) {
@@ -124,7 +125,7 @@ impl StreamLog {
         let sealed = match outcome {
             Ok(sealed) => sealed,
             Err(error) => {
-                self.context.damage.trouble(format!(
+                self.context.damage.warn(format!(
                     "group {}: rewriting a segment failed: {error}",
                     self.group
                 ));
@@ -163,7 +164,7 @@ impl StreamLog {
             .filter_map(|n| segment.view(n).map(|m| m.view().stride() as u64))
             .sum();
         self.bytes_since_checkpoint += segment.live_bytes;
-        self.changed();
+        self.mark_dirty();
         self.drop_empty_segments();
     }
 }
@@ -181,9 +182,9 @@ fn rewrite_memory(
     let len = bytes.len() as u64;
     let data = Data::Plain(bytes.into());
     let table = write::subject_table(&data, &new_offsets);
-    let nowhere = Path::new("");
-    let file = Bytes::from(index::encode(None, nowhere, base, len, &new_offsets, &table)?);
-    let index = index::SegmentIndex::open(None, nowhere, &file, base);
+    let no_path = Path::new("");
+    let file = Bytes::from(index::encode(None, no_path, base, len, &new_offsets, &table)?);
+    let index = index::SegmentIndex::open(None, no_path, &file, base);
     let index = index.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
     debug_assert!(
         packed.is_empty() || RecordView::check(&packed).is_some(),

@@ -19,22 +19,22 @@ use super::checkpoint::{Checkpoint, SegmentEntry};
 use crate::batch::Batch;
 use crate::disk::Disk;
 use crate::ids::{LogIndex, Seq};
-use crate::journal::waiting::{Gap, Waiting, gaps};
+use crate::journal::replay::{Gap, RecoveredEntry, gaps};
 use crate::record::{self, NewRecord, flags};
 use crate::segment::data::Data;
-use crate::segment::pool::Pool;
+use crate::segment::pool::SegmentContext;
 use crate::segment::{HOLE, Offsets, Segment, SegmentId, parse_name, write};
 
 /// Maximum number of sequences per substitute entry.
-const TAKE_MAX: u64 = 256;
+const ENTRY_SEQS_MAX: u64 = 256;
 /// Maximum number of sequences in a gap, so that damage cannot make one endless.
-const REACH_MAX: u64 = 1 << 32;
+const GAP_SEQS_MAX: u64 = 1 << 32;
 
 /// Segment files with messages that the checkpoint does not cover.
 #[derive(Debug, Default)]
-pub(crate) struct Leftovers(Vec<Segment>);
+pub(crate) struct OrphanSegments(Vec<Segment>);
 
-impl Leftovers {
+impl OrphanSegments {
     /// Returns the sequence after the last message.
     pub(super) fn end(&self) -> Seq {
         self.0.iter().map(Segment::end).max().unwrap_or(Seq(1))
@@ -42,19 +42,19 @@ impl Leftovers {
 
     /// Drops truncated messages: those that were in the file when the checkpoint was made, but beyond the slots that it
     /// lists.
-    fn forget(&mut self, known: &SegmentEntry) {
+    fn drop_truncated(&mut self, known: &SegmentEntry) {
         let Some(segment) = self.0.iter_mut().find(|s| s.id() == known.id()) else {
             return;
         };
-        let behind = usize::try_from(known.slots).unwrap_or(usize::MAX)..segment.slots;
-        let taken_back: Vec<_> = behind
+        let after = usize::try_from(known.slots).unwrap_or(usize::MAX)..segment.slots;
+        let truncated: Vec<_> = after
             .filter(|slot| segment.offset(*slot).is_some_and(|at| (at as u64) < known.len))
             .collect();
         if let Offsets::Ram(offsets) = &mut segment.offsets {
             let offsets = Arc::make_mut(offsets);
-            taken_back.iter().for_each(|slot| offsets[*slot] = HOLE);
+            truncated.iter().for_each(|slot| offsets[*slot] = HOLE);
         }
-        for slot in taken_back {
+        for slot in truncated {
             segment.deleted.insert(slot);
         }
     }
@@ -77,24 +77,24 @@ impl Leftovers {
                 continue;
             }
             let lost = if covering.next().is_none() { flags::LOST } else { 0 };
-            let gone = NewRecord {
+            let placeholder = NewRecord {
                 seq,
                 flags: flags::SKIP | lost,
                 ..NewRecord::default()
             };
-            let _stride = record::encode(&gone, &mut out);
+            let _stride = record::encode(&placeholder, &mut out);
         }
         let count = u32::try_from(seqs.end.0 - seqs.start.0).unwrap_or(u32::MAX);
-        Batch::read(out.into(), seqs.start, count)
+        Batch::from_disk(out.into(), seqs.start, count)
     }
 
     /// Returns substitute entries with the messages `seqs`, all at the index after `before`.
-    fn entries(self: &Arc<Self>, seqs: &Range<Seq>, before: LogIndex) -> Vec<Waiting> {
+    fn entries(self: &Arc<Self>, seqs: &Range<Seq>, before: LogIndex) -> Vec<RecoveredEntry> {
         let index = LogIndex(before.0 + 1);
-        let starts = (seqs.start.0..seqs.end.0).step_by(usize::try_from(TAKE_MAX).unwrap_or(1));
-        let pieces = starts.map(|start| Seq(start)..Seq((start + TAKE_MAX).min(seqs.end.0)));
+        let starts = (seqs.start.0..seqs.end.0).step_by(usize::try_from(ENTRY_SEQS_MAX).unwrap_or(1));
+        let pieces = starts.map(|start| Seq(start)..Seq((start + ENTRY_SEQS_MAX).min(seqs.end.0)));
         pieces
-            .map(|piece| Waiting::elsewhere(index, Arc::clone(self), piece))
+            .map(|piece| RecoveredEntry::in_segments(index, Arc::clone(self), piece))
             .collect()
     }
 }
@@ -106,9 +106,9 @@ fn has(segment: &Segment, seq: Seq) -> bool {
 }
 
 /// Opens a segment file without a checkpoint entry, by scanning all its records.
-pub(crate) fn read_loose(
+pub(crate) fn scan_segment_file(
     disk: &dyn Disk,
-    pool: &Arc<Pool>,
+    pool: &Arc<SegmentContext>,
     dir: &Path,
     id: SegmentId,
 ) -> io::Result<Segment> {
@@ -145,7 +145,7 @@ impl StreamLog {
             if !is_newest || id.base <= self.last() {
                 continue;
             }
-            let mut segment = read_loose(disk.as_ref(), &pool, &self.dir, *id)?;
+            let mut segment = scan_segment_file(disk.as_ref(), &pool, &self.dir, *id)?;
             if segment.slots == 0 || segment.end() > end {
                 continue;
             }
@@ -171,53 +171,53 @@ impl StreamLog {
     /// entry. If any were recovered, stray files stay until the next checkpoint.
     pub(super) fn fill_gaps(
         &mut self,
-        entries: Vec<Waiting>,
+        entries: Vec<RecoveredEntry>,
         checkpoint: &Checkpoint,
         to_end: bool,
-    ) -> io::Result<Vec<Waiting>> {
+    ) -> io::Result<Vec<RecoveredEntry>> {
         let (applied, next) = (checkpoint.applied, self.last().next());
         // Without a checkpoint, entries may start at index 1 again after messages in segments.
         let is_open = checkpoint.applied == LogIndex(0) && !self.segments.is_empty();
         let mut missing = gaps(&entries, applied, next, is_open);
         if to_end && missing.last().is_none_or(|gap| gap.seqs.end < Seq(u64::MAX)) {
-            let behind = entries.iter().filter_map(|e| e.behind).max();
+            let after = entries.iter().filter_map(|e| e.end).max();
             missing.push(Gap {
                 at: entries.len(),
-                behind: entries.last().map_or(applied, |e| e.index),
-                seqs: behind.unwrap_or(next).max(next)..Seq(u64::MAX),
+                after: entries.last().map_or(applied, |e| e.index),
+                seqs: after.unwrap_or(next).max(next)..Seq(u64::MAX),
             });
         }
         if missing.is_empty() {
             self.remove_strays(checkpoint)?;
             return Ok(entries);
         }
-        let mut leftovers = self.leftovers(next)?;
+        let mut orphans = self.orphan_segments(next)?;
         checkpoint
             .segments
             .iter()
-            .for_each(|known| leftovers.forget(known));
-        let leftovers = Arc::new(leftovers);
+            .for_each(|known| orphans.drop_truncated(known));
+        let orphans = Arc::new(orphans);
         let (mut out, mut rest, mut at) = (Vec::new(), entries.into_iter(), 0);
         let mut taken = 0;
         for mut gap in missing {
             out.extend(rest.by_ref().take(gap.at - at));
             at = gap.at;
-            let reach = Seq(gap.seqs.start.0.saturating_add(REACH_MAX));
-            gap.seqs.end = gap.seqs.end.min(leftovers.end()).min(reach);
-            let count = leftovers.count(&gap.seqs);
+            let reach = Seq(gap.seqs.start.0.saturating_add(GAP_SEQS_MAX));
+            gap.seqs.end = gap.seqs.end.min(orphans.end()).min(reach);
+            let count = orphans.count(&gap.seqs);
             taken += count;
             if count > 0 {
                 let text = "are missing from the journal; segments still have";
                 let (group, first, last) = (self.group, gap.seqs.start, gap.seqs.end.previous());
-                self.context.damage.note(format!(
+                self.context.damage.report(format!(
                     "group {group}: messages {first} to {last} {text} {count}"
                 ));
-                out.extend(leftovers.entries(&gap.seqs, gap.behind));
+                out.extend(orphans.entries(&gap.seqs, gap.after));
             }
         }
         out.extend(rest);
         if taken > 0 || checkpoint.segments.is_empty() && !self.segments.is_empty() {
-            self.keep_strays(checkpoint)?;
+            self.defer_stray_removal(checkpoint)?;
         } else {
             self.remove_strays(checkpoint)?;
         }
@@ -225,19 +225,19 @@ impl StreamLog {
     }
 
     /// Scans the segment files that may have messages from `next` on.
-    pub(super) fn leftovers(&self, next: Seq) -> io::Result<Leftovers> {
+    pub(super) fn orphan_segments(&self, next: Seq) -> io::Result<OrphanSegments> {
         let (disk, pool) = (self.context.disk.as_ref(), &self.context.pool);
         let found = segments_in(disk, &self.dir)?;
         // The last segment before `next` may extend beyond it, if it was unsealed.
         let before = found.partition_point(|id| id.base < next);
         let from = found[..before].last().map_or(next, |id| id.base);
         let wanted = found.into_iter().filter(|id| id.base >= from);
-        let read = wanted.map(|id| read_loose(disk, pool, &self.dir, id));
-        read.collect::<io::Result<_>>().map(Leftovers)
+        let read = wanted.map(|id| scan_segment_file(disk, pool, &self.dir, id));
+        read.collect::<io::Result<_>>().map(OrphanSegments)
     }
 
     /// Schedules stray segment files for removal after the next checkpoint.
-    fn keep_strays(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
+    fn defer_stray_removal(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
         let strays = self.strays(checkpoint)?;
         let in_use = |s: &Segment| s.paths(&self.dir);
         let used: Vec<_> = self.segments.iter().flat_map(in_use).collect();
@@ -245,7 +245,7 @@ impl StreamLog {
         self.jobs.garbage.extend(unused);
         // These files have the only copy of recovered records, so a checkpoint is due now.
         self.bytes_since_checkpoint = u64::MAX / 2;
-        self.changed();
+        self.mark_dirty();
         Ok(())
     }
 }

@@ -10,43 +10,48 @@ use super::spans::{Span, slot_of};
 use crate::ids::Seq;
 use crate::record::Message;
 use crate::segment::Segment;
-use crate::segment::cursor::{Cursor, Passing};
+use crate::segment::cursor::{Cursor, MessageRef};
 use crate::segment::postings::Postings;
 
 /// Non-matching messages read before the index is considered, since an index lookup costs more than a few reads.
-const MISSES: usize = if cfg!(test) { 2 } else { 16 };
+const MISSES_MIN: usize = if cfg!(test) { 2 } else { 16 };
 /// The index is used after this many misses for each subject that a lookup must visit.
-const MISSES_A_SUBJECT: usize = if cfg!(test) { 1 } else { 4 };
+const MISSES_PER_SUBJECT: usize = if cfg!(test) { 1 } else { 4 };
 
 /// Decides when a scan that finds no matches should switch to the index.
-struct Guide<'a> {
+struct IndexPlanner<'a> {
     span: &'a Span<'a>,
     /// The span's index and the cost of a lookup; `None` until first needed.
     known: Option<Option<(Arc<Postings>, usize)>>,
 }
 
-impl<'a> Guide<'a> {
+impl<'a> IndexPlanner<'a> {
     const fn new(span: &'a Span<'a>) -> Self {
         Self { span, known: None }
     }
 
     /// Returns the index if a lookup is likely to be cheaper than reading on, after `misses` non-matching messages.
-    fn asks(&mut self, log: &StreamLog, filter: &FilterSet, misses: usize) -> Option<Arc<Postings>> {
-        if misses < MISSES || filter.is_all() {
+    fn index_if_cheaper(
+        &mut self,
+        log: &StreamLog,
+        filter: &FilterSet,
+        misses: usize,
+    ) -> Option<Arc<Postings>> {
+        if misses < MISSES_MIN || filter.is_all() {
             return None;
         }
         let known = self.known.get_or_insert_with(|| {
             let postings = log.postings(self.span)?;
-            let spread = postings.spread(filter);
-            Some((postings, spread))
+            let cost = postings.lookup_cost(filter);
+            Some((postings, cost))
         });
-        let (postings, spread) = known.as_ref()?;
-        (misses >= spread * MISSES_A_SUBJECT).then(|| Arc::clone(postings))
+        let (postings, cost) = known.as_ref()?;
+        (misses >= cost * MISSES_PER_SUBJECT).then(|| Arc::clone(postings))
     }
 }
 
 /// Iterates over the messages of a span.
-enum Steps<'a> {
+enum SpanCursor<'a> {
     Segment(Cursor<'a>),
     Tail {
         log: &'a StreamLog,
@@ -55,12 +60,12 @@ enum Steps<'a> {
     },
 }
 
-impl<'a> Steps<'a> {
+impl<'a> SpanCursor<'a> {
     fn new(log: &'a StreamLog, span: &Span<'a>) -> Self {
         match span.segment {
-            Some(segment) => Self::Segment(Cursor::new(segment, span.places(segment.base))),
+            Some(segment) => Self::Segment(Cursor::new(segment, span.storage_slots(segment.base))),
             None => {
-                let slots = span.places(log.tail_base);
+                let slots = span.storage_slots(log.tail_base);
                 Self::Tail {
                     log,
                     slot: slots.start,
@@ -80,16 +85,16 @@ impl<'a> Steps<'a> {
     }
 
     /// Skips to `seq`.
-    fn leap(&mut self, span: &Span<'_>, seq: u64) {
+    fn skip_to(&mut self, span: &Span<'_>, seq: u64) {
         match (self, span.segment) {
-            (Self::Segment(cursor), Some(segment)) => cursor.leap(slot_of(seq, segment.base)),
+            (Self::Segment(cursor), Some(segment)) => cursor.skip_to(slot_of(seq, segment.base)),
             (Self::Tail { log, slot, .. }, _) => *slot = slot_of(seq, log.tail_base),
             (Self::Segment(_), None) => {}
         }
     }
 
     /// Returns the next live sequence and its message, which is `None` if it is damaged.
-    fn step(&mut self, span: &Span<'_>) -> Option<(u64, Option<Passing<'_>>)> {
+    fn step(&mut self, span: &Span<'_>) -> Option<(u64, Option<MessageRef<'_>>)> {
         match self {
             Self::Segment(cursor) => {
                 let (slot, found) = cursor.step()?;
@@ -100,7 +105,7 @@ impl<'a> Steps<'a> {
                 let (passed, record) = left.into_iter().find_map(|(n, r)| Some((n, r.as_ref()?)))?;
                 let found = *slot + passed;
                 *slot = found + 1;
-                Some((log.tail_base.0 + found as u64, Some(Passing::trusted(record))))
+                Some((log.tail_base.0 + found as u64, Some(MessageRef::trusted(record))))
             }
         }
     }
@@ -109,8 +114,8 @@ impl<'a> Steps<'a> {
 impl StreamLog {
     pub(super) fn find_next(&self, filter: &FilterSet, from: Seq) -> Option<Message> {
         let mut found = None;
-        self.walk(filter, from, &mut |passing| {
-            found = Some(passing.message());
+        self.walk(filter, from, &mut |msg| {
+            found = Some(msg.message());
             ControlFlow::Break(())
         });
         found
@@ -121,12 +126,12 @@ impl StreamLog {
         &self,
         filter: &FilterSet,
         from: Seq,
-        each: &mut dyn FnMut(Passing<'_>) -> ControlFlow<()>,
+        each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
     ) {
         let mut misses = 0;
         let mut bounds = None;
         for span in self.spans(from.0..u64::MAX) {
-            if misses >= MISSES {
+            if misses >= MISSES_MIN {
                 let (first, last) = *bounds.get_or_insert_with(|| self.bounds(filter));
                 if span.seqs.start > last {
                     return;
@@ -161,28 +166,28 @@ impl StreamLog {
         span: &Span<'_>,
         filter: &FilterSet,
         misses: &mut usize,
-        each: &mut dyn FnMut(Passing<'_>) -> ControlFlow<()>,
+        each: &mut dyn FnMut(MessageRef<'_>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let has_lost = self.has_lost();
-        let (mut steps, mut guide) = (Steps::new(self, span), Guide::new(span));
+        let (mut cursor, mut planner) = (SpanCursor::new(self, span), IndexPlanner::new(span));
         loop {
-            if let Some(postings) = guide.asks(self, filter, *misses) {
-                let left = steps.seq(span)..span.seqs.end;
+            if let Some(postings) = planner.index_if_cheaper(self, filter, *misses) {
+                let left = cursor.seq(span)..span.seqs.end;
                 match self.next_indexed(span, &postings, filter, &left) {
-                    Some(seq) => steps.leap(span, seq),
+                    Some(seq) => cursor.skip_to(span, seq),
                     None => return ControlFlow::Continue(()),
                 }
             }
-            let Some((seq, found)) = steps.step(span) else {
+            let Some((seq, found)) = cursor.step(span) else {
                 return ControlFlow::Continue(());
             };
             match (found, span.segment) {
-                (None, Some(segment)) => self.note_lost(Seq(seq), segment, slot_of(seq, segment.base)),
+                (None, Some(segment)) => self.mark_lost(Seq(seq), segment, slot_of(seq, segment.base)),
                 (None, None) => {}
                 (Some(_), _) if has_lost && self.is_lost(Seq(seq)) => {}
-                (Some(passing), _) if filter.matches(passing.record().subject()) => {
+                (Some(msg), _) if filter.matches(msg.record().subject()) => {
                     *misses = 0;
-                    each(passing)?;
+                    each(msg)?;
                 }
                 (Some(_), _) => *misses += 1,
             }
@@ -202,10 +207,10 @@ impl StreamLog {
     }
 
     fn last_in_span(&self, span: &Span<'_>, filter: &FilterSet, misses: &mut usize) -> Option<Seq> {
-        let mut guide = Guide::new(span);
+        let mut planner = IndexPlanner::new(span);
         let mut left = span.seqs.clone();
         while !left.is_empty() {
-            let seq = match guide.asks(self, filter, *misses) {
+            let seq = match planner.index_if_cheaper(self, filter, *misses) {
                 Some(postings) => Seq(self.last_indexed(span, &postings, filter, &left)?),
                 None => self.previous_live(Seq(left.end - 1))?,
             };
@@ -230,10 +235,10 @@ impl StreamLog {
     }
 
     /// Records message `seq`, in `slot` of `segment`, as damaged.
-    pub(super) fn note_lost(&self, seq: Seq, segment: &Segment, slot: usize) {
-        let before = self.lost.lock().insert(seq, segment.space(slot));
+    pub(super) fn mark_lost(&self, seq: Seq, segment: &Segment, slot: usize) {
+        let before = self.lost.lock().insert(seq, segment.slot_bytes(slot));
         if before.is_none() {
-            self.context.damage.lost(self.group, seq);
+            self.context.damage.report_lost(self.group, seq);
         }
     }
 }

@@ -21,14 +21,14 @@ use super::spans::slot_of;
 use super::{Storage, StreamLog};
 use crate::damage::Damage;
 use crate::ids::{GroupId, LogIndex, Seq};
-use crate::memory::Taken;
+use crate::memory::Reservation;
 use crate::record::Message;
 use crate::segment::Segment;
-use crate::segment::cursor::{Cursor, Passing};
+use crate::segment::cursor::{Cursor, MessageRef};
 use crate::traits::{LoadError, MsgStore as _, State};
 
 /// Receives the messages of a snapshot.
-type Each<'a> = dyn FnMut(Seq, Result<Passing<'_>, LoadError>) -> ControlFlow<()> + 'a;
+type Each<'a> = dyn FnMut(Seq, Result<MessageRef<'_>, LoadError>) -> ControlFlow<()> + 'a;
 /// Messages of a snapshot that were erased since.
 type Erased = RwLock<BTreeSet<Seq>>;
 
@@ -50,7 +50,7 @@ pub struct Snapshot {
     tail: Vec<Option<Bytes>>,
     erased: Arc<Erased>,
     damage: Arc<Damage>,
-    _taken: Option<Taken>,
+    _memory: Option<Reservation>,
 }
 
 /// Live snapshots of a stream.
@@ -91,12 +91,12 @@ impl Pins {
 }
 
 impl StreamLog {
-    pub(super) fn pin(&mut self, applied: LogIndex, owner_state: Bytes) -> Snapshot {
+    pub(super) fn take_snapshot(&mut self, applied: LogIndex, owner_state: Bytes) -> Snapshot {
         let state = self.state();
         let erased = Arc::new(Erased::default());
         self.pins.add(&erased, state.last_seq);
         let of_file = self.storage == Storage::File;
-        let bytes = usize::try_from(self.uncopied.bytes()).unwrap_or(usize::MAX);
+        let bytes = usize::try_from(self.undrained.bytes()).unwrap_or(usize::MAX);
         // Records that are assigned to a segment but not written are read from the tail.
         let segments = self.segments.iter().filter(|s| s.base < self.tail_base);
         Snapshot {
@@ -105,12 +105,12 @@ impl StreamLog {
             owner_state,
             label: self.label.clone(),
             state,
-            segments: segments.map(Segment::pinned).collect(),
+            segments: segments.map(Segment::snapshot).collect(),
             tail_base: self.tail_base,
             tail: self.tail.iter().cloned().collect(),
             erased,
             damage: Arc::clone(&self.context.damage),
-            _taken: of_file.then(|| self.context.memory.take(bytes)),
+            _memory: of_file.then(|| self.context.memory.reserve(bytes)),
         }
     }
 }
@@ -189,8 +189,8 @@ impl Snapshot {
         let slot = slot_of(from.0, self.tail_base);
         for (n, record) in self.tail.iter().enumerate().skip(slot) {
             let seq = Seq(self.tail_base.0 + n as u64);
-            let found = record.as_ref().map(|record| Ok(Passing::trusted(record)));
-            if found.is_some_and(|found| self.show(seq, found, each).is_break()) {
+            let found = record.as_ref().map(|record| Ok(MessageRef::trusted(record)));
+            if found.is_some_and(|found| self.visit(seq, found, each).is_break()) {
                 return;
             }
         }
@@ -204,13 +204,18 @@ impl Snapshot {
         );
         while let Some((slot, found)) = cursor.step() {
             let seq = Seq(segment.base.0 + slot as u64);
-            self.show(seq, found.ok_or(LoadError::Lost), each)?;
+            self.visit(seq, found.ok_or(LoadError::Lost), each)?;
         }
         ControlFlow::Continue(())
     }
 
     /// Passes a message to `each` unless it was erased. Blocks secure erases meanwhile.
-    fn show(&self, seq: Seq, found: Result<Passing<'_>, LoadError>, each: &mut Each<'_>) -> ControlFlow<()> {
+    fn visit(
+        &self,
+        seq: Seq,
+        found: Result<MessageRef<'_>, LoadError>,
+        each: &mut Each<'_>,
+    ) -> ControlFlow<()> {
         let erased = self.erased.read_recursive();
         if erased.contains(&seq) {
             return ControlFlow::Continue(());
@@ -219,7 +224,7 @@ impl Snapshot {
     }
 
     fn lost(&self, seq: Seq) -> LoadError {
-        self.damage.lost(self.group, seq);
+        self.damage.report_lost(self.group, seq);
         LoadError::Lost
     }
 }

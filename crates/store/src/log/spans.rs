@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
 use crate::segment::Segment;
-use crate::segment::gathered::Subjects;
-use crate::segment::postings::{Gone, Postings, WHOLE};
+use crate::segment::collector::SubjectCollector;
+use crate::segment::postings::{ALL_SLOTS, DeletedSlots, Postings};
 
 /// Sequences per chunk.
 const CHUNK: u64 = if cfg!(test) { 8 } else { 1024 };
@@ -21,15 +21,15 @@ const CHUNK_BYTES: usize = 2 * size_of::<Postings>();
 
 /// Indexes of chunks, by their numbers.
 #[derive(Debug, Default)]
-pub(super) struct Chunks(Mutex<Made>);
+pub(super) struct Chunks(Mutex<ChunkIndexes>);
 
 #[derive(Debug, Default)]
-struct Made {
+struct ChunkIndexes {
     by_number: BTreeMap<u64, Arc<Postings>>,
     bytes: usize,
 }
 
-impl Made {
+impl ChunkIndexes {
     fn retain(&mut self, mut is_wanted: impl FnMut(u64) -> bool) {
         self.by_number.retain(|number, _| is_wanted(*number));
         self.bytes = self.by_number.values().map(|p| p.bytes() + CHUNK_BYTES).sum();
@@ -44,7 +44,7 @@ impl Chunks {
 
     /// Drops all chunk indexes.
     pub(super) fn clear(&mut self) {
-        *self.0.get_mut() = Made::default();
+        *self.0.get_mut() = ChunkIndexes::default();
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn slot_of(seq: u64, base: Seq) -> usize {
 
 impl Span<'_> {
     /// Slots of the span in a segment or tail that begins with `base`.
-    pub(super) fn places(&self, base: Seq) -> Range<usize> {
+    pub(super) fn storage_slots(&self, base: Seq) -> Range<usize> {
         slot_of(self.seqs.start, base)..slot_of(self.seqs.end, base)
     }
 
@@ -85,13 +85,13 @@ impl Span<'_> {
     }
 
     /// Whether the span covers a whole segment.
-    fn is_whole(&self) -> bool {
+    fn covers_segment(&self) -> bool {
         self.segment.is_some_and(|s| self.seqs == (s.base.0..s.end().0))
     }
 }
 
 /// Splits `seqs` of a segment or of the tail into spans.
-fn pieces(segment: Option<&Segment>, seqs: Range<u64>) -> impl DoubleEndedIterator<Item = Span<'_>> {
+fn split_spans(segment: Option<&Segment>, seqs: Range<u64>) -> impl DoubleEndedIterator<Item = Span<'_>> {
     let is_indexed = segment.is_some_and(|s| s.index.is_some());
     let numbers = match (is_indexed, seqs.is_empty()) {
         (_, true) => 0..0,
@@ -122,19 +122,19 @@ impl StreamLog {
         let segments = self.segments.range(first..end.max(first));
         let in_segments = segments.flat_map(move |s| {
             let end = s.end().0.min(to).min(tail_base);
-            pieces(Some(s), s.base.0.max(from)..end)
+            split_spans(Some(s), s.base.0.max(from)..end)
         });
         let tail_end = to.min(tail_base + self.tail.len() as u64);
-        in_segments.chain(pieces(None, from.max(tail_base)..tail_end))
+        in_segments.chain(split_spans(None, from.max(tail_base)..tail_end))
     }
 
     /// Whether message `seq` of `span` is deleted.
-    pub(super) fn is_gone(&self, span: &Span<'_>, seq: u64) -> bool {
+    pub(super) fn is_deleted(&self, span: &Span<'_>, seq: u64) -> bool {
         match span.segment {
             Some(segment) => segment.deleted.contains(slot_of(seq, segment.base)),
             None => {
-                let place = slot_of(seq, self.tail_base);
-                self.tail.get(place).is_none_or(Option::is_none)
+                let slot = slot_of(seq, self.tail_base);
+                self.tail.get(slot).is_none_or(Option::is_none)
             }
         }
     }
@@ -150,47 +150,47 @@ impl StreamLog {
     /// Returns the index of a complete chunk, building it on first use. It stays valid, since readers skip messages
     /// deleted later.
     fn chunk(&self, number: u64) -> Option<Arc<Postings>> {
-        if let Some(there) = self.chunks.0.lock().by_number.get(&number) {
-            return Some(Arc::clone(there));
+        if let Some(cached) = self.chunks.0.lock().by_number.get(&number) {
+            return Some(Arc::clone(cached));
         }
         let (start, end) = (number * CHUNK, (number + 1) * CHUNK);
         if end > self.last().0 + 1 || self.storage == Storage::File && self.share.is_over() {
             return None;
         }
-        let mut subjects = Subjects::default();
+        let mut subjects = SubjectCollector::default();
         // Spans in a sealed segment have an index.
         for span in self.spans(start..end).filter(|span| span.chunk.is_some()) {
-            let _end = self.walk_span(&span, &FilterSet::all(), &mut 0, &mut |passing| {
-                let record = passing.record();
+            let _end = self.walk_span(&span, &FilterSet::all(), &mut 0, &mut |msg| {
+                let record = msg.record();
                 let slot = u32::try_from(record.seq().0 - start).unwrap_or(u32::MAX);
-                subjects.note(record.subject(), slot);
+                subjects.add(record.subject(), slot);
                 ControlFlow::Continue(())
             });
         }
         let postings = Arc::new(Postings::of(&subjects.into_table())?);
-        let mut made = self.chunks.0.lock();
-        made.bytes += postings.bytes() + CHUNK_BYTES;
-        made.by_number.insert(number, Arc::clone(&postings));
+        let mut indexes = self.chunks.0.lock();
+        indexes.bytes += postings.bytes() + CHUNK_BYTES;
+        indexes.by_number.insert(number, Arc::clone(&postings));
         Some(postings)
     }
 
     /// Drops the indexes of chunks that are sealed or removed. When over the memory budget, drops every index that can
     /// be rebuilt or reloaded.
-    pub(super) fn tend_chunks(&self) {
+    pub(super) fn evict_chunk_indexes(&self) {
         let is_over = self.storage == Storage::File && self.share.is_over();
         if is_over {
             let indexes = self.segments.iter().filter_map(|s| s.index.as_ref());
-            indexes.for_each(|index| index.let_go());
+            indexes.for_each(|index| index.evict());
         }
-        let mut made = self.chunks.0.lock();
-        if made.by_number.is_empty() {
+        let mut indexes = self.chunks.0.lock();
+        if indexes.by_number.is_empty() {
             return;
         }
         let is_sealed = |seq: u64| {
             let segment = self.segment_of(Seq(seq)).map(|n| &self.segments[n]);
             seq < self.tail_base.0 && segment.is_none_or(|s| s.index.is_some())
         };
-        made.retain(|number| {
+        indexes.retain(|number| {
             let (start, end) = (number * CHUNK, (number + 1) * CHUNK);
             let is_past = end <= self.state.first_seq.0 || is_sealed(start) && is_sealed(end - 1);
             !is_over && !is_past
@@ -200,26 +200,26 @@ impl StreamLog {
     /// Number of messages in `span` that match `filter`, which must not match everything.
     pub(super) fn count_span(&self, span: &Span<'_>, filter: &FilterSet) -> u64 {
         let Some(postings) = self.postings(span) else {
-            return self.count_read(span, filter);
+            return self.count_by_scan(span, filter);
         };
         let base = span.base();
-        let gone = Gone {
-            is_gone: &|slot| self.is_gone(span, base + u64::from(slot)),
+        let deleted = DeletedSlots {
+            is_deleted: &|slot| self.is_deleted(span, base + u64::from(slot)),
             count: span
                 .segment
                 .filter(|_| span.chunk.is_none())
                 .map(|s| s.deleted.len()),
         };
-        let slots = if span.is_whole() && span.chunk.is_none() {
-            WHOLE
+        let slots = if span.covers_segment() && span.chunk.is_none() {
+            ALL_SLOTS
         } else {
             span.slots(&span.seqs)
         };
-        postings.count(filter, &slots, gone)
+        postings.count(filter, &slots, deleted)
     }
 
     /// Counts the matching messages in `span` by reading them, when there is no index.
-    fn count_read(&self, span: &Span<'_>, filter: &FilterSet) -> u64 {
+    fn count_by_scan(&self, span: &Span<'_>, filter: &FilterSet) -> u64 {
         let (mut count, mut misses) = (0, 0);
         let _end = self.walk_span(span, filter, &mut misses, &mut |_| {
             count += 1;
@@ -235,7 +235,7 @@ impl StreamLog {
         find: impl FnOnce(&dyn Fn(u32) -> bool) -> Option<u32>,
     ) -> Option<u64> {
         let base = span.base();
-        let slot = find(&|slot| self.is_gone(span, base + u64::from(slot)))?;
+        let slot = find(&|slot| self.is_deleted(span, base + u64::from(slot)))?;
         Some(base + u64::from(slot))
     }
 
@@ -247,7 +247,9 @@ impl StreamLog {
         filter: &FilterSet,
         seqs: &Range<u64>,
     ) -> Option<u64> {
-        self.indexed(span, |is_gone| postings.next(filter, &span.slots(seqs), is_gone))
+        self.indexed(span, |is_deleted| {
+            postings.next(filter, &span.slots(seqs), is_deleted)
+        })
     }
 
     /// Last message of `seqs` that matches.
@@ -258,6 +260,8 @@ impl StreamLog {
         filter: &FilterSet,
         seqs: &Range<u64>,
     ) -> Option<u64> {
-        self.indexed(span, |is_gone| postings.last(filter, &span.slots(seqs), is_gone))
+        self.indexed(span, |is_deleted| {
+            postings.last(filter, &span.slots(seqs), is_deleted)
+        })
     }
 }

@@ -13,7 +13,7 @@ use crate::disk::OsDisk;
 use crate::group::Log;
 use crate::record::NewRecord;
 use crate::store::{Health, Store, StoreOptions};
-use crate::traits::Unheard;
+use crate::traits::IgnoreRemoved;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -32,9 +32,9 @@ const SUBJECTS: [&str; 5] = ["a.x", "a.y", "b.x", "b.y.z", "c"];
 const FILTERS: [&str; 7] = [">", "a.*", "b.>", "c", "*.x", "a.x", "nobody"];
 const SETS: [&[&str]; 3] = [&["a.*", "*.x"], &["c", "b.>", "b.x"], &["*", "a.y"]];
 /// A memory budget so small that subjects spill to disk at every opportunity.
-const NO_ROOM: usize = 1;
+const TINY_BUDGET: usize = 1;
 /// A memory budget that no test exceeds.
-const ROOM: usize = 64 * 1024 * 1024;
+const LARGE_BUDGET: usize = 64 * 1024 * 1024;
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
@@ -122,7 +122,7 @@ impl Run {
     }
 
     fn sized(storage: Storage, segment_bytes: u64) -> Self {
-        Self::with(storage, segment_bytes, NO_ROOM)
+        Self::with(storage, segment_bytes, TINY_BUDGET)
     }
 
     fn with(storage: Storage, segment_bytes: u64, memory_bytes_max: usize) -> Self {
@@ -190,7 +190,7 @@ impl Run {
         self.applied = index;
         self.model_step(step);
         match body {
-            EntryBody::Messages(_) => self.log.append(&Committed { index, body }, &mut Unheard),
+            EntryBody::Messages(_) => self.log.append(&Committed { index, body }, &mut IgnoreRemoved),
             EntryBody::Command(_) => command(self.log.as_mut(), step),
         }
     }
@@ -237,7 +237,7 @@ impl Run {
         }
         for entry in group.replay() {
             match &entry.body {
-                EntryBody::Messages(_) => log.append(&entry, &mut Unheard),
+                EntryBody::Messages(_) => log.append(&entry, &mut IgnoreRemoved),
                 EntryBody::Command(text) => command(log.as_mut(), &decode(text)),
             }
         }
@@ -352,10 +352,10 @@ impl Run {
         let passing = passing.filter(|(_, (s, _))| set.matches(s.as_bytes()));
         let hit: Vec<u64> = passing.map(|(n, _)| *n).collect();
         for from in [0, 1, self.model.last / 3, self.model.last / 2, self.model.last] {
-            let behind: Vec<u64> = hit.iter().copied().filter(|n| *n >= from).collect();
+            let later: Vec<u64> = hit.iter().copied().filter(|n| *n >= from).collect();
             assert_eq!(
                 self.log.next(&set, Seq(from)).map(|m| m.seq().0),
-                behind.first().copied(),
+                later.first().copied(),
                 "{texts:?} from {from}"
             );
             let mut scanned = Vec::new();
@@ -365,10 +365,10 @@ impl Run {
                 scanned.push(record.seq().0);
                 ControlFlow::Continue(())
             });
-            assert_eq!(scanned, behind, "{texts:?} from {from}");
+            assert_eq!(scanned, later, "{texts:?} from {from}");
             assert_eq!(
                 self.log.num_pending(&set, Seq(from), false).count,
-                behind.len() as u64,
+                later.len() as u64,
                 "{texts:?} from {from}"
             );
             let before = hit.iter().rev().copied().find(|n| *n <= from);
@@ -431,7 +431,7 @@ impl Run {
 fn command(log: &mut dyn MsgStore, step: &Step) {
     match step {
         Step::Remove(seq) => {
-            log.remove(Seq(*seq), false, &mut Unheard);
+            log.remove(Seq(*seq), false, &mut IgnoreRemoved);
         }
         Step::Purge(filter, up_to, keep) => {
             let filter = filter.map(|f| Filter::parse(FILTERS[usize::from(f)].as_bytes()).unwrap());
@@ -441,7 +441,7 @@ fn command(log: &mut dyn MsgStore, step: &Step) {
                     up_to: up_to.map(Seq),
                     keep: *keep,
                 },
-                &mut Unheard,
+                &mut IgnoreRemoved,
             );
         }
         Step::Limits(msgs, bytes, per_subject) => {
@@ -451,7 +451,7 @@ fn command(log: &mut dyn MsgStore, step: &Step) {
                 max_per_subject: *per_subject,
                 max_age_ns: None,
             };
-            log.set_limits(limits, &mut Unheard);
+            log.set_limits(limits, &mut IgnoreRemoved);
         }
         Step::Skip(n) => {
             let last = log.state().last_seq;
@@ -513,17 +513,17 @@ proptest! {
 
     #[test]
     fn files_agree_with_a_map(steps in proptest::collection::vec(step(), 1..40)) {
-        run(Storage::File, NO_ROOM, steps);
+        run(Storage::File, TINY_BUDGET, steps);
     }
 
     #[test]
-    fn files_of_which_much_is_known_agree_with_a_map(steps in proptest::collection::vec(step(), 1..40)) {
-        run(Storage::File, ROOM, steps);
+    fn files_with_a_large_budget_agree_with_a_map(steps in proptest::collection::vec(step(), 1..40)) {
+        run(Storage::File, LARGE_BUDGET, steps);
     }
 
     #[test]
     fn memory_agrees_with_a_map(steps in proptest::collection::vec(step(), 1..40)) {
-        run(Storage::Memory, ROOM, steps);
+        run(Storage::Memory, LARGE_BUDGET, steps);
     }
 }
 
@@ -578,7 +578,7 @@ fn append_large(run: &mut Run, count: u64, size: usize) -> Bytes {
     let batch = batch.finish();
     let (records, body) = (batch.body.clone(), EntryBody::Messages(batch));
     let index = run.group.append(body.clone(), false, Box::new(drop)).unwrap();
-    run.log.append(&Committed { index, body }, &mut Unheard);
+    run.log.append(&Committed { index, body }, &mut IgnoreRemoved);
     run.applied = index;
     records
 }
@@ -591,7 +591,7 @@ fn the_first_segment_is_rewritten_only_in_a_small_stream() {
             up_to: Some(Seq(up_to)),
             ..Purge::default()
         };
-        run.log.purge(&purge, &mut Unheard);
+        run.log.purge(&purge, &mut IgnoreRemoved);
         (0..10).for_each(|_| run.maintain(&Step::Upkeep));
         let files = std::fs::read_dir(run.path.join("streams/00000001")).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -612,13 +612,13 @@ fn a_batch_is_freed_with_its_last_message() {
     run.store.shutdown();
     for seq in 1..=10 {
         assert!(!body.is_unique());
-        assert!(run.log.remove(Seq(seq), false, &mut Unheard));
+        assert!(run.log.remove(Seq(seq), false, &mut IgnoreRemoved));
     }
     assert!(body.is_unique());
 }
 
 #[test]
-fn large_messages_are_there_and_found_like_others() {
+fn large_messages_are_stored_and_found() {
     let mut run = Run::sized(Storage::File, 4 * 1024 * 1024);
     let lens = |log: &dyn MsgStore, filter: &FilterSet| {
         let mut seen = Vec::new();
@@ -691,9 +691,9 @@ fn a_tail_is_stuck_until_its_copy_succeeds() {
 }
 
 #[test]
-fn a_place_that_is_filled_again_is_not_removed() {
+fn segment_with_a_reused_base_is_not_removed() {
     let append = |count| Step::Append(vec![(0, 30); count]);
-    let mut run = Run::new(Storage::File, NO_ROOM);
+    let mut run = Run::new(Storage::File, TINY_BUDGET);
     let steps = [
         append(3),
         Step::Checkpoint,
@@ -732,7 +732,7 @@ fn damage_runs(run: &Run, at: i64) -> usize {
 
 #[test]
 fn subject_index_survives_damage() {
-    let mut run = Run::new(Storage::File, NO_ROOM);
+    let mut run = Run::new(Storage::File, TINY_BUDGET);
     for at in [6, -20, 6] {
         for subject in 0..5 {
             run.apply(&Step::Append(vec![(subject, 9)]));
@@ -747,18 +747,18 @@ fn subject_index_survives_damage() {
         }
         run.apply(&Step::Append((0..5).map(|subject| (subject, 1)).collect()));
         run.check();
-        let troubles = run.store.take_troubles();
+        let warnings = run.store.take_warnings();
         assert!(
-            troubles.iter().any(|t| t.contains("is being rebuilt")),
-            "{troubles:?}"
+            warnings.iter().any(|t| t.contains("is being rebuilt")),
+            "{warnings:?}"
         );
         run.maintain(&Step::Checkpoint);
         run.maintain(&Step::Upkeep);
         damage_runs(&run, at);
         run.reopen();
         // Opening reads the footers of runs, but blocks only on demand.
-        let is_said = matches!(run.store.health(), Health::Damaged(texts) if texts.iter().any(|t| t.contains("is being rebuilt")));
-        assert_eq!(is_said, at < 0);
+        let is_reported = matches!(run.store.health(), Health::Damaged(texts) if texts.iter().any(|t| t.contains("is being rebuilt")));
+        assert_eq!(is_reported, at < 0);
         run.check();
     }
 }
@@ -802,7 +802,7 @@ impl Plain {
         }
         let body = EntryBody::Messages(batch.finish());
         let index = self.group.append(body.clone(), true, Box::new(drop)).unwrap();
-        self.log.append(&Committed { index, body }, &mut Unheard);
+        self.log.append(&Committed { index, body }, &mut IgnoreRemoved);
     }
 
     /// Corrupts part of message 49 on disk.
@@ -818,12 +818,12 @@ impl Plain {
     fn until_checkpoint(&mut self) -> u64 {
         self.log.checkpoint(self.group.last_index(), Bytes::new());
         self.store.flush();
-        let mut came = 0;
+        let mut appended = 0;
         while !self.log.upkeep(1).wants_checkpoint {
             self.append(1, 1024 * 1024, false);
-            came += 1;
+            appended += 1;
         }
-        came
+        appended
     }
 }
 
@@ -853,7 +853,7 @@ fn a_lossy_disk_is_noticed_while_messages_arrive() {
     plain.damage();
     for round in 0..20 {
         plain.append(1, 64, false);
-        plain.log.upkeep(2 * VERIFY_AGAIN_NS + round);
+        plain.log.upkeep(2 * VERIFY_INTERVAL_NS + round);
         plain.store.flush();
     }
     assert_eq!(plain.log.lost(9), [Seq(49)]);
@@ -873,17 +873,17 @@ fn a_disk_that_loses_unread_messages_is_noticed() {
     plain.log.checkpoint(plain.group.last_index(), Bytes::new());
     settle(&mut plain, 4 * DRAIN_IDLE_NS);
     plain.damage();
-    settle(&mut plain, VERIFY_AGAIN_NS);
+    settle(&mut plain, VERIFY_INTERVAL_NS);
     assert_eq!(plain.log.lost(9), []);
     assert_eq!(
         plain.log.next_upkeep_ns(),
-        Some(2 * DRAIN_IDLE_NS + VERIFY_AGAIN_NS)
+        Some(2 * DRAIN_IDLE_NS + VERIFY_INTERVAL_NS)
     );
-    settle(&mut plain, 2 * VERIFY_AGAIN_NS);
+    settle(&mut plain, 2 * VERIFY_INTERVAL_NS);
     assert_eq!(plain.log.lost(9), [Seq(49)]);
     let reports = plain.store.damage(0);
     assert_eq!(plain.store.health(), Health::Damaged(reports.clone()));
-    plain.store.heal(reports.len());
+    plain.store.mark_repaired(reports.len());
     assert_eq!(plain.store.health(), Health::Ok);
     plain.store.shutdown();
 }

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::layout::WholeBatches;
+use super::layout::IntactBatches;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
 use crate::seeded;
 use crate::segment::{Offsets, Segment};
-use crate::traits::Unheard;
+use crate::traits::IgnoreRemoved;
 use natterjack_subject::FilterSet;
 
 /// Longest gap that is stored as empty slots.
@@ -22,7 +22,7 @@ impl StreamLog {
             self.state.last_ts_ns = ts_ns;
         }
         if last == self.last() {
-            return self.changed();
+            return self.mark_dirty();
         }
         if last.0 - self.last().0 > GAP_MAX {
             self.detach_tail();
@@ -39,7 +39,7 @@ impl StreamLog {
         if self.state.msgs == 0 {
             self.state.first_seq = last.next();
         }
-        self.changed();
+        self.mark_dirty();
     }
 
     /// Moves the whole tail into segments at once. Records that the worker has not written yet are held in memory by
@@ -48,19 +48,19 @@ impl StreamLog {
         if self.tail.is_empty() {
             return;
         }
-        self.place_tail();
+        self.assign_tail();
         for job in &mut self.jobs.draining {
             let segment = self.segments.iter_mut().find(|s| s.base == job.segment.base);
-            if let Some(segment) = segment.filter(|_| job.laid.covers > 0) {
-                segment.data.extend(job.at, &job.laid.parts);
+            if let Some(segment) = segment.filter(|_| job.layout.covers > 0) {
+                segment.data.extend(job.at, &job.layout.parts);
             }
-            job.laid.covers = 0;
+            job.layout.covers = 0;
         }
         self.seal_last();
         self.tail.clear();
-        self.whole_batches = WholeBatches::default();
-        self.uncopied.clear();
-        self.tail_placed = 0;
+        self.intact_batches = IntactBatches::default();
+        self.undrained.clear();
+        self.tail_assigned = 0;
         self.tail_base = self.last().next();
         self.drop_empty_segments();
     }
@@ -76,20 +76,20 @@ impl StreamLog {
             // Rebuilt counts exclude damaged messages, but a removal still subtracts those that a segment's index
             // describes.
             self.is_miscounted |= self.is_lost(seq) && !seeded::has("damage-uncounted");
-            self.apply_remove(seq, false, &mut Unheard);
+            self.apply_remove(seq, false, &mut IgnoreRemoved);
         }
         if last.next() < self.tail_base {
             self.detach_tail();
         }
         let keep = usize::try_from(last.next().0.saturating_sub(self.tail_base.0)).unwrap_or(usize::MAX);
-        if keep < self.tail_placed {
+        if keep < self.tail_assigned {
             // Truncated messages are assigned to a segment already, and removed there.
             self.detach_tail();
         }
         self.tail.truncate(keep);
-        self.whole_batches.truncate(Seq(self.tail_base.0 + keep as u64));
+        self.intact_batches.truncate(Seq(self.tail_base.0 + keep as u64));
         self.state.last_seq = last;
-        self.cut_segments(last);
+        self.truncate_segments(last);
         // Sequences will be reused, and a truncated segment has no index.
         self.chunks.clear();
         if self.tail.is_empty() {
@@ -103,30 +103,30 @@ impl StreamLog {
         }
         self.state.last_ts_ns = self.timestamp(last).unwrap_or(self.state.last_ts_ns);
         if std::mem::take(&mut self.is_miscounted) {
-            self.count_again();
+            self.recount();
             let first = self.state.first_seq;
             self.lost.get_mut().retain(|seq, _| *seq >= first);
         }
-        self.changed();
+        self.mark_dirty();
     }
 
     /// Recounts bytes and subjects, because damaged messages were removed.
-    fn count_again(&mut self) {
+    fn recount(&mut self) {
         let (all, mut from, mut bytes) = (FilterSet::all(), self.state.first_seq, 0);
         while let Some(message) = self.find_next(&all, from) {
             bytes += self.accounted(message.view());
             from = message.seq().next();
         }
         self.state.bytes = bytes;
-        self.learn_again();
+        self.rebuild_subject_index();
     }
 
     /// Truncates segments after `last` and drops their jobs.
-    fn cut_segments(&mut self, last: Seq) {
+    fn truncate_segments(&mut self, last: Seq) {
         while let Some(segment) = self.segments.back_mut().filter(|s| s.end() > last.next()) {
             let base = segment.base;
             let keep = usize::try_from(last.next().0.saturating_sub(base.0)).unwrap_or(0);
-            cut(segment, keep);
+            truncate_segment(segment, keep);
             self.jobs.sealing.retain(|s| s.0.base != base);
             self.jobs.rewriting = self.jobs.rewriting.take().filter(|r| r.old.base != base);
             if keep > 0 {
@@ -142,7 +142,7 @@ impl StreamLog {
     }
 }
 
-fn cut(segment: &mut Segment, keep: usize) {
+fn truncate_segment(segment: &mut Segment, keep: usize) {
     let offsets = (0..keep).map(|slot| {
         let offset = segment.offset(slot).and_then(|o| u32::try_from(o).ok());
         offset.unwrap_or(crate::segment::HOLE)

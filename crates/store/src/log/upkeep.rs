@@ -5,7 +5,7 @@ use crate::ids::LogIndex;
 use crate::traits::Upkeep;
 
 /// Placeholder for the time of a change, until upkeep records it.
-const UNSEEN: i64 = 0;
+const TIME_UNKNOWN: i64 = 0;
 /// Number of entries after the last checkpoint that a start replays in negligible time.
 const REPLAY_ENTRIES: u64 = 1024;
 /// Size of the entries that a start replays in negligible time, bytes.
@@ -13,23 +13,23 @@ const REPLAY_BYTES: u64 = 256 * 1024;
 
 impl StreamLog {
     pub(super) fn run_upkeep(&mut self, now_ns: i64) -> Upkeep {
-        if self.dirty_since_ns == Some(UNSEEN) {
+        if self.dirty_since_ns == Some(TIME_UNKNOWN) {
             self.dirty_since_ns = Some(now_ns);
         }
         self.collect(now_ns);
         // Verify before draining more. Otherwise, under constant traffic, the growing segment would never be checked.
         self.verify_some(now_ns);
         let idle = now_ns.saturating_sub(self.last_append_ns) > DRAIN_IDLE_NS;
-        let holds_back = self.holds_back();
-        let large = self.uncopied.bytes() >= DRAIN_BYTES && self.has_unplaced();
-        if (large || idle && self.is_left_in_tail()) && !holds_back {
-            self.place_tail();
+        let must_defer_writes = self.must_defer_writes();
+        let large = self.undrained.bytes() >= DRAIN_BYTES && self.has_unassigned();
+        if (large || idle && self.needs_idle_drain()) && !must_defer_writes {
+            self.assign_tail();
         }
-        self.tend_subjects(now_ns);
-        self.look_for_torn_files();
+        self.maintain_subject_index(now_ns);
+        self.check_mapping_faults();
         // Rewriting frees space but needs some first.
         if !self.context.journal.is_out_of_space() {
-            self.end_sparse_last();
+            self.seal_sparse_last();
             self.start_rewrite();
             self.index_one();
         }
@@ -44,7 +44,7 @@ impl StreamLog {
         let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES;
         Upkeep {
             wants_checkpoint: (pinned || old || large || stuck || self.wants_erasure())
-                && !holds_back
+                && !must_defer_writes
                 && self.jobs.checkpoint.is_none()
                 && now_ns >= self.jobs.checkpoint_retry_ns,
             busy: !self.jobs.draining.is_empty()
@@ -58,24 +58,24 @@ impl StreamLog {
 
     /// Whether to leave the reserve of a full disk to other streams, because a checkpoint of this stream would use more
     /// space than it frees. The journal has the tail as well.
-    pub(super) fn holds_back(&self) -> bool {
-        let lets_go = self.jobs.removed || !self.jobs.garbage.is_empty();
-        !lets_go && self.uncopied.bytes() >= DRAIN_BYTES && self.context.journal.is_out_of_space()
+    pub(super) fn must_defer_writes(&self) -> bool {
+        let frees_space = self.jobs.removed || !self.jobs.garbage.is_empty();
+        !frees_space && self.undrained.bytes() >= DRAIN_BYTES && self.context.journal.is_out_of_space()
     }
 
     /// Records a change since the last checkpoint. Upkeep fills in the time, unless an appended message already set it.
-    pub(super) fn changed(&mut self) {
-        self.dirty_since_ns.get_or_insert(UNSEEN);
+    pub(super) fn mark_dirty(&mut self) {
+        self.dirty_since_ns.get_or_insert(TIME_UNKNOWN);
     }
 
     /// Whether records of the tail are not assigned to a segment.
-    fn has_unplaced(&self) -> bool {
-        self.tail.len() > self.tail_placed
+    fn has_unassigned(&self) -> bool {
+        self.tail.len() > self.tail_assigned
     }
 
     /// Whether the tail has messages to drain once the stream is idle.
-    fn is_left_in_tail(&self) -> bool {
-        self.storage == Storage::File && self.uncopied.bytes() > 0 && self.has_unplaced()
+    fn needs_idle_drain(&self) -> bool {
+        self.storage == Storage::File && self.undrained.bytes() > 0 && self.has_unassigned()
     }
 
     /// Whether erased messages are waiting for a checkpoint before they can be overwritten.
@@ -94,11 +94,11 @@ impl StreamLog {
             return Some(0);
         }
         let drain = self
-            .is_left_in_tail()
+            .needs_idle_drain()
             .then(|| self.last_append_ns.saturating_add(DRAIN_IDLE_NS));
         let checkpoint = self.dirty_since_ns.filter(|_| self.jobs.checkpoint.is_none());
         let checkpoint = checkpoint.map(|since| match since {
-            UNSEEN => 0,
+            TIME_UNKNOWN => 0,
             since => since.saturating_add(CHECKPOINT_AGE_NS),
         });
         drain

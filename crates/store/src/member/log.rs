@@ -12,8 +12,8 @@ use super::{LogBody, LogId, LogRecord};
 use crate::batch::EntryBody;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::frame::Frame;
-use crate::journal::part::{self, Part, Role};
-use crate::journal::waiting::Waiting;
+use crate::journal::replay::RecoveredEntry;
+use crate::journal::replica::{self, ReplicaFields, ReplicaKind};
 use crate::journal::{AppendError, Completion, Journal, Pending};
 
 #[derive(Debug)]
@@ -24,17 +24,17 @@ struct State {
     /// Last entry covered by a durable checkpoint.
     saved: LogIndex,
     /// Last entry that the owner has asked to purge.
-    unwanted: LogIndex,
+    purge_target: LogIndex,
 }
 
 /// A replica's log as recovered from the journal.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredLog {
     /// Latest hard state, if there is one.
-    pub(crate) head: Option<part::ReplicaHead>,
+    pub(crate) hard_state: Option<replica::HardState>,
     /// Whether the entries are those of a stream that was not replicated before.
-    pub(crate) was_alone: bool,
-    pub(crate) entries: Vec<Waiting>,
+    pub(crate) was_unreplicated: bool,
+    pub(crate) entries: Vec<RecoveredEntry>,
     /// Whether some of the entries are damaged.
     pub(crate) is_damaged: bool,
     /// Whether segments stand in for the lost checkpoint.
@@ -50,10 +50,10 @@ pub(crate) struct Log {
 }
 
 /// Result of queueing a frame. A rejected frame returns its completion.
-type Refused = Result<(), (Completion, AppendError)>;
+type SendResult = Result<(), (Completion, AppendError)>;
 
 /// Completes rejected frames with their error. The log must not be locked.
-fn tell(refused: Vec<Refused>) {
+fn complete_rejected(refused: Vec<SendResult>) {
     for (done, why) in refused.into_iter().filter_map(Result::err) {
         done(Err(why));
     }
@@ -61,31 +61,31 @@ fn tell(refused: Vec<Refused>) {
 
 impl Log {
     /// Opens the log from the journal, after a checkpoint at `saved`.
-    pub(crate) fn open(id: GroupId, saved: LogIndex, found: Found, all: EntryMemory) -> Self {
-        let (vote, purged, since) = match &found.head {
-            Some(head) => {
+    pub(crate) fn open(id: GroupId, saved: LogIndex, found: RecoveredLog, memory: EntryMemory) -> Self {
+        let (vote, purged, void_through) = match &found.hard_state {
+            Some(hard_state) => {
                 let purged = LogId {
-                    term: head.term,
-                    index: head.index,
+                    term: hard_state.term,
+                    index: hard_state.index,
                 };
-                (head.vote.clone(), purged, head.since)
+                (hard_state.vote.clone(), purged, hard_state.void_through)
             }
             None => {
                 let term = u64::from(saved > LogIndex(0));
                 (Bytes::new(), LogId { term, index: saved }, 0)
             }
         };
-        let mut slots = Slots::new(purged, all);
-        for waiting in found.entries {
-            let Some(frame) = waiting.frame().copied() else {
+        let mut slots = Slots::new(purged, memory);
+        for entry in found.entries {
+            let Some(frame) = entry.frame().copied() else {
                 continue;
             };
             // In a log that was not replicated, messages refused on a full disk leave gaps.
-            while found.was_alone && frame.index > slots.end() {
+            while found.was_unreplicated && frame.index > slots.end() {
                 slots.push(frame.term, LogBody::Own(Bytes::new()));
             }
-            if frame.lsn > since {
-                slots.recall(&frame, waiting);
+            if frame.lsn > void_through {
+                slots.push_recovered(&frame, entry);
             }
         }
         let damage = if found.is_damaged {
@@ -104,7 +104,7 @@ impl Log {
                 vote,
                 slots,
                 saved,
-                unwanted: LogIndex(0),
+                purge_target: LogIndex(0),
             }),
         }
     }
@@ -163,19 +163,19 @@ impl Log {
         self: &Arc<Self>,
         journal: &Journal,
         at: LogId,
-        role: Role,
+        kind: ReplicaKind,
         body: EntryBody,
         done: Completion,
-    ) -> Refused {
-        journal.send(Pending {
+    ) -> SendResult {
+        journal.append_replica(Pending {
             group: self.id,
             index: at.index,
             body,
             refused: Arc::default(),
             relaxed: false,
-            part: Some(Arc::new(Part {
+            replica: Some(Arc::new(ReplicaFields {
                 term: at.term,
-                role,
+                kind,
                 log: Some(Arc::clone(self)),
             })),
             done,
@@ -184,53 +184,61 @@ impl Log {
 
     /// Queues a hard state frame: the vote and the start of the log. Holding the state's lock keeps it in order with
     /// the entries.
-    fn head(self: &Arc<Self>, journal: &Journal, state: &MutexGuard<'_, State>, done: Completion) -> Refused {
+    fn write_hard_state(
+        self: &Arc<Self>,
+        journal: &Journal,
+        state: &MutexGuard<'_, State>,
+        done: Completion,
+    ) -> SendResult {
         let restarts = state.slots.is_empty();
-        let since = state.slots.since(journal.synced());
-        let role = Role::Head { since, restarts };
+        let void_through = state.slots.void_through(journal.synced());
+        let kind = ReplicaKind::HardState {
+            void_through,
+            restarts,
+        };
         let vote = EntryBody::Command(state.vote.clone());
-        self.send(journal, state.slots.purged, role, vote, done)
+        self.send(journal, state.slots.purged, kind, vote, done)
     }
 
     /// Registers the group with the journal as a replica, by writing its first hard state.
-    pub(crate) fn join(self: &Arc<Self>, journal: &Journal) {
+    pub(crate) fn register(self: &Arc<Self>, journal: &Journal) {
         let state = self.state.lock();
-        let told = self.head(journal, &state, Box::new(|_| ()));
+        let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
         drop(state);
-        tell(vec![told]);
+        complete_rejected(vec![result]);
     }
 
     pub(super) fn append(self: &Arc<Self>, journal: &Journal, records: Vec<LogRecord>, done: Completion) {
         let mut state = self.state.lock();
-        let (mut done, mut told) = (Some(done), Vec::new());
+        let (mut done, mut results) = (Some(done), Vec::new());
         let mut left = records.len();
         for LogRecord { at, body } in records {
             left -= 1;
-            let waits = if left == 0 { done.take() } else { None };
-            state.slots.cut(at.index);
+            let completion = if left == 0 { done.take() } else { None };
+            state.slots.truncate(at.index);
             debug_assert_eq!(state.slots.end(), at.index, "entries follow each other");
             state.slots.push(at.term, body.clone());
-            let (role, body) = match body {
-                LogBody::Entry(body) => (Role::Entry, body),
-                LogBody::Own(bytes) => (Role::Own, EntryBody::Command(bytes)),
+            let (kind, body) = match body {
+                LogBody::Entry(body) => (ReplicaKind::Entry, body),
+                LogBody::Own(bytes) => (ReplicaKind::Raft, EntryBody::Command(bytes)),
             };
-            let waits = waits.unwrap_or_else(|| Box::new(|_| ()));
-            told.push(self.send(journal, at, role, body, waits));
+            let completion = completion.unwrap_or_else(|| Box::new(|_| ()));
+            results.push(self.send(journal, at, kind, body, completion));
         }
         if let Some(done) = done {
             // Nothing to append. Write a hard state, so that everything earlier is durable when `done` is called.
-            told.push(self.head(journal, &state, done));
+            results.push(self.write_hard_state(journal, &state, done));
         }
         drop(state);
-        tell(told);
+        complete_rejected(results);
     }
 
-    pub(super) fn keep_vote(self: &Arc<Self>, journal: &Journal, vote: Bytes, done: Completion) {
+    pub(super) fn save_vote(self: &Arc<Self>, journal: &Journal, vote: Bytes, done: Completion) {
         let mut state = self.state.lock();
         state.vote = vote;
-        let told = self.head(journal, &state, done);
+        let result = self.write_hard_state(journal, &state, done);
         drop(state);
-        tell(vec![told]);
+        complete_rejected(vec![result]);
     }
 
     #[cfg(test)]
@@ -238,13 +246,13 @@ impl Log {
         self.state.lock().slots.bytes()
     }
 
-    pub(super) fn cut(&self, from: LogIndex) {
-        self.state.lock().slots.cut(from);
+    pub(super) fn truncate(&self, from: LogIndex) {
+        self.state.lock().slots.truncate(from);
     }
 
     pub(super) fn purge(self: &Arc<Self>, journal: &Journal, upto: LogIndex) {
         let mut state = self.state.lock();
-        state.unwanted = state.unwanted.max(upto);
+        state.purge_target = state.purge_target.max(upto);
         self.purge_saved(journal, state);
     }
 
@@ -256,23 +264,23 @@ impl Log {
     }
 
     fn purge_saved(self: &Arc<Self>, journal: &Journal, mut state: MutexGuard<'_, State>) {
-        let upto = state.unwanted.min(state.saved).min(state.slots.last().index);
+        let upto = state.purge_target.min(state.saved).min(state.slots.last().index);
         if upto <= state.slots.purged.index {
             return;
         }
         state.slots.purge(upto);
-        let told = self.head(journal, &state, Box::new(|_| ()));
+        let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
         drop(state);
-        tell(vec![told]);
+        complete_rejected(vec![result]);
     }
 
     pub(super) fn restart(self: &Arc<Self>, journal: &Journal, at: LogId) {
         let mut state = self.state.lock();
         state.slots.restart(at);
         state.saved = state.saved.max(at.index);
-        let told = self.head(journal, &state, Box::new(|_| ()));
+        let result = self.write_hard_state(journal, &state, Box::new(|_| ()));
         drop(state);
-        tell(vec![told]);
+        complete_rejected(vec![result]);
     }
 
     pub(super) fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<LogRecord>> {
@@ -281,7 +289,7 @@ impl Log {
     }
 
     /// Records that the journal has written `frame` at `location`.
-    pub(crate) fn written(&self, frame: &Frame, spot: EntryLocation) {
-        self.state.lock().slots.written(frame, spot);
+    pub(crate) fn written(&self, frame: &Frame, location: EntryLocation) {
+        self.state.lock().slots.written(frame, location);
     }
 }

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::batch::EntryBody;
-use crate::group::write_group;
+use crate::group::write_group_checkpoint;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::Completion;
 use crate::store::Context;
 
-pub(crate) use log::{Found, Log};
+pub(crate) use log::{Log, RecoveredLog};
 pub(crate) use slots::{EntryLocation, EntryMemory, Stored};
 
 /// Position of an entry in a replicated log. Logs with the same entry at a position have the same entries before it.
@@ -157,13 +157,13 @@ impl MemberLog {
     }
 
     /// Stores and syncs a vote. It never overtakes earlier entries.
-    pub fn keep_vote(&self, vote: Bytes, done: Completion) {
-        self.log.keep_vote(&self.context.journal, vote, done);
+    pub fn save_vote(&self, vote: Bytes, done: Completion) {
+        self.log.save_vote(&self.context.journal, vote, done);
     }
 
     /// Truncates the log from `from` on, in memory only: the entries may reappear after a crash.
-    pub fn cut(&self, from: LogIndex) {
-        self.log.cut(from);
+    pub fn truncate(&self, from: LogIndex) {
+        self.log.truncate(from);
     }
 
     /// Purges the entries up to `upto`, as soon as a durable checkpoint covers them.
@@ -198,11 +198,11 @@ impl MemberLog {
         let _outcome = self.context.worker.submit(move || {
             // Applied entries may be durable on other servers only; the log must have them before the checkpoint.
             context.journal.flush();
-            match write_group(&context, &dir, applied, &state) {
+            match write_group_checkpoint(&context, &dir, applied, &state) {
                 Ok(()) => log.save(&context.journal, applied),
                 Err(error) => context
                     .damage
-                    .trouble(format!("group {}: a checkpoint failed: {error}", log.id)),
+                    .warn(format!("group {}: a checkpoint failed: {error}", log.id)),
             }
         });
     }

@@ -11,22 +11,22 @@ use super::{LogBody, LogId, LogRecord};
 use crate::batch::EntryBody;
 use crate::ids::LogIndex;
 use crate::journal::frame::{Frame, Kind};
-use crate::journal::source::Source;
-use crate::journal::waiting::Waiting;
+use crate::journal::reader::FrameReader;
+use crate::journal::replay::RecoveredEntry;
 
 /// Maximum bytes of entries that one log caches.
-const KEPT_BYTES: usize = 4 << 20;
+const CACHE_BYTES_MAX: usize = 4 << 20;
 /// Total cached bytes of all logs above which each is limited to [`CACHE_BYTES_MIN`].
-const ALL_KEPT_BYTES: usize = 128 << 20;
+const TOTAL_CACHE_BYTES_MAX: usize = 128 << 20;
 /// Cache limit of one log while the total is exceeded, bytes.
-const KEPT_BYTES_MIN: usize = 64 << 10;
+const CACHE_BYTES_MIN: usize = 64 << 10;
 /// Attempts to read an entry that was intact before, since devices have intermittent errors.
-const READS: usize = 3;
+const READ_ATTEMPTS: usize = 3;
 
 /// Location of an entry in the journal.
 #[derive(Debug, Clone)]
 pub(crate) struct EntryLocation {
-    pub(crate) source: Arc<Source>,
+    pub(crate) reader: Arc<FrameReader>,
     pub(crate) lsn: u64,
     pub(crate) at: u64,
     pub(crate) len: usize,
@@ -50,7 +50,7 @@ struct Slot {
     term: u64,
     /// LSN of the entry's frame, once it is written.
     lsn: Option<u64>,
-    spot: Option<EntryLocation>,
+    location: Option<EntryLocation>,
     /// The entry's content, if it is cached or cannot be read back from the journal.
     body: Option<LogBody>,
 }
@@ -61,9 +61,9 @@ pub(super) struct Slots {
     pub(super) purged: LogId,
     slots: VecDeque<Slot>,
     /// Position of the first slot that may be evicted next.
-    kept_from: usize,
+    cached_from: usize,
     bytes: usize,
-    all: EntryMemory,
+    memory: EntryMemory,
     /// LSN of the last frame written for the group.
     last_lsn: u64,
     /// Whether recovery found a gap before the last entry.
@@ -72,7 +72,7 @@ pub(super) struct Slots {
 
 fn body_of(kind: Kind, body: EntryBody) -> LogBody {
     match (kind, body) {
-        (Kind::Own, EntryBody::Command(bytes)) => LogBody::Own(bytes),
+        (Kind::Raft, EntryBody::Command(bytes)) => LogBody::Own(bytes),
         (_, body) => LogBody::Entry(body),
     }
 }
@@ -80,19 +80,20 @@ fn body_of(kind: Kind, body: EntryBody) -> LogBody {
 impl EntryLocation {
     /// Reads the entry from its file.
     fn read(&self) -> Option<LogBody> {
-        let (frame, body) = (0..READS).find_map(|_| self.source.frame(self.lsn, self.at, self.len))?;
+        let (frame, body) =
+            (0..READ_ATTEMPTS).find_map(|_| self.reader.frame(self.lsn, self.at, self.len))?;
         Some(body_of(frame.kind, frame.entry(body)?))
     }
 }
 
 impl Slots {
-    pub(super) fn new(purged: LogId, all: EntryMemory) -> Self {
+    pub(super) fn new(purged: LogId, memory: EntryMemory) -> Self {
         Self {
             purged,
             slots: VecDeque::new(),
-            kept_from: 0,
+            cached_from: 0,
             bytes: 0,
-            all,
+            memory,
             last_lsn: 0,
             has_gap: false,
         }
@@ -108,9 +109,11 @@ impl Slots {
         LogIndex(self.first().0 + self.slots.len() as u64)
     }
 
-    fn place(&self, index: LogIndex) -> usize {
-        let place = index.0.saturating_sub(self.first().0);
-        usize::try_from(place).unwrap_or(usize::MAX).min(self.slots.len())
+    fn position(&self, index: LogIndex) -> usize {
+        let position = index.0.saturating_sub(self.first().0);
+        usize::try_from(position)
+            .unwrap_or(usize::MAX)
+            .min(self.slots.len())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -130,39 +133,43 @@ impl Slots {
         self.slots.get(usize::try_from(slot).ok()?).map(|slot| slot.term)
     }
 
-    fn count(&mut self, more: usize, less: usize) {
+    fn account(&mut self, more: usize, less: usize) {
         self.bytes = self.bytes + more - less;
-        self.all.0.fetch_add(more, Ordering::Relaxed);
-        self.all.0.fetch_sub(less, Ordering::Relaxed);
+        self.memory.0.fetch_add(more, Ordering::Relaxed);
+        self.memory.0.fetch_sub(less, Ordering::Relaxed);
     }
 
     /// Appends an entry, which must follow the last one.
     pub(super) fn push(&mut self, term: u64, body: LogBody) {
-        self.count(body.len(), 0);
+        self.account(body.len(), 0);
         self.slots.push_back(Slot {
             term,
             lsn: None,
-            spot: None,
+            location: None,
             body: Some(body),
         });
-        self.trim();
+        self.evict();
     }
 
     /// Evicts the content of older entries that can be read back from the journal.
-    fn trim(&mut self) {
-        let crowded = self.all.0.load(Ordering::Relaxed) > ALL_KEPT_BYTES;
-        let max = if crowded { KEPT_BYTES_MIN } else { KEPT_BYTES };
+    fn evict(&mut self) {
+        let is_over_budget = self.memory.0.load(Ordering::Relaxed) > TOTAL_CACHE_BYTES_MAX;
+        let max = if is_over_budget {
+            CACHE_BYTES_MIN
+        } else {
+            CACHE_BYTES_MAX
+        };
         while self.bytes > max {
-            let Some(slot) = self.slots.get_mut(self.kept_from) else {
+            let Some(slot) = self.slots.get_mut(self.cached_from) else {
                 break;
             };
-            if slot.spot.is_some() {
-                let gone = slot.body.take().map_or(0, |body| body.len());
-                self.count(0, gone);
+            if slot.location.is_some() {
+                let freed = slot.body.take().map_or(0, |body| body.len());
+                self.account(0, freed);
             } else if slot.lsn.is_none() {
                 break;
             }
-            self.kept_from += 1;
+            self.cached_from += 1;
         }
     }
 
@@ -171,98 +178,98 @@ impl Slots {
         self.bytes
     }
 
-    pub(super) fn cut(&mut self, from: LogIndex) {
-        let place = self.place(from);
-        let gone = self.slots.drain(place..).filter_map(|slot| slot.body);
-        let gone = gone.map(|body| body.len()).sum();
-        self.count(0, gone);
-        self.kept_from = self.kept_from.min(self.slots.len());
+    pub(super) fn truncate(&mut self, from: LogIndex) {
+        let position = self.position(from);
+        let freed = self.slots.drain(position..).filter_map(|slot| slot.body);
+        let freed = freed.map(|body| body.len()).sum();
+        self.account(0, freed);
+        self.cached_from = self.cached_from.min(self.slots.len());
     }
 
     /// Drops the entries up to and including `upto`, which must be in the log.
     pub(super) fn purge(&mut self, upto: LogIndex) {
         let Some(term) = self.term(upto) else { return };
-        let place = self.place(upto.next());
-        let gone = self.slots.drain(..place).filter_map(|slot| slot.body);
-        let gone = gone.map(|body| body.len()).sum();
-        self.count(0, gone);
-        self.kept_from = self.kept_from.saturating_sub(place);
+        let position = self.position(upto.next());
+        let freed = self.slots.drain(..position).filter_map(|slot| slot.body);
+        let freed = freed.map(|body| body.len()).sum();
+        self.account(0, freed);
+        self.cached_from = self.cached_from.saturating_sub(position);
         self.purged = LogId { term, index: upto };
     }
 
     pub(super) fn restart(&mut self, at: LogId) {
-        self.cut(self.first());
+        self.truncate(self.first());
         self.purged = at;
     }
 
     /// Records that `frame` was written at `location`.
-    pub(super) fn written(&mut self, frame: &Frame, spot: EntryLocation) {
+    pub(super) fn written(&mut self, frame: &Frame, location: EntryLocation) {
         self.last_lsn = frame.lsn;
-        if frame.kind == Kind::Head {
+        if frame.kind == Kind::HardState {
             return;
         }
-        let place = frame.index.0.checked_sub(self.first().0);
-        let place = place.and_then(|place| usize::try_from(place).ok());
-        let slot = place.and_then(|place| self.slots.get_mut(place));
+        let position = frame.index.0.checked_sub(self.first().0);
+        let position = position.and_then(|position| usize::try_from(position).ok());
+        let slot = position.and_then(|position| self.slots.get_mut(position));
         // The entry may have been truncated in the meantime, and replaced by another.
         if let Some(slot) = slot.filter(|slot| slot.term == frame.term) {
             slot.lsn = Some(frame.lsn);
-            slot.spot = Some(spot);
+            slot.location = Some(location);
         }
     }
 
     /// Returns the last LSN that the group no longer needs. It is at most `synced`, since unsynced frames may be
     /// rewritten under other LSNs.
-    pub(super) fn since(&self, synced: u64) -> u64 {
+    pub(super) fn void_through(&self, synced: u64) -> u64 {
         // Entries are written in order, so none after an unwritten entry has an LSN.
         let first = self.slots.iter().find_map(|slot| slot.lsn);
         first.map_or(self.last_lsn, |lsn| lsn - 1).min(synced)
     }
 
     /// Adds a recovered entry, in the order of writing. Replaced entries may be missing.
-    pub(super) fn recall(&mut self, frame: &Frame, waiting: Waiting) {
+    pub(super) fn push_recovered(&mut self, frame: &Frame, entry: RecoveredEntry) {
         self.last_lsn = frame.lsn;
-        if frame.kind == Kind::Head {
+        if frame.kind == Kind::HardState {
             if frame.restarts() {
-                self.cut(self.first());
+                self.truncate(self.first());
                 self.has_gap = false;
             }
             return;
         }
-        self.cut(frame.index);
+        self.truncate(frame.index);
         self.has_gap = frame.index > self.end();
         if frame.index != self.end() {
             return;
         }
-        let (spot, body) = match waiting.stored() {
-            Stored::EntryLocation(spot) => (Some(spot), None),
+        let (location, body) = match entry.stored() {
+            Stored::EntryLocation(location) => (Some(location), None),
             Stored::Body(body) => (None, Some(body_of(frame.kind, body))),
         };
-        self.count(body.as_ref().map_or(0, LogBody::len), 0);
+        self.account(body.as_ref().map_or(0, LogBody::len), 0);
         self.slots.push_back(Slot {
             term: frame.term,
             lsn: Some(frame.lsn),
-            spot,
+            location,
             body,
         });
-        self.kept_from = self.slots.len();
+        self.cached_from = self.slots.len();
     }
 
     /// Plans the reads for `range`, up to `max_bytes` but at least one entry.
-    pub(super) fn plan(&self, range: Range<LogIndex>, max_bytes: usize) -> Vec<(LogId, Piece)> {
+    pub(super) fn plan(&self, range: Range<LogIndex>, max_bytes: usize) -> Vec<(LogId, PlannedRead)> {
         let (mut bytes, mut found) = (0usize, Vec::new());
         let first = range.start.max(self.first());
         let end = range.end.min(self.end());
         for index in first.0..end.0 {
-            let Some(slot) = self.slots.get(self.place(LogIndex(index))) else {
+            let Some(slot) = self.slots.get(self.position(LogIndex(index))) else {
                 break;
             };
-            let piece = match (&slot.body, &slot.spot) {
-                (Some(body), _) => Piece::Body(body.clone()),
-                (None, Some(spot)) => Piece::EntryLocation(spot.clone()),
+            let planned = match (&slot.body, &slot.location) {
+                (Some(body), _) => PlannedRead::Body(body.clone()),
+                (None, Some(location)) => PlannedRead::EntryLocation(location.clone()),
                 (None, None) => break,
             };
-            bytes = bytes.saturating_add(piece.len());
+            bytes = bytes.saturating_add(planned.len());
             if !found.is_empty() && bytes > max_bytes {
                 break;
             }
@@ -270,7 +277,7 @@ impl Slots {
                 term: slot.term,
                 index: LogIndex(index),
             };
-            found.push((at, piece));
+            found.push((at, planned));
         }
         found
     }
@@ -278,29 +285,29 @@ impl Slots {
 
 impl Drop for Slots {
     fn drop(&mut self) {
-        self.all.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.memory.0.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 /// An entry to be read.
 #[derive(Debug)]
-pub(super) enum Piece {
+pub(super) enum PlannedRead {
     Body(LogBody),
     EntryLocation(EntryLocation),
 }
 
-impl Piece {
+impl PlannedRead {
     const fn len(&self) -> usize {
         match self {
             Self::Body(body) => body.len(),
-            Self::EntryLocation(spot) => spot.len,
+            Self::EntryLocation(location) => location.len,
         }
     }
 
     pub(super) fn read(self, at: LogId) -> io::Result<LogRecord> {
         let body = match self {
             Self::Body(body) => Some(body),
-            Self::EntryLocation(spot) => spot.read(),
+            Self::EntryLocation(location) => location.read(),
         };
         let missing = || io::Error::other(format!("entry {at} can no longer be read"));
         let body = body.ok_or_else(missing)?;

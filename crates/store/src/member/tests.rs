@@ -161,12 +161,12 @@ impl Member {
             }
             Step::Vote(vote) => {
                 self.write(Write::Vote(vec![vote; 9]));
-                self.log.keep_vote(vec![vote; 9].into(), self.done());
+                self.log.save_vote(vec![vote; 9].into(), self.done());
             }
             Step::Cut(back) => {
                 let from = LogIndex((self.image.last().index.0 + 1).saturating_sub(back).max(1));
                 self.write(Write::Cut(from));
-                self.log.cut(from);
+                self.log.truncate(from);
             }
             Step::Purge { behind, keeps } => {
                 let upto = self.image.last().index.0.saturating_sub(behind);
@@ -199,20 +199,20 @@ impl Member {
     fn check(&self, found: &Image) {
         let durable = self.durable.load(Ordering::Relaxed);
         // Truncated entries may have reappeared.
-        let (mut most, mut least) = (self.base.clone(), self.base.clone());
-        let fits = |most: &Image, least: &Image| {
-            let heads = |image: &Image| (image.vote.clone(), image.purged);
-            heads(found) == heads(most)
-                && most.entries.starts_with(&found.entries)
-                && found.entries.starts_with(&least.entries)
+        let (mut longest, mut shortest) = (self.base.clone(), self.base.clone());
+        let fits = |longest: &Image, shortest: &Image| {
+            let hard_state = |image: &Image| (image.vote.clone(), image.purged);
+            hard_state(found) == hard_state(longest)
+                && longest.entries.starts_with(&found.entries)
+                && found.entries.starts_with(&shortest.entries)
         };
-        let mut is_found = durable == 0 && fits(&most, &least);
+        let mut is_found = durable == 0 && fits(&longest, &shortest);
         for (n, write) in self.writes.iter().enumerate() {
-            least.take(write);
+            shortest.take(write);
             if !matches!(write, Write::Cut(_)) {
-                most.take(write);
+                longest.take(write);
             }
-            is_found |= n + 1 >= durable && fits(&most, &least);
+            is_found |= n + 1 >= durable && fits(&longest, &shortest);
         }
         assert!(
             is_found,
@@ -265,13 +265,13 @@ fn run(steps: &[(u32, Step)]) {
             Step::Write => store.step(),
             Step::PowerCut(seed) => {
                 // Crash in the middle of a round, and ignore that round's completions.
-                let told = members.each_ref().map(|m| m.durable.load(Ordering::Relaxed));
+                let completed = members.each_ref().map(|m| m.durable.load(Ordering::Relaxed));
                 let before = disk.operations();
                 store.step();
                 let during = disk.operations() - before;
                 let cut = before + usize::try_from(seed % (during as u64 + 1)).unwrap();
-                for (member, told) in members.iter().zip(told) {
-                    member.durable.store(told, Ordering::Relaxed);
+                for (member, completed) in members.iter().zip(completed) {
+                    member.durable.store(completed, Ordering::Relaxed);
                 }
                 disk = disk.crash(cut, Crash::Seed(*seed));
                 store = open(&disk);
@@ -321,11 +321,11 @@ fn old_entries_are_read_from_the_journal() {
 }
 
 #[test]
-fn a_vote_outlives_the_file_it_stands_in() {
+fn vote_survives_freeing_its_file() {
     let disk = SimDisk::default();
     let store = open(&disk);
     let quiet = store.member_group(GroupId(1)).unwrap();
-    quiet.keep_vote(b"vote".as_slice().into(), Box::new(|outcome| outcome.unwrap()));
+    quiet.save_vote(b"vote".as_slice().into(), Box::new(|outcome| outcome.unwrap()));
     let busy = store.member_group(GroupId(2)).unwrap();
     for n in 1..200 {
         busy.append(vec![record(at(1, n), 900)], Box::new(|outcome| outcome.unwrap()));
@@ -343,7 +343,7 @@ fn a_vote_outlives_the_file_it_stands_in() {
 }
 
 #[test]
-fn a_stream_without_replicas_goes_on_as_a_member() {
+fn unreplicated_stream_continues_as_a_replica() {
     let disk = SimDisk::default();
     let store = open(&disk);
     let (group, _messages) = store
@@ -368,30 +368,30 @@ fn a_stream_without_replicas_goes_on_as_a_member() {
 }
 
 #[test]
-fn a_full_disk_keeps_members_waiting_and_refuses_none() {
+fn full_disk_defers_replica_entries() {
     use crate::disk::sim::Faults;
     let disk = SimDisk::default();
     let store = open(&disk);
     let log = store.member_group(GroupId(1)).unwrap();
-    let told = Arc::new(AtomicUsize::new(0));
+    let completed = Arc::new(AtomicUsize::new(0));
     disk.set_faults(Faults {
         capacity: Some(disk.used() + 20_000),
         ..Faults::default()
     });
     for n in 1..=60 {
-        let told = Arc::clone(&told);
+        let completed = Arc::clone(&completed);
         let done = move |outcome: Result<(), crate::AppendError>| {
             outcome.unwrap();
-            told.fetch_add(1, Ordering::Relaxed);
+            completed.fetch_add(1, Ordering::Relaxed);
         };
         log.append(vec![record(at(1, n), 900)], Box::new(done));
         store.step();
     }
     assert!(log.is_full());
-    assert!(told.load(Ordering::Relaxed) < 60, "the disk was not full");
+    assert!(completed.load(Ordering::Relaxed) < 60, "the disk was not full");
     disk.set_faults(Faults::default());
     store.step();
-    assert_eq!(told.load(Ordering::Relaxed), 60);
+    assert_eq!(completed.load(Ordering::Relaxed), 60);
     let after = open(&disk.crash(disk.operations(), Crash::Lose));
     let log = after.member_group(GroupId(1)).unwrap();
     assert_eq!(log.last(), Some(at(1, 60)));

@@ -8,16 +8,16 @@
 
 use bytes::Bytes;
 
-use crate::journal::correct::{Polynomial, SURE_BYTES, flipped};
+use crate::crypto::{FILE_KEY_BYTES, Sealer};
+use crate::journal::bitflip::{Polynomial, UNAMBIGUOUS_BYTES_MAX, find_flipped_bit};
 use crate::record::{ALIGN, RecordView};
-use crate::seal::{FILE_KEY_BYTES, Sealer};
 
 const MAGIC: [u8; 8] = *b"NJBLOCK2";
 /// Magic of blocks whose stored bytes have a CRC-32: encrypted ones, and those of earlier versions.
 const OLD_MAGIC: [u8; 8] = *b"NJBLOCK1";
 /// Size of a block's header, bytes.
-pub(super) const HEAD_BYTES: usize = 64;
-const CRC_AT: usize = HEAD_BYTES - 4;
+pub(super) const HEADER_BYTES: usize = 64;
+const CRC_AT: usize = HEADER_BYTES - 4;
 const KEY_AT: usize = 32;
 /// Longest block, bytes: a single record of maximum size.
 const RAW_BYTES_MAX: usize = crate::record::RECORD_BYTES_MAX + ALIGN;
@@ -31,7 +31,7 @@ pub(super) enum Codec {
 
 /// Header of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct BlockHeader {
     /// Offset of the block's records in the uncompressed segment.
     pub(super) start: u64,
     pub(super) raw: usize,
@@ -43,65 +43,65 @@ pub(super) struct Head {
     pub(super) key: [u8; FILE_KEY_BYTES],
 }
 
-fn word(bytes: &[u8; HEAD_BYTES], at: usize) -> u32 {
+fn word(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-impl Head {
+impl BlockHeader {
     /// Parses the header at the start of `bytes`, if it is intact.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
-        let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-        let polynomial = if head.starts_with(&MAGIC) {
+        let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
+        let polynomial = if header.starts_with(&MAGIC) {
             Polynomial::Castagnoli
-        } else if head.starts_with(&OLD_MAGIC) {
+        } else if header.starts_with(&OLD_MAGIC) {
             Polynomial::Ieee
         } else {
             return None;
         };
-        if Polynomial::Ieee.hash(&head[..CRC_AT]) != word(head, CRC_AT) {
+        if Polynomial::Ieee.hash(&header[..CRC_AT]) != word(header, CRC_AT) {
             return None;
         }
-        let codec = match head[24] {
+        let codec = match header[24] {
             0 => Codec::None,
             1 => Codec::S2,
             _ => return None,
         };
-        let raw = usize::try_from(word(head, 16))
+        let raw = usize::try_from(word(header, 16))
             .ok()
             .filter(|n| *n <= RAW_BYTES_MAX)?;
         Some(Self {
-            start: u64::from_le_bytes(*head[8..].first_chunk()?),
+            start: u64::from_le_bytes(*header[8..].first_chunk()?),
             raw,
-            stored: usize::try_from(word(head, 20)).ok()?,
+            stored: usize::try_from(word(header, 20)).ok()?,
             codec,
             polynomial,
-            crc: word(head, 28),
-            key: *head[KEY_AT..].first_chunk()?,
+            crc: word(header, 28),
+            key: *header[KEY_AT..].first_chunk()?,
         })
     }
 
     /// Parses the header after correcting a single flipped bit.
-    pub(super) fn mend(bytes: &[u8]) -> Option<Self> {
-        let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-        (0..HEAD_BYTES * 8).find_map(|bit| {
-            let mut tried = *head;
-            tried[bit / 8] ^= 1 << (bit % 8);
-            Self::read(&tried)
+    pub(super) fn repair(bytes: &[u8]) -> Option<Self> {
+        let header: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
+        (0..HEADER_BYTES * 8).find_map(|bit| {
+            let mut candidate = *header;
+            candidate[bit / 8] ^= 1 << (bit % 8);
+            Self::read(&candidate)
         })
     }
 
     /// Whether `stored` matches the checksum.
-    pub(super) fn fits(&self, stored: &[u8]) -> bool {
+    pub(super) fn matches_checksum(&self, stored: &[u8]) -> bool {
         self.polynomial.hash(stored) == self.crc
     }
 
     /// Size of the block with padding, bytes.
     pub(super) const fn stride(&self) -> usize {
-        (HEAD_BYTES + self.stored).next_multiple_of(ALIGN)
+        (HEADER_BYTES + self.stored).next_multiple_of(ALIGN)
     }
 
     /// Associated data of an encrypted block.
-    fn place(&self) -> [u8; 13] {
+    fn associated_data(&self) -> [u8; 13] {
         let mut out = [0; 13];
         out[0..8].copy_from_slice(&self.start.to_le_bytes());
         out[8..12].copy_from_slice(&u32::try_from(self.raw).unwrap_or(u32::MAX).to_le_bytes());
@@ -122,7 +122,7 @@ impl Head {
         out[28..32].copy_from_slice(&self.crc.to_le_bytes());
         out[KEY_AT..KEY_AT + FILE_KEY_BYTES].copy_from_slice(&self.key);
         let crc = crc32fast::hash(&out[..CRC_AT]);
-        out[CRC_AT..HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
+        out[CRC_AT..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     }
 }
 
@@ -141,8 +141,8 @@ pub(super) fn encode(
     let codec = if packed.is_some() { Codec::S2 } else { Codec::None };
     let text = packed.as_deref().unwrap_or(raw);
     let at = out.len();
-    out.resize(at + HEAD_BYTES, 0);
-    let mut head = Head {
+    out.resize(at + HEADER_BYTES, 0);
+    let mut header = BlockHeader {
         start,
         raw: raw.len(),
         stored: 0,
@@ -155,63 +155,63 @@ pub(super) fn encode(
         key: *key,
     };
     match sealer {
-        Some(sealer) => sealer.seal(&head.place(), text, out)?,
+        Some(sealer) => sealer.seal(&header.associated_data(), text, out)?,
         None => out.extend_from_slice(text),
     }
-    let stored = &out[at + HEAD_BYTES..];
-    (head.stored, head.crc) = (stored.len(), head.polynomial.hash(stored));
-    head.write(&mut out[at..at + HEAD_BYTES]);
-    out.resize(at + head.stride(), 0);
+    let stored = &out[at + HEADER_BYTES..];
+    (header.stored, header.crc) = (stored.len(), header.polynomial.hash(stored));
+    header.write(&mut out[at..at + HEADER_BYTES]);
+    out.resize(at + header.stride(), 0);
     Ok(())
 }
 
 /// Decodes a block's records, and returns whether a bit was corrected. A damaged block is still returned for its intact
 /// records, unless it is encrypted.
-pub(super) fn decode(head: &Head, stored: &[u8], sealer: Option<&Sealer>) -> Option<(Bytes, bool)> {
-    let crc = head.polynomial.hash(stored);
-    if crc == head.crc {
-        return unpack(head, stored, sealer).map(|raw| (raw, false));
+pub(super) fn decode(header: &BlockHeader, stored: &[u8], sealer: Option<&Sealer>) -> Option<(Bytes, bool)> {
+    let crc = header.polynomial.hash(stored);
+    if crc == header.crc {
+        return unpack(header, stored, sealer).map(|raw| (raw, false));
     }
-    let mut mended = stored.to_vec();
-    if let Some((at, bit)) = flipped(head.polynomial, stored.len(), crc ^ head.crc) {
-        mended[at] ^= 1 << bit;
-        let raw = unpack(head, &mended, sealer);
+    let mut repaired = stored.to_vec();
+    if let Some((at, bit)) = find_flipped_bit(header.polynomial, stored.len(), crc ^ header.crc) {
+        repaired[at] ^= 1 << bit;
+        let raw = unpack(header, &repaired, sealer);
         // Records have a CRC-32. If the block uses the same polynomial, that confirms the correction only for short
         // records.
-        let longest = match head.polynomial {
+        let longest = match header.polynomial {
             Polynomial::Castagnoli => usize::MAX,
-            Polynomial::Ieee => SURE_BYTES,
+            Polynomial::Ieee => UNAMBIGUOUS_BYTES_MAX,
         };
-        if let Some(raw) = raw.filter(|raw| sealer.is_some() || is_whole(raw, longest)) {
+        if let Some(raw) = raw.filter(|raw| sealer.is_some() || all_records_intact(raw, longest)) {
             return Some((raw, true));
         }
     }
     if sealer.is_some() {
         return None;
     }
-    unpack(head, stored, None).map(|raw| (raw, false))
+    unpack(header, stored, None).map(|raw| (raw, false))
 }
 
-fn unpack(head: &Head, stored: &[u8], sealer: Option<&Sealer>) -> Option<Bytes> {
+fn unpack(header: &BlockHeader, stored: &[u8], sealer: Option<&Sealer>) -> Option<Bytes> {
     let text = match sealer {
-        Some(sealer) => sealer.open(&head.place(), stored)?,
+        Some(sealer) => sealer.open(&header.associated_data(), stored)?,
         None => stored.to_vec(),
     };
-    let raw = match head.codec {
+    let raw = match header.codec {
         Codec::None => text,
         Codec::S2 => {
-            let said = minlz::s2::decode_len(&text).ok()?.0;
-            if said != head.raw {
+            let declared_len = minlz::s2::decode_len(&text).ok()?.0;
+            if declared_len != header.raw {
                 return None;
             }
             minlz::s2::decode(&text).ok()?
         }
     };
-    (raw.len() == head.raw).then(|| raw.into())
+    (raw.len() == header.raw).then(|| raw.into())
 }
 
 /// Whether `raw` has only intact records, none longer than `longest`.
-fn is_whole(raw: &[u8], longest: usize) -> bool {
+fn all_records_intact(raw: &[u8], longest: usize) -> bool {
     let mut at = 0;
     while at < raw.len() {
         let Some(view) = RecordView::check(&raw[at..]) else {
@@ -231,9 +231,9 @@ mod tests {
     use zeroize::Zeroizing;
 
     use super::*;
+    use crate::crypto::{Cipher, Vault};
     use crate::ids::Seq;
     use crate::record::{self, NewRecord};
-    use crate::seal::{Cipher, Vault};
 
     fn records(payloads: &[Vec<u8>]) -> Vec<u8> {
         let mut raw = Vec::new();
@@ -265,30 +265,30 @@ mod tests {
         ) {
             let raw = records(&payloads);
             let vault = cipher.map(|c| Vault::new(Zeroizing::new([7; 32]), c));
-            let made = vault.as_ref().map(|v| v.begin(b"f").unwrap());
+            let made = vault.as_ref().map(|v| v.new_file_key(b"f").unwrap());
             let key = made.as_ref().map_or([9; FILE_KEY_BYTES], |m| m.0.to_bytes());
             let sealer = made.as_ref().map(|m| &m.1);
             let mut block = Vec::new();
             encode(32, &raw, compress, &key, sealer, &mut block).unwrap();
             let read = |block: &[u8]| {
-                let head = Head::read(block).or_else(|| Head::mend(block)).unwrap();
-                decode(&head, &block[HEAD_BYTES..HEAD_BYTES + head.stored], sealer)
+                let header = BlockHeader::read(block).or_else(|| BlockHeader::repair(block)).unwrap();
+                decode(&header, &block[HEADER_BYTES..HEADER_BYTES + header.stored], sealer)
             };
-            let head = Head::read(&block).unwrap();
-            prop_assert_eq!(head.stride(), block.len());
+            let header = BlockHeader::read(&block).unwrap();
+            prop_assert_eq!(header.stride(), block.len());
             prop_assert_eq!(read(&block), Some((Bytes::from(raw.clone()), false)));
-            let bit = bit.index((HEAD_BYTES + head.stored) * 8);
+            let bit = bit.index((HEADER_BYTES + header.stored) * 8);
             block[bit / 8] ^= 1 << (bit % 8);
-            let in_head = bit < HEAD_BYTES * 8;
+            let in_head = bit < HEADER_BYTES * 8;
             prop_assert_eq!(read(&block), Some((Bytes::from(raw), !in_head)));
         }
 
         #[test]
-        fn any_bytes_are_answered(mut bytes in proptest::collection::vec(any::<u8>(), 64..200), raw in 0usize..1000) {
-            let mut head = Head { start: 0, raw, stored: bytes.len() - HEAD_BYTES, codec: Codec::S2, polynomial: Polynomial::Castagnoli, crc: 0, key: [0; FILE_KEY_BYTES] };
-            head.write(&mut bytes);
-            head.crc = head.polynomial.hash(&bytes[HEAD_BYTES..]);
-            prop_assert!(decode(&head, &bytes[HEAD_BYTES..], None).is_none_or(|(found, _)| found.len() == raw));
+        fn arbitrary_bytes_do_not_panic(mut bytes in proptest::collection::vec(any::<u8>(), 64..200), raw in 0usize..1000) {
+            let mut header = BlockHeader { start: 0, raw, stored: bytes.len() - HEADER_BYTES, codec: Codec::S2, polynomial: Polynomial::Castagnoli, crc: 0, key: [0; FILE_KEY_BYTES] };
+            header.write(&mut bytes);
+            header.crc = header.polynomial.hash(&bytes[HEADER_BYTES..]);
+            prop_assert!(decode(&header, &bytes[HEADER_BYTES..], None).is_none_or(|(found, _)| found.len() == raw));
         }
     }
 

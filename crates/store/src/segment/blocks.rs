@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::block::{self, HEAD_BYTES, Head};
+use super::block::{self, BlockHeader, HEADER_BYTES};
 use super::lazy::FileBytes;
-use super::pool::{Pool, Seal};
-use super::table::{BlockLocation, Entry, State, find, is_whole};
+use super::pool::{FileCrypto, SegmentContext};
+use super::table::{BlockLocation, Entry, State, find, is_intact};
 use super::write::header;
-use super::{RECORDS_AT, SEALED_MAGIC, SegmentId};
+use super::{BLOCKS_MAGIC, RECORDS_AT, SegmentId};
+use crate::crypto::FILE_KEY_BYTES;
 use crate::disk::{Disk, DiskFile};
-use crate::seal::FILE_KEY_BYTES;
 
 /// Size limit of a block, bytes. A longer record gets its own block.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -32,7 +32,7 @@ pub(super) const ERASED: u8 = 0xa5;
 /// A segment file of blocks.
 #[derive(Debug)]
 pub(crate) struct Blocks {
-    pool: Arc<Pool>,
+    pool: Arc<SegmentContext>,
     path: PathBuf,
     id: u64,
     header: [u8; 32],
@@ -42,12 +42,17 @@ pub(crate) struct Blocks {
 
 impl Blocks {
     /// Prepares a new block file, which is created on disk with the first records.
-    pub(crate) fn create(pool: &Arc<Pool>, path: PathBuf, segment: SegmentId, compress: bool) -> Self {
+    pub(crate) fn create(
+        pool: &Arc<SegmentContext>,
+        path: PathBuf,
+        segment: SegmentId,
+        compress: bool,
+    ) -> Self {
         Self {
             pool: Arc::clone(pool),
             path,
             id: pool.next.fetch_add(1, Ordering::Relaxed),
-            header: header(SEALED_MAGIC, segment),
+            header: header(BLOCKS_MAGIC, segment),
             compress,
             state: Mutex::new(State {
                 seal: None,
@@ -56,14 +61,14 @@ impl Blocks {
                 end: RECORDS_AT,
                 table: Vec::new(),
                 old: Vec::new(),
-                told: std::collections::BTreeSet::new(),
+                reported: std::collections::BTreeSet::new(),
             }),
         }
     }
 
     /// Whether a part of the file could not be read.
-    pub(super) fn is_torn(&self) -> bool {
-        self.state.lock().map.is_torn()
+    pub(super) fn has_faults(&self) -> bool {
+        self.state.lock().map.has_faults()
     }
 
     /// Memory of the table of blocks, bytes.
@@ -72,10 +77,10 @@ impl Blocks {
     }
 
     /// Whether a file with this content has blocks.
-    pub(crate) fn are_in(content: &[u8]) -> bool {
+    pub(crate) fn is_block_file(content: &[u8]) -> bool {
         let start = usize::try_from(RECORDS_AT).unwrap_or(usize::MAX);
-        let first = content.get(start..).and_then(Head::read);
-        content.starts_with(&SEALED_MAGIC) || first.is_some()
+        let first = content.get(start..).and_then(BlockHeader::read);
+        content.starts_with(&BLOCKS_MAGIC) || first.is_some()
     }
 
     /// Opens a file with this content.
@@ -83,7 +88,7 @@ impl Blocks {
     /// # Errors
     /// When the file is encrypted, and the store has another key or none.
     pub(crate) fn open(
-        pool: &Arc<Pool>,
+        pool: &Arc<SegmentContext>,
         path: &Path,
         id: SegmentId,
         content: impl Into<FileBytes>,
@@ -94,7 +99,7 @@ impl Blocks {
         // A block of another file has another salt.
         let key = found.first().map_or([0; FILE_KEY_BYTES], |(_, head)| head.key);
         found.retain(|(_, head)| head.key == key);
-        let seal = Seal::open(pool, path, key)?;
+        let seal = FileCrypto::open(pool, path, key)?;
         let blocks = Self::create(pool, path.to_owned(), id, false);
         let mut state = blocks.state.lock();
         state.seal = Some(seal);
@@ -104,7 +109,7 @@ impl Blocks {
         state.map = content;
         for (at, head) in found {
             // A rewritten block may be incomplete; the old one is overwritten only after it is durable.
-            if state.is_whole(head.start) && !is_whole(&bytes, at, &head) {
+            if state.is_intact(head.start) && !is_intact(&bytes, at, &head) {
                 continue;
             }
             state.insert(at, head);
@@ -121,7 +126,7 @@ impl Blocks {
         };
         let seal = match seal {
             Some(seal) => seal,
-            None => Seal::begin(&self.pool, &self.path)?,
+            None => FileCrypto::create(&self.pool, &self.path)?,
         };
         let file = match file {
             Some(file) => file,
@@ -135,7 +140,7 @@ impl Blocks {
         let mut heads = Vec::new();
         let mut start = at;
         for raw in chunks(records) {
-            let place = out.len();
+            let position = out.len();
             block::encode(
                 start,
                 &raw,
@@ -144,7 +149,7 @@ impl Blocks {
                 seal.sealer.as_deref(),
                 &mut out,
             )?;
-            heads.push((end + place as u64, Head::read(&out[place..])));
+            heads.push((end + position as u64, BlockHeader::read(&out[position..])));
             start += raw.len() as u64;
         }
         let new_end = end + out.len() as u64;
@@ -157,7 +162,7 @@ impl Blocks {
         let map = self.pool.content(&self.path, file.as_ref(), len)?;
         let mut state = self.state.lock();
         state.seal = Some(seal);
-        state.forget_memory(at, start);
+        state.drop_staged(at, start);
         for (at, head) in heads {
             if let Some(head) = head {
                 state.insert(at, head);
@@ -168,17 +173,17 @@ impl Blocks {
     }
 
     /// Makes records readable before they are written.
-    pub(crate) fn hold(&self, at: u64, records: &[Bytes]) {
+    pub(crate) fn stage(&self, at: u64, records: &[Bytes]) {
         let raw = Bytes::from(records.concat());
         let mut state = self.state.lock();
-        let place = state.table.partition_point(|e| e.start < at);
-        if !raw.is_empty() && state.table.get(place).is_none_or(|e| e.start != at) {
+        let position = state.table.partition_point(|e| e.start < at);
+        if !raw.is_empty() && state.table.get(position).is_none_or(|e| e.start != at) {
             let entry = Entry {
                 start: at,
                 len: raw.len() as u64,
-                place: BlockLocation::Memory(raw),
+                location: BlockLocation::Memory(raw),
             };
-            state.table.insert(place, entry);
+            state.table.insert(position, entry);
         }
     }
 
@@ -191,7 +196,7 @@ impl Blocks {
     pub(super) fn release_pages(&self) {
         let content = self.state.lock().map.clone();
         match content {
-            FileBytes::Held(bytes) => super::map::release_pages(&bytes),
+            FileBytes::Loaded(bytes) => super::map::release_pages(&bytes),
             FileBytes::Lazy(lazy) => lazy.release_pages(),
         }
     }
@@ -211,7 +216,7 @@ impl Blocks {
 
     /// Reads the records of a block. Retries if a concurrent erase moved the block and overwrote its old location.
     fn read(&self, entry: &Entry) -> Option<Bytes> {
-        self.read_there(entry).or_else(|| {
+        self.read_at_location(entry).or_else(|| {
             let now = self.state.lock().covering(entry.start).cloned()?;
             if now.at() == entry.at() {
                 return None;
@@ -220,8 +225,8 @@ impl Blocks {
         })
     }
 
-    fn read_there(&self, entry: &Entry) -> Option<Bytes> {
-        let (at, head) = match &entry.place {
+    fn read_at_location(&self, entry: &Entry) -> Option<Bytes> {
+        let (at, head) = match &entry.location {
             BlockLocation::Memory(raw) => return Some(raw.clone()),
             BlockLocation::Disk { at, head } => (*at, head),
         };
@@ -233,12 +238,12 @@ impl Blocks {
             let state = self.state.lock();
             (state.map.clone(), state.seal.clone())
         };
-        let from = usize::try_from(at).ok()? + HEAD_BYTES;
+        let from = usize::try_from(at).ok()? + HEADER_BYTES;
         let map = map.bytes();
         let stored = map.get(from..from.checked_add(head.stored)?)?;
-        let (raw, mended) = block::decode(head, stored, seal?.sealer.as_deref())?;
-        if mended || Head::read(&map[from - HEAD_BYTES..]).is_none() {
-            self.tell(at);
+        let (raw, repaired) = block::decode(head, stored, seal?.sealer.as_deref())?;
+        if repaired || BlockHeader::read(&map[from - HEADER_BYTES..]).is_none() {
+            self.report_repair(at);
         }
         let state = self.state.lock();
         // A block that was rewritten meanwhile must not be cached.
@@ -252,11 +257,11 @@ impl Blocks {
         Some(raw)
     }
 
-    fn tell(&self, at: u64) {
-        if self.state.lock().told.insert(at) {
+    fn report_repair(&self, at: u64) {
+        if self.state.lock().reported.insert(at) {
             let path = self.path.display();
             let text = format!("{path}: the block at {at} had a flipped bit, which was corrected");
-            self.pool.damage.note(text);
+            self.pool.damage.report(text);
         }
     }
 
@@ -275,7 +280,7 @@ impl Blocks {
     }
 
     /// Whether the file is encrypted.
-    pub(crate) fn is_sealed(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         match &self.state.lock().seal {
             Some(seal) => seal.sealer.is_some(),
             None => self.pool.vault.is_some(),
@@ -283,7 +288,7 @@ impl Blocks {
     }
 
     /// Whether the file has many small blocks, each from a few messages, which compress badly.
-    pub(crate) fn is_scattered(&self) -> bool {
+    pub(crate) fn is_fragmented(&self) -> bool {
         let state = self.state.lock();
         let bytes: u64 = state.table.iter().map(|e| e.len).sum();
         state.table.len() >= SMALL_MIN && bytes / (state.table.len() as u64) < SMALL_BYTES
@@ -313,7 +318,7 @@ impl Blocks {
         let old = self.state.lock().old.clone();
         for (at, stored) in old {
             let erased = vec![ERASED; stored];
-            file.write_at(&mut [IoSlice::new(&erased)], at + HEAD_BYTES as u64)?;
+            file.write_at(&mut [IoSlice::new(&erased)], at + HEADER_BYTES as u64)?;
         }
         file.sync_data()
     }
@@ -321,12 +326,12 @@ impl Blocks {
     /// Appends a new copy of the block of `entry`, and syncs it.
     fn replace(&self, file: &Arc<dyn DiskFile>, entry: &Entry, raw: &[u8]) -> io::Result<()> {
         let compress =
-            matches!(&entry.place, BlockLocation::Disk { head, .. } if head.codec == block::Codec::S2);
+            matches!(&entry.location, BlockLocation::Disk { head, .. } if head.codec == block::Codec::S2);
         let (end, seal) = {
             let state = self.state.lock();
             (state.end, state.seal.clone())
         };
-        let Some(Seal { key, sealer }) = seal else {
+        let Some(FileCrypto { key, sealer }) = seal else {
             return Ok(());
         };
         let mut out = Vec::new();
@@ -337,12 +342,12 @@ impl Blocks {
         let len = usize::try_from(end).map_err(io::Error::other)? + out.len();
         let map = self.pool.content(&self.path, file.as_ref(), len)?;
         let mut state = self.state.lock();
-        if let Some(head) = Head::read(&out) {
+        if let Some(head) = BlockHeader::read(&out) {
             state.insert(end, head);
         }
         (state.map, state.end) = (map, len as u64);
         drop(state);
-        self.pool.cache.forget((self.id, entry.start));
+        self.pool.cache.invalidate((self.id, entry.start));
         Ok(())
     }
 }
@@ -362,10 +367,10 @@ fn chunks(records: &[Bytes]) -> impl Iterator<Item = Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::crypto::{Cipher, Vault};
     use crate::disk::sim::SimDisk;
     use crate::ids::Seq;
     use crate::record::{self, NewRecord};
-    use crate::seal::{Cipher, Vault};
     use zeroize::Zeroizing;
 
     const PATH: &str = "/00000001/seg-0000000000000001-0000.dat";
@@ -391,12 +396,12 @@ mod tests {
         generation: 0,
     };
 
-    fn pool(sealed: bool) -> Arc<Pool> {
-        let vault = sealed.then(|| Arc::new(Vault::new(Zeroizing::new([3; 32]), Cipher::default())));
-        Arc::new(Pool::new(vault, Arc::default()))
+    fn pool(encrypted: bool) -> Arc<SegmentContext> {
+        let vault = encrypted.then(|| Arc::new(Vault::new(Zeroizing::new([3; 32]), Cipher::default())));
+        Arc::new(SegmentContext::new(vault, Arc::default()))
     }
 
-    fn make(pool: &Arc<Pool>, compress: bool) -> (SimDisk, Blocks, Vec<Bytes>) {
+    fn make(pool: &Arc<SegmentContext>, compress: bool) -> (SimDisk, Blocks, Vec<Bytes>) {
         let disk = SimDisk::default();
         disk.create_dir_all(Path::new("/00000001")).unwrap();
         let blocks = Blocks::create(pool, PATH.into(), ID, compress);
@@ -407,9 +412,9 @@ mod tests {
         (disk, blocks, records)
     }
 
-    fn reopen(pool: &Arc<Pool>, disk: &SimDisk) -> Blocks {
+    fn reopen(pool: &Arc<SegmentContext>, disk: &SimDisk) -> Blocks {
         let content = Bytes::from(disk.content(Path::new(PATH)).unwrap());
-        assert!(Blocks::are_in(&content));
+        assert!(Blocks::is_block_file(&content));
         Blocks::open(pool, Path::new(PATH), ID, content).unwrap()
     }
 
@@ -424,17 +429,17 @@ mod tests {
     }
 
     #[test]
-    fn records_are_found_where_they_would_lie() {
-        for (sealed, compress) in [(true, false), (false, true), (true, true)] {
-            let pool = pool(sealed);
+    fn records_are_found_at_their_plain_offsets() {
+        for (encrypted, compress) in [(true, false), (false, true), (true, true)] {
+            let pool = pool(encrypted);
             let (disk, blocks, records) = make(&pool, compress);
             check(&blocks, &records);
             let again = reopen(&pool, &disk);
             check(&again, &records);
-            assert_eq!((again.is_sealed(), again.is_scattered()), (sealed, false));
+            assert_eq!((again.is_encrypted(), again.is_fragmented()), (encrypted, false));
             let content = disk.content(Path::new(PATH)).unwrap();
-            let shown = content.windows(6).any(|w| w == b"secret");
-            assert!(!shown || !sealed, "sealed {sealed}");
+            let is_visible = content.windows(6).any(|w| w == b"secret");
+            assert!(!is_visible || !encrypted, "sealed {encrypted}");
             assert!(!compress || content.len() < 60_000, "{}", content.len());
         }
     }
@@ -446,7 +451,7 @@ mod tests {
         disk.create_dir_all(Path::new("/00000001")).unwrap();
         let blocks = Blocks::create(&pool, PATH.into(), ID, false);
         let records = records(100, 1000);
-        blocks.hold(RECORDS_AT, &records);
+        blocks.stage(RECORDS_AT, &records);
         check(&blocks, &records);
         blocks.append(&disk, RECORDS_AT, &records).unwrap();
         check(&blocks, &records);
@@ -489,7 +494,7 @@ mod tests {
         for at in [RECORDS_AT, RECORDS_AT + len as u64] {
             blocks.erase(&disk, at + 8, len as u64 - 8).unwrap();
         }
-        assert!(blocks.read_there(&before).is_none(), "it was overwritten");
+        assert!(blocks.read_at_location(&before).is_none(), "it was overwritten");
         let found = blocks.read(&before).unwrap();
         assert!(found[2 * len..].starts_with(&records[2]));
         let is_erased = |n: usize| found[n * len + 8..(n + 1) * len].iter().all(|b| *b == ERASED);

@@ -7,24 +7,24 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::disk::DiskFile;
-use crate::disk::pieces::Pieces;
+use crate::disk::direct::DirectWriter;
 
 /// Minimum size of a direct write, bytes.
 const BULK_BYTES_MIN: u64 = 256 * 1024;
 /// Size of one write, bytes.
-const PIECE_BYTES: usize = 1024 * 1024;
+const WRITE_BYTES: usize = 1024 * 1024;
 
 /// Buffer for direct writes.
 #[derive(Debug)]
-pub(super) struct Bulk(Mutex<Pieces>);
+pub(super) struct BulkWriter(Mutex<DirectWriter>);
 
-impl Default for Bulk {
+impl Default for BulkWriter {
     fn default() -> Self {
-        Self(Mutex::new(Pieces::new(PIECE_BYTES)))
+        Self(Mutex::new(DirectWriter::new(WRITE_BYTES)))
     }
 }
 
-impl Bulk {
+impl BulkWriter {
     /// Writes `parts`, of `total` bytes, at `at`; `may_bypass` allows direct I/O. Returns whether it was used.
     pub(super) fn write(
         &self,
@@ -59,7 +59,7 @@ mod tests {
     fn writes_at_any_offset_read_back() {
         let folder = tempfile::tempdir().unwrap();
         let file = OsDisk.open(&folder.path().join("segment")).unwrap();
-        let bulk = Bulk::default();
+        let bulk = BulkWriter::default();
         let (mut at, mut expected) = (32, vec![0; 32]);
         file.write_at(&mut [IoSlice::new(&expected)], 0).unwrap();
         for (n, size) in [
@@ -75,7 +75,7 @@ mod tests {
             // Map the file first: the mapping must show the write afterwards.
             let before = file.map(usize::try_from(at + total).unwrap()).unwrap();
             assert!(before[usize::try_from(at).unwrap()..].iter().all(|b| *b == 0));
-            let large = super::super::gathered::are_large(records.len(), total);
+            let large = super::super::collector::are_large(records.len(), total);
             bulk.write(file.as_ref(), &records, total, large, at).unwrap();
             records.iter().for_each(|r| expected.extend_from_slice(r));
             at += total;

@@ -10,14 +10,14 @@ use crate::record::{Message, RecordView};
 
 /// A message borrowed for the duration of a scan's callback.
 #[derive(Debug, Clone, Copy)]
-pub struct Passing<'a> {
+pub struct MessageRef<'a> {
     view: RecordView<'a>,
     /// The buffer that contains the record at offset `at`.
     run: &'a Bytes,
     at: usize,
 }
 
-impl<'a> Passing<'a> {
+impl<'a> MessageRef<'a> {
     /// Wraps the already verified record at the start of `record`.
     pub(crate) fn trusted(record: &'a Bytes) -> Self {
         Self {
@@ -66,7 +66,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Iterates over all slots.
-    pub(crate) fn whole(segment: &'a Segment) -> Self {
+    pub(crate) fn all(segment: &'a Segment) -> Self {
         Self::new(segment, 0..segment.slots)
     }
 
@@ -76,29 +76,29 @@ impl<'a> Cursor<'a> {
     }
 
     /// Skips to `slot`.
-    pub(crate) fn leap(&mut self, slot: usize) {
+    pub(crate) fn skip_to(&mut self, slot: usize) {
         self.slots.start = self.slots.start.max(slot);
     }
 
     /// Returns the next live slot and its record, which is `None` if it is damaged.
-    pub(crate) fn step(&mut self) -> Option<(usize, Option<Passing<'_>>)> {
+    pub(crate) fn step(&mut self) -> Option<(usize, Option<MessageRef<'_>>)> {
         let slot = self
             .segment
             .deleted
             .next_absent(self.slots.start, self.slots.end)?;
         self.slots.start = slot + 1;
-        let Some(place) = self.segment.offset(slot) else {
+        let Some(offset) = self.segment.offset(slot) else {
             return Some((slot, None));
         };
-        if place < self.run_at || place - self.run_at >= self.run.len() {
-            self.run = self.segment.data.from(place).unwrap_or_default();
-            self.run_at = place;
+        if offset < self.run_at || offset - self.run_at >= self.run.len() {
+            self.run = self.segment.data.bytes_from(offset).unwrap_or_default();
+            self.run_at = offset;
         }
-        let at = place - self.run_at;
+        let at = offset - self.run_at;
         let view = self.run.get(at..).and_then(RecordView::check);
-        self.segment.note_read(slot, view.map_or(0, RecordView::stride));
+        self.segment.record_read(slot, view.map_or(0, RecordView::stride));
         let expected = self.segment.base.0 + slot as u64;
-        let found = view.filter(|v| v.seq().0 == expected).map(|view| Passing {
+        let found = view.filter(|v| v.seq().0 == expected).map(|view| MessageRef {
             view,
             run: &self.run,
             at,

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::blocks::Blocks;
 use super::lazy::{FileBytes, Lazy};
-use super::map::{self, is_torn};
-use super::pool::Pool;
+use super::map::{self, has_faults};
+use super::pool::SegmentContext;
 use super::write::unknown_header;
 use super::{RECORDS_AT, SegmentId};
 use crate::codec::unknown_format;
@@ -27,7 +27,7 @@ pub(crate) enum Data {
 impl From<FileBytes> for Data {
     fn from(content: FileBytes) -> Self {
         match content {
-            FileBytes::Held(bytes) => Self::Plain(bytes),
+            FileBytes::Loaded(bytes) => Self::Plain(bytes),
             FileBytes::Lazy(lazy) => Self::Lazy(lazy),
         }
     }
@@ -45,7 +45,7 @@ impl Data {
     /// # Errors
     /// When the file is encrypted with a key that the store lacks, or has a format that this build does not know.
     pub(crate) fn open(
-        pool: &Arc<Pool>,
+        pool: &Arc<SegmentContext>,
         path: &Path,
         id: SegmentId,
         content: FileBytes,
@@ -54,7 +54,7 @@ impl Data {
         if let Some(magic) = unknown_header(&bytes) {
             return Err(unknown_format(path, magic));
         }
-        if Blocks::are_in(&bytes) {
+        if Blocks::is_block_file(&bytes) {
             return Ok(Self::Blocks(Arc::new(Blocks::open(pool, path, id, content)?)));
         }
         Ok(content.into())
@@ -89,12 +89,12 @@ impl Data {
                 records.iter().for_each(|r| longer.extend_from_slice(r));
                 *bytes = longer.into();
             }
-            Self::Blocks(blocks) => blocks.hold(at, records),
+            Self::Blocks(blocks) => blocks.stage(at, records),
         }
     }
 
     /// Returns the bytes from `at` on, at least to the end of the record there.
-    pub(crate) fn from(&self, at: usize) -> Option<Bytes> {
+    pub(crate) fn bytes_from(&self, at: usize) -> Option<Bytes> {
         match self {
             Self::Plain(bytes) => (at < bytes.len()).then(|| bytes.slice(at..)),
             Self::Lazy(lazy) => {
@@ -143,11 +143,11 @@ impl Data {
     }
 
     /// Whether a mapped page of the file was unreadable.
-    pub(crate) fn is_torn(&self) -> bool {
+    pub(crate) fn has_faults(&self) -> bool {
         match self {
-            Self::Plain(bytes) => is_torn(bytes),
-            Self::Lazy(lazy) => lazy.is_torn(),
-            Self::Blocks(blocks) => blocks.is_torn(),
+            Self::Plain(bytes) => has_faults(bytes),
+            Self::Lazy(lazy) => lazy.has_faults(),
+            Self::Blocks(blocks) => blocks.has_faults(),
         }
     }
 
@@ -161,7 +161,7 @@ impl Data {
     }
 
     /// Whether the file is encrypted.
-    pub(crate) fn is_sealed(&self) -> bool {
-        self.blocks().is_some_and(|blocks| blocks.is_sealed())
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.blocks().is_some_and(|blocks| blocks.is_encrypted())
     }
 }

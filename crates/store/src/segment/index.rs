@@ -8,15 +8,15 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::gathered::SubjectTable;
-use super::heads::{self, Head, Heads};
+use super::collector::SubjectTable;
 use super::lazy::FileBytes;
-use super::map::{self, is_torn};
-use super::pool::Pool;
+use super::map::{self, has_faults};
+use super::pool::SegmentContext;
 use super::postings::{self, Postings};
-use crate::codec::{self, In};
+use super::record_meta::{self, RecordMeta, RecordMetas};
+use crate::codec::{self, Decoder};
+use crate::crypto::{self, Vault};
 use crate::ids::Seq;
-use crate::seal::{self, Vault};
 
 /// Maximum number of on-demand indexes that are loaded at a time.
 const OPEN_MAX: usize = 16;
@@ -29,7 +29,7 @@ const OLD_MAGICS: [[u8; 8]; 2] = [*b"NJSIDX01", *b"NJSIDX02"];
 #[derive(Debug)]
 struct Content {
     offsets: Bytes,
-    heads: Heads,
+    metas: RecordMetas,
     postings: Arc<Postings>,
 }
 
@@ -39,9 +39,9 @@ enum ContentLocation {
     /// Mapped, or permanently in memory.
     Open(Content),
     /// Encrypted or not permanently mapped: loaded on demand, and evicted when others are needed or memory is short.
-    Sealed {
+    OnDemand {
         file: FileBytes,
-        pool: Arc<Pool>,
+        pool: Arc<SegmentContext>,
         path: PathBuf,
         open: Arc<Slot>,
     },
@@ -52,11 +52,11 @@ type Slot = Mutex<Option<Arc<Content>>>;
 
 /// The loaded on-demand indexes of all streams, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Opened(Mutex<VecDeque<Weak<Slot>>>);
+pub(super) struct OpenIndexes(Mutex<VecDeque<Weak<Slot>>>);
 
-impl Opened {
+impl OpenIndexes {
     /// Records that `slot` was loaded, and evicts the oldest if there are too many.
-    fn note(&self, slot: &Arc<Slot>) {
+    fn insert(&self, slot: &Arc<Slot>) {
         let oldest = {
             let mut opened = self.0.lock();
             opened.push_back(Arc::downgrade(slot));
@@ -74,7 +74,7 @@ pub(crate) struct SegmentIndex {
     pub(crate) slots: usize,
     /// Size of its segment, bytes.
     pub(crate) data_len: u64,
-    place: ContentLocation,
+    location: ContentLocation,
 }
 
 /// Encodes the index file at `path` for a segment with records at `offsets`.
@@ -86,21 +86,21 @@ pub(crate) fn encode(
     offsets: &[u32],
     subjects: &SubjectTable,
 ) -> std::io::Result<Vec<u8>> {
-    let heads = subjects.heads();
-    let heads_len = heads::encoded_len(&heads, offsets.len());
-    let len = 20 + offsets.len() * 4 + heads_len + postings::encoded_len(subjects);
-    let mut out = codec::to_be_sealed(len);
+    let metas = subjects.metas();
+    let metas_len = record_meta::encoded_len(&metas, offsets.len());
+    let len = 20 + offsets.len() * 4 + metas_len + postings::encoded_len(subjects);
+    let mut out = codec::begin_envelope(len);
     out.u64(base.0);
     out.u64(data_len);
     out.len(offsets.len());
     for offset in offsets {
         out.u32(*offset);
     }
-    heads::encode(&heads, offsets.len(), &mut out);
+    record_meta::encode(&metas, offsets.len(), &mut out);
     postings::encode(subjects, &mut out);
     match vault {
-        None => Ok(codec::seal_in_place(MAGIC, out)),
-        Some(_) => seal::seal_file(vault, MAGIC, path, &out.0[codec::SEAL_BYTES..]),
+        None => Ok(codec::finish_envelope(MAGIC, out)),
+        Some(_) => crypto::encode_file(vault, MAGIC, path, &out.0[codec::ENVELOPE_BYTES..]),
     }
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn encode(
 pub(crate) fn is_outdated(vault: Option<&Vault>, path: &Path, file: &Bytes) -> bool {
     OLD_MAGICS
         .into_iter()
-        .any(|magic| seal::unseal_file(vault, magic, path, file).is_some())
+        .any(|magic| crypto::decode_file(vault, magic, path, file).is_some())
 }
 
 impl Content {
@@ -120,18 +120,18 @@ impl Content {
 
 /// Parses an index: number of slots, size of the segment, and content.
 fn parse(content: &Bytes, base: Seq) -> Option<(usize, u64, Content)> {
-    let mut fields = In(content);
+    let mut fields = Decoder(content);
     let (found_base, data_len) = (fields.u64()?, fields.u64()?);
     let slots = fields.count()?;
     let offsets_at = content.len() - fields.0.len();
-    let heads_at = offsets_at.checked_add(slots.checked_mul(4)?)?;
-    if found_base != base.0 || heads_at > content.len() {
+    let metas_at = offsets_at.checked_add(slots.checked_mul(4)?)?;
+    if found_base != base.0 || metas_at > content.len() {
         return None;
     }
-    let (heads, postings) = Heads::parse(&content.slice(heads_at..))?;
+    let (metas, postings) = RecordMetas::parse(&content.slice(metas_at..))?;
     let parsed = Content {
-        offsets: content.slice(offsets_at..heads_at),
-        heads,
+        offsets: content.slice(offsets_at..metas_at),
+        metas,
         postings: Arc::new(Postings::parse(&postings)?),
     };
     Some((slots, data_len, parsed))
@@ -139,13 +139,18 @@ fn parse(content: &Bytes, base: Seq) -> Option<(usize, u64, Content)> {
 
 impl SegmentIndex {
     /// Opens the index file at `path` for the segment with the first sequence `base`, if it is intact.
-    pub(crate) fn open(pool: Option<&Arc<Pool>>, path: &Path, file: &Bytes, base: Seq) -> Option<Self> {
+    pub(crate) fn open(
+        pool: Option<&Arc<SegmentContext>>,
+        path: &Path,
+        file: &Bytes,
+        base: Seq,
+    ) -> Option<Self> {
         let vault = pool.and_then(|pool| pool.vault.as_deref());
-        let content = seal::unseal_file(vault, MAGIC, path, file)?;
+        let content = crypto::decode_file(vault, MAGIC, path, file)?;
         let (slots, data_len, content) = parse(&content, base)?;
-        let place = match pool.filter(|_| seal::is_sealed(file)) {
+        let location = match pool.filter(|_| crypto::is_encrypted(file)) {
             None => ContentLocation::Open(content),
-            Some(pool) => ContentLocation::Sealed {
+            Some(pool) => ContentLocation::OnDemand {
                 file: file.clone().into(),
                 pool: Arc::clone(pool),
                 path: path.to_owned(),
@@ -156,17 +161,17 @@ impl SegmentIndex {
             base,
             slots,
             data_len,
-            place,
+            location,
         })
     }
 
     /// Switches to a new mapping of the file, because verifying it made its pages resident.
-    pub(crate) fn mapped_anew(mut self, anew: &Bytes) -> Self {
-        match &mut self.place {
-            ContentLocation::Sealed { file, .. } => *file = anew.clone().into(),
+    pub(crate) fn remapped(mut self, mapping: &Bytes) -> Self {
+        match &mut self.location {
+            ContentLocation::OnDemand { file, .. } => *file = mapping.clone().into(),
             ContentLocation::Open(content) => {
-                let there = anew.get(codec::SEAL_BYTES..).map(|c| anew.slice_ref(c));
-                if let Some((_, _, parsed)) = there.and_then(|c| parse(&c, self.base)) {
+                let body = mapping.get(codec::ENVELOPE_BYTES..).map(|c| mapping.slice_ref(c));
+                if let Some((_, _, parsed)) = body.and_then(|c| parse(&c, self.base)) {
                     *content = parsed;
                 }
             }
@@ -178,17 +183,22 @@ impl SegmentIndex {
 
     /// Releases the resident pages of the mapping.
     pub(super) fn release_pages(&self) {
-        if let ContentLocation::Open(content) = &self.place {
+        if let ContentLocation::Open(content) = &self.location {
             map::release_pages(&content.offsets);
         }
     }
 
     /// Switches to `content`, a new view of the same file at `path`.
-    pub(crate) fn kept_as(mut self, content: FileBytes, pool: &Arc<Pool>, path: &Path) -> Self {
-        if let FileBytes::Held(bytes) = &content {
-            return self.mapped_anew(bytes);
+    pub(crate) fn with_backing(
+        mut self,
+        content: FileBytes,
+        pool: &Arc<SegmentContext>,
+        path: &Path,
+    ) -> Self {
+        if let FileBytes::Loaded(bytes) = &content {
+            return self.remapped(bytes);
         }
-        self.place = ContentLocation::Sealed {
+        self.location = ContentLocation::OnDemand {
             file: content,
             pool: Arc::clone(pool),
             path: path.to_owned(),
@@ -198,13 +208,13 @@ impl SegmentIndex {
     }
 
     /// Loads an on-demand index, decrypting it if necessary. Returns `None` if it is damaged.
-    fn unsealed(&self) -> Option<Arc<Content>> {
-        let ContentLocation::Sealed {
+    fn load(&self) -> Option<Arc<Content>> {
+        let ContentLocation::OnDemand {
             file,
             pool,
             path,
             open,
-        } = &self.place
+        } = &self.location
         else {
             return None;
         };
@@ -212,62 +222,62 @@ impl SegmentIndex {
         if let Some(content) = slot.as_ref() {
             return Some(Arc::clone(content));
         }
-        let content = seal::unseal_file(pool.vault.as_deref(), MAGIC, path, &file.bytes())?;
+        let content = crypto::decode_file(pool.vault.as_deref(), MAGIC, path, &file.bytes())?;
         let content = Arc::new(parse(&content, self.base)?.2);
         *slot = Some(Arc::clone(&content));
         drop(slot);
-        pool.opened.note(open);
+        pool.open_indexes.insert(open);
         Some(content)
     }
 
     /// Frees content that can be loaded again.
-    pub(crate) fn let_go(&self) {
-        if let ContentLocation::Sealed { open, .. } = &self.place {
+    pub(crate) fn evict(&self) {
+        if let ContentLocation::OnDemand { open, .. } = &self.location {
             *open.lock() = None;
         }
     }
 
     /// Whether a mapped page of the file was unreadable.
-    pub(crate) fn is_torn(&self) -> bool {
-        match &self.place {
-            ContentLocation::Open(content) => is_torn(&content.offsets),
-            ContentLocation::Sealed { file, .. } => file.is_torn(),
+    pub(crate) fn has_faults(&self) -> bool {
+        match &self.location {
+            ContentLocation::Open(content) => has_faults(&content.offsets),
+            ContentLocation::OnDemand { file, .. } => file.has_faults(),
         }
     }
 
     /// Memory in use, bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
-            + match &self.place {
+            + match &self.location {
                 ContentLocation::Open(content) => content.postings.memory_bytes(),
-                ContentLocation::Sealed { open, .. } => open.lock().as_ref().map_or(0, |content| {
+                ContentLocation::OnDemand { open, .. } => open.lock().as_ref().map_or(0, |content| {
                     let postings = &content.postings;
-                    content.offsets.len() + content.heads.bytes() + postings.bytes() + postings.memory_bytes()
+                    content.offsets.len() + content.metas.bytes() + postings.bytes() + postings.memory_bytes()
                 }),
             }
     }
 
     /// The slots of each subject.
     pub(crate) fn postings(&self) -> Option<Arc<Postings>> {
-        match &self.place {
+        match &self.location {
             ContentLocation::Open(content) => Some(Arc::clone(&content.postings)),
-            ContentLocation::Sealed { .. } => Some(Arc::clone(&self.unsealed()?.postings)),
+            ContentLocation::OnDemand { .. } => Some(Arc::clone(&self.load()?.postings)),
         }
     }
 
     /// Returns the metadata of the record in `slot`, and the postings that hold its subject.
-    pub(crate) fn head(&self, slot: usize) -> Option<(Head, Arc<Postings>)> {
-        let of = |content: &Content| Some((content.heads.get(slot)?, Arc::clone(&content.postings)));
-        match &self.place {
+    pub(crate) fn meta(&self, slot: usize) -> Option<(RecordMeta, Arc<Postings>)> {
+        let of = |content: &Content| Some((content.metas.get(slot)?, Arc::clone(&content.postings)));
+        match &self.location {
             ContentLocation::Open(content) => of(content),
-            ContentLocation::Sealed { .. } => of(&*self.unsealed()?),
+            ContentLocation::OnDemand { .. } => of(&*self.load()?),
         }
     }
 
     pub(crate) fn offset(&self, slot: usize) -> Option<u32> {
-        match &self.place {
+        match &self.location {
             ContentLocation::Open(content) => content.offset(slot),
-            ContentLocation::Sealed { .. } => self.unsealed()?.offset(slot),
+            ContentLocation::OnDemand { .. } => self.load()?.offset(slot),
         }
     }
 }
@@ -277,13 +287,13 @@ mod tests {
     use zeroize::Zeroizing;
 
     use super::*;
-    use crate::seal::Cipher;
+    use crate::crypto::Cipher;
 
     #[test]
     fn indexes_read_back() {
-        let mut subjects = super::super::gathered::Subjects::default();
+        let mut subjects = super::super::collector::SubjectCollector::default();
         for (slot, subject) in ["a", "a.b", "c", "a.b"].iter().enumerate() {
-            subjects.note(subject.as_bytes(), u32::try_from(slot).unwrap());
+            subjects.add(subject.as_bytes(), u32::try_from(slot).unwrap());
         }
         let path = Path::new("/i");
         let offsets = [32, 80, super::super::HOLE, 200];
@@ -309,7 +319,7 @@ mod tests {
         let vault = Vault::new(Zeroizing::new([7; 32]), Cipher::default());
         let path = Path::new("/s/seg.idx");
         for vault in [None, Some(&vault)] {
-            let file = |magic| Bytes::from(seal::seal_file(vault, magic, path, b"anything").unwrap());
+            let file = |magic| Bytes::from(crypto::encode_file(vault, magic, path, b"anything").unwrap());
             let (old, now) = (file(OLD_MAGICS[0]), file(MAGIC));
             assert!(is_outdated(vault, path, &old) && !is_outdated(vault, path, &now));
             for bit in 0..old.len() * 8 {
@@ -324,13 +334,13 @@ mod tests {
 
     #[test]
     fn encrypted_indexes_use_memory_only_while_open() {
-        let mut subjects = super::super::gathered::Subjects::default();
+        let mut subjects = super::super::collector::SubjectCollector::default();
         for slot in 0..1000 {
-            subjects.note(b"a", slot);
+            subjects.add(b"a", slot);
         }
         let table = subjects.into_table();
         let vault = Arc::new(Vault::new(Zeroizing::new([7; 32]), Cipher::default()));
-        let pool = Arc::new(Pool::new(Some(Arc::clone(&vault)), Arc::default()));
+        let pool = Arc::new(SegmentContext::new(Some(Arc::clone(&vault)), Arc::default()));
         let offsets: Vec<u32> = (0..1000).collect();
         let make = |n: usize| {
             let path = format!("/s/seg-{n}.idx");
@@ -348,7 +358,7 @@ mod tests {
             }
             assert_eq!(indexes.iter().filter(is_open).count(), OPEN_MAX);
         }
-        indexes.iter().for_each(SegmentIndex::let_go);
+        indexes.iter().for_each(SegmentIndex::evict);
         assert_eq!(indexes.iter().filter(is_open).count(), 0);
     }
 }

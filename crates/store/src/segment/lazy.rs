@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::map::{is_torn, release_pages};
-use crate::disk::{Disk, DiskFile, is_crowded, read_open};
+use super::map::{has_faults, release_pages};
+use crate::disk::{Disk, DiskFile, is_near_map_limit, read_open};
 
 /// Maximum number of lazy files open at a time per store; each may be as long as a segment.
 const OPEN_MAX: usize = 8;
@@ -78,8 +78,8 @@ impl Lazy {
     }
 
     /// Whether part of the file was unreadable at the last access.
-    pub(crate) fn is_torn(&self) -> bool {
-        self.open.lock().as_ref().is_some_and(|bytes| is_torn(bytes))
+    pub(crate) fn has_faults(&self) -> bool {
+        self.open.lock().as_ref().is_some_and(|bytes| has_faults(bytes))
     }
 
     /// Returns a view of the same file, limited to `len` bytes.
@@ -98,36 +98,36 @@ impl Lazy {
 #[derive(Debug, Clone)]
 pub(crate) enum FileBytes {
     /// Mapped or in memory.
-    Held(Bytes),
+    Loaded(Bytes),
     /// Mapped on demand.
     Lazy(Arc<Lazy>),
 }
 
 impl From<Vec<u8>> for FileBytes {
     fn from(bytes: Vec<u8>) -> Self {
-        Self::Held(bytes.into())
+        Self::Loaded(bytes.into())
     }
 }
 
 impl From<Bytes> for FileBytes {
     fn from(bytes: Bytes) -> Self {
-        Self::Held(bytes)
+        Self::Loaded(bytes)
     }
 }
 
 impl FileBytes {
     pub(crate) fn bytes(&self) -> Bytes {
         match self {
-            Self::Held(bytes) => bytes.clone(),
+            Self::Loaded(bytes) => bytes.clone(),
             Self::Lazy(lazy) => lazy.bytes(),
         }
     }
 
     /// Whether a mapped page was unreadable.
-    pub(crate) fn is_torn(&self) -> bool {
+    pub(crate) fn has_faults(&self) -> bool {
         match self {
-            Self::Held(bytes) => is_torn(bytes),
-            Self::Lazy(lazy) => lazy.is_torn(),
+            Self::Loaded(bytes) => has_faults(bytes),
+            Self::Lazy(lazy) => lazy.has_faults(),
         }
     }
 }
@@ -152,9 +152,9 @@ impl Opener {
     /// # Errors
     /// When the file is shorter.
     pub(crate) fn content(&self, path: &Path, file: &dyn DiskFile, len: usize) -> io::Result<FileBytes> {
-        if !is_crowded() {
+        if !is_near_map_limit() {
             match file.map(len) {
-                Ok(bytes) => return Ok(FileBytes::Held(bytes)),
+                Ok(bytes) => return Ok(FileBytes::Loaded(bytes)),
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error),
                 Err(_) => {}
             }

@@ -30,7 +30,7 @@ pub(crate) fn map(file: &File, len: usize) -> io::Result<Bytes> {
     if file.metadata()?.len() < len as u64 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    ANSWERED.get_or_init(install);
+    HANDLER.get_or_init(install);
     let mut options = MmapOptions::new();
     options.len(len);
     #[expect(
@@ -40,7 +40,7 @@ pub(crate) fn map(file: &File, len: usize) -> io::Result<Bytes> {
     // SAFETY: the file is at least `len` bytes long and, as the module says, missing pages read as zeros; readers look only at
     // published bytes, which the store does not change (secure erase changes bytes that are no longer published).
     let map = unsafe { options.map(file) }?;
-    let region = Region::take(&map);
+    let region = Region::register(&map);
     Ok(Bytes::from_owner(Mapping { map, region }))
 }
 
@@ -50,8 +50,9 @@ pub(crate) fn faults() -> u64 {
 }
 
 /// Whether a page of the mapping around `bytes` was unreadable.
-pub(crate) fn is_torn(bytes: &[u8]) -> bool {
-    faults() > 0 && Region::of(bytes.as_ptr().addr()).is_some_and(|r| r.faults.load(Ordering::Relaxed) > 0)
+pub(crate) fn has_faults(bytes: &[u8]) -> bool {
+    faults() > 0
+        && Region::containing(bytes.as_ptr().addr()).is_some_and(|r| r.faults.load(Ordering::Relaxed) > 0)
 }
 
 /// Takes the mapping around `bytes` out of the resident memory of the process; the next read maps its pages again. Does
@@ -60,8 +61,8 @@ pub(super) fn release_pages(bytes: &[u8]) {
     let Some(first) = bytes.first() else { return };
     let range = {
         // Regions change under this lock only.
-        let _unchanged = FREE.lock();
-        let region = Region::of(std::ptr::from_ref(first).addr());
+        let _guard = FREE.lock();
+        let region = Region::containing(std::ptr::from_ref(first).addr());
         region.map(|r| (r.start.load(Ordering::Relaxed), r.len.load(Ordering::Relaxed)))
     };
     let Some((start, len)) = range else { return };
@@ -69,7 +70,7 @@ pub(super) fn release_pages(bytes: &[u8]) {
     #[expect(unsafe_code, reason = "this advice would discard memory that no file holds")]
     // SAFETY: the range is a read-only, shared mapping of a file, which exists while `bytes` are borrowed. Its pages read the
     // same afterwards, and so do those that were replaced by zeros.
-    let _stay_resident = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
+    let _best_effort = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
 }
 
 /// A mapping that is registered with [`handle_sigbus`] until it is dropped.
@@ -106,28 +107,28 @@ struct Region {
 
 /// Free regions, and the end of the list.
 #[derive(Debug)]
-struct Free {
+struct FreeList {
     free: Vec<&'static Region>,
     last: Option<&'static Region>,
 }
 
-static FREE: Mutex<Free> = Mutex::new(Free {
+static FREE: Mutex<FreeList> = Mutex::new(FreeList {
     free: Vec::new(),
     last: None,
 });
 static FIRST: OnceLock<&'static Region> = OnceLock::new();
 static FAULTS: AtomicU64 = AtomicU64::new(0);
 /// Previous SIGBUS handler, and the page size.
-static ANSWERED: OnceLock<Option<Before>> = OnceLock::new();
+static HANDLER: OnceLock<Option<HandlerState>> = OnceLock::new();
 
-struct Before {
+struct HandlerState {
     action: libc::sigaction,
     page_bytes: usize,
 }
 
 impl Region {
     /// Records the address range of `map`.
-    fn take(map: &Mmap) -> &'static Self {
+    fn register(map: &Mmap) -> &'static Self {
         let mut free = FREE.lock();
         let region = free.free.pop().unwrap_or_else(|| {
             let region: &'static Self = Box::leak(Box::default());
@@ -135,10 +136,7 @@ impl Region {
             let _first = before.map_or(&FIRST, |last| &last.next).set(region);
             region
         });
-        let page_bytes = ANSWERED
-            .get()
-            .and_then(Option::as_ref)
-            .map_or(1, |b| b.page_bytes);
+        let page_bytes = HANDLER.get().and_then(Option::as_ref).map_or(1, |b| b.page_bytes);
         region.faults.store(0, Ordering::Relaxed);
         region
             .start
@@ -150,7 +148,7 @@ impl Region {
     }
 
     /// Returns the region that contains the address `at`.
-    fn of(at: usize) -> Option<&'static Self> {
+    fn containing(at: usize) -> Option<&'static Self> {
         let mut next = FIRST.get();
         while let Some(region) = next {
             let len = region.len.load(Ordering::Acquire);
@@ -164,21 +162,21 @@ impl Region {
 }
 
 /// Installs the SIGBUS handler. `None` if the system refuses; then SIGBUS ends the process, as without it.
-fn install() -> Option<Before> {
+fn install() -> Option<HandlerState> {
     #[expect(unsafe_code, reason = "the C library has no safe way to ask this")]
     // SAFETY: it reads a constant of the system.
     let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     let page_bytes = usize::try_from(page_bytes).ok().filter(|n| n.is_power_of_two())?;
     let mut action = no_action();
-    let answer: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = answer_bus_error;
-    action.sa_sigaction = answer as libc::sighandler_t;
+    let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = handle_sigbus;
+    action.sa_sigaction = handler as libc::sighandler_t;
     action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
     let mut before = no_action();
     #[expect(unsafe_code, reason = "changing a signal handler is unsafe")]
     // SAFETY: both pointers are valid for the call, and the handler does only what is safe in a signal handler: it uses
     // atomics and maps a page.
     let outcome = unsafe { libc::sigaction(libc::SIGBUS, &raw const action, &raw mut before) };
-    (outcome == 0).then_some(Before {
+    (outcome == 0).then_some(HandlerState {
         action: before,
         page_bytes,
     })
@@ -193,7 +191,7 @@ fn no_action() -> libc::sigaction {
 }
 
 /// Replaces an unreadable page of a mapping by zeros. Passes other bus errors to the previous handler.
-extern "C" fn answer_bus_error(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+extern "C" fn handle_sigbus(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     #[expect(unsafe_code, reason = "the system hands over a pointer")]
     // SAFETY: with SA_SIGINFO the kernel passes a valid pointer.
     let info = unsafe { &*info };
@@ -201,11 +199,11 @@ extern "C" fn answer_bus_error(_signal: c_int, info: *mut libc::siginfo_t, _cont
     // SAFETY: SIGBUS has an address.
     let at = unsafe { info.si_addr() }.addr();
     // Always set once there is a mapping, but a signal may come from elsewhere before that.
-    let Some(Some(before)) = ANSWERED.get() else {
+    let Some(Some(before)) = HANDLER.get() else {
         return;
     };
     if info.si_code > 0
-        && let Some(region) = Region::of(at)
+        && let Some(region) = Region::containing(at)
         && replace_page(at - at % before.page_bytes, before.page_bytes)
     {
         region.faults.fetch_add(1, Ordering::Relaxed);
@@ -220,12 +218,18 @@ extern "C" fn answer_bus_error(_signal: c_int, info: *mut libc::siginfo_t, _cont
 
 /// Maps zeros over the page at `page` of one of our mappings. Returns whether that worked.
 fn replace_page(page: usize, bytes: usize) -> bool {
-    let place = std::ptr::with_exposed_provenance_mut(page);
+    let address = std::ptr::with_exposed_provenance_mut(page);
     #[expect(unsafe_code, reason = "mapping at a fixed place is unsafe whatever is there")]
     // SAFETY: the page lies in a mapping that the faulting reader keeps alive. It is read-only before and after, and is
     // unmapped with the rest of the mapping.
-    let mapped =
-        unsafe { mmap_anonymous(place, bytes, ProtFlags::READ, MapFlags::PRIVATE | MapFlags::FIXED) };
+    let mapped = unsafe {
+        mmap_anonymous(
+            address,
+            bytes,
+            ProtFlags::READ,
+            MapFlags::PRIVATE | MapFlags::FIXED,
+        )
+    };
     mapped.is_ok()
 }
 
@@ -262,17 +266,17 @@ mod tests {
         let path = folder.path().join("file");
         std::fs::write(&path, vec![7; 100_000]).unwrap();
         let file = File::options().read(true).write(true).open(&path).unwrap();
-        let (torn, whole) = (map(&file, 100_000).unwrap(), map(&file, 100).unwrap());
-        assert!(torn.iter().all(|b| *b == 7) && !is_torn(&torn));
+        let (torn, intact) = (map(&file, 100_000).unwrap(), map(&file, 100).unwrap());
+        assert!(torn.iter().all(|b| *b == 7) && !has_faults(&torn));
         file.set_len(50_000).unwrap();
         let (start, end) = torn.split_at(50_000);
         assert!(start.iter().all(|b| *b == 7), "what is there still reads");
         assert!(end.iter().all(|b| *b == 0));
-        assert!(is_torn(&torn[10..]) && !is_torn(&whole));
+        assert!(has_faults(&torn[10..]) && !has_faults(&intact));
         drop(torn);
         // The region is reused for an intact mapping.
         std::fs::write(&path, vec![9; 100_000]).unwrap();
         let again = map(&file, 100_000).unwrap();
-        assert!(again.iter().all(|b| *b == 9) && !is_torn(&again));
+        assert!(again.iter().all(|b| *b == 9) && !has_faults(&again));
     }
 }

@@ -5,16 +5,16 @@ mod block;
 pub(crate) mod blocks;
 mod bulk;
 mod cache;
+pub(crate) mod collector;
 pub(crate) mod cursor;
 pub(crate) mod data;
-pub(crate) mod gathered;
-mod heads;
 pub(crate) mod index;
 pub(crate) mod lazy;
 pub(crate) mod map;
 pub(crate) mod pool;
 pub(crate) mod postings;
 mod ranks;
+mod record_meta;
 mod resident;
 mod table;
 pub(crate) mod write;
@@ -26,17 +26,17 @@ use crate::deleted::SlotSet;
 use crate::disk::DiskFile;
 use crate::ids::Seq;
 use crate::record::Message;
+use collector::CollectedSubjects;
 use data::Data;
-use gathered::Gathered;
-use heads::Head;
 use index::SegmentIndex;
 use postings::Postings;
+use record_meta::RecordMeta;
 use resident::Resident;
 
 /// First bytes of a segment file.
 pub(crate) const MAGIC: [u8; 8] = *b"NJSEGM01";
 /// First bytes of a segment file whose records are in blocks, compressed or encrypted.
-pub(crate) const SEALED_MAGIC: [u8; 8] = *b"NJSEGM02";
+pub(crate) const BLOCKS_MAGIC: [u8; 8] = *b"NJSEGM02";
 /// Offset of the first record.
 pub(crate) const RECORDS_AT: u64 = 32;
 /// Offset of a slot without record.
@@ -71,7 +71,7 @@ pub(crate) struct Segment {
     /// The open file, while the segment grows.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     /// Subjects collected while the segment grows.
-    pub(crate) gathered: Arc<Gathered>,
+    pub(crate) collected: Arc<CollectedSubjects>,
     pub(crate) resident: Resident,
 }
 
@@ -117,13 +117,13 @@ impl Segment {
             live_bytes: 0,
             sealed: false,
             file: None,
-            gathered: Arc::default(),
+            collected: Arc::default(),
             resident: Resident::default(),
         }
     }
 
     /// Returns a read-only copy that shares the segment's data, and is unaffected by later deletions.
-    pub(crate) fn pinned(&self) -> Self {
+    pub(crate) fn snapshot(&self) -> Self {
         Self {
             base: self.base,
             generation: self.generation,
@@ -136,7 +136,7 @@ impl Segment {
             live_bytes: self.live_bytes,
             sealed: true,
             file: None,
-            gathered: Arc::default(),
+            collected: Arc::default(),
             resident: Resident::default(),
         }
     }
@@ -168,7 +168,7 @@ impl Segment {
 
     /// Whether the data ends before the last live message does. A truncated file keeps its `len` after the lost
     /// messages are deleted or replaced, so comparing lengths is not enough.
-    pub(crate) fn lacks_end(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         let last = self.slots.checked_sub(1);
         let last = last.and_then(|slot| self.deleted.previous_absent(slot));
         self.data.end() < self.len && last.is_some_and(|slot| self.view(slot).is_none())
@@ -202,9 +202,9 @@ impl Segment {
             return Err(());
         };
         let expected = Seq(self.base.0 + slot as u64);
-        match self.data.from(at).and_then(Message::check) {
+        match self.data.bytes_from(at).and_then(Message::check) {
             Some(message) if message.seq() == expected => {
-                self.note_read(slot, message.view().stride());
+                self.record_read(slot, message.view().stride());
                 Ok(Some(message))
             }
             _ => Err(()),
@@ -212,7 +212,7 @@ impl Segment {
     }
 
     /// Counts the record of `bytes` in `slot` as read, and releases the resident pages once enough has been read.
-    fn note_read(&self, slot: usize, bytes: usize) {
+    fn record_read(&self, slot: usize, bytes: usize) {
         if self.resident.count(bytes, slot + 1 == self.slots) {
             self.data.release_pages();
             self.index.iter().for_each(|index| index.release_pages());
@@ -221,7 +221,7 @@ impl Segment {
 
     /// Returns the distance from the record in `slot` to the next, in bytes, or 0 if unknown. This is used as the size
     /// of a damaged record.
-    pub(crate) fn space(&self, slot: usize) -> u64 {
+    pub(crate) fn slot_bytes(&self, slot: usize) -> u64 {
         let Some(at) = self.offset(slot) else { return 0 };
         let next = (slot + 1..self.slots).find_map(|n| self.offset(n));
         let end = next.or_else(|| usize::try_from(self.len).ok()).unwrap_or(at);
@@ -229,12 +229,13 @@ impl Segment {
     }
 
     /// Returns the metadata of the record in `slot` from the index, and the postings that hold its subject.
-    pub(crate) fn head(&self, slot: usize) -> Option<(Head, Arc<Postings>)> {
-        self.index.as_ref()?.head(slot)
+    pub(crate) fn meta(&self, slot: usize) -> Option<(RecordMeta, Arc<Postings>)> {
+        self.index.as_ref()?.meta(slot)
     }
 
     /// Reads and verifies the record in `slot`, even if it is deleted.
     pub(crate) fn view(&self, slot: usize) -> Option<Message> {
-        Message::check(self.data.from(self.offset(slot)?)?).filter(|m| m.seq().0 == self.base.0 + slot as u64)
+        Message::check(self.data.bytes_from(self.offset(slot)?)?)
+            .filter(|m| m.seq().0 == self.base.0 + slot as u64)
     }
 }

@@ -5,23 +5,23 @@ use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
-use super::SEALED_MAGIC;
-use super::bulk::Bulk;
+use super::BLOCKS_MAGIC;
+use super::bulk::BulkWriter;
 use super::cache::BlockCache;
-use super::index::Opened;
+use super::index::OpenIndexes;
 use super::lazy::{FileBytes, Opener};
+use crate::crypto::{self, FILE_KEY_BYTES, FileKey, Sealer, Vault};
 use crate::damage::Damage;
 use crate::disk::DiskFile;
-use crate::seal::{self, FILE_KEY_BYTES, FileKey, Sealer, Vault};
 
 /// Resources shared by all segments of a store.
 #[derive(Debug, Default)]
-pub(crate) struct Pool {
+pub(crate) struct SegmentContext {
     /// The store's key, if it is encrypted.
     pub(crate) vault: Option<Arc<Vault>>,
     pub(super) cache: BlockCache,
-    pub(super) bulk: Bulk,
-    pub(super) opened: Opened,
+    pub(super) bulk: BulkWriter,
+    pub(super) open_indexes: OpenIndexes,
     pub(super) damage: Arc<Damage>,
     /// Opens files that are mapped on demand; without it, mapping must succeed.
     pub(crate) opener: OnceLock<Opener>,
@@ -29,7 +29,7 @@ pub(crate) struct Pool {
     pub(super) next: AtomicU64,
 }
 
-impl Pool {
+impl SegmentContext {
     pub(crate) fn new(vault: Option<Arc<Vault>>, damage: Arc<Damage>) -> Self {
         Self {
             vault,
@@ -45,7 +45,7 @@ impl Pool {
     pub(crate) fn content(&self, path: &Path, file: &dyn DiskFile, len: usize) -> io::Result<FileBytes> {
         match self.opener.get() {
             Some(opener) => opener.content(path, file, len),
-            None => file.map(len).map(FileBytes::Held),
+            None => file.map(len).map(FileBytes::Loaded),
         }
     }
 
@@ -57,19 +57,19 @@ impl Pool {
 
 /// The salt or key parameters that all blocks of a file carry, and its sealer if it is encrypted.
 #[derive(Debug, Clone)]
-pub(super) struct Seal {
+pub(super) struct FileCrypto {
     pub(super) key: [u8; FILE_KEY_BYTES],
     pub(super) sealer: Option<Arc<Sealer>>,
 }
 
-impl Seal {
+impl FileCrypto {
     /// Creates the parameters for a new file.
-    pub(super) fn begin(pool: &Pool, path: &Path) -> io::Result<Self> {
+    pub(super) fn create(pool: &SegmentContext, path: &Path) -> io::Result<Self> {
         let Some(vault) = &pool.vault else {
             let key = FileKey::salt_only()?;
             return Ok(Self { key, sealer: None });
         };
-        let (key, sealer) = vault.begin(&seal::purpose(SEALED_MAGIC, path))?;
+        let (key, sealer) = vault.new_file_key(&crypto::purpose(BLOCKS_MAGIC, path))?;
         Ok(Self {
             key: key.to_bytes(),
             sealer: Some(Arc::new(sealer)),
@@ -77,11 +77,11 @@ impl Seal {
     }
 
     /// Derives the sealer of an existing file from its stored `key`.
-    pub(super) fn open(pool: &Pool, path: &Path, key: [u8; FILE_KEY_BYTES]) -> io::Result<Self> {
+    pub(super) fn open(pool: &SegmentContext, path: &Path, key: [u8; FILE_KEY_BYTES]) -> io::Result<Self> {
         let Some(known) = FileKey::from_bytes(&key) else {
             return Ok(Self { key, sealer: None });
         };
-        let purpose = seal::purpose(SEALED_MAGIC, path);
+        let purpose = crypto::purpose(BLOCKS_MAGIC, path);
         let Some(sealer) = pool.vault.as_ref().and_then(|v| v.open(&known, &purpose)) else {
             let text = format!(
                 "{} is encrypted with a key that KEYS does not hold",

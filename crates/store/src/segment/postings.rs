@@ -8,17 +8,17 @@ use bytes::Bytes;
 use natterjack_subject::{Filter, FilterSet};
 use parking_lot::Mutex;
 
-use super::gathered::SubjectTable;
+use super::collector::SubjectTable;
 use super::ranks::Ranks;
-use crate::codec::{In, Out};
-use crate::leap::{self, Next};
+use crate::codec::{Decoder, Encoder};
+use crate::skip_scan::{self, Next};
 
 /// Size of an entry, bytes: offset of its text, and its first position in the list of slots.
 const ENTRY_BYTES: usize = 8;
 /// Building [`Ranks`] pays off for a count over at least the list's length divided by this.
-const RANKS_SHARE: usize = 4;
+const RANKS_DIVISOR: usize = 4;
 /// All possible slots.
-pub(crate) const WHOLE: Range<u32> = 0..u32::MAX;
+pub(crate) const ALL_SLOTS: Range<u32> = 0..u32::MAX;
 
 /// Subjects with their slots.
 #[derive(Debug)]
@@ -34,8 +34,8 @@ pub(crate) struct Postings {
 
 /// Deleted slots.
 #[derive(Clone, Copy)]
-pub(crate) struct Gone<'a> {
-    pub(crate) is_gone: &'a dyn Fn(u32) -> bool,
+pub(crate) struct DeletedSlots<'a> {
+    pub(crate) is_deleted: &'a dyn Fn(u32) -> bool,
     /// Number of deleted slots, which never decreases; `None` if unknown.
     pub(crate) count: Option<usize>,
 }
@@ -73,18 +73,18 @@ pub(super) fn encoded_len(table: &SubjectTable) -> usize {
 }
 
 /// Encodes `table` in the format of [`Postings::parse`].
-pub(super) fn encode(table: &SubjectTable, out: &mut Out) {
+pub(super) fn encode(table: &SubjectTable, out: &mut Encoder) {
     out.len(table.len());
     out.len(table.slots());
-    let (mut text_at, mut place) = (0, 0);
+    let (mut text_at, mut position) = (0, 0);
     for (text, count) in table.iter() {
         out.len(text_at);
-        out.len(place);
+        out.len(position);
         text_at += text.len();
-        place += count;
+        position += count;
     }
     out.len(text_at);
-    out.len(place);
+    out.len(position);
     table.list().iter().for_each(|slot| out.u32(*slot));
     for (text, _) in table.iter() {
         out.0.extend_from_slice(text);
@@ -94,13 +94,13 @@ pub(super) fn encode(table: &SubjectTable, out: &mut Out) {
 impl Postings {
     /// Builds postings from collected subjects.
     pub(crate) fn of(table: &SubjectTable) -> Option<Self> {
-        let mut out = Out(Vec::with_capacity(encoded_len(table)));
+        let mut out = Encoder(Vec::with_capacity(encoded_len(table)));
         encode(table, &mut out);
         Self::parse(&Bytes::from(out.0))
     }
 
     pub(super) fn parse(content: &Bytes) -> Option<Self> {
-        let mut fields = In(content);
+        let mut fields = Decoder(content);
         let (subjects, slots) = (fields.count()?, fields.count()?);
         let list_at = subjects
             .checked_add(1)?
@@ -140,12 +140,12 @@ impl Postings {
     }
 
     /// Positions of these subjects' slots in the list.
-    fn places(&self, subjects: &Range<usize>) -> Range<usize> {
+    fn positions(&self, subjects: &Range<usize>) -> Range<usize> {
         self.field(subjects.start, 1)..self.field(subjects.end, 1)
     }
 
-    fn slot(&self, place: usize) -> u32 {
-        word(&self.list, place * 4)
+    fn slot(&self, position: usize) -> u32 {
+        word(&self.list, position * 4)
     }
 
     /// Subjects that may match `filter`, because they have its literal prefix.
@@ -161,7 +161,7 @@ impl Postings {
     }
 
     /// Number of subjects to visit for `set`.
-    pub(crate) fn spread(&self, set: &FilterSet) -> usize {
+    pub(crate) fn lookup_cost(&self, set: &FilterSet) -> usize {
         set.filters().iter().map(|filter| self.range(filter).len()).sum()
     }
 
@@ -178,10 +178,10 @@ impl Postings {
             while n < range.end {
                 let text = self.text(n);
                 n += 1;
-                match leap::next(filter, text, &mut from) {
-                    Next::Passes if earlier.iter().any(|f| f.matches(text)) => {}
-                    Next::Passes => each(n - 1..n),
-                    Next::From => n = leap::seek(n..range.end, |n| self.text(n) < from.as_slice()),
+                match skip_scan::next(filter, text, &mut from) {
+                    Next::Match if earlier.iter().any(|f| f.matches(text)) => {}
+                    Next::Match => each(n - 1..n),
+                    Next::SkipTo => n = skip_scan::seek(n..range.end, |n| self.text(n) < from.as_slice()),
                     Next::End => break,
                 }
             }
@@ -189,46 +189,46 @@ impl Postings {
     }
 
     /// Number of live slots in `slots` that match `set`.
-    pub(crate) fn count(&self, set: &FilterSet, slots: &Range<u32>, gone: Gone<'_>) -> u64 {
+    pub(crate) fn count(&self, set: &FilterSet, slots: &Range<u32>, deleted: DeletedSlots<'_>) -> u64 {
         let mut count = 0;
         self.runs(set, &mut |subjects| {
-            let places = self.places(&subjects);
-            count += if *slots == WHOLE {
-                self.count_live(&places, gone)
+            let positions = self.positions(&subjects);
+            count += if *slots == ALL_SLOTS {
+                self.count_live(&positions, deleted)
             } else if subjects.len() == 1 {
-                self.count_live(&self.within(places, slots), gone)
+                self.count_live(&self.within(positions, slots), deleted)
             } else {
-                let listed = places.map(|place| self.slot(place));
+                let listed = positions.map(|position| self.slot(position));
                 let within = listed.filter(|slot| slots.contains(slot));
-                within.filter(|slot| !(gone.is_gone)(*slot)).count()
+                within.filter(|slot| !(deleted.is_deleted)(*slot)).count()
             };
         });
         count as u64
     }
 
     /// Number of live slots at `positions` of the list.
-    fn count_live(&self, places: &Range<usize>, gone: Gone<'_>) -> usize {
-        let is_live = |place: usize| !(gone.is_gone)(self.slot(place));
+    fn count_live(&self, positions: &Range<usize>, deleted: DeletedSlots<'_>) -> usize {
+        let is_live = |position: usize| !(deleted.is_deleted)(self.slot(position));
         let all = self.list.len() / 4;
-        let Some(count) = gone.count else {
-            return places.clone().filter(|place| is_live(*place)).count();
+        let Some(count) = deleted.count else {
+            return positions.clone().filter(|position| is_live(*position)).count();
         };
         if count == 0 {
-            return places.len();
+            return positions.len();
         }
         let mut ranks = self.ranks.lock();
         let known = ranks.take().filter(|ranks| ranks.deleted == count);
-        if known.is_none() && places.len() < all / RANKS_SHARE {
-            return places.clone().filter(|place| is_live(*place)).count();
+        if known.is_none() && positions.len() < all / RANKS_DIVISOR {
+            return positions.clone().filter(|position| is_live(*position)).count();
         }
         let known = known.unwrap_or_else(|| Ranks::new(all, count, is_live));
-        ranks.insert(known).count(places, is_live)
+        ranks.insert(known).count(positions, is_live)
     }
 
     /// Narrows the `positions` of a single subject to those whose slots are in `slots`.
-    fn within(&self, places: Range<usize>, slots: &Range<u32>) -> Range<usize> {
-        let start = partition(places.clone(), |place| self.slot(place) < slots.start);
-        start..partition(start..places.end, |place| self.slot(place) < slots.end)
+    fn within(&self, positions: Range<usize>, slots: &Range<u32>) -> Range<usize> {
+        let start = partition(positions.clone(), |position| self.slot(position) < slots.start);
+        start..partition(start..positions.end, |position| self.slot(position) < slots.end)
     }
 
     /// Calls `pick` with the slots of each matching subject that are in `slots`. It may choose one, and narrow the
@@ -243,8 +243,8 @@ impl Postings {
         let mut found = None;
         self.runs(set, &mut |subjects| {
             for n in subjects {
-                let places = self.within(self.places(&(n..n + 1)), &left);
-                found = pick(places, &mut left).or(found);
+                let positions = self.within(self.positions(&(n..n + 1)), &left);
+                found = pick(positions, &mut left).or(found);
             }
         });
         found
@@ -255,10 +255,11 @@ impl Postings {
         &self,
         set: &FilterSet,
         slots: &Range<u32>,
-        is_gone: &dyn Fn(u32) -> bool,
+        is_deleted: &dyn Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.choose(set, slots, |mut places, left| {
-            let slot = places.find_map(|place| Some(self.slot(place)).filter(|slot| !is_gone(*slot)))?;
+        self.choose(set, slots, |mut positions, left| {
+            let slot =
+                positions.find_map(|position| Some(self.slot(position)).filter(|slot| !is_deleted(*slot)))?;
             left.end = slot;
             Some(slot)
         })
@@ -269,11 +270,12 @@ impl Postings {
         &self,
         set: &FilterSet,
         slots: &Range<u32>,
-        is_gone: &dyn Fn(u32) -> bool,
+        is_deleted: &dyn Fn(u32) -> bool,
     ) -> Option<u32> {
-        self.choose(set, slots, |places, left| {
-            let mut places = places.rev();
-            let slot = places.find_map(|place| Some(self.slot(place)).filter(|slot| !is_gone(*slot)))?;
+        self.choose(set, slots, |positions, left| {
+            let mut positions = positions.rev();
+            let slot =
+                positions.find_map(|position| Some(self.slot(position)).filter(|slot| !is_deleted(*slot)))?;
             left.start = slot + 1;
             Some(slot)
         })
@@ -284,7 +286,7 @@ impl Postings {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::gathered::Subjects;
+    use super::super::collector::SubjectCollector;
     use super::*;
 
     const SUBJECTS: [&str; 6] = ["a", "a.b", "a.b.c", "a.x", "b.b", "c.d.e"];
@@ -300,36 +302,36 @@ mod tests {
     proptest! {
         /// Every query gives the same answer as a scan of all messages.
         #[test]
-        fn answers_as_the_messages_would(
+        fn queries_agree_with_a_scan(
             messages in proptest::collection::vec((0usize..6, any::<bool>(), 1u32..4), 0..60),
             filters in proptest::collection::vec(0usize..8, 1..4),
             (from, to) in (0u32..100, 0u32..160),
         ) {
-            let (mut subjects, mut slot, mut model) = (Subjects::default(), 0, Vec::new());
-            for (subject, gone, step) in messages {
+            let (mut subjects, mut slot, mut model) = (SubjectCollector::default(), 0, Vec::new());
+            for (subject, deleted, step) in messages {
                 slot += step;
-                subjects.note(SUBJECTS[subject].as_bytes(), slot);
-                model.push((slot, SUBJECTS[subject], gone));
+                subjects.add(SUBJECTS[subject].as_bytes(), slot);
+                model.push((slot, SUBJECTS[subject], deleted));
             }
             let postings = Postings::of(&subjects.into_table()).unwrap();
             let set = set(&filters);
-            let is_gone = |slot: u32| model.iter().any(|m| m.0 == slot && m.2);
-            let passing = |m: &&(u32, &str, bool)| set.matches(m.1.as_bytes());
+            let is_deleted = |slot: u32| model.iter().any(|m| m.0 == slot && m.2);
+            let is_match = |m: &&(u32, &str, bool)| set.matches(m.1.as_bytes());
             let count = model.iter().filter(|m| m.2).count();
-            for gone in [None, Some(count)].map(|count| Gone { is_gone: &is_gone, count }) {
-                let live = model.iter().filter(passing).filter(|m| !m.2).count();
-                prop_assert_eq!(postings.count(&set, &WHOLE, gone), live as u64);
+            for deleted in [None, Some(count)].map(|count| DeletedSlots { is_deleted: &is_deleted, count }) {
+                let live = model.iter().filter(is_match).filter(|m| !m.2).count();
+                prop_assert_eq!(postings.count(&set, &ALL_SLOTS, deleted), live as u64);
             }
-            let within: Vec<_> = model.iter().filter(passing).filter(|m| (from..to).contains(&m.0)).collect();
+            let within: Vec<_> = model.iter().filter(is_match).filter(|m| (from..to).contains(&m.0)).collect();
             let live: Vec<u32> = within.iter().filter(|m| !m.2).map(|m| m.0).collect();
             let range = from..to;
-            let (none, some) = (Gone { is_gone: &|_| false, count: Some(0) }, Gone { is_gone: &is_gone, count: Some(count) });
+            let (none, some) = (DeletedSlots { is_deleted: &|_| false, count: Some(0) }, DeletedSlots { is_deleted: &is_deleted, count: Some(count) });
             prop_assert_eq!(postings.count(&set, &range, none), within.len() as u64);
             prop_assert_eq!(postings.count(&set, &range, some), live.len() as u64);
-            prop_assert_eq!(postings.next(&set, &range, &is_gone), live.first().copied());
-            prop_assert_eq!(postings.last(&set, &range, &is_gone), live.last().copied());
-            let known: std::collections::BTreeSet<&str> = model.iter().filter(passing).map(|m| m.1).collect();
-            prop_assert!(postings.spread(&set) >= known.len());
+            prop_assert_eq!(postings.next(&set, &range, &is_deleted), live.first().copied());
+            prop_assert_eq!(postings.last(&set, &range, &is_deleted), live.last().copied());
+            let known: std::collections::BTreeSet<&str> = model.iter().filter(is_match).map(|m| m.1).collect();
+            prop_assert!(postings.lookup_cost(&set) >= known.len());
         }
     }
 }

@@ -20,11 +20,11 @@ impl Ranks {
     pub(super) fn new(len: usize, deleted: usize, is_live: impl Fn(usize) -> bool) -> Self {
         let mut before = Vec::with_capacity(len / STEP + 1);
         let mut live = 0;
-        for place in 0..len {
-            if place % STEP == 0 {
+        for position in 0..len {
+            if position % STEP == 0 {
                 before.push(live);
             }
-            live += u32::from(is_live(place));
+            live += u32::from(is_live(position));
         }
         if len.is_multiple_of(STEP) {
             before.push(live);
@@ -33,15 +33,15 @@ impl Ranks {
     }
 
     /// Number of live slots before `position`.
-    fn rank(&self, place: usize, is_live: &impl Fn(usize) -> bool) -> usize {
-        let noted = self.before.get(place / STEP).map_or(0, |n| *n as usize);
-        let start = place - place % STEP;
-        noted + (start..place).filter(|place| is_live(*place)).count()
+    fn rank(&self, position: usize, is_live: &impl Fn(usize) -> bool) -> usize {
+        let stored = self.before.get(position / STEP).map_or(0, |n| *n as usize);
+        let start = position - position % STEP;
+        stored + (start..position).filter(|position| is_live(*position)).count()
     }
 
     /// Number of live slots in `positions`.
-    pub(super) fn count(&self, places: &Range<usize>, is_live: impl Fn(usize) -> bool) -> usize {
-        self.rank(places.end, &is_live) - self.rank(places.start, &is_live)
+    pub(super) fn count(&self, positions: &Range<usize>, is_live: impl Fn(usize) -> bool) -> usize {
+        self.rank(positions.end, &is_live) - self.rank(positions.start, &is_live)
     }
 
     /// Memory in use, bytes.
@@ -58,12 +58,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_as_one_by_one(live in proptest::collection::vec(any::<bool>(), 0..300), a in 0usize..301, b in 0usize..301) {
-            let ranks = Ranks::new(live.len(), 0, |place| live[place]);
+        fn agrees_with_a_linear_count(live in proptest::collection::vec(any::<bool>(), 0..300), a in 0usize..301, b in 0usize..301) {
+            let ranks = Ranks::new(live.len(), 0, |position| live[position]);
             let (a, b) = (a.min(live.len()), b.min(live.len()));
-            let places = a.min(b)..a.max(b);
-            let expected = live[places.clone()].iter().filter(|l| **l).count();
-            prop_assert_eq!(ranks.count(&places, |place| live[place]), expected);
+            let positions = a.min(b)..a.max(b);
+            let expected = live[positions.clone()].iter().filter(|l| **l).count();
+            prop_assert_eq!(ranks.count(&positions, |position| live[position]), expected);
         }
     }
 }

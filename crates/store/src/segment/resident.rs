@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// much.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The threshold at the segment's last record, after which readers move on to the next segment.
-const LEFT_BYTES_MAX: usize = 256 * 1024;
+const READ_BYTES_MAX_AT_END: usize = 256 * 1024;
 
 /// Bytes that were read from a segment since its pages were released.
 #[derive(Debug, Default)]
@@ -18,7 +18,12 @@ impl Resident {
     pub(super) fn count(&self, bytes: usize, is_last: bool) -> bool {
         // One thread reads a segment at a time, and a lost count would only delay the release.
         let read = self.0.load(Ordering::Relaxed).saturating_add(bytes);
-        let is_due = read >= if is_last { LEFT_BYTES_MAX } else { READ_BYTES_MAX };
+        let is_due = read
+            >= if is_last {
+                READ_BYTES_MAX_AT_END
+            } else {
+                READ_BYTES_MAX
+            };
         self.0.store(if is_due { 0 } else { read }, Ordering::Relaxed);
         is_due
     }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::RECORDS_AT;
-use super::block::{HEAD_BYTES, Head};
+use super::block::{BlockHeader, HEADER_BYTES};
 use super::lazy::FileBytes;
-use super::pool::Seal;
+use super::pool::FileCrypto;
 use crate::disk::DiskFile;
 use crate::record::ALIGN;
 
@@ -16,7 +16,7 @@ use crate::record::ALIGN;
 #[derive(Debug, Clone)]
 pub(super) enum BlockLocation {
     /// In the file, at this offset.
-    Disk { at: u64, head: Head },
+    Disk { at: u64, head: BlockHeader },
     /// Not written yet.
     Memory(Bytes),
 }
@@ -26,13 +26,13 @@ pub(super) enum BlockLocation {
 pub(super) struct Entry {
     pub(super) start: u64,
     pub(super) len: u64,
-    pub(super) place: BlockLocation,
+    pub(super) location: BlockLocation,
 }
 
 impl Entry {
     /// Offset in the file, if it is written.
     pub(super) const fn at(&self) -> Option<u64> {
-        match self.place {
+        match self.location {
             BlockLocation::Disk { at, .. } => Some(at),
             BlockLocation::Memory(_) => None,
         }
@@ -43,7 +43,7 @@ impl Entry {
 #[derive(Debug)]
 pub(super) struct State {
     /// Salt or key, created with the file.
-    pub(super) seal: Option<Seal>,
+    pub(super) seal: Option<FileCrypto>,
     pub(super) file: Option<Arc<dyn DiskFile>>,
     /// The written part of the file.
     pub(super) map: FileBytes,
@@ -53,70 +53,71 @@ pub(super) struct State {
     /// Old locations of rewritten blocks: offset and length.
     pub(super) old: Vec<(u64, usize)>,
     /// Blocks with a corrected bit that were already reported.
-    pub(super) told: BTreeSet<u64>,
+    pub(super) reported: BTreeSet<u64>,
 }
 
 impl State {
     pub(super) fn covering(&self, at: u64) -> Option<&Entry> {
-        let place = self.table.partition_point(|e| e.start <= at).checked_sub(1)?;
-        self.table.get(place).filter(|e| at < e.start + e.len)
+        let position = self.table.partition_point(|e| e.start <= at).checked_sub(1)?;
+        self.table.get(position).filter(|e| at < e.start + e.len)
     }
 
     /// Whether there is an intact block that begins at `start`.
-    pub(super) fn is_whole(&self, start: u64) -> bool {
-        match self.covering(start).map(|e| &e.place) {
+    pub(super) fn is_intact(&self, start: u64) -> bool {
+        match self.covering(start).map(|e| &e.location) {
             Some(BlockLocation::Disk { at, head }) => {
-                head.start == start && is_whole(&self.map.bytes(), *at, head)
+                head.start == start && is_intact(&self.map.bytes(), *at, head)
             }
             Some(BlockLocation::Memory(_)) | None => false,
         }
     }
 
     /// Adds the block at `at`, which replaces an earlier one with the same start.
-    pub(super) fn insert(&mut self, at: u64, head: Head) {
+    pub(super) fn insert(&mut self, at: u64, head: BlockHeader) {
         let entry = Entry {
             start: head.start,
             len: head.raw as u64,
-            place: BlockLocation::Disk { at, head },
+            location: BlockLocation::Disk { at, head },
         };
-        let place = self.table.partition_point(|e| e.start < head.start);
-        match self.table.get_mut(place).filter(|e| e.start == head.start) {
-            Some(there) => {
-                if let BlockLocation::Disk { at, head } = &there.place {
+        let position = self.table.partition_point(|e| e.start < head.start);
+        match self.table.get_mut(position).filter(|e| e.start == head.start) {
+            Some(existing) => {
+                if let BlockLocation::Disk { at, head } = &existing.location {
                     self.old.push((*at, head.stored));
                 }
-                *there = entry;
+                *existing = entry;
             }
-            None => self.table.insert(place, entry),
+            None => self.table.insert(position, entry),
         }
     }
 
     /// Drops the staged records in `start..end`, which are now written.
-    pub(super) fn forget_memory(&mut self, start: u64, end: u64) {
-        self.table
-            .retain(|e| matches!(e.place, BlockLocation::Disk { .. }) || e.start < start || e.start >= end);
+    pub(super) fn drop_staged(&mut self, start: u64, end: u64) {
+        self.table.retain(|e| {
+            matches!(e.location, BlockLocation::Disk { .. }) || e.start < start || e.start >= end
+        });
     }
 }
 
 /// Whether the content of the block at `at` is intact.
-pub(super) fn is_whole(content: &[u8], at: u64, head: &Head) -> bool {
+pub(super) fn is_intact(content: &[u8], at: u64, head: &BlockHeader) -> bool {
     let from = usize::try_from(at)
         .unwrap_or(usize::MAX)
-        .saturating_add(HEAD_BYTES);
+        .saturating_add(HEADER_BYTES);
     let stored = content.get(from..from.saturating_add(head.stored));
-    stored.is_some_and(|stored| head.fits(stored))
+    stored.is_some_and(|stored| head.matches_checksum(stored))
 }
 
 /// Finds the blocks in a file, in the order of writing, with their offsets. Corrects a single flipped bit in a header;
 /// after worse damage, searches for the next header.
-pub(super) fn find(content: &[u8]) -> Vec<(u64, Head)> {
+pub(super) fn find(content: &[u8]) -> Vec<(u64, BlockHeader)> {
     let mut at = usize::try_from(RECORDS_AT).unwrap_or(usize::MAX);
     let mut found = Vec::new();
     let mut expected = true;
-    while let Some(bytes) = content.get(at..).filter(|b| b.len() >= HEAD_BYTES) {
-        let head = Head::read(bytes).or_else(|| {
-            let written = expected && bytes[..HEAD_BYTES].iter().any(|b| *b != 0);
-            written.then(|| Head::mend(bytes)).flatten()
+    while let Some(bytes) = content.get(at..).filter(|b| b.len() >= HEADER_BYTES) {
+        let head = BlockHeader::read(bytes).or_else(|| {
+            let written = expected && bytes[..HEADER_BYTES].iter().any(|b| *b != 0);
+            written.then(|| BlockHeader::repair(bytes)).flatten()
         });
         expected = head.is_some();
         match head {

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::{Blocks, ERASED};
+use super::collector::{CollectedSubjects, SubjectCollector, SubjectTable, are_large};
 use super::data::Data;
-use super::gathered::{Gathered, SubjectTable, Subjects, are_large};
 use super::index::{self, SegmentIndex};
 use super::lazy::FileBytes;
-use super::pool::Pool;
-use super::{HOLE, MAGIC, RECORDS_AT, SEALED_MAGIC, SegmentId, data_name, index_name};
+use super::pool::SegmentContext;
+use super::{BLOCKS_MAGIC, HOLE, MAGIC, RECORDS_AT, SegmentId, data_name, index_name};
 use crate::deleted::SlotSet;
 use crate::disk::{Disk, DiskFile, is_full};
 use crate::ids::Seq;
@@ -37,7 +37,7 @@ pub(super) fn header(magic: [u8; 8], SegmentId { base, generation }: SegmentId) 
 
 /// Whether `data` begins with an intact header of this segment.
 pub(crate) fn header_is_intact(data: &[u8], id: SegmentId) -> bool {
-    [MAGIC, SEALED_MAGIC]
+    [MAGIC, BLOCKS_MAGIC]
         .into_iter()
         .any(|magic| data.starts_with(&header(magic, id)))
 }
@@ -47,7 +47,7 @@ pub(super) fn unknown_header(data: &[u8]) -> Option<[u8; 8]> {
     let header: &[u8; 24] = data.first_chunk()?;
     let magic = *header.first_chunk::<8>()?;
     let is_intact = crc32fast::hash(&header[..20]).to_le_bytes() == header[20..];
-    (is_intact && ![MAGIC, SEALED_MAGIC].contains(&magic)).then_some(magic)
+    (is_intact && ![MAGIC, BLOCKS_MAGIC].contains(&magic)).then_some(magic)
 }
 
 /// The segment file of a job.
@@ -56,7 +56,7 @@ pub(crate) struct Target {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) id: SegmentId,
-    pub(crate) pool: Arc<Pool>,
+    pub(crate) pool: Arc<SegmentContext>,
     /// Whether new records are compressed.
     pub(crate) compress: bool,
 }
@@ -114,7 +114,7 @@ pub(crate) fn append(
     target: &Target,
     file: Option<Arc<dyn DiskFile>>,
     blocks: Option<Arc<Blocks>>,
-    gathered: &Gathered,
+    collected: &CollectedSubjects,
     records: &NewRecords,
     cap: u64,
 ) -> io::Result<Appended> {
@@ -150,9 +150,9 @@ pub(crate) fn append(
     let bulk = &target.pool.bulk;
     let is_direct = bulk.write(file.as_ref(), parts, total, large || records.is_unread, at)?;
     if large || is_direct {
-        gathered.note(target.id.base, at, parts, large);
+        collected.add(target.id.base, at, parts, large);
     } else {
-        gathered.give_up();
+        collected.abandon();
     }
     let len = usize::try_from(file.len()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     let data = target.content(file.as_ref(), len)?.into();
@@ -173,7 +173,7 @@ pub(crate) struct Sealed {
 /// Subjects of the records at `offsets`, in order. If `data` is mapped from a file, only a part of it is resident at a
 /// time.
 pub(crate) fn subject_table(data: &Data, offsets: &[u32]) -> SubjectTable {
-    let (mut subjects, mut resident_from) = (Subjects::default(), 0);
+    let (mut subjects, mut resident_from) = (SubjectCollector::default(), 0);
     for (slot, offset) in offsets.iter().enumerate().filter(|(_, o)| **o != HOLE) {
         let slot = u32::try_from(slot).unwrap_or(u32::MAX);
         let at = usize::try_from(*offset).unwrap_or(usize::MAX);
@@ -181,8 +181,8 @@ pub(crate) fn subject_table(data: &Data, offsets: &[u32]) -> SubjectTable {
             data.release_pages();
             resident_from = at;
         }
-        if let Some(message) = data.from(at).and_then(Message::check) {
-            subjects.note(message.subject(), slot);
+        if let Some(message) = data.bytes_from(at).and_then(Message::check) {
+            subjects.add(message.subject(), slot);
         }
     }
     subjects.into_table()
@@ -204,9 +204,14 @@ fn write_index(
     let written = target.pool.content(&path, file.as_ref(), len)?.bytes();
     let open = SegmentIndex::open(Some(&target.pool), &path, &written, target.id.base);
     drop(written);
-    let anew = target.pool.content(&path, file.as_ref(), len)?;
-    open.map(|index| Arc::new(index.kept_as(anew, &target.pool, &path)))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the index is unreadable after writing it"))
+    let remapped = target.pool.content(&path, file.as_ref(), len)?;
+    open.map(|index| Arc::new(index.with_backing(remapped, &target.pool, &path)))
+        .ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the index is unreadable after writing it",
+            )
+        })
 }
 
 /// Writes the index of a full segment, which must be durable.
@@ -216,7 +221,7 @@ pub(crate) fn seal(
     blocks: Option<Arc<Blocks>>,
     len: u64,
     offsets: &[u32],
-    gathered: &Gathered,
+    collected: &CollectedSubjects,
 ) -> io::Result<Sealed> {
     if let Some(blocks) = blocks {
         blocks.close();
@@ -228,7 +233,7 @@ pub(crate) fn seal(
     }
     let mapped = usize::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     let data: Data = target.content(file.as_ref(), mapped)?.into();
-    let table = gathered
+    let table = collected
         .take(len)
         .unwrap_or_else(|| subject_table(&data, offsets));
     let index = write_index(target, &table, len, offsets)?;
@@ -253,14 +258,21 @@ pub(crate) fn rewrite(
             &split(packed.into(), &new_offsets),
         )?;
     } else {
-        let head = header(MAGIC, target.id);
+        let file_header = header(MAGIC, target.id);
         let file = target.disk.open(&target.data_path())?;
-        file.write_at(&mut [IoSlice::new(&head), IoSlice::new(&packed)], 0)?;
+        file.write_at(&mut [IoSlice::new(&file_header), IoSlice::new(&packed)], 0)?;
     }
     let file = target.disk.open_existing(&target.data_path())?;
     file.sync_data()?;
     target.disk.sync_dir(&target.dir)?;
-    seal(target, &file, blocks, len, &new_offsets, &Gathered::default())
+    seal(
+        target,
+        &file,
+        blocks,
+        len,
+        &new_offsets,
+        &CollectedSubjects::default(),
+    )
 }
 
 /// Splits `packed` at `offsets`, which ascend.
@@ -292,7 +304,7 @@ pub(crate) fn pack(data: &Data, offsets: &[u32], deleted: &SlotSet) -> (Vec<u8>,
         }
         let at = *offset as usize;
         // An unreadable record cannot be copied: it stays lost, not deleted.
-        let Some(record) = data.from(at) else {
+        let Some(record) = data.bytes_from(at) else {
             continue;
         };
         let len = RecordView::check(&record)

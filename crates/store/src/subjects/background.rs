@@ -14,16 +14,16 @@ use crate::worker::{Outcome, Worker};
 /// Progress of a merge.
 #[derive(Debug)]
 enum Progress {
-    Partly(Box<Merge>),
-    Whole(Run),
+    Partial(Box<Merge>),
+    Done(Run),
 }
 
 type Merging = Outcome<Result<Progress, SpillError>>;
 
-fn go_on(mut merge: Box<Merge>) -> Result<Progress, SpillError> {
+fn continue_merge(mut merge: Box<Merge>) -> Result<Progress, SpillError> {
     Ok(match merge.step()? {
-        Some(run) => Progress::Whole(run),
-        None => Progress::Partly(merge),
+        Some(run) => Progress::Done(run),
+        None => Progress::Partial(merge),
     })
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Background {
     /// Range of runs being merged, and the progress.
     merging: Option<(Range<usize>, Merging)>,
     /// Obsolete files that the last checkpoint still refers to.
-    pub(super) gone: Vec<PathBuf>,
+    pub(super) obsolete: Vec<PathBuf>,
 }
 
 impl Subjects {
@@ -119,10 +119,10 @@ impl Subjects {
         };
         match outcome.take() {
             None => self.background.merging = Some((range, outcome)),
-            Some(Ok(Progress::Partly(merge))) => {
-                self.background.merging = Some((range, worker.submit(move || go_on(merge))));
+            Some(Ok(Progress::Partial(merge))) => {
+                self.background.merging = Some((range, worker.submit(move || continue_merge(merge))));
             }
-            Some(Ok(Progress::Whole(run))) => self.replace(range, run, worker),
+            Some(Ok(Progress::Done(run))) => self.replace(range, run, worker),
             Some(Err(error)) => return Err(error),
         }
         Ok(())
@@ -136,23 +136,23 @@ impl Subjects {
         let is_lowest = range.start == 0;
         let outcome = worker.submit(move || {
             let merge = Merge::new(&folder, &runs, is_lowest)?;
-            go_on(Box::new(merge))
+            continue_merge(Box::new(merge))
         });
         self.background.merging = Some((range, outcome));
     }
 
     /// Replaces the runs in `range` by `run`.
     fn replace(&mut self, range: Range<usize>, run: Run, worker: &Worker) {
-        let gone: Vec<_> = self.runs.splice(range, [Arc::new(run)]).collect();
-        self.let_go(&gone, worker);
+        let obsolete: Vec<_> = self.runs.splice(range, [Arc::new(run)]).collect();
+        self.retire_runs(&obsolete, worker);
     }
 
     /// Removes the files of `runs`. Those that a checkpoint refers to are removed only after the next checkpoint.
-    fn let_go(&mut self, runs: &[Arc<Run>], worker: &Worker) {
-        let is_named = |run: &&Arc<Run>| run.named.load(Ordering::Relaxed);
+    fn retire_runs(&mut self, runs: &[Arc<Run>], worker: &Worker) {
+        let is_named = |run: &&Arc<Run>| run.in_checkpoint.load(Ordering::Relaxed);
         let (named, others): (Vec<_>, Vec<_>) = runs.iter().partition(is_named);
         self.background
-            .gone
+            .obsolete
             .extend(named.iter().map(|run| run.path().to_owned()));
         let paths: Vec<PathBuf> = others.iter().map(|run| run.path().to_owned()).collect();
         let Some(RunFolder { disk, .. }) = self.folder.clone().filter(|_| !paths.is_empty()) else {
@@ -161,14 +161,14 @@ impl Subjects {
         let _outcome = worker.submit(move || {
             for path in paths {
                 // If this fails, the file is removed when the stream is next opened.
-                let _left = disk.remove(&path);
+                let _ignored = disk.remove(&path);
             }
         });
     }
 
     /// Takes the files to remove once the next checkpoint is durable.
-    pub(crate) fn take_gone(&mut self) -> Vec<PathBuf> {
-        std::mem::take(&mut self.background.gone)
+    pub(crate) fn take_obsolete(&mut self) -> Vec<PathBuf> {
+        std::mem::take(&mut self.background.obsolete)
     }
 
     /// Whether background work is running.
@@ -187,19 +187,19 @@ impl Subjects {
         let _outcome = worker.submit(move || {
             let written = writing.and_then(|w| w.take()).and_then(Result::ok);
             let merged = match merging.and_then(|(_, m)| m.take()) {
-                Some(Ok(Progress::Whole(run))) => Some(Arc::new(run)),
-                Some(Ok(Progress::Partly(merge))) => {
-                    merge.give_up();
+                Some(Ok(Progress::Done(run))) => Some(Arc::new(run)),
+                Some(Ok(Progress::Partial(merge))) => {
+                    merge.abort();
                     None
                 }
                 _ => None,
             };
             for run in written.into_iter().chain(merged) {
-                if run.named.load(Ordering::Relaxed) {
+                if run.in_checkpoint.load(Ordering::Relaxed) {
                     copies.lock().push(run.path().to_owned());
                 } else {
                     // If this fails, the file is removed when the stream is next opened.
-                    let _left = disk.remove(run.path());
+                    let _ignored = disk.remove(run.path());
                 }
             }
         });
@@ -208,11 +208,11 @@ impl Subjects {
     /// Empties the index. The caller rebuilds it from the messages, if there are any.
     pub(crate) fn reset(&mut self, worker: &Worker) {
         let runs = std::mem::take(&mut self.runs);
-        self.let_go(&runs, worker);
+        self.retire_runs(&runs, worker);
         self.frozen = None;
-        let gone = self.take_gone();
+        let obsolete = self.take_obsolete();
         self.abandon(worker);
-        self.background.gone = gone;
+        self.background.obsolete = obsolete;
         self.table = Memtable::default();
         self.live = 0;
         self.has_histories = self.keeps_histories;

@@ -5,24 +5,24 @@
 use std::cmp::Ordering;
 
 use crate::ids::Seq;
-use crate::order::shared;
+use crate::order::common_prefix_len;
 
 use super::SubjectState;
 
 /// Number of entries between restart points.
-const STRIDE: usize = 16;
+const RESTART_INTERVAL: usize = 16;
 
 /// State of a subject in one layer. A count of 0 is a tombstone, which hides the subject in older layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct LayerEntry {
     pub(super) state: SubjectState,
     /// Count in the layers below, which this entry replaces.
     pub(super) below: u64,
 }
 
-impl Known {
+impl LayerEntry {
     /// The change that this entry makes to the message count over all layers.
-    pub(super) const fn gain(&self) -> i64 {
+    pub(super) const fn delta(&self) -> i64 {
         self.state.count.cast_signed() - self.below.cast_signed()
     }
 }
@@ -34,13 +34,13 @@ pub(super) struct BlockWriter {
     last: Vec<u8>,
     entries: usize,
     /// Offsets of the restart points, except the first.
-    starts: Vec<[u8; 4]>,
+    restarts: Vec<[u8; 4]>,
     /// Sum of [`LayerEntry::delta`].
-    pub(super) gain: i64,
+    pub(super) delta: i64,
 }
 
 /// Writes a number as a varint, seven bits a byte, the lowest first.
-pub(super) fn put(out: &mut Vec<u8>, mut n: u64) {
+pub(super) fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
         out.push(u8::try_from(n & 0x7f).unwrap_or(0) | 0x80);
         n >>= 7;
@@ -49,7 +49,7 @@ pub(super) fn put(out: &mut Vec<u8>, mut n: u64) {
 }
 
 /// Reads a varint and advances `bytes`.
-pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
+pub(super) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut n = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;
@@ -63,7 +63,7 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 fn take_len(bytes: &mut &[u8]) -> Option<usize> {
-    usize::try_from(take(bytes)?).ok()
+    usize::try_from(take_varint(bytes)?).ok()
 }
 
 impl BlockWriter {
@@ -72,70 +72,70 @@ impl BlockWriter {
     }
 
     /// Adds an entry with the subject's history, if known; texts must ascend.
-    pub(super) fn push(&mut self, text: &[u8], known: &Known, history: &[u8]) {
-        if self.entries.is_multiple_of(STRIDE) {
+    pub(super) fn push(&mut self, text: &[u8], entry: &LayerEntry, history: &[u8]) {
+        if self.entries.is_multiple_of(RESTART_INTERVAL) {
             self.last.clear();
             if self.entries > 0 {
                 let at = u32::try_from(self.bytes.len()).unwrap_or(u32::MAX);
-                self.starts.push(at.to_le_bytes());
+                self.restarts.push(at.to_le_bytes());
             }
         }
         self.entries += 1;
-        let common = shared(&self.last, text);
-        put(&mut self.bytes, common as u64);
-        put(&mut self.bytes, (text.len() - common) as u64);
+        let common = common_prefix_len(&self.last, text);
+        put_varint(&mut self.bytes, common as u64);
+        put_varint(&mut self.bytes, (text.len() - common) as u64);
         self.bytes.extend_from_slice(&text[common..]);
         self.last.truncate(common);
         self.last.extend_from_slice(&text[common..]);
-        let state = &known.state;
+        let state = &entry.state;
         let has_history = state.count > 0 && !history.is_empty();
         let bits = u64::from(has_history) << 1 | u64::from(state.last_stale);
-        put(&mut self.bytes, state.count << 2 | bits);
+        put_varint(&mut self.bytes, state.count << 2 | bits);
         if state.count > 0 {
-            put(&mut self.bytes, state.last.0);
-            put(&mut self.bytes, state.last.0.wrapping_sub(state.first_bound.0));
+            put_varint(&mut self.bytes, state.last.0);
+            put_varint(&mut self.bytes, state.last.0.wrapping_sub(state.first_bound.0));
         }
         if has_history {
-            put(&mut self.bytes, history.len() as u64);
+            put_varint(&mut self.bytes, history.len() as u64);
             self.bytes.extend_from_slice(history);
         }
-        put(&mut self.bytes, known.below);
-        self.gain += known.gain();
+        put_varint(&mut self.bytes, entry.below);
+        self.delta += entry.delta();
     }
 
     /// Finishes the block with a checksum that also covers `salt`, and starts the next.
-    pub(super) fn finish(&mut self, place: u64, out: &mut Vec<u8>) {
-        let starts = u32::try_from(self.starts.len()).unwrap_or(u32::MAX);
-        self.bytes.extend_from_slice(self.starts.as_flattened());
-        self.bytes.extend_from_slice(&starts.to_le_bytes());
-        out.extend_from_slice(&checksum(&self.bytes, place).to_le_bytes());
+    pub(super) fn finish(&mut self, salt: u64, out: &mut Vec<u8>) {
+        let restarts = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
+        self.bytes.extend_from_slice(self.restarts.as_flattened());
+        self.bytes.extend_from_slice(&restarts.to_le_bytes());
+        out.extend_from_slice(&checksum(&self.bytes, salt).to_le_bytes());
         out.append(&mut self.bytes);
         self.last.clear();
-        self.starts.clear();
+        self.restarts.clear();
         self.entries = 0;
-        self.gain = 0;
+        self.delta = 0;
     }
 }
 
-fn checksum(content: &[u8], place: u64) -> u32 {
+fn checksum(content: &[u8], salt: u64) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&place.to_le_bytes());
+    hasher.update(&salt.to_le_bytes());
     hasher.update(content);
     hasher.finalize()
 }
 
 /// Returns the content of a block, if its checksum with `salt` is valid.
-pub(super) fn open(block: &[u8], place: u64) -> Option<&[u8]> {
+pub(super) fn open(block: &[u8], salt: u64) -> Option<&[u8]> {
     let (crc, content) = block.split_first_chunk::<4>()?;
-    (u32::from_le_bytes(*crc) == checksum(content, place)).then_some(content)
+    (u32::from_le_bytes(*crc) == checksum(content, salt)).then_some(content)
 }
 
 /// Splits a block into its entries and the offsets of its restart points, except the first.
 fn parts(content: &[u8]) -> Option<(&[u8], &[[u8; 4]])> {
     let (rest, count) = content.split_last_chunk::<4>()?;
-    let starts = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(4)?;
-    let (entries, starts) = rest.split_at(rest.len().checked_sub(starts)?);
-    Some((entries, starts.as_chunks().0))
+    let restarts = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(4)?;
+    let (entries, restarts) = rest.split_at(rest.len().checked_sub(restarts)?);
+    Some((entries, restarts.as_chunks().0))
 }
 
 /// The entries of a block, for [`next`].
@@ -143,84 +143,84 @@ pub(super) fn entries(content: &[u8]) -> Option<&[u8]> {
     parts(content).map(|(entries, _)| entries)
 }
 
-fn take_known<'a>(bytes: &mut &'a [u8]) -> Option<(Known, &'a [u8])> {
-    let head = take(bytes)?;
+fn take_entry<'a>(bytes: &mut &'a [u8]) -> Option<(LayerEntry, &'a [u8])> {
+    let head = take_varint(bytes)?;
     let count = head >> 2;
     let (mut last, mut first) = (0, 0);
     if count > 0 {
-        last = take(bytes)?;
-        first = last.wrapping_sub(take(bytes)?);
+        last = take_varint(bytes)?;
+        first = last.wrapping_sub(take_varint(bytes)?);
     }
     let mut history: &[u8] = &[];
     if head & 2 != 0 {
         let len = take_len(bytes)?;
         (history, *bytes) = bytes.split_at_checked(len)?;
     }
-    let known = Known {
+    let entry = LayerEntry {
         state: SubjectState {
             count,
             last: Seq(last),
             last_stale: head & 1 != 0,
             first_bound: Seq(first),
         },
-        below: take(bytes)?,
+        below: take_varint(bytes)?,
     };
-    Some((known, history))
+    Some((entry, history))
 }
 
 /// Reads the next entry and its history, and advances `bytes`. `text` holds the previous subject and receives the next.
-pub(super) fn next<'a>(bytes: &mut &'a [u8], text: &mut Vec<u8>) -> Option<(Known, &'a [u8])> {
+pub(super) fn next<'a>(bytes: &mut &'a [u8], text: &mut Vec<u8>) -> Option<(LayerEntry, &'a [u8])> {
     let (common, more) = (take_len(bytes)?, take_len(bytes)?);
     let (suffix, rest) = bytes.split_at_checked(more)?;
     text.truncate(common);
     text.extend_from_slice(suffix);
     *bytes = rest;
-    take_known(bytes)
+    take_entry(bytes)
 }
 
 /// Returns the text of an entry that is a restart point.
-fn whole_text(mut entry: &[u8]) -> Option<&[u8]> {
+fn restart_text(mut entry: &[u8]) -> Option<&[u8]> {
     let (_, len) = (take_len(&mut entry)?, take_len(&mut entry)?);
     entry.get(..len)
 }
 
 /// Finds `wanted` in a block.
-pub(super) fn find<'a>(content: &'a [u8], wanted: &[u8]) -> Option<(Known, &'a [u8])> {
-    let (entries, starts) = parts(content)?;
+pub(super) fn find<'a>(content: &'a [u8], wanted: &[u8]) -> Option<(LayerEntry, &'a [u8])> {
+    let (entries, restarts) = parts(content)?;
     let from = |start: &[u8; 4]| {
         let at = usize::try_from(u32::from_le_bytes(*start)).ok()?;
         entries.get(at..)
     };
-    let is_not_behind = |start: &[u8; 4]| {
+    let is_not_after = |start: &[u8; 4]| {
         from(start)
-            .and_then(whole_text)
+            .and_then(restart_text)
             .is_some_and(|text| text <= wanted)
     };
-    let before = starts.partition_point(is_not_behind);
-    let start = before.checked_sub(1).and_then(|n| from(&starts[n]));
+    let before = restarts.partition_point(is_not_after);
+    let start = before.checked_sub(1).and_then(|n| from(&restarts[n]));
     find_from(start.unwrap_or(entries), wanted)
 }
 
 /// Searches for `wanted` from a restart point on, without reconstructing texts. An entry can match more of `wanted`
 /// only if its shared prefix is exactly as long as the part matched so far.
-fn find_from<'a>(mut bytes: &'a [u8], wanted: &[u8]) -> Option<(Known, &'a [u8])> {
+fn find_from<'a>(mut bytes: &'a [u8], wanted: &[u8]) -> Option<(LayerEntry, &'a [u8])> {
     let mut matched = 0;
     while !bytes.is_empty() {
         let (common, more) = (take_len(&mut bytes)?, take_len(&mut bytes)?);
         let (suffix, rest) = bytes.split_at_checked(more)?;
         bytes = rest;
-        let known = take_known(&mut bytes)?;
+        let entry = take_entry(&mut bytes)?;
         match common.cmp(&matched) {
             Ordering::Greater => {}
             Ordering::Less => return None,
             Ordering::Equal => {
                 let ahead = &wanted[matched..];
-                let more = shared(suffix, ahead);
+                let more = common_prefix_len(suffix, ahead);
                 if more == suffix.len() && more == ahead.len() {
-                    return Some(known);
+                    return Some(entry);
                 }
-                let is_behind = more == ahead.len() || suffix.get(more) > ahead.get(more);
-                if is_behind {
+                let is_after = more == ahead.len() || suffix.get(more) > ahead.get(more);
+                if is_after {
                     return None;
                 }
                 matched += more;
@@ -238,8 +238,8 @@ mod tests {
 
     use super::*;
 
-    fn known(n: u64) -> Known {
-        Known {
+    fn known(n: u64) -> LayerEntry {
+        LayerEntry {
             state: SubjectState {
                 count: n % 5,
                 last: Seq(if n.is_multiple_of(5) { 0 } else { n }),
@@ -250,11 +250,11 @@ mod tests {
         }
     }
 
-    fn history(known: &Known) -> Vec<u8> {
-        let len = if known.state.count.is_multiple_of(2) {
+    fn history(entry: &LayerEntry) -> Vec<u8> {
+        let len = if entry.state.count.is_multiple_of(2) {
             0
         } else {
-            known.state.count
+            entry.state.count
         };
         (1..=len).map(|n| u8::try_from(n).unwrap()).collect()
     }
@@ -262,17 +262,17 @@ mod tests {
     proptest! {
         #[test]
         fn blocks_read_back(entries in proptest::collection::btree_map("[ab]{1,6}", any::<u32>(), 0..90), others in proptest::collection::vec("[abc]{1,6}", 20)) {
-            let entries: BTreeMap<String, Known> = entries.into_iter().map(|(t, n)| (t, known(u64::from(n)))).collect();
+            let entries: BTreeMap<String, LayerEntry> = entries.into_iter().map(|(t, n)| (t, known(u64::from(n)))).collect();
             let mut writer = BlockWriter::default();
-            let histories: BTreeMap<&String, Vec<u8>> = entries.iter().map(|(text, known)| (text, history(known))).collect();
-            entries.iter().for_each(|(text, known)| writer.push(text.as_bytes(), known, &histories[text]));
-            prop_assert_eq!(writer.gain, entries.values().map(Known::gain).sum::<i64>());
+            let histories: BTreeMap<&String, Vec<u8>> = entries.iter().map(|(text, entry)| (text, history(entry))).collect();
+            entries.iter().for_each(|(text, entry)| writer.push(text.as_bytes(), entry, &histories[text]));
+            prop_assert_eq!(writer.delta, entries.values().map(LayerEntry::delta).sum::<i64>());
             let mut block = Vec::new();
             writer.finish(9, &mut block);
             prop_assert!(open(&block, 8).is_none());
             let content = open(&block, 9).unwrap();
             for text in entries.keys().chain(&others) {
-                let expected = entries.get(text).map(|known| (*known, histories[text].as_slice()));
+                let expected = entries.get(text).map(|entry| (*entry, histories[text].as_slice()));
                 prop_assert_eq!(find(content, text.as_bytes()), expected);
             }
             let (mut rest, mut text) = (super::entries(content).unwrap(), Vec::new());
@@ -284,7 +284,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_read_ends_the_process(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let _found = find(&bytes, b"aa");
             let (mut rest, mut text) = (&bytes[..], Vec::new());
             while next(&mut rest, &mut text).is_some() {}

@@ -20,14 +20,14 @@ fn fold(n: u64) -> u64 {
 
 /// Returns the fingerprint of `text` for the filter. It is part of the on-disk format, and so the same in every
 /// process.
-pub(super) fn print_of(text: &[u8]) -> u64 {
-    let mut print = SEED.wrapping_mul(text.len() as u64 + 1);
+pub(super) fn fingerprint_of(text: &[u8]) -> u64 {
+    let mut fingerprint = SEED.wrapping_mul(text.len() as u64 + 1);
     for piece in text.chunks(8) {
         let mut word = [0; 8];
         word[..piece.len()].copy_from_slice(piece);
-        print = fold(print ^ u64::from_le_bytes(word));
+        fingerprint = fold(fingerprint ^ u64::from_le_bytes(word));
     }
-    fold(print)
+    fold(fingerprint)
 }
 
 #[derive(Debug)]
@@ -53,35 +53,35 @@ impl Bloom {
     }
 
     /// First word of the line for a fingerprint.
-    fn line(&self, print: u64) -> usize {
+    fn line(&self, fingerprint: u64) -> usize {
         // The upper half of the product is evenly distributed over all lines.
-        let line = (u128::from(print) * (self.words.len() / LINE) as u128) >> 64;
+        let line = (u128::from(fingerprint) * (self.words.len() / LINE) as u128) >> 64;
         usize::try_from(line).unwrap_or(0) * LINE
     }
 
     /// Word and bit mask of each probe within a line, each from nine bits of the remixed fingerprint.
-    fn places(print: u64) -> impl Iterator<Item = (usize, u64)> {
-        let mixed = print.wrapping_mul(SPREAD);
+    fn probes(fingerprint: u64) -> impl Iterator<Item = (usize, u64)> {
+        let mixed = fingerprint.wrapping_mul(SPREAD);
         (0..PROBES).map(move |n| {
-            let place = mixed >> (9 * n + 10);
-            (usize::try_from(place >> 6 & 7).unwrap_or(0), 1 << (place & 63))
+            let bits = mixed >> (9 * n + 10);
+            (usize::try_from(bits >> 6 & 7).unwrap_or(0), 1 << (bits & 63))
         })
     }
 
-    pub(super) fn insert(&mut self, print: u64) {
-        let line = self.line(print);
-        for (word, bit) in Self::places(print) {
+    pub(super) fn insert(&mut self, fingerprint: u64) {
+        let line = self.line(fingerprint);
+        for (word, bit) in Self::probes(fingerprint) {
             self.words[line + word] |= bit;
         }
     }
 
     /// Returns `false` only if `fingerprint` was never inserted.
-    pub(super) fn may_contain(&self, print: u64) -> bool {
-        let line = self.line(print);
+    pub(super) fn may_contain(&self, fingerprint: u64) -> bool {
+        let line = self.line(fingerprint);
         let Some(line) = self.words.get(line..line + LINE) else {
             return true;
         };
-        Self::places(print).all(|(word, bit)| line[word] & bit != 0)
+        Self::probes(fingerprint).all(|(word, bit)| line[word] & bit != 0)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -93,24 +93,26 @@ impl Bloom {
 mod tests {
     use super::*;
 
-    fn print(n: u32) -> u64 {
-        print_of(format!("subject.{n}.of.many").as_bytes())
+    fn fingerprint(n: u32) -> u64 {
+        fingerprint_of(format!("subject.{n}.of.many").as_bytes())
     }
 
     #[test]
-    fn all_that_is_in_passes_and_little_else() {
+    fn no_false_negatives_and_few_false_positives() {
         let mut bloom = Bloom::new(10_000);
-        (0..10_000).for_each(|n| bloom.insert(print(n)));
+        (0..10_000).for_each(|n| bloom.insert(fingerprint(n)));
         let read = Bloom::of_words(bloom.words().into()).unwrap();
-        assert!((0..10_000).all(|n| read.may_contain(print(n))));
-        let wrong = (10_000..20_000).filter(|n| read.may_contain(print(*n))).count();
+        assert!((0..10_000).all(|n| read.may_contain(fingerprint(n))));
+        let wrong = (10_000..20_000)
+            .filter(|n| read.may_contain(fingerprint(*n)))
+            .count();
         assert!(wrong < 400, "{wrong} of 10,000");
     }
 
     #[test]
-    fn prints_are_the_same_for_ever() {
-        assert_eq!(print_of(b""), 0xc9d8_74ca_57d9_e055);
-        assert_eq!(print_of(b"orders.new"), 0x9db8_e5b9_c160_21ed);
-        assert_ne!(print_of(b"a"), print_of(b"a\0"));
+    fn fingerprints_are_stable() {
+        assert_eq!(fingerprint_of(b""), 0xc9d8_74ca_57d9_e055);
+        assert_eq!(fingerprint_of(b"orders.new"), 0x9db8_e5b9_c160_21ed);
+        assert_ne!(fingerprint_of(b"a"), fingerprint_of(b"a\0"));
     }
 }

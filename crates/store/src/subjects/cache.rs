@@ -14,7 +14,7 @@ type Slot = Mutex<Option<(Key, Arc<[u8]>)>>;
 /// Cache of verified blocks.
 #[derive(Debug)]
 pub(crate) struct BlockCache {
-    places: Box<[Slot]>,
+    slots: Box<[Slot]>,
     /// Size of all cached blocks, and its limit, bytes.
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -24,9 +24,9 @@ pub(crate) struct BlockCache {
 impl BlockCache {
     /// Creates a cache of `bytes`, with at least one slot.
     pub(crate) fn new(bytes: usize) -> Self {
-        let places = (bytes / super::run::BLOCK_BYTES).max(1);
+        let slots = (bytes / super::run::BLOCK_BYTES).max(1);
         Self {
-            places: (0..places).map(|_| Mutex::default()).collect(),
+            slots: (0..slots).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
             bytes_max: bytes,
             runs: AtomicU64::new(1),
@@ -38,28 +38,27 @@ impl BlockCache {
         self.runs.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn place(&self, key: Key) -> &Slot {
+    fn slot(&self, key: Key) -> &Slot {
         let mixed = (key.0.rotate_left(40) ^ key.1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let place = (u128::from(mixed) * self.places.len() as u128) >> 64;
-        &self.places[usize::try_from(place).unwrap_or(0)]
+        let slot = (u128::from(mixed) * self.slots.len() as u128) >> 64;
+        &self.slots[usize::try_from(slot).unwrap_or(0)]
     }
 
     pub(super) fn get(&self, key: Key) -> Option<Arc<[u8]>> {
-        let place = self.place(key).lock();
-        place
-            .as_ref()
+        let slot = self.slot(key).lock();
+        slot.as_ref()
             .filter(|(found, _)| *found == key)
             .map(|(_, block)| Arc::clone(block))
     }
 
     pub(super) fn put(&self, key: Key, block: Arc<[u8]>) {
-        let mut place = self.place(key).lock();
+        let mut slot = self.slot(key).lock();
         let len = block.len();
-        let before = place.replace((key, block)).map_or(0, |(_, old)| old.len());
+        let before = slot.replace((key, block)).map_or(0, |(_, old)| old.len());
         let bytes = self.bytes.fetch_add(len.wrapping_sub(before), Ordering::Relaxed);
         // Blocks with long subjects are larger than average, so enforce the limit on the total.
         if bytes.wrapping_add(len).wrapping_sub(before) > self.bytes_max {
-            *place = None;
+            *slot = None;
             self.bytes.fetch_sub(len, Ordering::Relaxed);
         }
     }

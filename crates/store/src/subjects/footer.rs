@@ -4,17 +4,17 @@
 use std::sync::Arc;
 
 use super::bloom::Bloom;
-use super::run::{Fence, Made, Run, RunFolder};
-use crate::codec::{In, Out};
+use super::run::{Fence, Run, RunFile, RunFolder};
+use crate::codec::{Decoder, Encoder};
+use crate::crypto::{self, FILE_KEY_BYTES, FileKey, Sealer};
 use crate::disk::read_exact;
-use crate::seal::{self, FILE_KEY_BYTES, FileKey, Sealer};
 
 /// First bytes of the trailer.
 pub(super) const MAGIC: [u8; 8] = *b"NJSUBJ03";
 /// Size of the trailer after the footer, bytes.
-const END_BYTES: usize = 64;
+const TRAILER_BYTES: usize = 64;
 /// Associated data of the encrypted footer, which no block uses.
-pub(super) const SEALED_FOR: &[u8] = b"footer";
+pub(super) const FOOTER_AAD: &[u8] = b"footer";
 
 /// The part of a run that stays in memory.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Footer {
     pub(super) bloom: Bloom,
     pub(super) entries: usize,
     /// Sum of [`super::block::LayerEntry::delta`] over the run.
-    pub(super) gain: i64,
+    pub(super) delta: i64,
     /// Offset after the last block.
     pub(super) blocks_end: u64,
 }
@@ -38,13 +38,13 @@ impl Footer {
     pub(super) fn encode(&self) -> Vec<u8> {
         let words = self.bloom.words();
         let len = 28 + self.texts.len() + self.fences.len() * 20 + words.len() * 8;
-        let mut out = Out(Vec::with_capacity(len));
+        let mut out = Encoder(Vec::with_capacity(len));
         out.u64(self.entries as u64);
-        out.i64(self.gain);
+        out.i64(self.delta);
         out.len(self.fences.len());
         for (n, fence) in self.fences.iter().enumerate() {
             out.u64(fence.at);
-            out.i64(fence.gain_before);
+            out.i64(fence.delta_before);
             let end = self.fences.get(n + 1).map_or(self.texts.len(), |f| f.text_at);
             out.len(end - fence.text_at);
         }
@@ -55,20 +55,20 @@ impl Footer {
     }
 
     fn decode(content: &[u8], blocks_end: u64) -> Option<Self> {
-        let mut fields = In(content);
+        let mut fields = Decoder(content);
         let entries = usize::try_from(fields.u64()?).ok()?;
-        let gain = fields.i64()?;
+        let delta = fields.i64()?;
         let count = fields.count()?;
         let mut fences = Vec::with_capacity(count.min(content.len() / 20));
         let (mut text_at, mut before) = (0usize, 0);
         for n in 0..count {
-            let (at, gain_before) = (fields.u64()?, fields.i64()?);
+            let (at, delta_before) = (fields.u64()?, fields.i64()?);
             let in_order = (n == 0) == (at == 0) && at >= before && at < blocks_end;
             before = in_order.then_some(at)?;
             fences.push(Fence {
                 text_at,
                 at,
-                gain_before,
+                delta_before,
             });
             text_at = text_at.checked_add(fields.count()?)?;
         }
@@ -83,53 +83,58 @@ impl Footer {
                 .map(|w| u64::from_le_bytes(*w))
                 .collect()
         })?;
-        let whole = text_at == texts.len() && fences.is_empty() == (blocks_end == 0);
+        let is_consistent = text_at == texts.len() && fences.is_empty() == (blocks_end == 0);
         Some(Self {
             texts,
             fences,
-            bloom: Bloom::of_words(words).filter(|_| whole)?,
+            bloom: Bloom::of_words(words).filter(|_| is_consistent)?,
             entries,
-            gain,
+            delta,
             blocks_end,
         })
     }
 }
 
 /// Encodes the trailer of a run's file, and returns it with its checksum.
-pub(super) fn end(number: u64, at: u64, stored: &[u8], key: [u8; FILE_KEY_BYTES]) -> ([u8; END_BYTES], u32) {
-    let mut out = Out(Vec::with_capacity(END_BYTES));
+pub(super) fn encode_trailer(
+    number: u64,
+    at: u64,
+    stored: &[u8],
+    key: [u8; FILE_KEY_BYTES],
+) -> ([u8; TRAILER_BYTES], u32) {
+    let mut out = Encoder(Vec::with_capacity(TRAILER_BYTES));
     out.0.extend_from_slice(&MAGIC);
     out.u64(number);
     out.u64(at);
     out.u64(stored.len() as u64);
     out.0.extend_from_slice(&key);
     out.u32(crc32fast::hash(stored));
-    let mark = crc32fast::hash(&out.0);
-    out.u32(mark);
-    let mut end = [0; END_BYTES];
+    let checksum = crc32fast::hash(&out.0);
+    out.u32(checksum);
+    let mut end = [0; TRAILER_BYTES];
     end.copy_from_slice(&out.0);
-    (end, mark)
+    (end, checksum)
 }
 
 /// Opens the run with this number, length and checksum. Returns `None` if the file is missing, damaged or a different
 /// run.
-pub(super) fn open(folder: &RunFolder, number: u64, len: u64, mark: u32) -> Option<Run> {
+pub(super) fn open(folder: &RunFolder, number: u64, len: u64, checksum: u32) -> Option<Run> {
     let path = folder.path(number);
     let file = folder.disk.open_existing(&path).ok()?;
-    let end_at = len.checked_sub(END_BYTES as u64)?;
+    let end_at = len.checked_sub(TRAILER_BYTES as u64)?;
     if file.len().ok()? < len {
         return None;
     }
-    let last = read_exact(file.as_ref(), end_at, END_BYTES as u64)?;
+    let last = read_exact(file.as_ref(), end_at, TRAILER_BYTES as u64)?;
     let (body, crc) = last.split_last_chunk::<4>()?;
     let found = u32::from_le_bytes(*crc);
-    if found != mark || crc32fast::hash(body) != mark || !body.starts_with(&MAGIC) {
+    if found != checksum || crc32fast::hash(body) != checksum || !body.starts_with(&MAGIC) {
         return None;
     }
-    let mut fields = In(&body[MAGIC.len()..]);
-    let (its_number, at, stored) = (fields.u64()?, fields.u64()?, fields.u64()?);
+    let mut fields = Decoder(&body[MAGIC.len()..]);
+    let (found_number, at, stored) = (fields.u64()?, fields.u64()?, fields.u64()?);
     let (key, rest) = fields.0.split_first_chunk::<FILE_KEY_BYTES>()?;
-    if its_number != number || at.checked_add(stored)? != end_at {
+    if found_number != number || at.checked_add(stored)? != end_at {
         return None;
     }
     let content = read_exact(file.as_ref(), at, stored)?;
@@ -137,32 +142,37 @@ pub(super) fn open(folder: &RunFolder, number: u64, len: u64, mark: u32) -> Opti
         return None;
     }
     let sealer = match FileKey::from_bytes(key) {
-        Some(key) => Some(folder.vault.as_ref()?.open(&key, &seal::purpose(MAGIC, &path))?),
+        Some(key) => Some(
+            folder
+                .vault
+                .as_ref()?
+                .open(&key, &crypto::purpose(MAGIC, &path))?,
+        ),
         None => None,
     };
     let content = match &sealer {
-        Some(sealer) => sealer.open(SEALED_FOR, &content)?,
+        Some(sealer) => sealer.open(FOOTER_AAD, &content)?,
         None => content,
     };
-    let made = Made {
+    let file_info = RunFile {
         number,
         file: Arc::clone(&file),
         sealer,
         len,
-        mark,
+        checksum,
         durable: true,
     };
-    Some(Run::new(folder, made, Footer::decode(&content, at)?))
+    Some(Run::new(folder, file_info, Footer::decode(&content, at)?))
 }
 
 /// Creates the encoded key and the sealer for a new run; zeros and `None` if the store is not encrypted.
-pub(super) fn begin_key(
+pub(super) fn new_file_key(
     folder: &RunFolder,
     number: u64,
 ) -> std::io::Result<([u8; FILE_KEY_BYTES], Option<Sealer>)> {
     let Some(vault) = &folder.vault else {
         return Ok(([0; FILE_KEY_BYTES], None));
     };
-    let (key, sealer) = vault.begin(&seal::purpose(MAGIC, &folder.path(number)))?;
+    let (key, sealer) = vault.new_file_key(&crypto::purpose(MAGIC, &folder.path(number)))?;
     Ok((key.to_bytes(), Some(sealer)))
 }

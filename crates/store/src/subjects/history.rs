@@ -5,7 +5,7 @@
 
 use std::hash::BuildHasher;
 
-use super::block::{put, take};
+use super::block::{put_varint, take_varint};
 use super::{Damaged, SubjectState, Subjects};
 use crate::ids::Seq;
 
@@ -19,8 +19,8 @@ const MESSAGE_BYTES: usize = 16;
 pub(super) fn seqs(mut history: &[u8]) -> impl Iterator<Item = u64> {
     let mut last = 0u64;
     std::iter::from_fn(move || {
-        let behind = take(&mut history)?;
-        last = last.wrapping_add(behind);
+        let delta = take_varint(&mut history)?;
+        last = last.wrapping_add(delta);
         Some(last)
     })
 }
@@ -29,7 +29,7 @@ fn encode(list: impl Iterator<Item = u64>, out: &mut Vec<u8>) {
     out.clear();
     let mut last = 0;
     for seq in list {
-        put(out, seq.wrapping_sub(last));
+        put_varint(out, seq.wrapping_sub(last));
         last = seq;
     }
 }
@@ -41,7 +41,7 @@ fn push(history: &mut Vec<u8>, count: u64, seq: u64) {
         (known, last) = (known + 1, before);
     }
     if known == count && count < MESSAGES_MAX && last < seq {
-        put(history, seq - last);
+        put_varint(history, seq - last);
     } else {
         history.clear();
     }
@@ -60,7 +60,7 @@ fn remove(history: &mut Vec<u8>, seq: u64) {
 
 impl Subjects {
     /// Updates the history of a subject with `count` messages for the new message `seq`.
-    pub(super) fn with_added(&self, history: &mut Vec<u8>, count: u64, seq: Seq) {
+    pub(super) fn history_add(&self, history: &mut Vec<u8>, count: u64, seq: Seq) {
         if self.keeps_histories {
             push(history, count, seq.0);
         } else {
@@ -69,7 +69,7 @@ impl Subjects {
     }
 
     /// Updates the history for the removal of `seq`, and `state` for the first message left.
-    pub(super) fn with_removed(&self, history: &mut Vec<u8>, seq: Seq, state: &mut SubjectState) {
+    pub(super) fn history_remove(&self, history: &mut Vec<u8>, seq: Seq, state: &mut SubjectState) {
         if self.keeps_histories {
             remove(history, seq.0);
         } else {
@@ -90,7 +90,7 @@ impl Subjects {
         match self.table.find(subject, hash) {
             Some(n) => seqs(self.table.history(n)).next(),
             None => {
-                self.below(subject, hash, &mut history).ok()?;
+                self.lookup_below(subject, hash, &mut history).ok()?;
                 seqs(&history).next()
             }
         }
@@ -116,8 +116,8 @@ impl Subjects {
     pub(crate) fn add_history(&mut self, subject: &[u8], seq: Seq) -> Result<(), Damaged> {
         self.change(subject, |state, history| {
             // An existing history is correct already.
-            let is_there = seqs(history).any(|known| known == seq.0);
-            if state.count <= MESSAGES_MAX && !is_there {
+            let is_present = seqs(history).any(|known| known == seq.0);
+            if state.count <= MESSAGES_MAX && !is_present {
                 push(history, seqs(history).count() as u64, seq.0);
             }
         })
@@ -149,9 +149,9 @@ mod tests {
         #[test]
         fn histories_match_the_messages(steps in proptest::collection::vec((any::<bool>(), 0usize..100, 1u64..1 << 40), 0..200)) {
             let (mut history, mut model, mut last) = (Vec::new(), Vec::new(), 0);
-            for (add, nth, behind) in steps {
+            for (add, nth, delta) in steps {
                 if add || model.is_empty() {
-                    last += behind;
+                    last += delta;
                     push(&mut history, model.len() as u64, last);
                     model.push(last);
                 } else {
@@ -172,16 +172,16 @@ mod tests {
     fn long_histories_are_dropped() {
         let mut history = Vec::new();
         encode([5, 9].into_iter(), &mut history);
-        let whole = history.clone();
+        let complete = history.clone();
         remove(&mut history, 7);
         assert!(history.is_empty(), "7 was never there");
-        history.clone_from(&whole);
+        history.clone_from(&complete);
         push(&mut history, 3, 12);
         assert!(history.is_empty(), "one is not known");
-        history.clone_from(&whole);
+        history.clone_from(&complete);
         push(&mut history, 2, 9);
         assert!(history.is_empty(), "given twice");
-        history.clone_from(&whole);
+        history.clone_from(&complete);
         push(&mut history, 2, 12);
         assert_eq!(seqs(&history).collect::<Vec<_>>(), [5, 9, 12]);
     }

@@ -9,7 +9,7 @@ use natterjack_subject::Filter;
 use super::merged::{Layer, Merged};
 use super::run::Cursor;
 use super::{Damaged, SubjectState, Subjects, live};
-use crate::leap::{self, Next};
+use crate::skip_scan::{self, Next};
 
 impl Subjects {
     /// Calls `each` for every subject after `after` that matches `filter`, in order.
@@ -35,15 +35,15 @@ impl Subjects {
             return Ok(());
         }
         let mut merged = Merged::new(self.layers(from)?);
-        let (mut text, mut history, mut leap_to) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut text, mut history, mut skip_to) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(known) = merged.next(&mut text, &mut history)? {
             if !text.starts_with(prefix) {
                 break;
             }
-            match leap::next(filter, &text, &mut leap_to) {
-                Next::Passes => {}
-                Next::From => {
-                    merged.seek(&leap_to)?;
+            match skip_scan::next(filter, &text, &mut skip_to) {
+                Next::Match => {}
+                Next::SkipTo => {
+                    merged.seek(&skip_to)?;
                     continue;
                 }
                 Next::End => break,
@@ -65,7 +65,7 @@ impl Subjects {
         each: &mut dyn FnMut(&[u8], SubjectState) -> ControlFlow<()>,
     ) {
         let prefix = filter.literal_prefix();
-        let (ordered, mut leap_to) = (self.table.ordered_from(prefix.max(after)), Vec::new());
+        let (ordered, mut skip_to) = (self.table.ordered_from(prefix.max(after)), Vec::new());
         let mut at = 0;
         while let Some(n) = ordered.get(at).copied() {
             let text = self.table.text(n);
@@ -73,17 +73,17 @@ impl Subjects {
             if !text.starts_with(prefix) {
                 break;
             }
-            match leap::next(filter, text, &mut leap_to) {
-                Next::Passes => {}
-                Next::From => {
-                    let is_before = |at: usize| self.table.text(ordered[at]) < leap_to.as_slice();
-                    at = leap::seek(at..ordered.len(), is_before);
+            match skip_scan::next(filter, text, &mut skip_to) {
+                Next::Match => {}
+                Next::SkipTo => {
+                    let is_before = |at: usize| self.table.text(ordered[at]) < skip_to.as_slice();
+                    at = skip_scan::seek(at..ordered.len(), is_before);
                     continue;
                 }
                 Next::End => break,
             }
             if !self.table.rows().is_dead(n)
-                && let Some(state) = live(self.table.known(n))
+                && let Some(state) = live(self.table.layer_entry(n))
                 && text > after
                 && each(text, state).is_break()
             {
@@ -112,11 +112,11 @@ impl Subjects {
     pub(crate) fn count_prefix(&mut self, prefix: &[u8]) -> Result<u64, Damaged> {
         self.table.sort();
         let in_table = self.table.sorted_from(prefix);
-        let alike = in_table.take_while(|n| self.table.text(*n).starts_with(prefix));
-        let mut count: i64 = alike.map(|n| self.table.known(n).gain()).sum();
-        count += self.frozen.as_ref().map_or(0, |f| f.rows().gain(prefix));
+        let matching = in_table.take_while(|n| self.table.text(*n).starts_with(prefix));
+        let mut count: i64 = matching.map(|n| self.table.layer_entry(n).delta()).sum();
+        count += self.frozen.as_ref().map_or(0, |f| f.rows().delta(prefix));
         for run in &self.runs {
-            count += run.gain(prefix)?;
+            count += run.delta(prefix)?;
         }
         Ok(u64::try_from(count).unwrap_or(0))
     }

@@ -5,7 +5,7 @@
 use hashbrown::HashTable;
 
 use super::SubjectState;
-use super::block::Known;
+use super::block::LayerEntry;
 use super::rows::Rows;
 use crate::order;
 
@@ -43,14 +43,14 @@ impl Memtable {
         self.rows.text(n)
     }
 
-    pub(super) fn known(&self, n: u32) -> Known {
-        self.rows.known(n)
+    pub(super) fn layer_entry(&self, n: u32) -> LayerEntry {
+        self.rows.layer_entry(n)
     }
 
     pub(super) fn find(&self, subject: &[u8], hash: u64) -> Option<u32> {
         let half = half(hash);
-        let is_it = |n: &u32| self.rows.is_of(*n, subject, half);
-        self.table.find(spread(half), is_it).copied()
+        let is_match = |n: &u32| self.rows.matches(*n, subject, half);
+        self.table.find(spread(half), is_match).copied()
     }
 
     /// Sets the state of a row's subject.
@@ -80,7 +80,7 @@ impl Memtable {
     /// Replaces the history.
     pub(super) fn set_history(&mut self, n: u32, history: &[u8]) {
         if self.rows.set_history(n, history) {
-            self.relieve();
+            self.compact_if_sparse();
         }
     }
 
@@ -95,20 +95,20 @@ impl Memtable {
     }
 
     /// Removes a row, which exposes the subject's state in the layers below.
-    pub(super) fn forget(&mut self, n: u32, hash: u64) {
+    pub(super) fn remove(&mut self, n: u32, hash: u64) {
         if let Ok(found) = self.table.find_entry(spread(half(hash)), |m| *m == n) {
             found.remove();
         }
-        self.rows.forget(n);
-        self.relieve();
+        self.rows.remove(n);
+        self.compact_if_sparse();
     }
 
     /// Compacts texts once many are dead.
-    fn relieve(&mut self) {
+    fn compact_if_sparse(&mut self) {
         let (all, dead) = self.rows.text_bytes();
         if dead > TEXTS_BYTES_MIN && dead * TEXTS_SLACK > all {
             self.merge();
-            self.rows.move_together(&self.sorted);
+            self.rows.compact(&self.sorted);
         }
     }
 

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use super::Damaged;
-use super::block::Known;
+use super::block::LayerEntry;
 use super::rows::Rows;
 use super::run::Cursor;
-use crate::leap::seek;
+use crate::skip_scan::seek;
 
 /// A layer being read.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(super) enum Layer<'a> {
         table: &'a Rows,
         ordered: Cow<'a, [u32]>,
         /// Index of the next row, which is never dead.
-        place: usize,
+        position: usize,
     },
     Run(Cursor),
 }
@@ -23,11 +23,11 @@ pub(super) enum Layer<'a> {
 impl<'a> Layer<'a> {
     /// Reads `table` in the order of `ordered`.
     pub(super) fn table(table: &'a Rows, ordered: Cow<'a, [u32]>) -> Self {
-        let place = next_live(table, &ordered, 0);
+        let position = next_live(table, &ordered, 0);
         Self::Table {
             table,
             ordered,
-            place,
+            position,
         }
     }
 
@@ -37,10 +37,10 @@ impl<'a> Layer<'a> {
             Self::Table {
                 table,
                 ordered,
-                place,
+                position,
             } => {
-                let found = seek(*place..ordered.len(), |n| table.text(ordered[n]) < from);
-                *place = next_live(table, ordered, found);
+                let found = seek(*position..ordered.len(), |n| table.text(ordered[n]) < from);
+                *position = next_live(table, ordered, found);
                 Ok(())
             }
             Self::Run(cursor) => cursor.seek(from),
@@ -52,20 +52,22 @@ impl<'a> Layer<'a> {
             Self::Table {
                 table,
                 ordered,
-                place,
-            } => ordered.get(*place).map_or(&[], |n| table.history(*n)),
+                position,
+            } => ordered.get(*position).map_or(&[], |n| table.history(*n)),
             Self::Run(cursor) => cursor.history(),
         }
     }
 
-    fn at(&self) -> Option<(&[u8], Known)> {
+    fn at(&self) -> Option<(&[u8], LayerEntry)> {
         match self {
             Self::Table {
                 table,
                 ordered,
-                place,
-            } => ordered.get(*place).map(|n| (table.text(*n), table.known(*n))),
-            Self::Run(cursor) => cursor.known.map(|known| (cursor.text.as_slice(), known)),
+                position,
+            } => ordered
+                .get(*position)
+                .map(|n| (table.text(*n), table.layer_entry(*n))),
+            Self::Run(cursor) => cursor.entry.map(|entry| (cursor.text.as_slice(), entry)),
         }
     }
 
@@ -74,9 +76,9 @@ impl<'a> Layer<'a> {
             Self::Table {
                 table,
                 ordered,
-                place,
+                position,
             } => {
-                *place = next_live(table, ordered, *place + 1);
+                *position = next_live(table, ordered, *position + 1);
                 Ok(())
             }
             Self::Run(cursor) => cursor.advance(),
@@ -85,10 +87,10 @@ impl<'a> Layer<'a> {
 }
 
 /// Index of the first live row from `position` on.
-fn next_live(table: &Rows, ordered: &[u32], place: usize) -> usize {
-    let rest = ordered.get(place..).unwrap_or_default();
+fn next_live(table: &Rows, ordered: &[u32], position: usize) -> usize {
+    let rest = ordered.get(position..).unwrap_or_default();
     let dead = rest.iter().take_while(|n| table.is_dead(**n)).count();
-    place + dead
+    position + dead
 }
 
 /// Layers read together.
@@ -114,7 +116,7 @@ impl<'a> Merged<'a> {
         &mut self,
         text: &mut Vec<u8>,
         history: &mut Vec<u8>,
-    ) -> Result<Option<Known>, Damaged> {
+    ) -> Result<Option<LayerEntry>, Damaged> {
         text.clear();
         history.clear();
         let mut first: Option<&[u8]> = None;
@@ -125,17 +127,17 @@ impl<'a> Merged<'a> {
         }
         let Some(first) = first else { return Ok(None) };
         text.extend_from_slice(first);
-        let mut merged: Option<Known> = None;
+        let mut merged: Option<LayerEntry> = None;
         for layer in &mut self.layers {
-            let Some(known) = layer.at().filter(|(t, _)| *t == text.as_slice()).map(|at| at.1) else {
+            let Some(entry) = layer.at().filter(|(t, _)| *t == text.as_slice()).map(|at| at.1) else {
                 continue;
             };
             if merged.is_none() {
                 history.extend_from_slice(layer.history());
             }
-            merged = Some(Known {
-                below: known.below,
-                state: merged.map_or(known.state, |m| m.state),
+            merged = Some(LayerEntry {
+                below: entry.below,
+                state: merged.map_or(entry.state, |m| m.state),
             });
             layer.advance()?;
         }

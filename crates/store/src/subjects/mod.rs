@@ -10,9 +10,9 @@ mod background;
 mod block;
 mod bloom;
 mod cache;
+mod checkpoint;
 mod footer;
 mod history;
-mod kept;
 mod listing;
 mod memtable;
 mod merged;
@@ -32,9 +32,9 @@ use parking_lot::Mutex;
 
 use crate::ids::Seq;
 use background::Background;
-use block::Known;
+use block::LayerEntry;
 pub(crate) use cache::BlockCache;
-pub(crate) use kept::{Keep, SavedSubjects};
+pub(crate) use checkpoint::{SavedSubjects, SubjectsCapture};
 use memtable::Memtable;
 use run::Run;
 pub(crate) use run::{RunFolder, run_number};
@@ -57,7 +57,7 @@ pub struct SubjectState {
 
 /// Result of looking a subject up.
 #[derive(Debug, Clone, Copy)]
-struct Found {
+struct Lookup {
     hash: u64,
     /// The subject's row in the memtable.
     entry: Option<u32>,
@@ -117,7 +117,7 @@ impl Subjects {
     }
 
     /// Finds the subject's state in the layers below the table, and its history.
-    fn below(
+    fn lookup_below(
         &self,
         subject: &[u8],
         hash: u64,
@@ -127,14 +127,14 @@ impl Subjects {
             && let Some(n) = frozen.find(subject, hash)
         {
             history.extend_from_slice(frozen.history(n));
-            return Ok(live(frozen.known(n)));
+            return Ok(live(frozen.layer_entry(n)));
         }
         if self.runs.is_empty() {
             return Ok(None);
         }
-        let print = bloom::print_of(subject);
+        let fingerprint = bloom::fingerprint_of(subject);
         for run in self.runs.iter().rev() {
-            if let Some(known) = run.get(subject, print, history)? {
+            if let Some(known) = run.get(subject, fingerprint, history)? {
                 return Ok(live(known));
             }
         }
@@ -142,22 +142,22 @@ impl Subjects {
     }
 
     /// Finds `subject` in all layers, and writes its history to `history`.
-    fn look(&self, subject: &[u8], history: &mut Vec<u8>) -> Result<Found, Damaged> {
+    fn lookup(&self, subject: &[u8], history: &mut Vec<u8>) -> Result<Lookup, Damaged> {
         history.clear();
         let hash = self.hasher.hash_one(subject);
         let entry = self.table.find(subject, hash);
         let before = match entry {
             Some(n) => {
                 history.extend_from_slice(self.table.history(n));
-                live(self.table.known(n))
+                live(self.table.layer_entry(n))
             }
-            None => self.below(subject, hash, history)?,
+            None => self.lookup_below(subject, hash, history)?,
         };
-        Ok(Found { hash, entry, before })
+        Ok(Lookup { hash, entry, before })
     }
 
     /// Sets the state and history of `subject` in the table.
-    fn say(&mut self, subject: &[u8], found: Found, state: SubjectState, history: &[u8]) {
+    fn put(&mut self, subject: &[u8], found: Lookup, state: SubjectState, history: &[u8]) {
         let n = match found.entry {
             Some(n) => {
                 self.table.set(n, state);
@@ -175,15 +175,15 @@ impl Subjects {
     pub(crate) fn get(&self, subject: &[u8]) -> Result<Option<SubjectState>, Damaged> {
         let hash = self.hasher.hash_one(subject);
         match self.table.find(subject, hash) {
-            Some(n) => Ok(live(self.table.known(n))),
-            None => self.below(subject, hash, &mut Vec::new()),
+            Some(n) => Ok(live(self.table.layer_entry(n))),
+            None => self.lookup_below(subject, hash, &mut Vec::new()),
         }
     }
 
     /// Adds a new last message of `subject`. Returns the subject's previous state.
     pub(crate) fn add(&mut self, subject: &[u8], seq: Seq) -> Result<Option<SubjectState>, Damaged> {
         let mut history = std::mem::take(&mut self.scratch);
-        let found = self.look(subject, &mut history)?;
+        let found = self.lookup(subject, &mut history)?;
         let before = found.before;
         let mut state = before.unwrap_or(SubjectState {
             count: 0,
@@ -191,7 +191,7 @@ impl Subjects {
             last_stale: false,
             first_bound: seq,
         });
-        self.with_added(&mut history, state.count, seq);
+        self.history_add(&mut history, state.count, seq);
         state.count += 1;
         // A removed last message may have a higher sequence after a truncation.
         state.last = if state.last_stale {
@@ -200,7 +200,7 @@ impl Subjects {
             state.last.max(seq)
         };
         state.last_stale = false;
-        self.say(subject, found, state, &history);
+        self.put(subject, found, state, &history);
         self.live += usize::from(before.is_none());
         self.scratch = history;
         Ok(before)
@@ -209,7 +209,7 @@ impl Subjects {
     /// Counts the removal of message `seq` of `subject`.
     pub(crate) fn remove(&mut self, subject: &[u8], seq: Seq) -> Result<(), Damaged> {
         let mut history = std::mem::take(&mut self.scratch);
-        let found = self.look(subject, &mut history)?;
+        let found = self.lookup(subject, &mut history)?;
         let Some(mut state) = found.before else {
             return Ok(());
         };
@@ -218,11 +218,13 @@ impl Subjects {
         if state.first_bound == seq {
             state.first_bound = seq.next();
         }
-        self.with_removed(&mut history, seq, &mut state);
+        self.history_remove(&mut history, seq, &mut state);
         self.live -= usize::from(state.count == 0);
         match found.entry {
-            Some(n) if state.count == 0 && self.table.known(n).below == 0 => self.table.forget(n, found.hash),
-            _ => self.say(subject, found, state, &history),
+            Some(n) if state.count == 0 && self.table.layer_entry(n).below == 0 => {
+                self.table.remove(n, found.hash)
+            }
+            _ => self.put(subject, found, state, &history),
         }
         self.scratch = history;
         Ok(())
@@ -243,10 +245,10 @@ impl Subjects {
         change: impl FnOnce(&mut SubjectState, &mut Vec<u8>),
     ) -> Result<(), Damaged> {
         let mut history = std::mem::take(&mut self.scratch);
-        let found = self.look(subject, &mut history)?;
+        let found = self.lookup(subject, &mut history)?;
         if let Some(mut state) = found.before {
             change(&mut state, &mut history);
-            self.say(subject, found, state, &history);
+            self.put(subject, found, state, &history);
         }
         self.scratch = history;
         Ok(())
@@ -266,6 +268,6 @@ impl Subjects {
 }
 
 /// The subject's state, if it has live messages.
-fn live(known: Known) -> Option<SubjectState> {
+fn live(known: LayerEntry) -> Option<SubjectState> {
     (known.state.count > 0).then_some(known.state)
 }

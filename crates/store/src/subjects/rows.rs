@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use super::SubjectState;
-use super::block::Known;
-use super::texts::{TextAt, Texts, extend, number, own, place};
+use super::block::LayerEntry;
+use super::texts::{TextAt, Texts, extend, make_unique, number, to_index};
 use crate::ids::Seq;
 use crate::order;
 
 /// Rows per chunk.
-const PIECE: usize = 512;
+const CHUNK_ROWS: usize = 512;
 /// Histories are allocated in multiples of this, bytes, so that a growing one is rarely moved.
-const HISTORY_ROOM: u16 = 8;
+const HISTORY_ALIGN: u16 = 8;
 
 #[derive(Debug, Clone)]
 struct Entry {
@@ -37,7 +37,7 @@ const _: () = assert!(size_of::<Entry>() == 40);
 struct HistoryAt {
     text: TextAt,
     len: u16,
-    room: u16,
+    capacity: u16,
 }
 
 impl Entry {
@@ -49,14 +49,14 @@ impl Entry {
 /// Rows with stable numbers, and their texts.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Rows {
-    pieces: Vec<Arc<Vec<Entry>>>,
+    chunks: Vec<Arc<Vec<Entry>>>,
     texts: Texts,
     /// Histories of each chunk's rows; rows after the end have none.
     histories: Vec<Arc<Vec<HistoryAt>>>,
     /// Number of assigned row numbers.
-    given: usize,
+    allocated: usize,
     /// Capacity of all chunks, in rows.
-    room: usize,
+    capacity: usize,
     /// Number of live rows.
     live: usize,
     /// Bytes of dead texts and of moved histories.
@@ -70,11 +70,11 @@ fn narrow(count: u64) -> u32 {
 
 impl Rows {
     fn entry(&self, n: u32) -> &Entry {
-        &self.pieces[place(n) / PIECE][place(n) % PIECE]
+        &self.chunks[to_index(n) / CHUNK_ROWS][to_index(n) % CHUNK_ROWS]
     }
 
     fn entry_mut(&mut self, n: u32) -> &mut Entry {
-        &mut own(&mut self.pieces[place(n) / PIECE])[place(n) % PIECE]
+        &mut make_unique(&mut self.chunks[to_index(n) / CHUNK_ROWS])[to_index(n) % CHUNK_ROWS]
     }
 
     fn text_of(&self, entry: &Entry) -> &[u8] {
@@ -91,7 +91,7 @@ impl Rows {
     }
 
     /// Whether row `n` is for `subject`, whose half hash is `hash`.
-    pub(super) fn is_of(&self, n: u32, subject: &[u8], hash: u32) -> bool {
+    pub(super) fn matches(&self, n: u32, subject: &[u8], hash: u32) -> bool {
         let entry = self.entry(n);
         entry.hash == hash && self.text_of(entry) == subject
     }
@@ -104,9 +104,9 @@ impl Rows {
         self.entry(n).dead
     }
 
-    pub(super) fn known(&self, n: u32) -> Known {
+    pub(super) fn layer_entry(&self, n: u32) -> LayerEntry {
         let entry = self.entry(n);
-        Known {
+        LayerEntry {
             state: SubjectState {
                 count: u64::from(entry.count),
                 last: Seq(entry.last),
@@ -151,68 +151,69 @@ impl Rows {
             *self.entry_mut(n) = entry;
             return n;
         }
-        if self.given.is_multiple_of(PIECE) {
-            self.pieces.push(Arc::default());
+        if self.allocated.is_multiple_of(CHUNK_ROWS) {
+            self.chunks.push(Arc::default());
         }
-        if let Some(piece) = self.pieces.last_mut() {
-            self.room += extend(own(piece), &[entry], PIECE);
+        if let Some(chunk) = self.chunks.last_mut() {
+            self.capacity += extend(make_unique(chunk), &[entry], CHUNK_ROWS);
         }
-        self.given += 1;
-        number(self.given - 1)
+        self.allocated += 1;
+        number(self.allocated - 1)
     }
 
     /// Marks a row as dead.
-    pub(super) fn forget(&mut self, n: u32) {
+    pub(super) fn remove(&mut self, n: u32) {
         let entry = self.entry_mut(n);
         entry.dead = true;
         let len = entry.text_len();
         self.texts_dead += len;
         self.live -= 1;
         if let Some(history) = self.history_mut(n) {
-            let room = std::mem::take(history).room;
-            self.texts_dead += usize::from(room);
+            let capacity = std::mem::take(history).capacity;
+            self.texts_dead += usize::from(capacity);
         }
     }
 
     fn history_mut(&mut self, n: u32) -> Option<&mut HistoryAt> {
-        let piece = self.histories.get_mut(place(n) / PIECE)?;
-        own(piece).get_mut(place(n) % PIECE)
+        let chunk = self.histories.get_mut(to_index(n) / CHUNK_ROWS)?;
+        make_unique(chunk).get_mut(to_index(n) % CHUNK_ROWS)
     }
 
     /// History of a row's subject, if known.
     pub(super) fn history(&self, n: u32) -> &[u8] {
-        let piece = self.histories.get(place(n) / PIECE);
-        let history = piece.and_then(|piece| piece.get(place(n) % PIECE));
+        let chunk = self.histories.get(to_index(n) / CHUNK_ROWS);
+        let history = chunk.and_then(|chunk| chunk.get(to_index(n) % CHUNK_ROWS));
         let history = history.copied().unwrap_or_default();
         self.texts.at(history.text, usize::from(history.len))
     }
 
     /// Replaces the history. Returns whether it was moved.
     pub(super) fn set_history(&mut self, n: u32, history: &[u8]) -> bool {
-        if history.is_empty() && self.histories.len() <= place(n) / PIECE {
+        if history.is_empty() && self.histories.len() <= to_index(n) / CHUNK_ROWS {
             return false;
         }
-        while self.histories.len() <= place(n) / PIECE {
-            self.histories.push(Arc::new(vec![HistoryAt::default(); PIECE]));
+        while self.histories.len() <= to_index(n) / CHUNK_ROWS {
+            self.histories
+                .push(Arc::new(vec![HistoryAt::default(); CHUNK_ROWS]));
         }
-        let Some(there) = self.history_mut(n) else {
+        let Some(slot) = self.history_mut(n) else {
             return false;
         };
         let len = u16::try_from(history.len()).unwrap_or(0);
-        let before = *there;
-        there.len = len;
-        if len <= before.room {
+        let before = *slot;
+        slot.len = len;
+        if len <= before.capacity {
             self.texts.set(before.text, &history[..usize::from(len)]);
             return false;
         }
-        let room = len.next_multiple_of(HISTORY_ROOM);
-        let mut bytes = [history, &[0; HISTORY_ROOM as usize]].concat();
-        bytes.truncate(usize::from(room));
+        let capacity = len.next_multiple_of(HISTORY_ALIGN);
+        let mut bytes = [history, &[0; HISTORY_ALIGN as usize]].concat();
+        bytes.truncate(usize::from(capacity));
         let text = self.texts.push(&bytes);
-        if let Some(there) = self.history_mut(n) {
-            *there = HistoryAt { text, len, room };
+        if let Some(slot) = self.history_mut(n) {
+            *slot = HistoryAt { text, len, capacity };
         }
-        self.texts_dead += usize::from(before.room);
+        self.texts_dead += usize::from(before.capacity);
         true
     }
 
@@ -222,18 +223,18 @@ impl Rows {
     }
 
     /// Compacts texts in this order; `order` must have all live rows.
-    pub(super) fn move_together(&mut self, order: &[u32]) {
+    pub(super) fn compact(&mut self, order: &[u32]) {
         let mut texts = Texts::default();
         for n in order {
             let text = texts.push(self.text(*n));
             self.entry_mut(*n).text = text;
             let history = texts.push(self.history(*n));
-            if let Some(there) = self.history_mut(*n) {
+            if let Some(slot) = self.history_mut(*n) {
                 // Without spare capacity, which is allocated when needed.
-                *there = HistoryAt {
+                *slot = HistoryAt {
                     text: history,
-                    room: there.len,
-                    ..*there
+                    capacity: slot.len,
+                    ..*slot
                 };
             }
         }
@@ -243,7 +244,7 @@ impl Rows {
 
     /// All live rows, by number.
     pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
-        let entries = self.pieces.iter().flat_map(|piece| piece.iter());
+        let entries = self.chunks.iter().flat_map(|chunk| chunk.iter());
         let numbered = entries.enumerate().filter(|(_, entry)| !entry.dead);
         numbered.map(|(n, _)| number(n))
     }
@@ -261,16 +262,16 @@ impl Rows {
     }
 
     /// Sum of [`LayerEntry::delta`] of the subjects that start with `prefix`.
-    pub(super) fn gain(&self, prefix: &[u8]) -> i64 {
+    pub(super) fn delta(&self, prefix: &[u8]) -> i64 {
         self.iter()
             .filter(|n| self.text(*n).starts_with(prefix))
-            .map(|n| self.known(n).gain())
+            .map(|n| self.layer_entry(n).delta())
             .sum()
     }
 
     pub(super) const fn memory_bytes(&self) -> usize {
-        let histories = self.histories.len() * PIECE * size_of::<HistoryAt>();
-        self.texts.room + self.room * size_of::<Entry>() + histories
+        let histories = self.histories.len() * CHUNK_ROWS * size_of::<HistoryAt>();
+        self.texts.capacity + self.capacity * size_of::<Entry>() + histories
     }
 }
 
@@ -291,52 +292,55 @@ mod tests {
     #[test]
     fn a_copy_stays_as_it_is() {
         let mut rows = Rows::default();
-        let count = u32::try_from(3 * PIECE).unwrap();
+        let count = u32::try_from(3 * CHUNK_ROWS).unwrap();
         for n in 0..count {
             let text = format!("subject.{n:060}");
             assert_eq!(rows.insert(None, text.as_bytes(), n, state(1), 0), n);
         }
         let copy = rows.clone();
-        let shared = || rows.pieces.iter().zip(&copy.pieces);
+        let shared = || rows.chunks.iter().zip(&copy.chunks);
         assert!(shared().all(|(a, b)| Arc::ptr_eq(a, b)), "nothing was copied");
-        assert!(rows.texts.pieces.len() > 1);
-        assert!(rows.memory_bytes() < place(count) * (size_of::<Entry>() + 69) + TEXTS_BYTES);
+        assert!(rows.texts.chunks.len() > 1);
+        assert!(rows.memory_bytes() < to_index(count) * (size_of::<Entry>() + 69) + TEXTS_BYTES);
         rows.set(7, state(9));
-        rows.forget(8);
+        rows.remove(8);
         rows.insert(Some(8), b"another", 8, state(5), 0);
         rows.insert(None, b"one more", count, state(6), 0);
         let order: Vec<u32> = rows.ordered_from(b"");
-        rows.move_together(&order);
-        assert_eq!((rows.len(), copy.len()), (place(count) + 1, place(count)));
-        assert_eq!((rows.known(7).state, copy.known(7).state), (state(9), state(1)));
+        rows.compact(&order);
+        assert_eq!((rows.len(), copy.len()), (to_index(count) + 1, to_index(count)));
+        assert_eq!(
+            (rows.layer_entry(7).state, copy.layer_entry(7).state),
+            (state(9), state(1))
+        );
         assert_eq!(rows.text(8), b"another");
         for n in copy.iter() {
             assert_eq!(copy.text(n), format!("subject.{n:060}").as_bytes());
-            assert_eq!(copy.known(n).state, state(1));
+            assert_eq!(copy.layer_entry(n).state, state(1));
         }
         let kept = rows
-            .pieces
+            .chunks
             .iter()
-            .zip(&copy.pieces)
+            .zip(&copy.chunks)
             .filter(|(a, b)| Arc::ptr_eq(a, b));
-        let room = rows.pieces.iter().map(|piece| piece.capacity()).sum();
-        assert_eq!(rows.room, room, "a copied chunk keeps its capacity");
+        let capacity = rows.chunks.iter().map(|chunk| chunk.capacity()).sum();
+        assert_eq!(rows.capacity, capacity, "a copied chunk keeps its capacity");
         assert_eq!(kept.count(), 0, "texts moved, so all entries changed");
     }
 
     #[test]
-    fn a_change_copies_one_piece() {
+    fn a_change_copies_one_chunk() {
         let mut rows = Rows::default();
-        for n in 0..u32::try_from(4 * PIECE).unwrap() {
+        for n in 0..u32::try_from(4 * CHUNK_ROWS).unwrap() {
             rows.insert(None, &n.to_be_bytes(), n, state(1), 0);
         }
         let copy = rows.clone();
         rows.set(0, state(2));
         rows.set(1, state(2));
         let kept = rows
-            .pieces
+            .chunks
             .iter()
-            .zip(&copy.pieces)
+            .zip(&copy.chunks)
             .filter(|(a, b)| Arc::ptr_eq(a, b));
         assert_eq!(kept.count(), 3);
     }

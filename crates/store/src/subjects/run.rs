@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Damaged;
-use super::block::{self, Known};
-use super::bloom::print_of;
+use super::block::{self, LayerEntry};
+use super::bloom::fingerprint_of;
 use super::cache::BlockCache;
 use super::footer::Footer;
+use crate::crypto::{Sealer, Vault};
 use crate::disk::{Disk, DiskFile, read_exact};
-use crate::memory::Memory;
-use crate::seal::{Sealer, Vault};
+use crate::memory::MemoryBudget;
 
 /// Size at which a block is full.
 pub(super) const BLOCK_BYTES: usize = 4 * 1024;
@@ -26,7 +26,7 @@ const BLOCK_BYTES_MAX: u64 = 128 * 1024;
 pub(crate) struct RunFolder {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
-    pub(super) memory: Arc<Memory>,
+    pub(super) memory: Arc<MemoryBudget>,
     /// The store's key, if it is encrypted.
     pub(super) vault: Option<Arc<Vault>>,
     /// Number of the next run in the folder.
@@ -37,7 +37,7 @@ impl RunFolder {
     pub(crate) fn new(
         disk: &Arc<dyn Disk>,
         dir: &Path,
-        memory: Arc<Memory>,
+        memory: Arc<MemoryBudget>,
         vault: Option<Arc<Vault>>,
     ) -> Self {
         Self {
@@ -54,7 +54,7 @@ impl RunFolder {
     }
 
     /// Makes the numbers of new runs start after `number`.
-    pub(super) fn number_behind(&self, number: u64) {
+    pub(super) fn start_numbers_after(&self, number: u64) {
         self.next.fetch_max(number.saturating_add(1), Ordering::Relaxed);
     }
 
@@ -80,14 +80,14 @@ pub(super) struct Fence {
     pub(super) text_at: usize,
     pub(super) at: u64,
     /// Sum of [`LayerEntry::delta`] over all earlier blocks.
-    pub(super) gain_before: i64,
+    pub(super) delta_before: i64,
 }
 
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) number: u64,
     /// Identifies the run's blocks in the cache.
-    cached_as: u64,
+    cache_id: u64,
     path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
     cache: Arc<BlockCache>,
@@ -96,39 +96,39 @@ pub(super) struct Run {
     /// Size of the file, bytes.
     pub(super) len: u64,
     /// Checksum of the trailer, which identifies the run.
-    pub(super) mark: u32,
+    pub(super) checksum: u32,
     /// Whether the file was synced.
     pub(super) durable: AtomicBool,
     /// Whether a checkpoint refers to the run, or is about to.
-    pub(super) named: AtomicBool,
+    pub(super) in_checkpoint: AtomicBool,
     pub(super) entries: usize,
 }
 
 /// A run's file and its properties, apart from the footer.
-pub(super) struct Made {
+pub(super) struct RunFile {
     pub(super) number: u64,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) sealer: Option<Sealer>,
     pub(super) len: u64,
-    pub(super) mark: u32,
+    pub(super) checksum: u32,
     pub(super) durable: bool,
 }
 
 impl Run {
-    pub(super) fn new(folder: &RunFolder, made: Made, footer: Footer) -> Self {
+    pub(super) fn new(folder: &RunFolder, file_info: RunFile, footer: Footer) -> Self {
         Self {
-            number: made.number,
-            cached_as: folder.memory.cache.next_run(),
-            path: folder.path(made.number),
-            file: made.file,
+            number: file_info.number,
+            cache_id: folder.memory.cache.next_run(),
+            path: folder.path(file_info.number),
+            file: file_info.file,
             cache: Arc::clone(&folder.memory.cache),
-            sealer: made.sealer,
+            sealer: file_info.sealer,
             entries: footer.entries,
             footer,
-            len: made.len,
-            mark: made.mark,
-            durable: AtomicBool::new(made.durable),
-            named: AtomicBool::new(made.durable),
+            len: file_info.len,
+            checksum: file_info.checksum,
+            durable: AtomicBool::new(file_info.durable),
+            in_checkpoint: AtomicBool::new(file_info.durable),
         }
     }
 
@@ -169,9 +169,9 @@ impl Run {
     }
 
     /// Reads and verifies block `n`. With `use_cache`, adds it to the cache.
-    pub(super) fn block(&self, n: usize, keep: bool) -> Result<Arc<[u8]>, Damaged> {
+    pub(super) fn block(&self, n: usize, use_cache: bool) -> Result<Arc<[u8]>, Damaged> {
         let at = self.footer.fences.get(n).ok_or(Damaged)?.at;
-        if let Some(block) = self.cache.get((self.cached_as, at)) {
+        if let Some(block) = self.cache.get((self.cache_id, at)) {
             return Ok(block);
         }
         let end = self
@@ -191,8 +191,8 @@ impl Run {
         }
         bytes.drain(..4);
         let block: Arc<[u8]> = bytes.into();
-        if keep {
-            self.cache.put((self.cached_as, at), Arc::clone(&block));
+        if use_cache {
+            self.cache.put((self.cache_id, at), Arc::clone(&block));
         }
         Ok(block)
     }
@@ -201,11 +201,15 @@ impl Run {
     pub(super) fn get(
         &self,
         text: &[u8],
-        print: u64,
+        fingerprint: u64,
         history: &mut Vec<u8>,
-    ) -> Result<Option<Known>, Damaged> {
-        debug_assert_eq!(print, print_of(text), "the fingerprint belongs to the text");
-        if !self.footer.bloom.may_contain(print) {
+    ) -> Result<Option<LayerEntry>, Damaged> {
+        debug_assert_eq!(
+            fingerprint,
+            fingerprint_of(text),
+            "the fingerprint belongs to the text"
+        );
+        if !self.footer.bloom.may_contain(fingerprint) {
             return Ok(None);
         }
         let block = self.block(self.block_of(text), true)?;
@@ -218,7 +222,7 @@ impl Run {
     }
 
     /// Sum of [`LayerEntry::delta`] of the subjects that start with `prefix`. Reads at most two blocks.
-    pub(super) fn gain(&self, prefix: &[u8]) -> Result<i64, Damaged> {
+    pub(super) fn delta(&self, prefix: &[u8]) -> Result<i64, Damaged> {
         let start = self.block_of(prefix);
         let end = self.blocks_before(|first| first < prefix || first.starts_with(prefix));
         if end == 0 {
@@ -228,13 +232,17 @@ impl Run {
         let mut sum = if inner.is_empty() {
             0
         } else {
-            self.footer.fences[inner.end].gain_before - self.footer.fences[inner.start].gain_before
+            self.footer.fences[inner.end].delta_before - self.footer.fences[inner.start].delta_before
         };
         for n in [start, end - 1].iter().take(if start == end - 1 { 1 } else { 2 }) {
             let block = self.block(*n, true)?;
             let (mut rest, mut text) = (block::entries(&block).unwrap_or_default(), Vec::new());
             while let Some((known, _)) = block::next(&mut rest, &mut text) {
-                sum += if text.starts_with(prefix) { known.gain() } else { 0 };
+                sum += if text.starts_with(prefix) {
+                    known.delta()
+                } else {
+                    0
+                };
             }
         }
         Ok(sum)
@@ -255,11 +263,11 @@ pub(super) struct Cursor {
     read: Range<usize>,
     pub(super) text: Vec<u8>,
     /// Current entry; `None` after the end.
-    pub(super) known: Option<Known>,
+    pub(super) entry: Option<LayerEntry>,
     /// Range of its history in the block.
     history: Range<usize>,
     /// Whether to cache blocks, for searches but not for full scans.
-    keeps: bool,
+    use_cache: bool,
 }
 
 impl Cursor {
@@ -271,12 +279,12 @@ impl Cursor {
             block: None,
             read: 0..0,
             text: Vec::new(),
-            known: None,
+            entry: None,
             history: 0..0,
-            keeps: false,
+            use_cache: false,
         };
         cursor.advance()?;
-        while cursor.known.is_some() && cursor.text.as_slice() < from {
+        while cursor.entry.is_some() && cursor.text.as_slice() < from {
             cursor.advance()?;
         }
         Ok(cursor)
@@ -285,13 +293,13 @@ impl Cursor {
     /// Skips to the first entry at or after `from`, without reading blocks in between.
     pub(super) fn seek(&mut self, from: &[u8]) -> Result<(), Damaged> {
         let block = self.run.block_of(from);
-        if self.known.is_some() && block >= self.next {
+        if self.entry.is_some() && block >= self.next {
             self.next = block;
             self.read = 0..0;
-            self.keeps = true;
+            self.use_cache = true;
             self.advance()?;
         }
-        while self.known.is_some() && self.text.as_slice() < from {
+        while self.entry.is_some() && self.text.as_slice() < from {
             self.advance()?;
         }
         Ok(())
@@ -307,12 +315,12 @@ impl Cursor {
     }
 
     pub(super) fn advance(&mut self) -> Result<(), Damaged> {
-        self.known = None;
+        self.entry = None;
         if self.read.is_empty() {
             if self.next >= self.run.blocks() {
                 return Ok(());
             }
-            let block = self.run.block(self.next, self.keeps)?;
+            let block = self.run.block(self.next, self.use_cache)?;
             self.next += 1;
             self.read = 0..block::entries(&block).map_or(0, <[u8]>::len);
             self.block = Some(block);
@@ -327,7 +335,7 @@ impl Cursor {
         } else {
             at..at + history.len()
         };
-        self.known = Some(known);
+        self.entry = Some(known);
         self.read.start = self.read.end - rest.len();
         Ok(())
     }

@@ -45,14 +45,14 @@ pub(super) fn write_table(folder: &RunFolder, table: &Rows) -> Result<Run, Spill
     let mut writer = RunWriter::new(folder, table.len())?;
     let path = writer.path();
     let written = (|| {
-        let _taken = folder.memory.take(table.sorting_bytes());
+        let _memory = folder.memory.reserve(table.sorting_bytes());
         for n in table.ordered_from(b"") {
-            writer.push(table.text(n), &table.known(n), table.history(n))?;
+            writer.push(table.text(n), &table.layer_entry(n), table.history(n))?;
         }
         writer.finish()
     })();
     written.map_err(|error| {
-        let _left = folder.disk.remove(&path);
+        let _ignored = folder.disk.remove(&path);
         SpillError::Write(error)
     })
 }
@@ -60,12 +60,12 @@ pub(super) fn write_table(folder: &RunFolder, table: &Rows) -> Result<Run, Spill
 /// Range of runs to merge, if any; the newest are last.
 pub(super) fn to_merge(runs: &[Arc<Run>]) -> Option<Range<usize>> {
     let newest = runs.last()?.entries.max(1);
-    let alike = runs
+    let similar = runs
         .iter()
         .rev()
         .take_while(|r| r.entries < newest * SIZE_RATIO)
         .count();
-    (alike >= MERGE_RUNS).then(|| runs.len() - alike..runs.len())
+    (similar >= MERGE_RUNS).then(|| runs.len() - similar..runs.len())
 }
 
 /// A merge in progress.
@@ -112,13 +112,13 @@ impl Merge {
     }
 
     /// Aborts the merge.
-    pub(super) fn give_up(self) {
+    pub(super) fn abort(self) {
         self.remove();
     }
 
     fn remove(&self) {
         // If this fails, the file is removed when the stream is next opened.
-        let _left = self.folder.disk.remove(&self.path);
+        let _ignored = self.folder.disk.remove(&self.path);
     }
 
     fn copy_some(&mut self) -> Result<Option<Run>, SpillError> {

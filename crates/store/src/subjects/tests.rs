@@ -9,11 +9,11 @@ use proptest::prelude::*;
 use zeroize::Zeroizing;
 
 use super::*;
-use crate::codec::{In, Out};
+use crate::codec::{Decoder, Encoder};
+use crate::crypto::{Cipher, Vault};
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
-use crate::memory::Memory;
-use crate::seal::{Cipher, Vault};
+use crate::memory::MemoryBudget;
 use crate::worker::Worker;
 
 const DIR: &str = "/stream";
@@ -21,7 +21,7 @@ const DIR: &str = "/stream";
 fn folder(disk: &SimDisk) -> RunFolder {
     disk.create_dir_all(Path::new(DIR)).unwrap();
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    RunFolder::new(&disk, Path::new(DIR), Memory::new(512 * 1024), None)
+    RunFolder::new(&disk, Path::new(DIR), MemoryBudget::new(512 * 1024), None)
 }
 
 #[derive(Debug, Clone)]
@@ -81,9 +81,9 @@ fn apply(subjects: &mut Subjects, model: &mut Model, worker: &Worker, n: u64, st
             worker.drain();
             subjects.collect(worker).unwrap();
         }
-        Step::Reopen(settle) => {
-            if let Some((folder, kept)) = kept(subjects, worker, settle) {
-                *subjects = recalled(&folder, &kept).unwrap();
+        Step::Reopen(spill) => {
+            if let Some((folder, saved)) = checkpoint(subjects, worker, spill) {
+                *subjects = restored(&folder, &saved).unwrap();
                 subjects.set_histories(true);
             }
         }
@@ -91,23 +91,23 @@ fn apply(subjects: &mut Subjects, model: &mut Model, worker: &Worker, n: u64, st
 }
 
 /// Saves the index as for a checkpoint. Returns its folder and the saved form.
-fn kept(subjects: &mut Subjects, worker: &Worker, settle: bool) -> Option<(RunFolder, SavedSubjects)> {
-    let keep = subjects.keep(settle, worker)?;
-    let outcome = worker.submit(move || keep.finish(&|synced| synced).unwrap().unwrap());
+fn checkpoint(subjects: &mut Subjects, worker: &Worker, spill: bool) -> Option<(RunFolder, SavedSubjects)> {
+    let capture = subjects.capture(spill, worker)?;
+    let outcome = worker.submit(move || capture.finish(&|synced| synced).unwrap().unwrap());
     worker.drain();
-    let mut out = Out::default();
+    let mut out = Encoder::default();
     outcome.take().unwrap().encode(&mut out);
-    let kept = SavedSubjects::decode(&mut In(&out.0)).unwrap();
-    Some((subjects.folder.clone().unwrap(), kept))
+    let saved = SavedSubjects::decode(&mut Decoder(&out.0)).unwrap();
+    Some((subjects.folder.clone().unwrap(), saved))
 }
 
 /// Restores the index with an empty cache, as a new process would.
-fn recalled(folder: &RunFolder, kept: &SavedSubjects) -> Result<Subjects, PathBuf> {
+fn restored(folder: &RunFolder, saved: &SavedSubjects) -> Result<Subjects, PathBuf> {
     let mut subjects = Subjects::new(Some(RunFolder {
-        memory: Memory::new(512 * 1024),
+        memory: MemoryBudget::new(512 * 1024),
         ..folder.clone()
     }));
-    subjects.recall(kept).map(|()| subjects)
+    subjects.restore(saved).map(|()| subjects)
 }
 
 fn check(subjects: &mut Subjects, model: &Model, filter: &str) {
@@ -146,8 +146,8 @@ fn check(subjects: &mut Subjects, model: &Model, filter: &str) {
         assert_eq!(got, rest, "{filter:?} after {after:?}");
     }
     for prefix in ["", "a", "a.", "a.b.", "b.c", "c"] {
-        let alike = model.iter().filter(|(s, _)| s.starts_with(prefix));
-        let expected: u64 = alike.map(|(_, l)| l.len() as u64).sum();
+        let matching = model.iter().filter(|(s, _)| s.starts_with(prefix));
+        let expected: u64 = matching.map(|(_, l)| l.len() as u64).sum();
         assert_eq!(
             subjects.count_prefix(prefix.as_bytes()),
             Ok(expected),
@@ -247,7 +247,7 @@ fn a_flipped_bit_in_a_run_that_a_checkpoint_names_is_noticed() {
             vault: vault.map(Arc::new),
             ..folder(&disk)
         }));
-        subjects.number_behind(
+        subjects.start_numbers_after(
             disk.list(Path::new(DIR))
                 .unwrap()
                 .iter()
@@ -258,39 +258,39 @@ fn a_flipped_bit_in_a_run_that_a_checkpoint_names_is_noticed() {
         subjects.freeze(&worker);
         worker.drain();
         subjects.collect(&worker).unwrap();
-        let (folder, kept) = kept(&mut subjects, &worker, false).unwrap();
-        assert!(kept.check(&folder).is_empty());
+        let (folder, saved) = checkpoint(&mut subjects, &worker, false).unwrap();
+        assert!(saved.check(&folder).is_empty());
         let path = subjects.runs[0].path().to_owned();
         let len = usize::try_from(subjects.runs[0].len).unwrap();
         for byte in (0..len).step_by(7).chain(len - 64..len) {
             assert!(disk.flip(&path, byte, u8::try_from(byte % 8).unwrap()));
-            assert_eq!(kept.check(&folder), std::slice::from_ref(&path), "byte {byte}");
+            assert_eq!(saved.check(&folder), std::slice::from_ref(&path), "byte {byte}");
             assert!(disk.flip(&path, byte, u8::try_from(byte % 8).unwrap()));
         }
         disk.rename(&path, &folder.path(99)).unwrap();
-        assert!(recalled(&folder, &kept).is_err());
+        assert!(restored(&folder, &saved).is_err());
         disk.rename(&folder.path(99), &path).unwrap();
-        assert!(recalled(&folder, &kept).is_ok());
+        assert!(restored(&folder, &saved).is_ok());
     }
 }
 
 /// A table that is too large to be inline is copied to a run, which becomes obsolete with the next checkpoint.
 #[test]
-fn a_large_table_is_copied_and_the_copy_before_is_given_up() {
+fn large_table_is_copied_and_the_previous_copy_retired() {
     let (disk, worker) = (SimDisk::default(), Worker::start().unwrap());
     let mut subjects = Subjects::new(Some(folder(&disk)));
     (1..=20_000).for_each(|n| assert!(subjects.add(name(n).as_bytes(), Seq(n)).is_ok()));
-    let (_, first) = kept(&mut subjects, &worker, false).unwrap();
-    assert!(subjects.take_gone().is_empty());
-    let (folder, second) = kept(&mut subjects, &worker, false).unwrap();
-    let gone = subjects.take_gone();
-    assert_eq!(gone.len(), 1);
-    assert!(first.names(0) && !second.names(0) && gone == [folder.path(0)]);
-    disk.remove(&gone[0]).unwrap();
-    assert_eq!(recalled(&folder, &second).unwrap().len(), subjects.len());
+    let (_, first) = checkpoint(&mut subjects, &worker, false).unwrap();
+    assert!(subjects.take_obsolete().is_empty());
+    let (folder, second) = checkpoint(&mut subjects, &worker, false).unwrap();
+    let obsolete = subjects.take_obsolete();
+    assert_eq!(obsolete.len(), 1);
+    assert!(first.names(0) && !second.names(0) && obsolete == [folder.path(0)]);
+    disk.remove(&obsolete[0]).unwrap();
+    assert_eq!(restored(&folder, &second).unwrap().len(), subjects.len());
     // When little changes, the table is spilled instead of copied.
-    let (_, settled) = kept(&mut subjects, &worker, true).unwrap();
-    let (_, again) = kept(&mut subjects, &worker, true).unwrap();
+    let (_, settled) = checkpoint(&mut subjects, &worker, true).unwrap();
+    let (_, again) = checkpoint(&mut subjects, &worker, true).unwrap();
     assert!(settled.names(2) && again == settled);
 }
 
@@ -316,7 +316,7 @@ fn with_a_key_no_subject_is_on_disk() {
 }
 
 #[test]
-fn dead_texts_are_moved_out() {
+fn dead_texts_are_compacted() {
     let mut subjects = Subjects::new(None);
     for n in 0..20_000u64 {
         let text = format!("subject.with.a.longer.name.{n}");
@@ -344,14 +344,14 @@ fn reset_removes_unfinished_files() {
             subjects.collect(&worker).unwrap();
             subjects.freeze(&worker);
         }
-        let kept = names.then(|| kept(&mut subjects, &worker, false));
+        let saved = names.then(|| checkpoint(&mut subjects, &worker, false));
         subjects.reset(&worker);
         worker.drain();
-        if kept.is_some() {
-            let _next = subjects.keep(false, &worker);
+        if saved.is_some() {
+            let _next = subjects.capture(false, &worker);
         }
         subjects
-            .take_gone()
+            .take_obsolete()
             .iter()
             .for_each(|path| disk.remove(path).unwrap());
         assert_eq!(

@@ -4,12 +4,12 @@ use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::block::{BlockWriter, Known};
-use super::bloom::{Bloom, print_of};
-use super::footer::{self, Footer, SEALED_FOR};
-use super::run::{BLOCK_BYTES, Fence, Made, Run, RunFolder};
+use super::block::{BlockWriter, LayerEntry};
+use super::bloom::{Bloom, fingerprint_of};
+use super::footer::{self, FOOTER_AAD, Footer};
+use super::run::{BLOCK_BYTES, Fence, Run, RunFile, RunFolder};
+use crate::crypto::{FILE_KEY_BYTES, Sealer};
 use crate::disk::DiskFile;
-use crate::seal::{FILE_KEY_BYTES, Sealer};
 
 /// Size of writes, bytes.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -35,7 +35,7 @@ impl RunWriter {
     /// Begins a run of at most `subjects` entries.
     pub(super) fn new(folder: &RunFolder, subjects: usize) -> io::Result<Self> {
         let number = folder.next_number();
-        let (key, sealer) = footer::begin_key(folder, number)?;
+        let (key, sealer) = footer::new_file_key(folder, number)?;
         Ok(Self {
             folder: folder.clone(),
             number,
@@ -47,7 +47,7 @@ impl RunWriter {
                 fences: Vec::new(),
                 bloom: Bloom::new(subjects),
                 entries: 0,
-                gain: 0,
+                delta: 0,
                 blocks_end: 0,
             },
             block: BlockWriter::default(),
@@ -58,13 +58,13 @@ impl RunWriter {
     }
 
     /// Adds an entry; texts must ascend.
-    pub(super) fn push(&mut self, text: &[u8], known: &Known, history: &[u8]) -> io::Result<()> {
+    pub(super) fn push(&mut self, text: &[u8], entry: &LayerEntry, history: &[u8]) -> io::Result<()> {
         if self.block.len() == 0 {
             self.first.clear();
             self.first.extend_from_slice(text);
         }
-        self.block.push(text, known, history);
-        self.footer.bloom.insert(print_of(text));
+        self.block.push(text, entry, history);
+        self.footer.bloom.insert(fingerprint_of(text));
         self.footer.entries += 1;
         if self.block.len() >= BLOCK_BYTES {
             self.end_block()?;
@@ -78,10 +78,10 @@ impl RunWriter {
         footer.fences.push(Fence {
             text_at: footer.texts.len(),
             at,
-            gain_before: footer.gain,
+            delta_before: footer.delta,
         });
         footer.texts.extend_from_slice(&self.first);
-        footer.gain += self.block.gain;
+        footer.delta += self.block.delta;
         match &self.sealer {
             None => self.block.finish(self.number ^ at, &mut self.out),
             Some(sealer) => {
@@ -114,25 +114,26 @@ impl RunWriter {
             None => content,
             Some(sealer) => {
                 let mut sealed = Vec::new();
-                sealer.seal(SEALED_FOR, &content, &mut sealed)?;
+                sealer.seal(FOOTER_AAD, &content, &mut sealed)?;
                 sealed
             }
         };
-        let (end, mark) = footer::end(self.number, self.footer.blocks_end, &stored, self.key);
+        let (trailer, checksum) =
+            footer::encode_trailer(self.number, self.footer.blocks_end, &stored, self.key);
         self.out.extend_from_slice(&stored);
-        self.out.extend_from_slice(&end);
+        self.out.extend_from_slice(&trailer);
         self.write()?;
         self.footer.texts.shrink_to_fit();
         self.footer.fences.shrink_to_fit();
-        let made = Made {
+        let file_info = RunFile {
             number: self.number,
             file: self.file,
             sealer: self.sealer,
             len: self.len,
-            mark,
+            checksum,
             durable: false,
         };
-        Ok(Run::new(&self.folder, made, self.footer))
+        Ok(Run::new(&self.folder, file_info, self.footer))
     }
 
     /// Path of the file.

@@ -5,8 +5,8 @@ use std::sync::{Arc, mpsc};
 
 use natterjack_store::disk::sim::{Crash, Faults, SimDisk};
 use natterjack_store::{
-    AppendError, Cipher, Committed, Encryption, EntryBody, GroupId, Health, Key, Limits, Log, LogIndex,
-    MsgStore, Store, StoreOptions, StreamOptions, SyncMode, Unheard,
+    AppendError, Cipher, Committed, Encryption, EntryBody, GroupId, Health, IgnoreRemoved, Key, Limits, Log,
+    LogIndex, MsgStore, Store, StoreOptions, StreamOptions, SyncMode,
 };
 
 use crate::model::{self, Change, Model};
@@ -102,7 +102,7 @@ impl Lane {
         self.applied = index;
         let (log, limits) = (self.log.as_deref_mut().unwrap(), &mut self.limits);
         match &body {
-            EntryBody::Messages(_) => log.append(&Committed { index, body }, &mut Unheard),
+            EntryBody::Messages(_) => log.append(&Committed { index, body }, &mut IgnoreRemoved),
             EntryBody::Command(text) => model::apply(log, Change::decode(text), limits),
         }
     }
@@ -160,7 +160,7 @@ fn restore(store: &Store, lane: &mut Lane, compress: bool) -> std::io::Result<()
     if let Some((at, owner)) = group.checkpoint() {
         lane.applied = *at;
         lane.limits = model::decode_limits(owner);
-        log.set_limits(lane.limits, &mut Unheard);
+        log.set_limits(lane.limits, &mut IgnoreRemoved);
     }
     lane.log = Some(log);
     for entry in group.replay() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use natterjack_store::{
-    BatchBuilder, EntryBody, Limits, LoadError, MsgStore, NewRecord, Seq, Snapshot, Unheard,
+    BatchBuilder, EntryBody, IgnoreRemoved, Limits, LoadError, MsgStore, NewRecord, Seq, Snapshot,
 };
 use natterjack_subject::Filter;
 
@@ -271,15 +271,15 @@ pub(crate) fn apply(log: &mut dyn MsgStore, change: Change, limits: &mut Limits)
     let purge = |filter, up_to, keep| natterjack_store::Purge { filter, up_to, keep };
     match change {
         Append(..) | Mortal(_) => {}
-        Remove(seq) => drop(log.remove(Seq(seq), false, &mut Unheard)),
-        Erase(seq) => drop(log.remove(Seq(seq), true, &mut Unheard)),
-        Purge => drop(log.purge(&purge(None, None, 0), &mut Unheard)),
+        Remove(seq) => drop(log.remove(Seq(seq), false, &mut IgnoreRemoved)),
+        Erase(seq) => drop(log.remove(Seq(seq), true, &mut IgnoreRemoved)),
+        Purge => drop(log.purge(&purge(None, None, 0), &mut IgnoreRemoved)),
         PurgeFilter(n) => {
             let filter = Filter::parse(FILTERS[usize::try_from(n).unwrap()].as_bytes()).unwrap();
-            log.purge(&purge(Some(filter), None, 0), &mut Unheard);
+            log.purge(&purge(Some(filter), None, 0), &mut IgnoreRemoved);
         }
-        PurgeKeep(keep) => drop(log.purge(&purge(None, None, keep), &mut Unheard)),
-        PurgeTo(seq) => drop(log.purge(&purge(None, Some(Seq(seq)), 0), &mut Unheard)),
+        PurgeKeep(keep) => drop(log.purge(&purge(None, None, keep), &mut IgnoreRemoved)),
+        PurgeTo(seq) => drop(log.purge(&purge(None, Some(Seq(seq)), 0), &mut IgnoreRemoved)),
         MaxMsgs(n) => limits.max_msgs = Some(n),
         MaxBytes(n) => limits.max_bytes = Some(n),
         MaxPerSubject(n) => limits.max_per_subject = Some(n),
@@ -287,7 +287,7 @@ pub(crate) fn apply(log: &mut dyn MsgStore, change: Change, limits: &mut Limits)
         Truncate(last) => log.truncate(Seq(last)),
     }
     if matches!(change, MaxMsgs(_) | MaxBytes(_) | MaxPerSubject(_)) {
-        log.set_limits(*limits, &mut Unheard);
+        log.set_limits(*limits, &mut IgnoreRemoved);
     }
 }
 

@@ -9,8 +9,8 @@ use std::sync::{Arc, mpsc};
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
-    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, Health, Log, MsgStore, NewRecord, Seq, Snapshot,
-    Store, SyncMode, Unheard,
+    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, Health, IgnoreRemoved, Log, MsgStore, NewRecord,
+    Seq, Snapshot, Store, SyncMode,
 };
 
 use crate::driver::{Coding, options, stream_options};
@@ -44,7 +44,7 @@ fn change(group: &Log, log: &mut dyn MsgStore, body: EntryBody) {
 
 fn apply(log: &mut dyn MsgStore, entry: &Committed) {
     match &entry.body {
-        EntryBody::Messages(_) => log.append(entry, &mut Unheard),
+        EntryBody::Messages(_) => log.append(entry, &mut IgnoreRemoved),
         EntryBody::Command(text) => {
             model::apply(log, Change::decode(text), &mut model::decode_limits(&[255; 24]))
         }

@@ -39,14 +39,14 @@ impl<S> Node<S> {
     }
 
     /// Whether the node has no subscribers and no children.
-    pub(super) fn is_bare(&self) -> bool {
+    pub(super) fn is_unused(&self) -> bool {
         self.plain.is_empty() && self.groups.is_none() && self.next == NONE
     }
 }
 
 impl<S: Subscriber> Node<S> {
     /// Removes `subscriber`. Returns `false` if it is not in this node.
-    pub(super) fn take(&mut self, subscriber: &S) -> bool {
+    pub(super) fn remove(&mut self, subscriber: &S) -> bool {
         let id = subscriber.id();
         let Some(queue) = subscriber.queue() else {
             let found = self.plain.iter().position(|s| s.id() == id);

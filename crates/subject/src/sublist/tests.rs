@@ -107,7 +107,7 @@ fn wildcards_and_groups() {
 }
 
 #[test]
-fn changes_show_at_once_and_move_the_generation() {
+fn changes_apply_immediately_and_bump_the_generation() {
     let mut list = Sublist::new();
     let before = list.generation();
     list.insert(sub(1, "a.*", None)).unwrap();
@@ -125,7 +125,7 @@ fn changes_show_at_once_and_move_the_generation() {
 }
 
 #[test]
-fn a_very_long_subject_is_no_danger() {
+fn very_long_subjects_do_not_overflow_the_stack() {
     let mut list = Sublist::new();
     let wild = vec!["*"; 20_000].join(".");
     list.insert(sub(1, &wild, None)).unwrap();
@@ -162,7 +162,7 @@ enum Step {
     Insert(String, Option<String>),
     Remove(prop::sample::Index),
     RemoveMany(u8),
-    Ask(String),
+    Match(String),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -170,7 +170,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (filter(), proptest::option::of("[pq]")).prop_map(|(f, q)| Step::Insert(f, q)),
         2 => any::<prop::sample::Index>().prop_map(Step::Remove),
         1 => any::<u8>().prop_map(Step::RemoveMany),
-        6 => proptest::collection::vec("[abc]", 1..6).prop_map(|t| Step::Ask(t.join("."))),
+        6 => proptest::collection::vec("[abc]", 1..6).prop_map(|t| Step::Match(t.join("."))),
     ]
 }
 
@@ -199,7 +199,7 @@ proptest! {
                     let gone = model.split_off(keep);
                     prop_assert_eq!(list.remove_batch(&gone), gone.len());
                 }
-                Step::Ask(subject) => {
+                Step::Match(subject) => {
                     let expected = brute(&model, &subject);
                     prop_assert_eq!(ids(&list.matches(subject.as_bytes())), expected.clone());
                     let mut out = MatchSet::default();
@@ -210,14 +210,14 @@ proptest! {
             }
             prop_assert_eq!(list.len(), model.len());
         }
-        for asked in overlapping {
+        for query in overlapping {
             let mut found = Vec::new();
-            list.overlapping(asked.as_bytes(), &mut |s| found.push(s.id));
+            list.overlapping(query.as_bytes(), &mut |s| found.push(s.id));
             found.sort_unstable();
-            let collide = |s: &&Sub| collides(s.subject.as_bytes(), asked.as_bytes());
+            let collide = |s: &&Sub| collides(s.subject.as_bytes(), query.as_bytes());
             let mut expected: Vec<u32> = model.iter().filter(collide).map(|s| s.id).collect();
             expected.sort_unstable();
-            prop_assert_eq!(found, expected, "{}", asked);
+            prop_assert_eq!(found, expected, "{}", query);
         }
         let mut seen = 0;
         list.all(&mut |_| seen += 1);

@@ -104,7 +104,7 @@ impl<S: Subscriber> Trie<S> {
             groups: None,
             next: NONE,
         };
-        let at = place(&mut self.nodes, &mut self.free_nodes, node);
+        let at = allocate(&mut self.nodes, &mut self.free_nodes, node);
         let level = &mut self.levels[index(level)];
         match token {
             PARTIAL => level.partial = at,
@@ -126,7 +126,7 @@ impl<S: Subscriber> Trie<S> {
             if node != NONE {
                 level = self.nodes[index(node)].next;
                 if level == NONE {
-                    level = place(&mut self.levels, &mut self.free_levels, Level::default());
+                    level = allocate(&mut self.levels, &mut self.free_levels, Level::default());
                     self.nodes[index(node)].next = level;
                 }
             }
@@ -169,7 +169,7 @@ impl<S: Subscriber> Trie<S> {
         let Some(&(_, last)) = path.last() else {
             return false;
         };
-        if !self.nodes[index(last)].take(subscriber) {
+        if !self.nodes[index(last)].remove(subscriber) {
             return false;
         }
         self.len -= 1;
@@ -201,7 +201,7 @@ impl<S: Subscriber> Trie<S> {
     /// Frees the nodes and levels that a removal left empty, from the end of the path upwards.
     fn prune(&mut self, path: &[(u32, u32)]) {
         for &(level, node) in path.iter().rev() {
-            if !self.nodes[index(node)].is_bare() {
+            if !self.nodes[index(node)].is_unused() {
                 return;
             }
             let token = std::mem::take(&mut self.nodes[index(node)].token);
@@ -239,15 +239,15 @@ impl<S: Subscriber> Trie<S> {
         let mut pending = Pending::new();
         pending.push((ROOT, 0));
         while let Some((level, at)) = pending.pop() {
-            let here = &self.levels[index(level)];
+            let current = &self.levels[index(level)];
             let rest = &subject[at..];
             let end = rest.iter().position(|b| *b == b'.').unwrap_or(rest.len());
-            let literal = self.find_literal(here, &rest[..end]);
-            if here.full != NONE && found(&self.nodes[index(here.full)]) {
+            let literal = self.find_literal(current, &rest[..end]);
+            if current.full != NONE && found(&self.nodes[index(current.full)]) {
                 return;
             }
             let last = end == rest.len();
-            for node in [here.partial, literal].into_iter().filter(|n| *n != NONE) {
+            for node in [current.partial, literal].into_iter().filter(|n| *n != NONE) {
                 let node = &self.nodes[index(node)];
                 if last && found(node) {
                     return;
@@ -294,20 +294,20 @@ impl<S: Subscriber> Trie<S> {
         let mut pending = Pending::new();
         pending.push((ROOT, 0));
         while let Some((level, at)) = pending.pop() {
-            let here = &self.levels[index(level)];
+            let current = &self.levels[index(level)];
             // After `>`, subjects of any length overlap.
             let token = tokens.get(at).copied().unwrap_or(FULL);
             let is_any = token == PARTIAL || token == FULL;
             let literal = if is_any {
                 NONE
             } else {
-                self.find_literal(here, token)
+                self.find_literal(current, token)
             };
-            let literals = is_any.then(|| here.literals.iter().copied());
-            if here.full != NONE {
-                self.nodes[index(here.full)].each(visit);
+            let literals = is_any.then(|| current.literals.iter().copied());
+            if current.full != NONE {
+                self.nodes[index(current.full)].each(visit);
             }
-            let next = [here.partial, literal].into_iter().filter(|n| *n != NONE);
+            let next = [current.partial, literal].into_iter().filter(|n| *n != NONE);
             for node in next.chain(literals.into_iter().flatten()) {
                 let node = &self.nodes[index(node)];
                 if token == FULL || at + 1 == tokens.len() {
@@ -333,7 +333,7 @@ fn publishable(subject: &[u8]) -> bool {
     before != b'.'
 }
 
-fn place<T>(arena: &mut Vec<T>, free: &mut Vec<u32>, value: T) -> u32 {
+fn allocate<T>(arena: &mut Vec<T>, free: &mut Vec<u32>, value: T) -> u32 {
     if let Some(at) = free.pop() {
         arena[index(at)] = value;
         return at;

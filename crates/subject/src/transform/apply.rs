@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Part, Transform};
+use super::{DestinationToken, Transform};
 use crate::matches::matches;
 
 /// 32-bit FNV-1a, the hash that nats-server uses for partitions.
@@ -14,7 +14,7 @@ pub(super) fn fnv1a<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
 }
 
 /// The input subject and its tokens.
-struct Seen<'a> {
+struct Input<'a> {
     subject: &'a [u8],
     tokens: &'a [&'a [u8]],
 }
@@ -26,7 +26,7 @@ impl Transform {
             return None;
         }
         let tokens: SmallVec<[&[u8]; 16]> = crate::token::tokens(subject).collect();
-        let seen = Seen {
+        let input = Input {
             subject,
             tokens: &tokens,
         };
@@ -35,7 +35,7 @@ impl Transform {
             if n > 0 {
                 out.push(b'.');
             }
-            self.push_part(part, &seen, random, &mut out);
+            self.push_part(part, &input, random, &mut out);
         }
         Some(out)
     }
@@ -48,21 +48,27 @@ impl Transform {
             .unwrap_or_default()
     }
 
-    fn push_part(&self, part: &Part, seen: &Seen<'_>, random: &mut dyn FnMut() -> u64, out: &mut Vec<u8>) {
-        let tokens = seen.tokens;
+    fn push_part(
+        &self,
+        part: &DestinationToken,
+        input: &Input<'_>,
+        random: &mut dyn FnMut() -> u64,
+        out: &mut Vec<u8>,
+    ) {
+        let tokens = input.tokens;
         match part {
-            Part::Literal(text) => out.extend_from_slice(text),
-            Part::Wildcard(n) => out.extend_from_slice(self.wildcard(*n, tokens)),
-            Part::Partition(buckets, indices) => {
+            DestinationToken::Literal(text) => out.extend_from_slice(text),
+            DestinationToken::Wildcard(n) => out.extend_from_slice(self.wildcard(*n, tokens)),
+            DestinationToken::Partition(buckets, indices) => {
                 let hash = if indices.is_empty() {
-                    fnv1a([seen.subject])
+                    fnv1a([input.subject])
                 } else {
                     fnv1a(indices.iter().map(|n| self.wildcard(*n, tokens)))
                 };
                 let bucket = if *buckets == 0 { 0 } else { hash % buckets };
                 out.extend_from_slice(bucket.to_string().as_bytes());
             }
-            Part::Random(buckets) => {
+            DestinationToken::Random(buckets) => {
                 let draw = if *buckets == 0 {
                     0
                 } else {
@@ -70,18 +76,22 @@ impl Transform {
                 };
                 out.extend_from_slice(draw.to_string().as_bytes());
             }
-            Part::Split(n, separator) => push_split(self.wildcard(*n, tokens), separator, out),
-            Part::SplitFromLeft(n, at) => {
+            DestinationToken::Split(n, separator) => push_split(self.wildcard(*n, tokens), separator, out),
+            DestinationToken::SplitFromLeft(n, at) => {
                 let token = self.wildcard(*n, tokens);
                 push_cut(token, *at, out);
             }
-            Part::SplitFromRight(n, at) => {
+            DestinationToken::SplitFromRight(n, at) => {
                 let token = self.wildcard(*n, tokens);
                 push_cut(token, token.len().saturating_sub(*at), out);
             }
-            Part::SliceFromLeft(n, size) => push_slices(self.wildcard(*n, tokens), *size, false, out),
-            Part::SliceFromRight(n, size) => push_slices(self.wildcard(*n, tokens), *size, true, out),
-            Part::Left(n, len) => {
+            DestinationToken::SliceFromLeft(n, size) => {
+                push_slices(self.wildcard(*n, tokens), *size, false, out)
+            }
+            DestinationToken::SliceFromRight(n, size) => {
+                push_slices(self.wildcard(*n, tokens), *size, true, out)
+            }
+            DestinationToken::Left(n, len) => {
                 let token = self.wildcard(*n, tokens);
                 let keep = if *len > 0 && *len < token.len() {
                     *len
@@ -90,7 +100,7 @@ impl Transform {
                 };
                 out.extend_from_slice(&token[..keep]);
             }
-            Part::Right(n, len) => {
+            DestinationToken::Right(n, len) => {
                 let token = self.wildcard(*n, tokens);
                 let keep = if *len > 0 && *len < token.len() {
                     *len
@@ -99,7 +109,7 @@ impl Transform {
                 };
                 out.extend_from_slice(&token[token.len() - keep..]);
             }
-            Part::Rest => {
+            DestinationToken::Rest => {
                 for (n, token) in tokens.iter().skip(self.full.unwrap_or(tokens.len())).enumerate() {
                     if n > 0 {
                         out.push(b'.');

@@ -45,7 +45,7 @@ impl From<SubjectError> for TransformError {
 
 /// How one token of the destination is produced.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Part {
+enum DestinationToken {
     Literal(Box<[u8]>),
     /// The token matched by a source wildcard, counted from 1. Here and below, 0 is the subject's first token, as in
     /// nats-server.
@@ -73,7 +73,7 @@ pub struct Transform {
     wildcards: Vec<usize>,
     /// Token index of the source's `>`, if it ends in one.
     full: Option<usize>,
-    parts: Vec<Part>,
+    parts: Vec<DestinationToken>,
 }
 
 impl Transform {
@@ -96,8 +96,8 @@ impl Transform {
             }
         }
         let parts = parse::destination(destination, wildcards.len())?;
-        let rest = parts.last() == Some(&Part::Rest);
-        if rest != full.is_some() || parts.iter().rev().skip(1).any(|p| *p == Part::Rest) {
+        let rest = parts.last() == Some(&DestinationToken::Rest);
+        if rest != full.is_some() || parts.iter().rev().skip(1).any(|p| *p == DestinationToken::Rest) {
             return Err(TransformError::Subject);
         }
         Ok(Self {
@@ -124,7 +124,9 @@ impl Transform {
     /// Whether the result is random, and so must not be cached.
     #[must_use]
     pub fn is_random(&self) -> bool {
-        self.parts.iter().any(|p| matches!(p, Part::Random(_)))
+        self.parts
+            .iter()
+            .any(|p| matches!(p, DestinationToken::Random(_)))
     }
 }
 
@@ -246,8 +248,8 @@ impl Mapping {
     /// Destinations for `cluster` replace the general ones.
     fn destinations_in<'a>(&'a self, cluster: &'a str) -> impl Iterator<Item = &'a Weighted> {
         let own = !cluster.is_empty() && self.destinations.iter().any(|w| w.cluster == cluster);
-        let wanted = if own { cluster } else { "" };
-        self.destinations.iter().filter(move |w| w.cluster == wanted)
+        let scope = if own { cluster } else { "" };
+        self.destinations.iter().filter(move |w| w.cluster == scope)
     }
 
     /// Maps `subject`. `None` means that the message keeps its subject, or is dropped if [`Self::drops_rest`].

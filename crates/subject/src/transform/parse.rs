@@ -1,7 +1,7 @@
 //! Parses the destination of a transform, accepting exactly what nats-server does.
 
 use super::apply::fnv1a;
-use super::{Part, TransformError};
+use super::{DestinationToken, TransformError};
 
 /// The function names. As in nats-server, the first letter of each word may be in either case.
 const NAMES: &[&str] = &[
@@ -18,7 +18,10 @@ const NAMES: &[&str] = &[
 ];
 
 /// Parses `destination` for a source with `wildcards` partial wildcards.
-pub(super) fn destination(destination: &str, wildcards: usize) -> Result<Vec<Part>, TransformError> {
+pub(super) fn destination(
+    destination: &str,
+    wildcards: usize,
+) -> Result<Vec<DestinationToken>, TransformError> {
     let tokens = split_tokens(destination);
     let mut after_rest = false;
     for token in &tokens {
@@ -53,9 +56,9 @@ fn split_tokens(destination: &str) -> Vec<&str> {
     tokens
 }
 
-fn part(token: &str, wildcards: usize) -> Result<Part, TransformError> {
+fn part(token: &str, wildcards: usize) -> Result<DestinationToken, TransformError> {
     if token == ">" {
-        return Ok(Part::Rest);
+        return Ok(DestinationToken::Rest);
     }
     if token == "*" {
         return Err(TransformError::Subject);
@@ -67,19 +70,19 @@ fn part(token: &str, wildcards: usize) -> Result<Part, TransformError> {
             // If the source has no wildcards, nats-server omits the index from the error.
             _ if wildcards == 0 => Err(TransformError::IndexOutOfRange(token.to_owned())),
             n if n > wildcards => Err(TransformError::IndexOutOfRange(format!("{token}: [{n}]"))),
-            n => Ok(Part::Wildcard(n)),
+            n => Ok(DestinationToken::Wildcard(n)),
         };
     }
     let Some(inner) = token.strip_prefix("{{").and_then(|t| t.strip_suffix("}}")) else {
         if token.chars().any(char::is_whitespace) {
             return Err(TransformError::Destination);
         }
-        return Ok(Part::Literal(token.as_bytes().into()));
+        return Ok(DestinationToken::Literal(token.as_bytes().into()));
     };
     function(token, inner.trim(), wildcards)
 }
 
-fn function(token: &str, inner: &str, wildcards: usize) -> Result<Part, TransformError> {
+fn function(token: &str, inner: &str, wildcards: usize) -> Result<DestinationToken, TransformError> {
     let unknown = || TransformError::UnknownFunction(token.into());
     let (name, rest) = inner.split_once('(').ok_or_else(unknown)?;
     let args = rest.strip_suffix(')').ok_or_else(unknown)?;
@@ -98,12 +101,12 @@ fn function(token: &str, inner: &str, wildcards: usize) -> Result<Part, Transfor
         "partition" => call.partition(),
         "random" => call.random(),
         "split" => call.split(),
-        "splitFromLeft" => call.pair(Part::SplitFromLeft),
-        "splitFromRight" => call.pair(Part::SplitFromRight),
-        "sliceFromLeft" => call.pair(Part::SliceFromLeft),
-        "sliceFromRight" => call.pair(Part::SliceFromRight),
-        "left" => call.pair(Part::Left),
-        _ => call.pair(Part::Right),
+        "splitFromLeft" => call.pair(DestinationToken::SplitFromLeft),
+        "splitFromRight" => call.pair(DestinationToken::SplitFromRight),
+        "sliceFromLeft" => call.pair(DestinationToken::SliceFromLeft),
+        "sliceFromRight" => call.pair(DestinationToken::SliceFromRight),
+        "left" => call.pair(DestinationToken::Left),
+        _ => call.pair(DestinationToken::Right),
     }
 }
 
@@ -160,15 +163,15 @@ impl Call<'_> {
         }
     }
 
-    fn wildcard(&self) -> Result<Part, TransformError> {
+    fn wildcard(&self) -> Result<DestinationToken, TransformError> {
         if self.args == [""] {
             return Err(TransformError::NotEnoughArguments(self.token.into()));
         }
         self.count(1)?;
-        Ok(Part::Wildcard(self.index(0)?))
+        Ok(DestinationToken::Wildcard(self.index(0)?))
     }
 
-    fn partition(&self) -> Result<Part, TransformError> {
+    fn partition(&self) -> Result<DestinationToken, TransformError> {
         let buckets = u32::try_from(self.integer(0)?.max(0)).unwrap_or(0);
         let arguments = 1..self.args.len();
         if self.wildcards == 0 && !arguments.is_empty() {
@@ -177,26 +180,28 @@ impl Call<'_> {
             }
             // Without wildcards, nats-server accepts any index and hashes the empty string.
             let constant = fnv1a([]).checked_rem(buckets).unwrap_or(0);
-            return Ok(Part::Literal(constant.to_string().as_bytes().into()));
+            return Ok(DestinationToken::Literal(constant.to_string().as_bytes().into()));
         }
         let indices: Result<Vec<usize>, _> = arguments.map(|n| self.index(n)).collect();
-        Ok(Part::Partition(buckets, indices?))
+        Ok(DestinationToken::Partition(buckets, indices?))
     }
 
-    fn random(&self) -> Result<Part, TransformError> {
+    fn random(&self) -> Result<DestinationToken, TransformError> {
         if self.args.len() != 1 {
             return Err(TransformError::NotEnoughArguments(self.token.into()));
         }
-        Ok(Part::Random(u32::try_from(self.integer(0)?.max(0)).unwrap_or(0)))
+        Ok(DestinationToken::Random(
+            u32::try_from(self.integer(0)?.max(0)).unwrap_or(0),
+        ))
     }
 
-    fn split(&self) -> Result<Part, TransformError> {
+    fn split(&self) -> Result<DestinationToken, TransformError> {
         self.count(2)?;
         let index = self.index(0)?;
-        Ok(Part::Split(index, self.args[1].as_bytes().into()))
+        Ok(DestinationToken::Split(index, self.args[1].as_bytes().into()))
     }
 
-    fn pair(&self, make: fn(usize, usize) -> Part) -> Result<Part, TransformError> {
+    fn pair(&self, make: fn(usize, usize) -> DestinationToken) -> Result<DestinationToken, TransformError> {
         self.count(2)?;
         let size = self.integer(1);
         let index = match self.index(0) {

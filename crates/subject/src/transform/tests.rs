@@ -62,7 +62,7 @@ fn assert_refused(source: &str, destination: &str, text: &str) {
 }
 
 #[test]
-fn refusals_in_nats_servers_words() {
+fn errors_match_nats_server() {
     for (source, destination, text) in [
         (
             "foo.*",
@@ -130,7 +130,7 @@ fn refusals_in_nats_servers_words() {
 }
 
 #[test]
-fn the_first_of_several_faults_is_named() {
+fn the_first_of_several_errors_is_reported() {
     for (source, destination, text) in [
         ("foo", "b c", "invalid mapping destination: invalid transform"),
         (
@@ -192,7 +192,7 @@ fn weights() {
 }
 
 #[test]
-fn any_text_is_answered() {
+fn arbitrary_text_does_not_panic() {
     proptest::proptest!(|(source in "[a*>.]{0,8}", destination in "[a*>.${}(),0-9w]{0,24}", subject in "[a.]{0,9}")| {
         if let Ok(transform) = Transform::new(&source, &destination) {
             let _kept = transform.apply(subject.as_bytes(), &mut || 3);

@@ -24,7 +24,7 @@ fn sign(signer: &KeyPair, claims: Value) -> String {
 }
 
 /// A mock callout response, with the user JWT inside it.
-struct Answer {
+struct MockResponse {
     signer: KeyPair,
     /// Overrides for the response's claims.
     response: Value,
@@ -34,7 +34,7 @@ struct Answer {
     rights: Value,
 }
 
-impl Default for Answer {
+impl Default for MockResponse {
     fn default() -> Self {
         Self {
             signer: key(KeyPairType::Account, 3),
@@ -50,15 +50,15 @@ fn merge(into: &mut Value, more: &Value) {
     into.as_object_mut().unwrap().extend(more);
 }
 
-impl Answer {
-    fn text(&self, question: &Question) -> String {
+impl MockResponse {
+    fn encode(&self, exchange: &Exchange) -> String {
         let mut nats = json!({"type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1});
         merge(&mut nats, &self.rights);
-        let mut user = json!({"sub": question.user, "aud": "APP", "name": "bob", "iat": NOW, "nats": nats});
+        let mut user = json!({"sub": exchange.user, "aud": "APP", "name": "bob", "iat": NOW, "nats": nats});
         merge(&mut user, &self.user);
         let mut nats =
             json!({"type": "authorization_response", "version": 2, "jwt": sign(&self.signer, user)});
-        let mut response = json!({"sub": question.user, "aud": keys().id(), "iat": NOW});
+        let mut response = json!({"sub": exchange.user, "aud": keys().id(), "iat": NOW});
         for (name, value) in self.response.as_object().unwrap() {
             let into = if ["sub", "aud", "exp", "nbf"].contains(&name.as_str()) {
                 &mut response
@@ -81,49 +81,49 @@ fn configured(xkey: Option<String>) -> Service {
     }))
 }
 
-fn judge(
-    question: &Question,
+fn verify(
+    exchange: &Exchange,
     answer: &[u8],
-    find: &dyn Fn(&str) -> Option<Home>,
+    find: &dyn Fn(&str) -> Option<TargetAccount>,
 ) -> Result<Approval, String> {
     let client = Presented {
         kind: "STANDARD",
         ..Presented::default()
     };
-    question.judge(&keys(), answer, &client, &Moment::at(NOW, &|_| Some(0)), find)
+    exchange.verify_response(&keys(), answer, &client, &Moment::at(NOW, &|_| Some(0)), find)
 }
 
-fn app(name: &str) -> Option<Home> {
-    (name == "APP").then(Home::default)
+fn app(name: &str) -> Option<TargetAccount> {
+    (name == "APP").then(TargetAccount::default)
 }
 
 #[test]
-fn an_answer_counts_only_in_its_own_time() {
-    let question = Question::new(configured(None), [7; 32]).unwrap();
+fn a_response_is_valid_only_between_nbf_and_exp() {
+    let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
     for (response, issue) in [
         (json!({"nbf": NOW, "exp": NOW}), None),
         (json!({"exp": NOW - 1}), Some("claim is expired")),
         (json!({"nbf": NOW + 1}), Some("claim is not yet valid")),
     ] {
-        let answer = Answer {
+        let answer = MockResponse {
             response,
-            ..Answer::default()
+            ..MockResponse::default()
         };
-        let refusal = judge(&question, answer.text(&question).as_bytes(), &app).err();
-        let wanted = issue.map(|issue| format!("Authorization response had validation errors: {issue}"));
-        assert_eq!(refusal, wanted);
+        let refusal = verify(&exchange, answer.encode(&exchange).as_bytes(), &app).err();
+        let expected = issue.map(|issue| format!("Authorization response had validation errors: {issue}"));
+        assert_eq!(refusal, expected);
     }
 }
 
 #[test]
 fn the_service_identifies_clients() {
-    let question = Question::new(configured(None), [7; 32]).unwrap();
-    let answer = Answer {
+    let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
+    let answer = MockResponse {
         rights: json!({"pub": {"allow": ["a.>"]}}),
         user: json!({"exp": NOW + 5}),
-        ..Answer::default()
+        ..MockResponse::default()
     };
-    let approval = judge(&question, answer.text(&question).as_bytes(), &app).unwrap();
+    let approval = verify(&exchange, answer.encode(&exchange).as_bytes(), &app).unwrap();
     let identity = &approval.identity;
     assert_eq!(
         (identity.user.as_deref(), identity.account.as_str()),
@@ -131,29 +131,29 @@ fn the_service_identifies_clients() {
     );
     assert!(!identity.permissions.as_ref().unwrap().can_publish(b"b"));
     assert_eq!(approval.expires.map(|expiry| expiry.at_s), Some(NOW + 5));
-    assert!(approval.stands(&configured(None), Some(&Home::default())));
-    assert!(!approval.stands(&configured(None), None));
+    assert!(approval.is_current(&configured(None), Some(&TargetAccount::default())));
+    assert!(!approval.is_current(&configured(None), None));
 }
 
 #[test]
-fn answers_are_refused_in_nats_servers_words() {
-    let question = Question::new(configured(None), [7; 32]).unwrap();
+fn invalid_responses_get_nats_server_error_texts() {
+    let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
     let other = key(KeyPairType::Account, 9);
-    let stranger = key(KeyPairType::User, 8).public_key();
-    let with = |response: Value, user: Value, rights: Value| Answer {
+    let other_user = key(KeyPairType::User, 8).public_key();
+    let with = |response: Value, user: Value, rights: Value| MockResponse {
         response,
         user,
         rights,
-        ..Answer::default()
+        ..MockResponse::default()
     };
     let none = || json!({});
-    for (answer, wanted) in [
+    for (answer, expected) in [
         (
             with(json!({"jwt": "", "error": "nope"}), none(), none()),
             "Auth callout service returned an error: nope",
         ),
         (
-            with(json!({"sub": stranger}), none(), none()),
+            with(json!({"sub": other_user}), none(), none()),
             "Auth callout violation: auth callout response is not for expected user",
         ),
         (
@@ -189,66 +189,66 @@ fn answers_are_refused_in_nats_servers_words() {
             "Proxy connection required",
         ),
         (
-            Answer {
+            MockResponse {
                 signer: other,
-                ..Answer::default()
+                ..MockResponse::default()
             },
             "Auth callout signing key is unknown",
         ),
     ] {
-        let refused = judge(&question, answer.text(&question).as_bytes(), &app);
-        assert_eq!(refused.unwrap_err(), wanted);
+        let refused = verify(&exchange, answer.encode(&exchange).as_bytes(), &app);
+        assert_eq!(refused.unwrap_err(), expected);
     }
     assert_eq!(
-        judge(&question, b"", &app).unwrap_err(),
+        verify(&exchange, b"", &app).unwrap_err(),
         "Auth callout violation: \"no reason supplied\" on account \"AUTH\""
     );
 }
 
 #[test]
-fn an_answer_serves_once() {
-    let ask = |seed| Question::new(configured(None), [seed; 32]).unwrap();
-    let answer = Answer::default().text(&ask(7));
-    assert!(judge(&ask(7), answer.as_bytes(), &app).is_ok());
-    assert!(judge(&ask(8), answer.as_bytes(), &app).is_err());
+fn a_response_cannot_be_replayed() {
+    let new_exchange = |seed| Exchange::new(configured(None), [seed; 32]).unwrap();
+    let answer = MockResponse::default().encode(&new_exchange(7));
+    assert!(verify(&new_exchange(7), answer.as_bytes(), &app).is_ok());
+    assert!(verify(&new_exchange(8), answer.as_bytes(), &app).is_err());
 }
 
 #[test]
 fn callout_requests_can_be_encrypted() {
     let curve = XKey::new_from_raw([4; 32]);
-    let question = Question::new(configured(Some(curve.public_key())), [7; 32]).unwrap();
-    let about = json!({"server_id": {"id": keys().id()}, "connect_opts": {"pass": "secret"}});
-    let about = about.as_object().unwrap().clone();
-    let request = question.request(&keys(), about, NOW, NOW + 1, [6; 24]).unwrap();
+    let exchange = Exchange::new(configured(Some(curve.public_key())), [7; 32]).unwrap();
+    let fields = json!({"server_id": {"id": keys().id()}, "connect_opts": {"pass": "secret"}});
+    let fields = fields.as_object().unwrap().clone();
+    let request = exchange.request(&keys(), fields, NOW, NOW + 1, [6; 24]).unwrap();
     let server = XKey::from_public_key(&request.xkey.unwrap()).unwrap();
     let opened = curve.open(&request.body, &server).unwrap();
     let claims = decode_any(std::str::from_utf8(&opened).unwrap()).unwrap();
     assert_eq!(claims.issuer, keys().id());
     assert_eq!(claims.body["connect_opts"]["pass"], "secret");
     assert_eq!(claims.body["server_id"]["xkey"], server.public_key());
-    let answer = Answer::default().text(&question);
+    let answer = MockResponse::default().encode(&exchange);
     let sealed = curve
         .seal_with_nonce(answer.as_bytes(), &server, [5; 24].into())
         .unwrap();
-    assert!(judge(&question, &sealed, &app).is_ok());
-    assert!(judge(&question, answer.as_bytes(), &app).is_ok());
-    let torn = judge(&question, &sealed[..40], &app).unwrap_err();
+    assert!(verify(&exchange, &sealed, &app).is_ok());
+    assert!(verify(&exchange, answer.as_bytes(), &app).is_ok());
+    let error = verify(&exchange, &sealed[..40], &app).unwrap_err();
     assert!(
-        torn.starts_with("Error decrypting auth callout response on account \"AUTH\": "),
-        "{torn}"
+        error.starts_with("Error decrypting auth callout response on account \"AUTH\": "),
+        "{error}"
     );
 }
 
 #[test]
-fn an_accounts_service_uses_the_accounts_it_may() {
+fn an_account_callout_is_limited_to_allowed_accounts() {
     let (operator, auth) = (key(KeyPairType::Operator, 1), key(KeyPairType::Account, 3));
-    let (open, shut) = (key(KeyPairType::Account, 4), key(KeyPairType::Account, 5));
+    let (allowed, forbidden) = (key(KeyPairType::Account, 4), key(KeyPairType::Account, 5));
     let mut trust = Trust::in_keys(&[operator.public_key()]);
     let limits = json!({"imports": -1, "exports": -1, "conn": -1, "wildcards": true});
-    for account in [&auth, &open, &shut] {
+    for account in [&auth, &allowed, &forbidden] {
         let authorization = json!({
             "auth_users": [key(KeyPairType::User, 6).public_key()],
-            "allowed_accounts": [open.public_key()],
+            "allowed_accounts": [allowed.public_key()],
         });
         let nats = json!({"type": "account", "version": 2, "limits": limits, "authorization": authorization});
         let claims = json!({"sub": account.public_key(), "iat": NOW, "nats": nats});
@@ -257,32 +257,32 @@ fn an_accounts_service_uses_the_accounts_it_may() {
             .unwrap();
     }
     let service = Service::OfAccount(Arc::clone(trust.tenant(&auth.public_key()).unwrap()));
-    let question = Question::new(service, [7; 32]).unwrap();
+    let exchange = Exchange::new(service, [7; 32]).unwrap();
     let find = |name: &str| {
         let tenant = trust.tenant(name)?;
-        Some(Home {
+        Some(TargetAccount {
             tenant: Some(Arc::clone(tenant)),
-            ..Home::default()
+            ..TargetAccount::default()
         })
     };
-    for (signer, wanted) in [(&auth, true), (&open, true), (&shut, false)] {
+    for (signer, expected) in [(&auth, true), (&allowed, true), (&forbidden, false)] {
         let user = json!({"type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1});
-        let user = sign(signer, json!({"sub": question.user, "iat": NOW, "nats": user}));
+        let user = sign(signer, json!({"sub": exchange.user, "iat": NOW, "nats": user}));
         let nats = json!({"type": "authorization_response", "version": 2, "jwt": user});
         let answer = sign(
             &auth,
-            json!({"sub": question.user, "aud": keys().id(), "iat": NOW, "nats": nats}),
+            json!({"sub": exchange.user, "aud": keys().id(), "iat": NOW, "nats": nats}),
         );
-        let judged = judge(&question, answer.as_bytes(), &find);
-        assert_eq!(judged.is_ok(), wanted, "{judged:?}");
-        if let Ok(approval) = judged {
+        let result = verify(&exchange, answer.as_bytes(), &find);
+        assert_eq!(result.is_ok(), expected, "{result:?}");
+        if let Ok(approval) = result {
             assert_eq!(approval.identity.account, signer.public_key());
         }
     }
 }
 
 #[test]
-fn the_configuration_decides_about_the_service_itself() {
+fn auth_users_bypass_the_callout() {
     let user = |name: &str, account: &str| User {
         name: name.into(),
         account: account.into(),
@@ -293,26 +293,26 @@ fn the_configuration_decides_about_the_service_itself() {
         allowed_accounts: ["A".to_owned()].into(),
         ..Callout::default()
     };
-    for (user, wanted) in [
+    for (user, expected) in [
         (Some(user("auth", "AUTH")), Decider::Directory),
         (Some(user("a", "A")), Decider::Service),
         (Some(user("g", GLOBAL_ACCOUNT)), Decider::Service),
         (Some(user("b", "B")), Decider::DirectoryFirst),
         (None, Decider::Service),
     ] {
-        assert_eq!(callout.decider(user.as_ref()), wanted, "{user:?}");
+        assert_eq!(callout.decider(user.as_ref()), expected, "{user:?}");
     }
-    let permissions = without_asking(None);
+    let permissions = deny_callout_requests(None);
     assert!(!permissions.can_publish(SUBJECT.as_bytes()) && permissions.can_publish(b"a"));
 }
 
 #[test]
-fn keys_of_others_open_nothing() {
+fn a_malformed_response_is_refused() {
     let text = format!(
         "{}.{}.x",
         BASE64URL_NOPAD.encode(b"{}"),
         BASE64URL_NOPAD.encode(b"{}")
     );
-    let question = Question::new(configured(None), [7; 32]).unwrap();
-    assert!(judge(&question, text.as_bytes(), &app).is_err());
+    let exchange = Exchange::new(configured(None), [7; 32]).unwrap();
+    assert!(verify(&exchange, text.as_bytes(), &app).is_err());
 }

@@ -16,41 +16,41 @@ const INFO_BYTES_MAX: usize = 8 * 1024;
 
 /// Returns all validation errors in the claims of the account `key`.
 pub(super) fn issues(key: &str, account: &AccountClaims) -> Vec<String> {
-    let mut found = Vec::new();
-    sharing::imports(&account.imports, key, &mut found);
-    sharing::exports(&account.exports, &mut found);
+    let mut errors = Vec::new();
+    sharing::imports(&account.imports, key, &mut errors);
+    sharing::exports(&account.exports, &mut errors);
     let default = &account.default_permissions;
-    permissions(&default.publish, &default.subscribe, &mut found);
+    permissions(&default.publish, &default.subscribe, &mut errors);
     for (source, destinations) in &account.mappings {
-        weights(source, destinations, &mut found);
+        weights(source, destinations, &mut errors);
     }
-    callout(&account.callout, &mut found);
+    callout(&account.callout, &mut errors);
     if let Some(claims) = &account.trace {
-        trace(claims, &mut found);
+        trace(claims, &mut errors);
     }
-    limits(account, &mut found);
+    limits(account, &mut errors);
     for (key, scope) in account
         .signing_keys
         .iter()
         .filter(|(key, _)| !nkey::is_account(key))
     {
-        found.push(match scope {
+        errors.push(match scope {
             Some(_) => format!("{key} is not an account public key"),
             None => format!("{key:?} is not a valid account signing key"),
         });
     }
-    info(&account.description, &account.info_url, &mut found);
+    info(&account.description, &account.info_url, &mut errors);
     let traffic = &account.cluster_traffic;
     if !["", "system", "owner"].contains(&traffic.as_str()) {
-        found.push(format!("unknown cluster traffic option: {traffic:?}"));
+        errors.push(format!("unknown cluster traffic option: {traffic:?}"));
     }
-    found
+    errors
 }
 
 /// Validates a subject by the rules of nats-io/jwt. They accept `a.>.b`; an entry with such a subject is ignored later.
-fn subject(text: &str, found: &mut Vec<String>) {
+fn subject(text: &str, errors: &mut Vec<String>) {
     if text.is_empty() {
-        found.push("subject cannot be empty".to_owned());
+        errors.push("subject cannot be empty".to_owned());
     }
     let faults = [
         (text.contains(' '), "have spaces"),
@@ -61,22 +61,22 @@ fn subject(text: &str, found: &mut Vec<String>) {
         (text.contains(".."), "contain consecutive `.`"),
     ];
     for (_, fault) in faults.into_iter().filter(|(applies, _)| *applies) {
-        found.push(format!("subject {text:?} cannot {fault}"));
+        errors.push(format!("subject {text:?} cannot {fault}"));
     }
 }
 
 /// Checks the permissions of a user, or an account's default ones.
-pub(super) fn permissions(publish: &SubjectClaims, subscribe: &SubjectClaims, found: &mut Vec<String>) {
+pub(super) fn permissions(publish: &SubjectClaims, subscribe: &SubjectClaims, errors: &mut Vec<String>) {
     for (claims, allows_queues) in [(subscribe, true), (publish, false)] {
         for entry in claims.allow.iter().chain(&claims.deny) {
             let parts = entry.split(' ').count();
             if parts > 2 {
-                found.push(format!("Permission Subject \"{entry}\" contains too many spaces"));
+                errors.push(format!("Permission Subject \"{entry}\" contains too many spaces"));
                 continue;
             }
-            entry.split(' ').for_each(|part| subject(part, found));
+            entry.split(' ').for_each(|part| subject(part, errors));
             if parts == 2 && !allows_queues {
-                found.push(format!(
+                errors.push(format!(
                     "Permission Subject \"{entry}\" is not allowed to contain queue"
                 ));
             }
@@ -84,35 +84,35 @@ pub(super) fn permissions(publish: &SubjectClaims, subscribe: &SubjectClaims, fo
     }
 }
 
-fn info(description: &str, url: &str, found: &mut Vec<String>) {
+fn info(description: &str, url: &str, errors: &mut Vec<String>) {
     if description.len() > INFO_BYTES_MAX {
-        found.push("Description is too long".to_owned());
+        errors.push("Description is too long".to_owned());
     }
     if url.len() > INFO_BYTES_MAX {
-        found.push("Info URL is too long".to_owned());
+        errors.push("Info URL is too long".to_owned());
     }
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let has_host = rest.starts_with(|first| !"/:?#".contains(first));
     if !url.is_empty() && (scheme.is_empty() || !has_host) {
-        found.push("error parsing info url: no hostname or scheme".to_owned());
+        errors.push("error parsing info url: no hostname or scheme".to_owned());
     }
 }
 
-fn trace(trace: &TraceClaims, found: &mut Vec<String>) {
+fn trace(trace: &TraceClaims, errors: &mut Vec<String>) {
     let (dest, mut faults) = (&trace.dest, Vec::new());
     subject(dest, &mut faults);
-    found.extend(
+    errors.extend(
         faults
             .first()
             .map(|fault| format!("the account Trace.Destination {fault}")),
     );
     if !is_literal(dest.as_bytes()) {
-        found.push(format!(
+        errors.push(format!(
             "the account Trace.Destination subject {dest:?} is not a valid publish subject"
         ));
     }
     if !(0..=100).contains(&trace.sampling) {
-        found.push(format!(
+        errors.push(format!(
             "the account Trace.Sampling value '{}' is not valid, should be in the range [1..100]",
             trace.sampling
         ));
@@ -120,13 +120,13 @@ fn trace(trace: &TraceClaims, found: &mut Vec<String>) {
 }
 
 /// Checks the subjects and weights of a mapping, but not its transforms.
-fn weights(source: &str, destinations: &[WeightedSubject], found: &mut Vec<String>) {
-    subject(source, found);
+fn weights(source: &str, destinations: &[WeightedSubject], errors: &mut Vec<String>) {
+    subject(source, errors);
     let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
     for to in destinations {
-        subject(&to.subject, found);
+        subject(&to.subject, errors);
         if to.weight > 100 {
-            found.push(format!(
+            errors.push(format!(
                 "Mapping {source:?} has a weight {} that exceeds 100",
                 to.weight
             ));
@@ -134,55 +134,55 @@ fn weights(source: &str, destinations: &[WeightedSubject], found: &mut Vec<Strin
         *totals.entry(&to.cluster).or_default() += u64::from(to.percent());
     }
     for (cluster, _) in totals.into_iter().filter(|(_, total)| *total > 100) {
-        let place = match cluster {
+        let in_cluster = match cluster {
             "" => String::new(),
             name => format!(" in cluster {name:?}"),
         };
-        found.push(format!(
-            "Mapping {source:?}{place} exceeds 100% among all of it's weighted to mappings"
+        errors.push(format!(
+            "Mapping {source:?}{in_cluster} exceeds 100% among all of it's weighted to mappings"
         ));
     }
 }
 
-fn callout(callout: &CalloutClaims, found: &mut Vec<String>) {
+fn callout(callout: &CalloutClaims, errors: &mut Vec<String>) {
     let (users, accounts) = (&callout.auth_users, &callout.allowed_accounts);
     if users.is_empty() && !accounts.is_empty() {
-        found.push("External authorization cannot have accounts without users specified".to_owned());
+        errors.push("External authorization cannot have accounts without users specified".to_owned());
     }
     for user in users.iter().filter(|key| !nkey::is_user(key)) {
-        found.push(format!("AuthUser {user:?} is not a valid user public key"));
+        errors.push(format!("AuthUser {user:?} is not a valid user public key"));
     }
     for account in accounts {
         if account == "*" && accounts.len() > 1 {
-            found.push("AllowedAccounts can only be a list of accounts or \"*\"".to_owned());
+            errors.push("AllowedAccounts can only be a list of accounts or \"*\"".to_owned());
         } else if account != "*" && !nkey::is_account(account) {
-            found.push(format!("Account {account:?} is not a valid account public key"));
+            errors.push(format!("Account {account:?} is not a valid account public key"));
         }
     }
     let xkey = &callout.xkey;
     if !xkey.is_empty() && !nkey::is_curve(xkey) {
-        found.push(format!("XKey {xkey:?} is not a valid public xkey"));
+        errors.push(format!("XKey {xkey:?} is not a valid public xkey"));
     }
 }
 
-fn limits(account: &AccountClaims, found: &mut Vec<String>) {
+fn limits(account: &AccountClaims, errors: &mut Vec<String>) {
     let limits = &account.limits;
-    let exceeds = |count: usize, most: i64| most != -1 && i64::try_from(count).is_ok_and(|n| n > most);
+    let exceeds = |count: usize, max: i64| max != -1 && i64::try_from(count).is_ok_and(|n| n > max);
     if limits.tiers.contains_key("") {
-        found.push("Tiered JetStream Limits can not contain a blank \"\" tier name".to_owned());
+        errors.push("Tiered JetStream Limits can not contain a blank \"\" tier name".to_owned());
     }
     if exceeds(account.imports.len(), limits.imports) {
-        found.push("the account contains more imports than allowed by the operator".to_owned());
+        errors.push("the account contains more imports than allowed by the operator".to_owned());
     }
     if exceeds(account.exports.len(), limits.exports) {
-        found.push("the account contains more exports than allowed by the operator".to_owned());
+        errors.push("the account contains more exports than allowed by the operator".to_owned());
     }
     let mut exports = account.exports.iter();
     if limits.exports != -1
         && !limits.wildcards
         && exports.any(|export| !is_literal(export.subject.as_bytes()))
     {
-        found.push("the account contains wildcard exports that are not allowed by the operator".to_owned());
+        errors.push("the account contains wildcard exports that are not allowed by the operator".to_owned());
     }
 }
 

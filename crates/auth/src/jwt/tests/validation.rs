@@ -3,7 +3,7 @@
 use super::*;
 
 fn issues(nats: Value) -> String {
-    let added = World::new(json!({})).add(&key(KeyPairType::Account, 6), nats);
+    let added = Fixture::new(json!({})).add(&key(KeyPairType::Account, 6), nats);
     added.err().unwrap_or_default().join("; ")
 }
 
@@ -19,17 +19,17 @@ fn entry(fields: Value) -> Value {
 }
 
 /// Asserts that `found` contains `expected`, or that both are empty.
-fn assert_issue(found: &str, wanted: &str) {
+fn assert_issue(found: &str, expected: &str) {
     assert!(
-        found.contains(wanted) && found.is_empty() == wanted.is_empty(),
-        "{found:?} for {wanted:?}"
+        found.contains(expected) && found.is_empty() == expected.is_empty(),
+        "{found:?} for {expected:?}"
     );
 }
 
 #[test]
 fn exports_are_validated() {
     let latency = |results: &str| json!({"sampling": "HEADERS", "results": results});
-    for (fields, wanted) in [
+    for (fields, expected) in [
         (json!({"subject": "a.>.b", "info_url": "https://example.com"}), ""),
         (json!({"service_latency": latency("r")}), ""),
         (
@@ -67,25 +67,25 @@ fn exports_are_validated() {
         ),
         (json!({"info_url": "example.com"}), "no hostname or scheme"),
     ] {
-        assert_issue(&issues(json!({"exports": [entry(fields)]})), wanted);
+        assert_issue(&issues(json!({"exports": [entry(fields)]})), expected);
     }
 }
 
 #[test]
 fn imports_are_validated() {
-    let [exporter, importer, stranger] = [2, 6, 7].map(|seed| key(KeyPairType::Account, seed));
+    let [exporter, importer, other_account] = [2, 6, 7].map(|seed| key(KeyPairType::Account, seed));
     let activated = |by: &KeyPair, to: &KeyPair, subject: &str, kind: &str| {
         let nats = json!({"subject": subject, "kind": kind});
         json!({"token": token(by, &to.public_key(), "activation", nats, json!({"exp": 1}))})
     };
-    for (fields, wanted) in [
+    for (fields, expected) in [
         (activated(&exporter, &importer, "*", "service"), ""),
         (
-            activated(&stranger, &importer, "a", "service"),
+            activated(&other_account, &importer, "a", "service"),
             "doesn't match account for import",
         ),
         (
-            activated(&exporter, &stranger, "a", "service"),
+            activated(&exporter, &other_account, "a", "service"),
             "it is being included in",
         ),
         (
@@ -118,27 +118,27 @@ fn imports_are_validated() {
         (json!({"allow_trace": true}), "only valid for stream import"),
         (json!({"account": ""}), "is not specified"),
     ] {
-        assert_issue(&issues(json!({"imports": [entry(fields)]})), wanted);
+        assert_issue(&issues(json!({"imports": [entry(fields)]})), expected);
     }
-    for (fields, wanted) in [
+    for (fields, expected) in [
         (
             json!({"subject": "b.*", "local_subject": "$1"}),
             "overlapping subject namespace",
         ),
-        (json!({"account": stranger.public_key()}), ""),
+        (json!({"account": other_account.public_key()}), ""),
         (json!({"type": "stream"}), ""),
     ] {
         assert_issue(
             &issues(json!({"imports": [entry(json!({})), entry(fields)]})),
-            wanted,
+            expected,
         );
     }
 }
 
 #[test]
-fn an_account_works_without_its_wrong_mapping() {
-    let world = World::new(json!({"mappings": {"a.*": [{"subject": "b.$2"}], "c": [{"subject": "d"}]}}));
-    let tenant = world.user(json!({})).unwrap().tenant;
+fn an_invalid_mapping_does_not_disable_its_account() {
+    let fixture = Fixture::new(json!({"mappings": {"a.*": [{"subject": "b.$2"}], "c": [{"subject": "d"}]}}));
+    let tenant = fixture.user(json!({})).unwrap().tenant;
     assert_eq!(
         (tenant.mappings().len(), tenant.claims.mapping_errors().len()),
         (1, 1)
@@ -147,11 +147,11 @@ fn an_account_works_without_its_wrong_mapping() {
 
 #[test]
 fn a_permission_that_matches_nothing_allows_nothing() {
-    let world = World::new(json!({}));
-    let admission = world.user(json!({"pub": {"allow": ["a.>.b"]}})).unwrap();
+    let fixture = Fixture::new(json!({}));
+    let admission = fixture.user(json!({"pub": {"allow": ["a.>.b"]}})).unwrap();
     assert!(!admission.identity.permissions.unwrap().can_publish(b"a.x.b"));
     for entry in ["a..b", "a q", ""] {
-        let refused = world.user(json!({"pub": {"deny": [entry]}}));
+        let refused = fixture.user(json!({"pub": {"deny": [entry]}}));
         assert!(matches!(refused, Err(Refusal::Invalid(_))), "{entry}");
     }
 }
@@ -159,12 +159,12 @@ fn a_permission_that_matches_nothing_allows_nothing() {
 #[test]
 fn a_token_position_replaces_the_activation() {
     let export = entry(json!({"subject": "a.*", "token_req": true, "account_token_position": 2}));
-    let mut world = World::new(json!({"exports": [export]}));
+    let mut fixture = Fixture::new(json!({"exports": [export]}));
     let importer = key(KeyPairType::Account, 6);
     let own = format!("a.{}", importer.public_key());
     let imports = [own.as_str(), "a.other"].map(|subject| entry(json!({"subject": subject})));
-    world.add(&importer, json!({"imports": imports})).unwrap();
-    let (links, _) = Links::gather(&world.trust.drafts(NOW).drafts);
+    fixture.add(&importer, json!({"imports": imports})).unwrap();
+    let (links, _) = Links::gather(&fixture.trust.drafts(NOW).drafts);
     let services = &links.of(&importer.public_key()).unwrap().services;
     assert_eq!(
         services

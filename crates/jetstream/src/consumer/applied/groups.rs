@@ -4,28 +4,28 @@ use std::collections::BTreeMap;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 
-use super::super::checkpoint::{Kept, put, take, take_created};
-use super::super::grouped::{ConsumerGroup, GroupChange, OWN_GROUP, Progress, Step, Summary};
-use super::super::{Created, Lead, State};
-use super::Applied;
+use super::super::checkpoint::{CheckpointEntry, put, take, take_created};
+use super::super::own_group::{ConsumerGroup, GroupChange, GroupState, GroupStep, OWN_GROUP, Summary};
+use super::super::{Created, Owner, State};
+use super::AppliedConsumers;
 
 /// The committed raft groups of a stream's consumers.
 #[derive(Debug, Default)]
-pub(crate) struct Groups {
+pub(crate) struct AppliedGroups {
     pub(crate) by_consumer: BTreeMap<u32, ConsumerGroup>,
     /// Whether a group was created, began closing, ended or changed its leader since the flag was cleared.
-    pub(crate) has_news: bool,
+    pub(crate) has_changed: bool,
     /// Whether a consumer may need a group that it does not have.
-    pub(crate) may_lack: bool,
+    pub(crate) may_need_groups: bool,
     /// Consumers with a new summary since the list was cleared.
-    pub(crate) summed: Vec<u32>,
+    pub(crate) summarized: Vec<u32>,
     /// Consumers whose groups ended since the list was cleared, each with a server to exclude from its next group, or
     /// 0.
     pub(crate) ended: Vec<(u32, u64)>,
 }
 
-impl Applied {
-    pub(crate) fn described(&self, id: u32) -> Option<(&str, &ConsumerConfig)> {
+impl AppliedConsumers {
+    pub(crate) fn name_and_config(&self, id: u32) -> Option<(&str, &ConsumerConfig)> {
         let consumer = self.consumers.get(&id)?;
         Some((&consumer.name, &consumer.config))
     }
@@ -36,57 +36,57 @@ impl Applied {
     }
 
     /// Like [`Self::created`], but with `progress`, the state of the consumer's own group.
-    pub(crate) fn created_at(&self, id: u32, progress: &Progress) -> Option<Created> {
+    pub(crate) fn created_at(&self, id: u32, progress: &GroupState) -> Option<Created> {
         let consumer = self.consumers.get(&id)?;
         let state = State {
-            lead: consumer.state.lead,
+            owner: consumer.state.owner,
             ..progress.state.clone()
         };
         let mut last_list = consumer.last_list.clone();
-        progress.shorten(&mut last_list);
-        let kept = Kept {
+        progress.trim_delivered(&mut last_list);
+        let entry = CheckpointEntry {
             state: &state,
             last_list: &last_list,
-            ..consumer.kept(id)
+            ..consumer.checkpoint_entry(id)
         };
         let mut bytes = Vec::new();
-        kept.encode(&mut bytes);
+        entry.encode(&mut bytes);
         take_created(&mut bytes.as_slice())
     }
 
     /// Applies a record. Returns whether the consumer moved to its own group or back to the stream's leader.
-    pub(super) fn change_group(&mut self, id: u32, GroupChange { token, step }: GroupChange) -> bool {
+    pub(super) fn apply_group_change(&mut self, id: u32, GroupChange { token, step }: GroupChange) -> bool {
         let group = self.groups.by_consumer.get_mut(&id);
         match (step, group) {
-            (Step::Found(servers), None) if self.consumers.contains_key(&id) => {
+            (GroupStep::Create(servers), None) if self.consumers.contains_key(&id) => {
                 let group = ConsumerGroup::new(token, servers);
                 self.groups.by_consumer.insert(id, group);
-                self.pass_to(id, OWN_GROUP);
+                self.set_owner(id, OWN_GROUP);
                 true
             }
-            (Step::Sum(summary), Some(group))
+            (GroupStep::Summary(summary), Some(group))
                 if group.token == token && group.at.index <= summary.at.index =>
             {
-                self.sum(id, &summary) && self.end_group(id)
+                self.apply_summary(id, &summary) && self.end_group(id)
             }
-            (Step::Close { without }, Some(group)) if group.token == token => {
+            (GroupStep::Close { without }, Some(group)) if group.token == token => {
                 group.closing = Some(without.max(group.closing.unwrap_or(0)));
-                self.groups.has_news = true;
+                self.groups.has_changed = true;
                 false
             }
-            (Step::End, Some(group)) if group.token == token => self.end_group(id),
+            (GroupStep::End, Some(group)) if group.token == token => self.end_group(id),
             _ => false,
         }
     }
 
     /// Applies a summary. Returns whether it is the group's final one.
-    fn sum(&mut self, id: u32, summary: &Summary) -> bool {
+    fn apply_summary(&mut self, id: u32, summary: &Summary) -> bool {
         let known = (self.consumers.get_mut(&id), self.groups.by_consumer.get_mut(&id));
-        let ((Some(consumer), Some(group)), Some(progress)) = (known, Progress::decode(&summary.progress))
+        let ((Some(consumer), Some(group)), Some(progress)) = (known, GroupState::decode(&summary.state))
         else {
             return false;
         };
-        progress.shorten(&mut consumer.last_list);
+        progress.trim_delivered(&mut consumer.last_list);
         let (old, new) = (&consumer.state, &progress.state);
         if new.next_cseq > old.next_cseq {
             consumer.activity.delivered = Some(self.now);
@@ -96,15 +96,15 @@ impl Applied {
             consumer.activity.acked = Some(self.now);
         }
         consumer.state = State {
-            lead: consumer.state.lead,
+            owner: consumer.state.owner,
             ..progress.state
         };
         group.at = summary.at;
         if summary.leader != 0 && summary.leader != group.leader {
             group.leader = summary.leader;
-            self.groups.has_news = true;
+            self.groups.has_changed = true;
         }
-        self.groups.summed.push(id);
+        self.groups.summarized.push(id);
         progress.is_sealed
     }
 
@@ -114,17 +114,17 @@ impl Applied {
             return false;
         };
         self.groups.ended.push((id, group.closing.unwrap_or(0)));
-        self.groups.may_lack = true;
-        self.pass_to(id, 0);
+        self.groups.may_need_groups = true;
+        self.set_owner(id, 0);
         true
     }
 
-    fn pass_to(&mut self, id: u32, server: u64) {
+    fn set_owner(&mut self, id: u32, server: u64) {
         if let Some(consumer) = self.consumers.get_mut(&id) {
-            consumer.state.lead = consumer.state.lead.passed_to(server);
+            consumer.state.owner = consumer.state.owner.handed_to(server);
         }
-        self.named.remove(&id);
-        self.groups.has_news = true;
+        self.delegated.remove(&id);
+        self.groups.has_changed = true;
     }
 
     /// Appends the groups. Without any it appends nothing, so that checkpoints stay as released versions wrote them.
@@ -137,7 +137,7 @@ impl Applied {
 
     /// Reads what [`Self::encode_groups`] wrote.
     pub(crate) fn decode_groups(&mut self, bytes: &mut &[u8]) -> Option<()> {
-        self.groups.has_news = true;
+        self.groups.has_changed = true;
         while !bytes.is_empty() {
             let id = u32::try_from(take(bytes)?).ok()?;
             self.groups.by_consumer.insert(id, ConsumerGroup::decode(bytes)?);
@@ -146,13 +146,13 @@ impl Applied {
     }
 }
 
-impl Lead {
+impl Owner {
     /// Returns the next epoch, with `server` as the owner.
-    pub(crate) const fn passed_to(self, server: u64) -> Self {
+    pub(crate) const fn handed_to(self, server: u64) -> Self {
         Self {
             server,
             epoch: self.epoch + 1,
-            told: 0,
+            last_report: 0,
         }
     }
 }

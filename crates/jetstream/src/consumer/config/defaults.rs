@@ -3,7 +3,7 @@
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, PriorityPolicy};
 use natterjack_jsapi::{ApiError, Nanos, errors};
 
-use super::{Surroundings, pedantic};
+use super::{CheckContext, pedantic};
 
 /// Default `ack_wait`.
 const ACK_WAIT: Nanos = Nanos::from_secs(30);
@@ -19,8 +19,8 @@ const PIN_TIMEOUT: Nanos = Nanos::from_secs(120);
 /// Heartbeat interval of consumers with `ack_policy: flow_control`.
 pub(super) const FLOW_ACK_HEARTBEAT: Nanos = Nanos::from_secs(1);
 
-pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
-    let strict = around.pedantic;
+pub(super) fn fill_defaults(config: &mut ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
+    let strict = context.pedantic;
     if config.max_deliver == 0 {
         config.max_deliver = -1;
     } else if config.max_deliver < -1 {
@@ -37,7 +37,7 @@ pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'
     if config.ack_policy == AckPolicy::FlowControl {
         fill_flow_control(config, strict);
     }
-    not_negative(config, strict)?;
+    clamp_negatives(config, strict)?;
     let acked = matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::All);
     if acked && config.ack_wait.0 == 0 {
         config.ack_wait = ACK_WAIT;
@@ -48,7 +48,7 @@ pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'
         }
         config.ack_wait = first;
     }
-    let stream_limits = &around.stream.consumer_limits;
+    let stream_limits = &context.stream.consumer_limits;
     if config.max_ack_pending == 0 && stream_limits.max_ack_pending > 0 {
         pedantic(
             strict,
@@ -58,8 +58,8 @@ pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'
     }
     let counted = acked || config.ack_policy == AckPolicy::FlowControl;
     if counted && config.max_ack_pending == 0 {
-        config.max_ack_pending = match around.limits.max_ack_pending {
-            most if most > 0 => most.min(MAX_ACK_PENDING),
+        config.max_ack_pending = match context.limits.max_ack_pending {
+            max if max > 0 => max.min(MAX_ACK_PENDING),
             _ => MAX_ACK_PENDING,
         };
     }
@@ -70,15 +70,15 @@ pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'
         )?;
         config.inactive_threshold = stream_limits.inactive_threshold;
     }
-    if !around.durable && config.inactive_threshold.0 == 0 {
+    if !context.durable && config.inactive_threshold.0 == 0 {
         config.inactive_threshold = INACTIVE_THRESHOLD;
     }
-    if config.deliver_subject.is_empty() && config.max_batch == 0 && around.limits.max_request_batch > 0 {
+    if config.deliver_subject.is_empty() && config.max_batch == 0 && context.limits.max_request_batch > 0 {
         pedantic(
             strict,
             "max_request_batch must be set if it's JetStream limits are set",
         )?;
-        config.max_batch = around.limits.max_request_batch;
+        config.max_batch = context.limits.max_request_batch;
     }
     if config.priority_policy == PriorityPolicy::PinnedClient && config.priority_timeout.0 == 0 {
         config.priority_timeout = PIN_TIMEOUT;
@@ -96,8 +96,8 @@ fn fill_flow_control(config: &mut ConsumerConfig, strict: bool) {
 }
 
 /// Replaces negative values by 0, or rejects them if `strict`.
-fn not_negative(config: &mut ConsumerConfig, strict: bool) -> Result<(), ApiError> {
-    for (n, what) in [
+fn clamp_negatives(config: &mut ConsumerConfig, strict: bool) -> Result<(), ApiError> {
+    for (n, field) in [
         (&mut config.max_batch, "max_batch"),
         (&mut config.max_expires.0, "max_expires"),
         (&mut config.max_bytes, "max_bytes"),
@@ -107,7 +107,7 @@ fn not_negative(config: &mut ConsumerConfig, strict: bool) -> Result<(), ApiErro
     ] {
         if *n < 0 {
             if strict {
-                return Err(errors::pedantic(format!("{what} must not be negative")));
+                return Err(errors::pedantic(format!("{field} must not be negative")));
             }
             *n = 0;
         }

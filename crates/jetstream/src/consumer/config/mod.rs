@@ -17,6 +17,9 @@ use defaults::fill_defaults;
 pub use policy::check_group_name;
 use policy::{check_flow_ack, check_groups, check_start};
 
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::Surroundings;
+
 /// Minimum `idle_heartbeat`.
 const HEARTBEAT_MIN: Nanos = Nanos::from_millis(100);
 /// Limits of the server and the account.
@@ -32,7 +35,7 @@ pub struct Limits {
 
 /// Inputs for validation besides the configuration itself.
 #[derive(Debug, Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct CheckContext<'a> {
     /// Configuration of the consumer's stream.
     pub stream: &'a StreamConfig,
     /// Limits of the server and the account.
@@ -47,7 +50,7 @@ fn pedantic(on: bool, text: &str) -> Result<(), ApiError> {
     if on { Err(errors::pedantic(text)) } else { Ok(()) }
 }
 
-fn when(refuse: bool, error: ApiError) -> Result<(), ApiError> {
+fn reject_if(refuse: bool, error: ApiError) -> Result<(), ApiError> {
     if refuse { Err(error) } else { Ok(()) }
 }
 
@@ -55,36 +58,36 @@ fn when(refuse: bool, error: ApiError) -> Result<(), ApiError> {
 ///
 /// # Errors
 /// The error that nats-server returns.
-pub fn check(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
+pub fn check(config: &mut ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
     // Computed from the request, so that the corrections below do not lower it.
     let level = versioning::consumer_level(config);
     // The error of a standalone server; a clustered server replaces it.
-    when(
-        config.num_replicas > 1 && around.stream.num_replicas <= 1,
+    reject_if(
+        config.num_replicas > 1 && context.stream.num_replicas <= 1,
         errors::STREAM_REPLICAS_NOT_SUPPORTED,
     )?;
-    fill_defaults(config, around)?;
+    fill_defaults(config, context)?;
     check_names(config)?;
     check_waits(config)?;
-    check_flow_ack(config, around)?;
+    check_flow_ack(config, context)?;
     check_backoff(config)?;
     if config.deliver_subject.is_empty() {
-        check_pull(config, around)?
+        check_pull(config, context)?
     } else {
-        check_push(config, around)?
+        check_push(config, context)?
     }
-    check_limits(config, around)?;
+    check_limits(config, context)?;
     check_direct(config)?;
     check_filters(config)?;
     check_start(config)?;
     check_sampling(config)?;
-    when(
+    reject_if(
         config.flow_control && config.idle_heartbeat.0 == 0,
         errors::CONSUMER_WITH_FLOW_CONTROL_NEEDS_HEARTBEATS,
     )?;
     check_metadata(config)?;
     check_groups(config)?;
-    check_retention(config, around)?;
+    check_retention(config, context)?;
     check_name_lengths(config)?;
     versioning::set_stored(&mut config.metadata, level);
     Ok(())
@@ -96,10 +99,10 @@ fn names(config: &ConsumerConfig) -> [(&str, &'static str); 2] {
 }
 
 fn check_names(config: &ConsumerConfig) -> Result<(), ApiError> {
-    for (name, what) in names(config) {
+    for (name, label) in names(config) {
         if check_name(name) == Err(NameProblem::Character) {
             return Err(errors::stream_invalid_config(format_args!(
-                "consumer {what} can not contain '.', '*', '>', '\\', '/'"
+                "consumer {label} can not contain '.', '*', '>', '\\', '/'"
             )));
         }
     }
@@ -109,25 +112,25 @@ fn check_names(config: &ConsumerConfig) -> Result<(), ApiError> {
 /// nats-server checks name lengths last.
 fn check_name_lengths(config: &ConsumerConfig) -> Result<(), ApiError> {
     let long = names(config).iter().any(|(name, _)| name.len() > NAME_BYTES_MAX);
-    when(long, errors::consumer_name_too_long(NAME_BYTES_MAX))
+    reject_if(long, errors::consumer_name_too_long(NAME_BYTES_MAX))
 }
 
 fn check_waits(config: &ConsumerConfig) -> Result<(), ApiError> {
-    when(config.num_replicas < 0, errors::REPLICAS_COUNT_CANNOT_BE_NEGATIVE)?;
-    when(
+    reject_if(config.num_replicas < 0, errors::REPLICAS_COUNT_CANNOT_BE_NEGATIVE)?;
+    reject_if(
         config.backoff.iter().any(|b| b.0 < 0),
         errors::CONSUMER_BACK_OFF_NEGATIVE,
     )?;
-    when(config.ack_wait.0 < 0, errors::CONSUMER_ACK_WAIT_NEGATIVE)
+    reject_if(config.ack_wait.0 < 0, errors::CONSUMER_ACK_WAIT_NEGATIVE)
 }
 
 fn check_backoff(config: &ConsumerConfig) -> Result<(), ApiError> {
     let backoffs = i64::try_from(config.backoff.len()).unwrap_or(i64::MAX);
-    when(
+    reject_if(
         config.max_deliver >= 0 && backoffs > config.max_deliver,
         errors::CONSUMER_MAX_DELIVER_BACKOFF,
     )?;
-    when(
+    reject_if(
         config.description.len() > DESCRIPTION_BYTES_MAX,
         errors::consumer_description_too_long(DESCRIPTION_BYTES_MAX),
     )
@@ -135,70 +138,70 @@ fn check_backoff(config: &ConsumerConfig) -> Result<(), ApiError> {
 
 fn check_metadata(config: &ConsumerConfig) -> Result<(), ApiError> {
     let bytes: usize = config.metadata.iter().map(|(k, v)| k.len() + v.len()).sum();
-    when(
+    reject_if(
         bytes > METADATA_BYTES_MAX,
         errors::consumer_metadata_length("128KB"),
     )
 }
 
 fn check_direct(config: &ConsumerConfig) -> Result<(), ApiError> {
-    when(
+    reject_if(
         config.direct && config.deliver_subject.is_empty(),
         errors::CONSUMER_DIRECT_REQUIRES_PUSH,
     )?;
-    when(
+    reject_if(
         config.direct && !config.durable_name.is_empty(),
         errors::CONSUMER_DIRECT_REQUIRES_EPHEMERAL,
     )
 }
 
-fn check_push(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
+fn check_push(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
     let deliver = config.deliver_subject.as_bytes();
-    when(
+    reject_if(
         !is_valid_subject(deliver) || is_reserved_destination(deliver),
         errors::CONSUMER_INVALID_DELIVER_SUBJECT,
     )?;
-    when(!is_literal(deliver), errors::CONSUMER_DELIVER_TO_WILDCARDS)?;
-    let cycle = around
+    reject_if(!is_literal(deliver), errors::CONSUMER_DELIVER_TO_WILDCARDS)?;
+    let cycle = context
         .stream
         .subjects
         .iter()
         .any(|s| collides(s.as_bytes(), deliver));
-    when(cycle, errors::CONSUMER_DELIVER_CYCLE)?;
-    when(config.max_waiting != 0, errors::CONSUMER_PUSH_MAX_WAITING)?;
-    when(
+    reject_if(cycle, errors::CONSUMER_DELIVER_CYCLE)?;
+    reject_if(config.max_waiting != 0, errors::CONSUMER_PUSH_MAX_WAITING)?;
+    reject_if(
         config.max_ack_pending > 0 && config.ack_policy == AckPolicy::None,
         errors::CONSUMER_MAX_PENDING_ACK_POLICY_REQUIRED,
     )?;
-    when(
+    reject_if(
         config.idle_heartbeat.0 > 0 && config.idle_heartbeat < HEARTBEAT_MIN,
         errors::CONSUMER_SMALL_HEARTBEAT,
     )
 }
 
-fn check_pull(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
-    when(
-        around.stream.retention == Retention::WorkQueue && config.ack_policy == AckPolicy::None,
+fn check_pull(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
+    reject_if(
+        context.stream.retention == Retention::WorkQueue && config.ack_policy == AckPolicy::None,
         errors::CONSUMER_PULL_REQUIRES_ACK,
     )?;
-    when(config.rate_limit_bps > 0, errors::CONSUMER_PULL_WITH_RATE_LIMIT)?;
-    when(config.idle_heartbeat.0 > 0, errors::CONSUMER_HB_REQUIRES_PUSH)?;
-    when(config.flow_control, errors::CONSUMER_FC_REQUIRES_PUSH)?;
-    when(config.max_batch < 0, errors::CONSUMER_MAX_REQUEST_BATCH_NEGATIVE)?;
-    when(
+    reject_if(config.rate_limit_bps > 0, errors::CONSUMER_PULL_WITH_RATE_LIMIT)?;
+    reject_if(config.idle_heartbeat.0 > 0, errors::CONSUMER_HB_REQUIRES_PUSH)?;
+    reject_if(config.flow_control, errors::CONSUMER_FC_REQUIRES_PUSH)?;
+    reject_if(config.max_batch < 0, errors::CONSUMER_MAX_REQUEST_BATCH_NEGATIVE)?;
+    reject_if(
         config.max_expires.0 != 0 && config.max_expires < Nanos::from_millis(1),
         errors::CONSUMER_MAX_REQUEST_EXPIRES_TOO_SMALL,
     )
 }
 
-fn check_limits(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
-    let limits = around.limits;
+fn check_limits(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
+    let limits = context.limits;
     if limits.max_request_batch > 0 && config.max_batch > limits.max_request_batch {
         return Err(errors::consumer_max_request_batch_exceeded(
             limits.max_request_batch,
         ));
     }
-    let stream = &around.stream.consumer_limits;
+    let stream = &context.stream.consumer_limits;
     for limit in [stream.max_ack_pending, limits.max_ack_pending] {
         if limit > 0 && config.max_ack_pending > limit {
             return Err(errors::consumer_max_pending_ack_excess(limit));
@@ -209,8 +212,8 @@ fn check_limits(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<()
             stream.inactive_threshold,
         ));
     }
-    when(
-        config.num_replicas > around.stream.num_replicas,
+    reject_if(
+        config.num_replicas > context.stream.num_replicas,
         errors::CONSUMER_REPLICAS_EXCEEDS_STREAM,
     )
 }
@@ -226,22 +229,22 @@ pub fn filters(config: &ConsumerConfig) -> Vec<&str> {
 }
 
 fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
-    when(
+    reject_if(
         !config.filter_subject.is_empty() && !config.filter_subjects.is_empty(),
         errors::CONSUMER_DUPLICATE_FILTER_SUBJECTS,
     )?;
-    when(
+    reject_if(
         config.filter_subjects.iter().any(String::is_empty) && !config.filter_subjects.is_empty(),
         errors::CONSUMER_EMPTY_FILTER,
     )?;
     let list: Vec<&[u8]> = filters(config).into_iter().map(str::as_bytes).collect();
     let invalid = list.iter().position(|filter| !is_valid_subject(filter));
     // Like nats-server, accept filters that overlap as long as neither is a subset of the other.
-    when(
+    reject_if(
         any_covered(&list[..invalid.unwrap_or(list.len())]),
         errors::CONSUMER_OVERLAPPING_SUBJECT_FILTERS,
     )?;
-    when(
+    reject_if(
         invalid.is_some(),
         errors::stream_invalid_config("invalid subject"),
     )
@@ -273,9 +276,11 @@ fn check_sampling(config: &ConsumerConfig) -> Result<(), ApiError> {
         .map_err(errors::consumer_invalid_sampling)
 }
 
-fn check_retention(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
+fn check_retention(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), ApiError> {
     let replicas = config.num_replicas;
-    if around.stream.retention != Retention::Limits && replicas > 0 && replicas != around.stream.num_replicas
+    if context.stream.retention != Retention::Limits
+        && replicas > 0
+        && replicas != context.stream.num_replicas
     {
         return Err(errors::CONSUMER_REPLICAS_SHOULD_MATCH_STREAM);
     }
@@ -286,7 +291,7 @@ fn check_retention(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result
 ///
 /// # Errors
 /// The error that nats-server returns, mostly [`errors::consumer_create`].
-pub fn check_update(old: &ConsumerConfig, new: &ConsumerConfig, heard: bool) -> Result<(), ApiError> {
+pub fn check_update(old: &ConsumerConfig, new: &ConsumerConfig, has_interest: bool) -> Result<(), ApiError> {
     let fixed: [(bool, &str); 13] = [
         (
             old.deliver_policy != new.deliver_policy,
@@ -335,7 +340,7 @@ pub fn check_update(old: &ConsumerConfig, new: &ConsumerConfig, heard: bool) -> 
     if let Some((_, text)) = fixed.iter().find(|(differs, _)| *differs) {
         return Err(errors::consumer_create(text));
     }
-    if old.deliver_subject != new.deliver_subject && heard {
+    if old.deliver_subject != new.deliver_subject && has_interest {
         return Err(errors::CONSUMER_NAME_EXIST);
     }
     Ok(())

@@ -4,7 +4,7 @@ use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, Prior
 use natterjack_jsapi::{ApiError, errors};
 
 use super::defaults::FLOW_ACK_HEARTBEAT;
-use super::{Surroundings, filters, when};
+use super::{CheckContext, filters, reject_if};
 
 /// Longest name of a priority group, bytes.
 const GROUP_BYTES_MAX: usize = 16;
@@ -55,25 +55,25 @@ pub(super) fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
 
 pub(super) fn check_groups(config: &ConsumerConfig) -> Result<(), ApiError> {
     if config.priority_policy == PriorityPolicy::None {
-        when(
+        reject_if(
             !config.priority_groups.is_empty(),
             errors::CONSUMER_PRIORITY_GROUP_WITH_POLICY_NONE,
         )?;
-        return when(
+        return reject_if(
             config.priority_timeout.0 > 0,
             errors::CONSUMER_PINNED_TTL_WITHOUT_PRIORITY_POLICY_NONE,
         );
     }
-    when(
+    reject_if(
         !config.deliver_subject.is_empty(),
         errors::CONSUMER_PUSH_WITH_PRIORITY_GROUP,
     )?;
-    when(
+    reject_if(
         config.priority_groups.is_empty(),
         errors::CONSUMER_PRIORITY_POLICY_WITHOUT_GROUP,
     )?;
     for group in &config.priority_groups {
-        when(group.is_empty(), errors::CONSUMER_EMPTY_GROUP_NAME)?;
+        reject_if(group.is_empty(), errors::CONSUMER_EMPTY_GROUP_NAME)?;
         check_group_name(group)?;
     }
     Ok(())
@@ -86,35 +86,38 @@ pub(super) fn check_groups(config: &ConsumerConfig) -> Result<(), ApiError> {
 pub fn check_group_name(group: &str) -> Result<(), ApiError> {
     let valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'/' | b'_' | b'=' | b'-');
     let fits = group.len() <= GROUP_BYTES_MAX && group.bytes().all(valid);
-    when(!fits, errors::CONSUMER_INVALID_GROUP_NAME)
+    reject_if(!fits, errors::CONSUMER_INVALID_GROUP_NAME)
 }
 
-pub(super) fn check_flow_ack(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
+pub(super) fn check_flow_ack(
+    config: &mut ConsumerConfig,
+    context: &CheckContext<'_>,
+) -> Result<(), ApiError> {
     if config.ack_policy != AckPolicy::FlowControl {
         return Ok(());
     }
-    when(
+    reject_if(
         config.deliver_subject.is_empty(),
         errors::CONSUMER_ACK_FC_REQUIRES_PUSH,
     )?;
-    when(!config.flow_control, errors::CONSUMER_ACK_FC_REQUIRES_FC)?;
+    reject_if(!config.flow_control, errors::CONSUMER_ACK_FC_REQUIRES_FC)?;
     if config.idle_heartbeat != FLOW_ACK_HEARTBEAT {
-        if around.pedantic {
+        if context.pedantic {
             return Err(errors::stream_invalid_config(
                 "flow control ack policy heartbeat needs to be 1s",
             ));
         }
         config.idle_heartbeat = FLOW_ACK_HEARTBEAT;
     }
-    when(
+    reject_if(
         config.max_ack_pending <= 0,
         errors::CONSUMER_ACK_FC_REQUIRES_MAX_ACK_PENDING,
     )?;
-    when(
+    reject_if(
         config.ack_wait.0 != 0 || !config.backoff.is_empty(),
         errors::CONSUMER_ACK_FC_REQUIRES_NO_ACK_WAIT,
     )?;
-    when(
+    reject_if(
         config.max_deliver > 0,
         errors::CONSUMER_ACK_FC_REQUIRES_NO_MAX_DELIVER,
     )?;

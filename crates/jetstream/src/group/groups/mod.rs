@@ -19,8 +19,8 @@
 //! that loses a server does not seal in time, it is ended at its last summary. Later acks are lost then, and their
 //! messages are redelivered.
 
-mod founding;
-mod seat;
+mod consumer_replica;
+mod lifecycle;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,12 +28,12 @@ use bytes::Bytes;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_store::LogId;
 
-pub use founding::GroupServers;
-use seat::{Role, Seat};
+use consumer_replica::{ConsumerReplica, Role};
+pub use lifecycle::GroupServers;
 
 use super::StreamGroup;
 use crate::clock::Now;
-use crate::consumer::{ConsumerGroup, FOUNDED, MOVED, Progress};
+use crate::consumer::{ConsumerGroup, GroupState, INITIAL_LOG_ID, LEADERSHIP_CHANGE};
 use crate::effect::Effects;
 
 /// Identifies a consumer's group.
@@ -48,7 +48,7 @@ pub struct GroupKey {
 /// A consumer with its own raft group.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
-pub struct Grouped<'a> {
+pub struct GroupedConsumer<'a> {
     /// Identifies the group.
     pub key: GroupKey,
     /// Name of the consumer.
@@ -88,7 +88,7 @@ pub enum GroupEvent<'a> {
 /// An action for the driver of the consumers' groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum GroupAct {
+pub enum GroupAction {
     /// Propose an entry.
     Propose {
         /// The group.
@@ -115,34 +115,34 @@ pub enum GroupAct {
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     /// This server's members, by consumer.
-    seats: BTreeMap<u32, Seat>,
+    members: BTreeMap<u32, ConsumerReplica>,
     /// Members that may have work.
     due: BTreeSet<u32>,
     /// Decisions of this server while it leads the stream.
-    plans: founding::Plans,
+    plans: lifecycle::Plans,
     /// Whether the driver must reconcile its raft members with the groups.
-    has_news: bool,
+    has_changed: bool,
 }
 
 impl Groups {
     /// Whether this server serves consumer `id` for its group.
     pub(super) fn serves(&self, id: u32) -> bool {
-        self.seats.get(&id).is_some_and(|seat| seat.serves)
+        self.members.get(&id).is_some_and(|member| member.serves)
     }
 
     /// Queues the reply to an ack for consumer `id` until the ack is committed.
-    pub(super) fn acked(&mut self, id: u32, reply: Option<&[u8]>) {
-        if let (Some(seat), Some(reply)) = (self.seats.get_mut(&id), reply) {
-            seat.open.answers.push(reply.to_vec());
+    pub(super) fn queue_ack_reply(&mut self, id: u32, reply: Option<&[u8]>) {
+        if let (Some(member), Some(reply)) = (self.members.get_mut(&id), reply) {
+            member.open.ack_replies.push(reply.to_vec());
             self.due.insert(id);
         }
     }
 
     /// Marks consumer `id` as inactive. Returns `false` if this server does not serve it for a group.
-    pub(super) fn abandon(&mut self, id: u32) -> bool {
-        let seat = self.seats.get_mut(&id).filter(|seat| seat.serves);
-        seat.is_some_and(|seat| {
-            seat.abandon();
+    pub(super) fn mark_inactive(&mut self, id: u32) -> bool {
+        let member = self.members.get_mut(&id).filter(|member| member.serves);
+        member.is_some_and(|member| {
+            member.mark_inactive();
             self.due.insert(id);
             true
         })
@@ -150,34 +150,34 @@ impl Groups {
 
     /// Returns the bytes of changes not yet proposed to their groups, and the number of ack replies that wait for them.
     pub(super) fn unlogged(&self) -> (usize, usize) {
-        let open = self.due.iter().filter_map(|id| Some(&self.seats.get(id)?.open));
-        open.fold((0, 0), |(bytes, answers), open| {
-            (bytes + open.changes.len(), answers + open.answers.len())
+        let open = self.due.iter().filter_map(|id| Some(&self.members.get(id)?.open));
+        open.fold((0, 0), |(bytes, ack_replies), open| {
+            (bytes + open.changes.len(), ack_replies + open.ack_replies.len())
         })
     }
 
-    fn seat(&mut self, key: GroupKey) -> Option<&mut Seat> {
-        let seat = self
-            .seats
+    fn member_mut(&mut self, key: GroupKey) -> Option<&mut ConsumerReplica> {
+        let member = self
+            .members
             .get_mut(&key.consumer)
-            .filter(|seat| seat.token == key.token)?;
+            .filter(|member| member.token == key.token)?;
         self.due.insert(key.consumer);
-        Some(seat)
+        Some(member)
     }
 }
 
 impl StreamGroup {
     /// Iterates over the consumers with a committed group.
-    pub fn consumer_groups(&self) -> impl Iterator<Item = Grouped<'_>> {
+    pub fn consumer_groups(&self) -> impl Iterator<Item = GroupedConsumer<'_>> {
         self.replica.iter().flat_map(|replica| {
             let applied = &replica.consumers;
             applied.groups.by_consumer.iter().filter_map(|(id, group)| {
-                let (name, config) = applied.described(*id)?;
+                let (name, config) = applied.name_and_config(*id)?;
                 let key = GroupKey {
                     consumer: *id,
                     token: group.token,
                 };
-                Some(Grouped {
+                Some(GroupedConsumer {
                     key,
                     name,
                     config,
@@ -192,13 +192,13 @@ impl StreamGroup {
     pub fn consumer_group(&self, id: u32) -> Option<&ConsumerGroup> {
         let replica = self.replica.as_ref()?;
         let applied = replica.consumers.groups.by_consumer.get(&id);
-        applied.or_else(|| replica.groups.plans.founded.get(&id))
+        applied.or_else(|| replica.groups.plans.uncommitted.get(&id))
     }
 
     /// Returns whether groups were created, ended or changed leaders since the last call.
-    pub fn take_group_news(&mut self) -> bool {
+    pub fn take_groups_changed(&mut self) -> bool {
         let replica = self.replica.as_mut();
-        replica.is_some_and(|replica| std::mem::take(&mut replica.groups.has_news))
+        replica.is_some_and(|replica| std::mem::take(&mut replica.groups.has_changed))
     }
 
     /// Initializes this server's member of a group from the later of its `checkpoint` and the last summary. Returns the
@@ -211,67 +211,78 @@ impl StreamGroup {
     ) -> Option<(LogId, Vec<u8>)> {
         let applied = &self.replica.as_ref()?.consumers;
         let group = applied.groups.by_consumer.get(&key.consumer);
-        let summed = group.filter(|group| group.token == key.token)?.at;
-        let own = checkpoint.filter(|(at, _)| at.index >= summed.index);
-        let (at, progress) = match own.and_then(|(at, state)| Some((at, Progress::decode(state)?))) {
+        let summarized = group.filter(|group| group.token == key.token)?.at;
+        let own = checkpoint.filter(|(at, _)| at.index >= summarized.index);
+        let (at, progress) = match own.and_then(|(at, state)| Some((at, GroupState::decode(state)?))) {
             Some(own) => own,
             None => (
-                summed,
-                Progress::from_stream(applied.state(key.consumer)?, self.applied),
+                summarized,
+                GroupState::from_stream(applied.state(key.consumer)?, self.applied),
             ),
         };
-        let seat = self.replica.as_mut()?.groups.seat(key);
-        if at != FOUNDED || seat.is_none_or(|seat| !matches!(seat.role, Role::Founder { .. })) {
-            self.leave_seat(key.consumer, fx);
+        let member = self.replica.as_mut()?.groups.member_mut(key);
+        if at != INITIAL_LOG_ID
+            || member.is_none_or(|member| !matches!(member.role, Role::Provisional { .. }))
+        {
+            self.remove_member(key.consumer, fx);
         }
         let state = progress.encode();
-        let seats = &mut self.replica.as_mut()?.groups.seats;
-        let seat = seats.entry(key.consumer).or_insert_with(|| Seat::new(key.token));
-        (seat.at, seat.progress) = (at, progress);
+        let members = &mut self.replica.as_mut()?.groups.members;
+        let member = members
+            .entry(key.consumer)
+            .or_insert_with(|| ConsumerReplica::new(key.token));
+        (member.at, member.state) = (at, progress);
         Some((at, state))
     }
 
     /// The applied state of a group, for a checkpoint of its member.
     #[must_use]
     pub fn group_state(&self, key: GroupKey) -> Option<Vec<u8>> {
-        let seat = self.replica.as_ref()?.groups.seats.get(&key.consumer)?;
-        (seat.token == key.token).then(|| seat.progress.encode())
+        let member = self.replica.as_ref()?.groups.members.get(&key.consumer)?;
+        (member.token == key.token).then(|| member.state.encode())
     }
 
     /// Handles an event of a member that continues from [`Self::open_group`].
     pub fn on_group_event(&mut self, key: GroupKey, event: GroupEvent<'_>, fx: &mut dyn Effects) {
         let Some(replica) = &mut self.replica else { return };
-        let described = replica.consumers.described(key.consumer);
-        let (Some(seat), Some((_, config))) = (replica.groups.seat(key), described) else {
+        let described = replica.consumers.name_and_config(key.consumer);
+        let (Some(member), Some((_, config))) = (replica.groups.member_mut(key), described) else {
             return;
         };
-        if seat.on_event(event, config.ack_policy, fx) {
-            self.pause_seat(key.consumer, fx);
+        if member.on_event(event, config.ack_policy, fx) {
+            self.pause_member(key.consumer, fx);
         }
     }
 
     /// Requests a leadership transfer of a consumer's group to `to`, which starts once this server's changes are
     /// committed. Returns `false` if this server does not lead the group.
-    pub fn yield_group(&mut self, id: u32, to: u64) -> bool {
+    pub fn transfer_group_leadership(&mut self, id: u32, to: u64) -> bool {
         let Some(groups) = self.replica.as_mut().map(|replica| &mut replica.groups) else {
             return false;
         };
-        let is_led = groups.seats.get_mut(&id).is_some_and(|seat| seat.yield_to(to));
+        let is_led = groups
+            .members
+            .get_mut(&id)
+            .is_some_and(|member| member.request_transfer(to));
         groups.due.extend(is_led.then_some(id));
         is_led
     }
 
     /// Completes a [`GroupAction::Transfer`]. This server resumes serving if it still leads.
     pub fn resume_group(&mut self, key: GroupKey) {
-        if let Some(seat) = self.replica.as_mut().and_then(|replica| replica.groups.seat(key)) {
-            seat.resume();
+        if let Some(member) = self
+            .replica
+            .as_mut()
+            .and_then(|replica| replica.groups.member_mut(key))
+        {
+            member.resume();
         }
     }
 
     /// Marks all groups as due for the next [`Self::run_groups`]. Call four times a second.
     pub fn tick_groups(&mut self) {
         if let Some(groups) = self.replica.as_mut().map(|replica| &mut replica.groups) {
-            groups.due.extend(groups.seats.keys());
+            groups.due.extend(groups.members.keys());
         }
     }
 
@@ -282,143 +293,149 @@ impl StreamGroup {
         let due = groups
             .due
             .iter()
-            .filter_map(|id| groups.seats.get(id)?.deadline_ns());
+            .filter_map(|id| groups.members.get(id)?.deadline_ns());
         due.min()
     }
 
     /// Starts or stops serving the consumers of due groups, and returns the actions for the driver. `may_serve` is
     /// whether this server is able to serve.
-    pub fn run_groups(&mut self, may_serve: bool, now: Now, fx: &mut dyn Effects) -> Vec<GroupAct> {
-        self.divert_changes();
+    pub fn run_groups(&mut self, may_serve: bool, now: Now, fx: &mut dyn Effects) -> Vec<GroupAction> {
+        self.route_changes_to_groups();
         let due = self.replica.as_mut().map(|r| std::mem::take(&mut r.groups.due));
-        let mut acts = Vec::new();
+        let mut actions = Vec::new();
         for id in due.into_iter().flatten() {
-            self.serve_seat(id, may_serve, now, fx);
+            self.update_serving(id, may_serve, now, fx);
             let Some(replica) = &mut self.replica else { break };
-            let Some(seat) = replica.groups.seats.get_mut(&id) else {
+            let Some(member) = replica.groups.members.get_mut(&id) else {
                 continue;
             };
             if let Some(group) = replica.consumers.groups.by_consumer.get(&id) {
-                acts.extend(seat.take_entry(id, group, self.applied, now));
-                acts.extend(seat.take_transfer(id, now));
-                acts.extend(seat.take_report(id, group, replica.served.me, now));
+                actions.extend(member.take_entry(id, group, self.applied, now));
+                actions.extend(member.take_transfer(id, now));
+                actions.extend(member.take_report(id, group, replica.served.me, now));
             }
-            if seat.has_work() {
+            if member.has_work() {
                 replica.groups.due.insert(id);
             }
         }
-        acts
+        actions
     }
 
     /// Starts or stops serving consumer `id`, according to this server's role in its group.
-    fn serve_seat(&mut self, id: u32, may_serve: bool, now: Now, fx: &mut dyn Effects) {
+    fn update_serving(&mut self, id: u32, may_serve: bool, now: Now, fx: &mut dyn Effects) {
         let Some(replica) = &mut self.replica else { return };
-        let Some(seat) = replica.groups.seats.get_mut(&id) else {
+        let Some(member) = replica.groups.members.get_mut(&id) else {
             return;
         };
         let group = replica.consumers.groups.by_consumer.get(&id);
-        let is_wanted = may_serve && seat.wants_to_serve(group, now);
-        if seat.serves && !is_wanted {
-            self.pause_seat(id, fx);
+        let is_wanted = may_serve && member.wants_to_serve(group, now);
+        if member.serves && !is_wanted {
+            self.pause_member(id, fx);
         } else if is_wanted
-            && seat.is_ready(self.applied)
-            && let Some(created) = replica.consumers.created_at(id, &seat.progress)
+            && member.is_ready(self.applied)
+            && let Some(created) = replica.consumers.created_at(id, &member.state)
         {
-            seat.begin();
-            self.consumers.begin(&created, self.stream.store.as_mut(), now);
-            self.divert_changes();
+            member.start_serving();
+            self.consumers
+                .start_serving(&created, self.stream.store.as_mut(), now);
+            self.route_changes_to_groups();
         }
     }
 
     /// Moves the changes of consumers served for their own groups to those groups, so that they stay out of the
     /// stream's log.
-    pub(super) fn divert_changes(&mut self) {
+    pub(super) fn route_changes_to_groups(&mut self) {
         let groups = self.replica.as_mut().map(|replica| &mut replica.groups);
-        let Some(groups) = groups.filter(|groups| !groups.seats.is_empty()) else {
+        let Some(groups) = groups.filter(|groups| !groups.members.is_empty()) else {
             return;
         };
         for taken in self.consumers.take_changes_of(|id| groups.serves(id)) {
-            if let Some(seat) = groups.seats.get_mut(&taken.id) {
-                seat.add(taken.changes, taken.is_urgent);
+            if let Some(member) = groups.members.get_mut(&taken.id) {
+                member.add(taken.changes, taken.is_urgent);
                 groups.due.insert(taken.id);
             }
         }
     }
 
     /// Stops serving consumer `id` for its group. The group's leader still logs the outstanding changes.
-    fn pause_seat(&mut self, id: u32, fx: &mut dyn Effects) {
-        self.divert_changes();
+    fn pause_member(&mut self, id: u32, fx: &mut dyn Effects) {
+        self.route_changes_to_groups();
         let Some(replica) = &mut self.replica else { return };
-        if !replica.groups.seats.get_mut(&id).is_some_and(Seat::pause) {
+        if !replica
+            .groups
+            .members
+            .get_mut(&id)
+            .is_some_and(ConsumerReplica::pause)
+        {
             return;
         }
         replica.groups.due.insert(id);
         if replica.leads {
-            self.consumers.leave_to_group(id, MOVED, fx);
+            self.consumers.stop_serving_for_group(id, LEADERSHIP_CHANGE, fx);
         } else {
-            self.consumers.cease(id, MOVED, fx);
+            self.consumers.stop_serving(id, LEADERSHIP_CHANGE, fx);
         }
     }
 
-    fn leave_seat(&mut self, id: u32, fx: &mut dyn Effects) {
-        self.pause_seat(id, fx);
+    fn remove_member(&mut self, id: u32, fx: &mut dyn Effects) {
+        self.pause_member(id, fx);
         if let Some(replica) = &mut self.replica {
-            replica.groups.seats.remove(&id);
+            replica.groups.members.remove(&id);
         }
     }
 
     /// Stops serving for all groups, because this replica's role changes or its messages are replaced. Groups that this
     /// server leads resume when they can.
     pub(super) fn pause_groups(&mut self, fx: &mut dyn Effects) {
-        let seats = self
+        let members = self
             .replica
             .iter()
-            .flat_map(|replica| replica.groups.seats.keys());
-        for id in seats.copied().collect::<Vec<u32>>() {
-            self.pause_seat(id, fx);
+            .flat_map(|replica| replica.groups.members.keys());
+        for id in members.copied().collect::<Vec<u32>>() {
+            self.pause_member(id, fx);
         }
     }
 
     /// Reconciles the local members with committed group records and consumer deletions. Returns whether a group has
     /// ended.
-    pub(super) fn settle_groups(&mut self, fx: &mut dyn Effects) -> bool {
+    pub(super) fn reconcile_groups(&mut self, fx: &mut dyn Effects) -> bool {
         let Some(replica) = &mut self.replica else {
             return false;
         };
-        let summed = std::mem::take(&mut replica.consumers.groups.summed);
-        for id in summed.into_iter().filter(|_| replica.leads) {
+        let summarized = std::mem::take(&mut replica.consumers.groups.summarized);
+        for id in summarized.into_iter().filter(|_| replica.leads) {
             if let Some(state) = replica.consumers.state(id) {
-                self.consumers.follow_group(id, state);
+                self.consumers.apply_group_summary(id, state);
             }
         }
-        if !std::mem::take(&mut replica.consumers.groups.has_news) {
+        if !std::mem::take(&mut replica.consumers.groups.has_changed) {
             return false;
         }
         let (applied, groups) = (&mut replica.consumers, &mut replica.groups);
-        groups.has_news = true;
-        groups.due.extend(groups.seats.keys());
+        groups.has_changed = true;
+        groups.due.extend(groups.members.keys());
         let has_ended = !applied.groups.ended.is_empty();
-        groups.plans.settle(applied, replica.leads);
+        groups.plans.drop_committed(applied, replica.leads);
         let token = |id: &u32| {
             let group = applied.groups.by_consumer.get(id);
             group
-                .or_else(|| groups.plans.founded.get(id))
+                .or_else(|| groups.plans.uncommitted.get(id))
                 .map(|group| group.token)
         };
-        let over = groups
-            .seats
+        let ended = groups
+            .members
             .iter()
-            .filter(|(id, seat)| token(id) != Some(seat.token));
-        let over: Vec<(u32, bool)> = over.map(|(id, _)| (*id, applied.state(*id).is_none())).collect();
+            .filter(|(id, member)| token(id) != Some(member.token));
+        let ended: Vec<(u32, bool)> = ended.map(|(id, _)| (*id, applied.state(*id).is_none())).collect();
         let leads = replica.leads;
-        for (id, is_deleted) in over {
+        for (id, is_deleted) in ended {
             if !is_deleted {
-                self.leave_seat(id, fx);
+                self.remove_member(id, fx);
             } else if let Some(replica) = &mut self.replica {
-                replica.groups.seats.remove(&id);
+                replica.groups.members.remove(&id);
                 // The stream's leader deletes its consumers itself.
                 if !leads {
-                    self.consumers.cease(id, "409 Consumer Deleted", fx);
+                    self.consumers.stop_serving(id, "409 Consumer Deleted", fx);
                 }
             }
         }

@@ -7,14 +7,14 @@ use crate::limits::UNLOGGED_BYTES_MAX;
 use crate::stream::Incoming;
 
 /// Creates a push consumer with a subscriber on `to`.
-fn pushing(world: &mut World, to: &str) -> u32 {
+fn push_consumer(world: &mut World, to: &str) -> u32 {
     let id = world.consumer(to, |config| config.deliver_subject = to.into());
     world.group.consumers().on_interest(id, world.now, true);
     id
 }
 
 /// Acknowledges the delivery with ack subject `reply`, without committing anything.
-fn answer(world: &mut World, id: u32, reply: &str, body: &[u8], confirm: Option<&[u8]>) {
+fn send_ack(world: &mut World, id: u32, reply: &str, body: &[u8], confirm: Option<&[u8]>) {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     let now = world.now;
     world.group.on_ack(id, now, &ack, (body, confirm), &mut world.fx);
@@ -40,11 +40,11 @@ fn acks_of_duplicates_count_as_unapplied() {
 #[test]
 fn confirmations_count_as_unlogged() {
     let mut world = World::new(|_| {});
-    let id = pushing(&mut world, "to");
+    let id = push_consumer(&mut world, "to");
     world.publish("s.a", "1");
     let reply = world.fx.deliveries.remove(0).2;
     for _ in 0..20_000 {
-        answer(&mut world, id, &reply, b"+ACK", Some(b"confirm"));
+        send_ack(&mut world, id, &reply, b"+ACK", Some(b"confirm"));
     }
     assert!(world.group.unlogged_bytes() > UNLOGGED_BYTES_MAX);
     world.settle();
@@ -56,7 +56,7 @@ fn confirmations_count_as_unlogged() {
 fn deliveries_pause_until_their_changes_are_logged() {
     // Large sequences make large changes.
     let mut world = World::new(|config| config.first_seq = 1 << 56);
-    pushing(&mut world, "to");
+    push_consumer(&mut world, "to");
     world.publish("s.a", "1");
     while world.fx.deliveries.pop().is_some() {
         assert!(world.group.unlogged_bytes() < 2 * UNLOGGED_BYTES_MAX);
@@ -66,15 +66,15 @@ fn deliveries_pause_until_their_changes_are_logged() {
     }
     assert!(world.group.unlogged_bytes() > UNLOGGED_BYTES_MAX);
     world.settle();
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.take_deliveries(), ["1"]);
 }
 
 #[test]
 fn a_full_receiver_holds_only_its_consumer() {
     let mut world = World::new(|_| {});
-    let held = pushing(&mut world, "full");
-    pushing(&mut world, "free");
+    let held = push_consumer(&mut world, "full");
+    push_consumer(&mut world, "free");
     world.publish("s.a", "1");
     let first = world.fx.deliveries.iter().find(|d| d.0 == "full");
     let reply = first.unwrap().2.clone();
@@ -85,7 +85,7 @@ fn a_full_receiver_holds_only_its_consumer() {
     world.fx.full.clear();
     // An event between the end of the hold and its timer must not cancel that timer.
     world.now = world.now.plus(SECOND);
-    answer(&mut world, held, &reply, b"+WPI", None);
-    world.pass(0);
+    send_ack(&mut world, held, &reply, b"+WPI", None);
+    world.advance(0);
     assert_eq!(world.take_deliveries(), ["2"]);
 }

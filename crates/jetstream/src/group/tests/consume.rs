@@ -47,7 +47,7 @@ fn requests_end_with_a_status() {
     assert_eq!(world.status("in").as_deref(), Some("NATS/1.0 404 No Messages"));
     assert!(world.pull(id, r#"{"batch":1,"expires":1000000000}"#).is_empty());
     assert_eq!(world.status("in"), None);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(
         world.status("in").as_deref(),
         Some("NATS/1.0 408 Request Timeout")
@@ -70,9 +70,9 @@ fn unacknowledged_messages_are_redelivered() {
     assert_eq!(world.pull(id, r#"{"batch":2}"#), ["1", "2"]);
     world.ack(id, "$JS.ACK.S.c.1.1.1.0.0", "+ACK");
     assert_eq!(world.pull(id, r#"{"batch":5}"#), [""; 0]);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert_eq!(world.take_deliveries(), ["2"]);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert!(world.take_deliveries().is_empty(), "max_deliver is reached");
     assert_eq!(
         world.fx.advisories,
@@ -90,22 +90,22 @@ fn nak_delay_progress_and_term() {
     assert_eq!(world.take_deliveries(), ["1"]);
     world.ack(id, "$JS.ACK.S.c.1.2.2.0.0", r#"-NAK {"delay":3000000000}"#);
     assert!(world.take_deliveries().is_empty());
-    world.pass(3 * SECOND + SECOND / 10);
+    world.advance(3 * SECOND + SECOND / 10);
     assert_eq!(world.take_deliveries(), ["2"]);
-    world.pass(5 * SECOND);
+    world.advance(5 * SECOND);
     world.ack(id, "$JS.ACK.S.c.1.3.3.0.0", "+WPI");
     world.ack(id, "$JS.ACK.S.c.2.1.4.0.0", "+TERM bad");
-    world.pass(4 * SECOND);
+    world.advance(4 * SECOND);
     assert!(
         world.take_deliveries().is_empty(),
         "3 is in progress, 1 is terminated"
     );
-    world.pass(7 * SECOND);
+    world.advance(7 * SECOND);
     assert_eq!(world.take_deliveries(), ["2", "3"]);
 }
 
 #[test]
-fn ack_all_takes_everything_before() {
+fn ack_all_acknowledges_earlier_messages() {
     let mut world = filled(3);
     let id = world.consumer("c", |c| c.ack_policy = AckPolicy::All);
     world.pull(id, r#"{"batch":3}"#);
@@ -115,9 +115,9 @@ fn ack_all_takes_everything_before() {
 }
 
 #[test]
-fn where_consumers_start() {
+fn deliver_policies_set_the_start() {
     let mut world = filled(5);
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     world.publish("s.0", "6");
     let start = world.now.wall_ns;
     let cases: [(&str, DeliverPolicy, &[&str]); 5] = [
@@ -146,7 +146,7 @@ fn where_consumers_start() {
 }
 
 #[test]
-fn filters_choose() {
+fn filters_select_messages() {
     let mut world = filled(4);
     let id = world.consumer("c", |c| c.filter_subject = "s.0".into());
     assert_eq!(world.group.consumer_info(id, world.now).unwrap().num_pending, 2);
@@ -171,7 +171,7 @@ fn a_push_consumer_sends_while_there_is_interest() {
 fn replay_at_the_original_pace() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "1");
-    world.pass(2 * SECOND);
+    world.advance(2 * SECOND);
     world.publish("s.a", "2");
     let id = world.consumer("c", |c| {
         c.deliver_subject = "to".into();
@@ -181,9 +181,9 @@ fn replay_at_the_original_pace() {
     world.group.consumers().on_interest(id, world.now, true);
     world.settle();
     assert_eq!(world.take_deliveries(), ["1"]);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert!(world.take_deliveries().is_empty());
-    world.pass(SECOND + SECOND / 100);
+    world.advance(SECOND + SECOND / 100);
     assert_eq!(world.take_deliveries(), ["2"]);
 }
 
@@ -200,7 +200,7 @@ fn a_work_queue_removes_acknowledged_messages() {
 }
 
 #[test]
-fn max_ack_pending_holds() {
+fn max_ack_pending_limits_deliveries() {
     let mut world = filled(3);
     let id = world.consumer("c", |c| c.max_ack_pending = 1);
     assert_eq!(world.pull(id, r#"{"batch":3}"#), ["1"]);
@@ -212,9 +212,9 @@ fn max_ack_pending_holds() {
 fn an_inbox_without_interest_gets_nothing() {
     let mut world = filled(1);
     let id = world.consumer("c", |_| {});
-    world.fx.deaf.insert("in".into());
+    world.fx.without_interest.insert("in".into());
     assert!(world.pull(id, r#"{"batch":1}"#).is_empty());
-    world.fx.deaf.clear();
+    world.fx.without_interest.clear();
     assert_eq!(world.pull(id, r#"{"batch":1}"#), ["1"]);
 }
 
@@ -225,9 +225,9 @@ fn an_ephemeral_without_client_is_removed() {
         c.durable_name.clear();
         c.inactive_threshold = Nanos::from_secs(2);
     });
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.group.consumers().len(), 1);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert_eq!(world.group.consumers().len(), 0);
 }
 

@@ -27,12 +27,12 @@ fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
     }
     let id = world.consumer("c", |_| {});
     world.pull(id, &delivered.to_string());
-    world.pass(SECOND);
+    world.advance(SECOND);
     damage_second(&mut world);
     let mut world = world.restart(|_| {});
     world.group.stream.config.num_replicas = replicas;
     // The ack wait ends.
-    world.pass(31 * SECOND);
+    world.advance(31 * SECOND);
     (world, id)
 }
 
@@ -41,11 +41,11 @@ fn deliveries_and_redeliveries_wait_a_minute_for_a_repair() {
     for delivered in [1, 3] {
         let (mut world, id) = damaged(3, delivered);
         assert_eq!(world.pull(id, "2").len(), 1, "only the first");
-        world.pass(SECOND);
+        world.advance(SECOND);
         assert!(world.take_deliveries().is_empty());
         let state = &world.group.consumers.get(id).unwrap().state;
         assert!(state.pending.contains(2) || state.next_sseq == 2);
-        world.pass(60 * SECOND);
+        world.advance(60 * SECOND);
         world.pull(id, "3");
         let state = &world.group.consumers.get(id).unwrap().state;
         assert!(!state.pending.contains(2) && state.next_sseq == 4);
@@ -61,7 +61,7 @@ fn without_other_replicas_nothing_waits() {
 }
 
 #[test]
-fn a_get_tells_a_damaged_message_from_a_missing_one() {
+fn a_get_distinguishes_damaged_from_missing_messages() {
     let (mut world, _) = damaged(1, 1);
     let mut status = |seq| {
         direct::answer(
@@ -93,10 +93,10 @@ fn a_damaged_last_message_is_not_taken_for_an_empty_subject() {
     };
     world.group.publish(world.now, &schedule, &mut world.fx);
     world.settle();
-    world.pass(SECOND);
+    world.advance(SECOND);
     damage_second(&mut world);
     let mut world = world.restart(scheduling);
-    world.pass(11 * SECOND);
+    world.advance(11 * SECOND);
     assert_eq!(world.group.store().last_for(b"s.run"), None);
     let request = MsgGet {
         multi_last: vec!["s.>".into()],
@@ -107,6 +107,6 @@ fn a_damaged_last_message_is_not_taken_for_an_empty_subject() {
         Some("500 Message Is Damaged")
     );
     world.publish("s.source", "third");
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert!(world.group.store().last_for(b"s.run").is_some());
 }

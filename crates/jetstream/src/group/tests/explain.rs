@@ -46,7 +46,7 @@ fn refused_requests_are_named_for_a_minute() {
     for request in [r#"{"batch":3}"#, r#"{"batch":1,"max_bytes":1}"#] {
         assert!(world.pull(id, request).is_empty());
         assert_eq!(reasons(&mut world, id), ["request_refused"], "{request}");
-        world.pass(61 * SECOND);
+        world.advance(61 * SECOND);
         assert_eq!(reasons(&mut world, id), ["no_request"], "{request}");
     }
 }
@@ -74,7 +74,7 @@ fn a_due_redelivery_counts_as_the_next_message() {
     let id = world.consumer("c", |_| {});
     assert_eq!(world.pull(id, "1"), ["one"]);
     assert_eq!(world.group.next_ts_ns(id), None);
-    world.pass(31 * SECOND);
+    world.advance(31 * SECOND);
     assert_eq!(world.group.next_ts_ns(id), Some(stored_ns));
     assert_eq!(reasons(&mut world, id), ["no_request"]);
 }

@@ -10,28 +10,28 @@ use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::{LogId, LogIndex};
 
-use super::replicas::{Dice, Pair};
+use super::replicas::{ReplicaPair, SeededRng};
 use super::{SECOND, stream};
-use crate::consumer::FOUNDED;
-use crate::{GroupAct, GroupEvent, GroupKey, GroupServers};
+use crate::consumer::INITIAL_LOG_ID;
+use crate::{GroupAction, GroupEvent, GroupKey, GroupServers};
 
 /// Id of the only consumer.
 const ID: u32 = 1;
 
 /// An uncommitted proposal.
-struct Flying {
+struct InFlight {
     from: usize,
-    flight: u64,
+    proposal_id: u64,
     entry: Bytes,
 }
 
 struct World {
-    pair: Pair,
+    pair: ReplicaPair,
     /// The current group.
     key: Option<GroupKey>,
     last: LogId,
     leader: Option<usize>,
-    flying: VecDeque<Flying>,
+    in_flight: VecDeque<InFlight>,
     staying: BTreeSet<u64>,
     delivered: BTreeSet<u64>,
     confirmed: BTreeSet<u64>,
@@ -41,7 +41,7 @@ struct World {
 
 impl World {
     fn new(change: impl FnOnce(&mut ConsumerConfig)) -> Self {
-        let mut pair = Pair::of(&StreamConfig {
+        let mut pair = ReplicaPair::of(&StreamConfig {
             num_replicas: 3,
             ..stream(|_| ())
         });
@@ -65,9 +65,9 @@ impl World {
         Self {
             pair,
             key: None,
-            last: FOUNDED,
+            last: INITIAL_LOG_ID,
             leader: None,
-            flying: VecDeque::new(),
+            in_flight: VecDeque::new(),
             staying: [1, 2].into(),
             delivered: BTreeSet::new(),
             confirmed: BTreeSet::new(),
@@ -88,7 +88,7 @@ impl World {
     /// Commits what the stream has proposed, and starts the members of a new group.
     fn settle_stream(&mut self) {
         self.pair.settle();
-        self.hear();
+        self.collect_confirmations();
         let key = self
             .pair
             .leader()
@@ -99,17 +99,17 @@ impl World {
         if std::mem::replace(&mut self.key, key) == key {
             return;
         }
-        (self.last, self.leader) = (FOUNDED, None);
-        self.flying.clear();
+        (self.last, self.leader) = (INITIAL_LOG_ID, None);
+        self.in_flight.clear();
         let Some(key) = key else { return };
         self.groups += 1;
         for replica in &mut self.pair.replicas {
             let (at, _) = replica.group.open_group(key, None, &mut replica.fx).unwrap();
-            assert_eq!(at, FOUNDED);
+            assert_eq!(at, INITIAL_LOG_ID);
         }
     }
 
-    fn tell(&mut self, at: usize, event: GroupEvent<'_>) {
+    fn send_event(&mut self, at: usize, event: GroupEvent<'_>) {
         let replica = &mut self.pair.replicas[at];
         if let Some(key) = self.key {
             replica.group.on_group_event(key, event, &mut replica.fx);
@@ -122,37 +122,42 @@ impl World {
     }
 
     fn commit(&mut self) {
-        while let Some(Flying { from, flight, entry }) = self.flying.pop_front() {
+        while let Some(InFlight {
+            from,
+            proposal_id,
+            entry,
+        }) = self.in_flight.pop_front()
+        {
             let at = self.next_position();
             for member in 0..2 {
-                let flight = (member == from).then_some(flight);
-                self.tell(
+                let proposal_id = (member == from).then_some(proposal_id);
+                self.send_event(
                     member,
                     GroupEvent::Committed {
                         at,
                         entry: &entry,
-                        flight,
+                        flight: proposal_id,
                     },
                 );
             }
         }
-        self.hear();
+        self.collect_confirmations();
     }
 
     /// Elects member `next`. The entry in flight is committed if `is_kept`.
     fn elect(&mut self, next: usize, is_kept: bool) {
         if let Some(old) = self.leader.replace(next) {
-            self.tell(old, GroupEvent::Deposed);
+            self.send_event(old, GroupEvent::Deposed);
         }
         if is_kept {
             self.commit();
         }
-        self.flying.clear();
+        self.in_flight.clear();
         self.last.term += 1;
         let at = self.next_position();
         for member in 0..2 {
             let is_mine = member == next;
-            self.tell(member, GroupEvent::Elected { at, is_mine });
+            self.send_event(member, GroupEvent::Elected { at, is_mine });
         }
     }
 
@@ -161,13 +166,19 @@ impl World {
         for from in 0..2 {
             let (now, replica) = (self.pair.now, &mut self.pair.replicas[from]);
             replica.group.tick_groups();
-            for act in replica.group.run_groups(true, now, &mut replica.fx) {
-                match act {
-                    GroupAct::Propose { flight, entry, .. } => {
-                        self.flying.push_back(Flying { from, flight, entry })
-                    }
-                    GroupAct::Report(summary) => self.pair.leader().group.on_summary(&summary),
-                    GroupAct::Transfer { key, .. } => {
+            for action in replica.group.run_groups(true, now, &mut replica.fx) {
+                match action {
+                    GroupAction::Propose {
+                        flight: proposal_id,
+                        entry,
+                        ..
+                    } => self.in_flight.push_back(InFlight {
+                        from,
+                        proposal_id,
+                        entry,
+                    }),
+                    GroupAction::Report(summary) => self.pair.leader().group.on_summary(&summary),
+                    GroupAction::Transfer { key, .. } => {
                         self.elect(1 - from, true);
                         self.pair.replicas[from].group.resume_group(key);
                     }
@@ -176,7 +187,7 @@ impl World {
         }
     }
 
-    fn pass(&mut self, ns: u64) {
+    fn advance(&mut self, ns: u64) {
         self.pair.now = self.pair.now.plus(ns);
         let now = self.pair.now;
         for replica in &mut self.pair.replicas {
@@ -194,12 +205,12 @@ impl World {
             }
             self.run();
             self.commit();
-            self.pass(SECOND / 4);
+            self.advance(SECOND / 4);
         }
     }
 
     /// Collects ack confirmations, whose reply subject ends in the stream sequence.
-    fn hear(&mut self) {
+    fn collect_confirmations(&mut self) {
         for replica in &mut self.pair.replicas {
             let confirmations = replica.fx.sent.extract_if(.., |(to, _)| to.starts_with("told."));
             self.confirmed
@@ -218,8 +229,8 @@ impl World {
     /// Pulls on the serving replica, and acknowledges the messages that `acks` selects. Returns the delivered
     /// sequences.
     fn consume(&mut self, mut acks: impl FnMut(u64) -> bool) -> Vec<u64> {
-        self.hear();
-        let (serving, mut came) = (self.serving(), Vec::new());
+        self.collect_confirmations();
+        let (serving, mut received) = (self.serving(), Vec::new());
         assert!(serving.len() <= 1, "both replicas serve");
         for at in serving {
             let (now, replica) = (self.pair.now, &mut self.pair.replicas[at]);
@@ -228,20 +239,20 @@ impl World {
             while replica.group.run(now, &mut replica.fx, 1000) {}
             for (_, _, reply, _) in std::mem::take(&mut replica.fx.deliveries) {
                 let ack = AckSubject::parse(reply.as_bytes()).unwrap();
-                let (seq, told) = (ack.stream_seq, format!("told.{}", ack.stream_seq));
+                let (seq, confirm_to) = (ack.stream_seq, format!("told.{}", ack.stream_seq));
                 assert!(
                     !self.confirmed.contains(&seq),
                     "{seq} was delivered after its confirmed ack"
                 );
-                came.push(seq);
+                received.push(seq);
                 if acks(seq) {
-                    let body = (b"+ACK".as_slice(), Some(told.as_bytes()));
+                    let body = (b"+ACK".as_slice(), Some(confirm_to.as_bytes()));
                     replica.group.on_ack(ID, now, &ack, body, &mut replica.fx);
                 }
             }
         }
-        self.delivered.extend(&came);
-        came
+        self.delivered.extend(&received);
+        received
     }
 
     fn publish(&mut self, count: usize) {
@@ -254,19 +265,19 @@ impl World {
     fn floor_in_stream(&mut self) -> u64 {
         let now = self.pair.now;
         let other = 1 - self.serving().first().copied().unwrap_or(0);
-        let seen = self.pair.replicas[other].group.seen_consumers(now);
-        seen[0].info.ack_floor.stream_seq
+        let views = self.pair.replicas[other].group.consumer_views(now);
+        views[0].info.ack_floor.stream_seq
     }
 }
 
 #[test]
-fn acks_are_confirmed_by_the_group_and_summed_up_for_the_stream() {
+fn acks_are_confirmed_by_the_group_and_summarized_for_the_stream() {
     let mut world = World::new(|_| ());
     world.publish(5);
     assert_eq!(world.consume(|seq| seq == 1), [1, 2, 3, 4, 5]);
     world.settle();
     let applied = world.pair.leader().group.applied();
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.consume(|seq| seq < 5), [2, 3, 4, 5]);
     world.settle_stream();
     assert_eq!(
@@ -278,12 +289,12 @@ fn acks_are_confirmed_by_the_group_and_summed_up_for_the_stream() {
     assert_eq!((world.confirmed.len(), world.floor_in_stream()), (4, 1));
     world.settle();
     assert_eq!(world.floor_in_stream(), 4);
-    world.pair.agree("after a summary");
+    world.pair.assert_agree("after a summary");
     world.pair.end();
 }
 
 #[test]
-fn a_founder_serves_without_a_break() {
+fn the_provisional_leader_serves_without_interruption() {
     let mut world = World::new(|_| ());
     let (now, leader) = (world.pair.now, world.pair.leader());
     leader
@@ -302,9 +313,9 @@ fn a_leader_waits_for_the_messages_that_its_group_has_delivered() {
     world.settle();
     let ahead = world.pair.leader().group.applied().0 + 1;
     let entry = [[1].as_slice(), &ahead.to_le_bytes()].concat().into();
-    world.flying.push_back(Flying {
+    world.in_flight.push_back(InFlight {
         from: 0,
-        flight: 0,
+        proposal_id: 0,
         entry,
     });
     world.elect(1, true);
@@ -317,14 +328,14 @@ fn a_leader_waits_for_the_messages_that_its_group_has_delivered() {
 }
 
 #[test]
-fn a_group_without_a_leader_ends_with_what_a_member_has() {
+fn a_leaderless_group_ends_with_a_followers_summary() {
     let mut world = World::new(|_| ());
     world.settle();
     world.publish(5);
     world.consume(|_| true);
     world.run();
     world.commit();
-    world.tell(0, GroupEvent::Deposed);
+    world.send_event(0, GroupEvent::Deposed);
     world.staying = [1].into();
     for _ in 0..6 {
         world.settle();
@@ -385,27 +396,27 @@ fn an_inactive_consumer_is_deleted_whoever_serves_it() {
 fn confirmed_acks_hold_under_random_changes_of_leaders_and_groups() {
     let mut groups = 0;
     for seed in 0..40 {
-        let (mut world, mut dice) = (World::new(|_| ()), Dice(seed));
+        let (mut world, mut rng) = (World::new(|_| ()), SeededRng(seed));
         for _ in 0..300 {
-            match dice.below(20) {
+            match rng.below(20) {
                 0 | 1 => world.publish(2),
-                2..=5 => drop(world.consume(|_| dice.below(4) > 0)),
+                2..=5 => drop(world.consume(|_| rng.below(4) > 0)),
                 6..=8 => world.run(),
                 9 | 10 => world.commit(),
                 11 => world.plan(),
                 12 => world.settle_stream(),
-                13 => world.pass(SECOND / 2),
-                14 => world.elect(usize::from(dice.below(2) == 0), dice.below(2) == 0),
-                15 if dice.below(2) == 0 => world.pair.swap(0),
-                16 if dice.below(3) == 0 => world.pair.leader().group.close_group(ID, 0),
+                13 => world.advance(SECOND / 2),
+                14 => world.elect(usize::from(rng.below(2) == 0), rng.below(2) == 0),
+                15 if rng.below(2) == 0 => world.pair.swap_leader(0),
+                16 if rng.below(3) == 0 => world.pair.leader().group.close_group(ID, 0),
                 17 => {
-                    _ = world.pair.replicas[usize::from(dice.below(2) == 0)]
+                    _ = world.pair.replicas[usize::from(rng.below(2) == 0)]
                         .group
-                        .yield_group(ID, 0)
+                        .transfer_group_leadership(ID, 0)
                 }
                 18 => {
-                    if let Some(refused) = world.flying.pop_back() {
-                        world.tell(refused.from, GroupEvent::Refused(refused.flight));
+                    if let Some(refused) = world.in_flight.pop_back() {
+                        world.send_event(refused.from, GroupEvent::Refused(refused.proposal_id));
                     }
                 }
                 _ => {}
@@ -419,7 +430,7 @@ fn confirmed_acks_hold_under_random_changes_of_leaders_and_groups() {
         world.settle();
         assert_eq!(world.delivered.len() as u64, last, "seed {seed}");
         assert_eq!(world.floor_in_stream(), last, "seed {seed}");
-        world.pair.agree(&format!("seed {seed}"));
+        world.pair.assert_agree(&format!("seed {seed}"));
         groups += world.groups;
         world.pair.end();
     }

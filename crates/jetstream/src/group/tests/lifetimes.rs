@@ -35,7 +35,7 @@ fn consumers_in_memory_end_with_the_server() {
 }
 
 #[test]
-fn an_unfinished_message_outlives_a_consumer_in_memory() {
+fn an_unacknowledged_message_outlives_a_memory_consumer() {
     let mut world = World::new(interest);
     world.consumer("m", |c| c.mem_storage = true);
     world.publish("s.a", "x");
@@ -55,13 +55,13 @@ fn a_pull_whose_client_left_keeps_no_consumer_alive() {
         c.inactive_threshold = Nanos::from_secs(2);
     });
     world.pull(id, r#"{"batch":5,"expires":30000000000}"#);
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     assert!(
         world.group.consumers().lookup("e").is_some(),
         "its client is still subscribed"
     );
-    world.fx.deaf.insert("in".into());
-    world.pass(3 * SECOND);
+    world.fx.without_interest.insert("in".into());
+    world.advance(3 * SECOND);
     assert!(world.group.consumers().lookup("e").is_none());
 }
 
@@ -75,9 +75,9 @@ fn an_unacknowledged_message_delays_inactivity_by_one_ack_wait() {
         });
         world.publish("s.a", "job");
         assert_eq!(world.pull(id, "1"), ["job"]);
-        (1..2 * (ack_wait + threshold)).for_each(|_| world.pass(SECOND / 2));
+        (1..2 * (ack_wait + threshold)).for_each(|_| world.advance(SECOND / 2));
         assert_eq!(world.group.consumers().len(), 1, "{ack_wait} {threshold}");
-        world.pass(SECOND);
+        world.advance(SECOND);
         assert_eq!(world.group.consumers().len(), 0, "{ack_wait} {threshold}");
     }
 }
@@ -87,16 +87,16 @@ fn samples_count_from_the_delivery() {
     let mut world = World::new(|_| {});
     let id = world.consumer("c", |c| c.sample_freq = "100%".into());
     world.publish("s.a", "x");
-    world.pass(5 * SECOND);
+    world.advance(5 * SECOND);
     world.pull(id, "1");
-    world.pass(SECOND / 10);
+    world.advance(SECOND / 10);
     world.ack(id, "$JS.ACK.S.c.1.1.1.0.0", "+ACK");
-    let sample = world.fx.advised.last().unwrap();
+    let sample = world.fx.advisory_bodies.last().unwrap();
     assert!(sample.contains(r#""ack_time":100000000"#), "{sample}");
 }
 
 #[test]
-fn a_heartbeat_ends_a_served_request_that_does_not_wait() {
+fn a_heartbeat_ends_a_partly_served_no_wait_request() {
     let mut world = World::new(|_| {});
     let id = world.consumer("c", |c| c.max_ack_pending = 1);
     world.publish("s.a", "1");
@@ -104,7 +104,7 @@ fn a_heartbeat_ends_a_served_request_that_does_not_wait() {
     let body = r#"{"batch":2,"no_wait":true,"expires":5000000000,"idle_heartbeat":1000000000}"#;
     assert_eq!(world.pull(id, body), ["1"]);
     assert_eq!(world.status("in"), None);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.status("in").as_deref(), Some("NATS/1.0 404 No Messages"));
 }
 
@@ -155,7 +155,7 @@ fn a_schedule_without_interest_waits_for_its_time() {
     // Deleting a consumer releases messages, but not the schedules.
     world.command(crate::Command::ConsumerDelete { id: other });
     assert_eq!(world.group.state().messages, 2);
-    world.pass(6 * SECOND);
+    world.advance(6 * SECOND);
     assert_eq!(
         world.group.state().messages,
         1,

@@ -1,25 +1,25 @@
 //! Test harness that drives a `StreamGroup` over a real store on a simulated disk.
 
+mod advisories;
 mod backlog;
 mod consume;
 mod damaged;
 mod explain;
-mod finished;
 mod groups;
 mod lifetimes;
+mod migration;
 mod model;
-mod moved;
 mod publish;
 mod refused;
 mod replicas;
 mod restart;
+mod retention;
 mod schedules;
 mod sequences;
 mod served;
 mod sourced;
 mod special;
 mod stalls;
-mod told;
 mod updates;
 mod waits;
 mod work;
@@ -37,9 +37,9 @@ use natterjack_store::{Disk as _, GroupId, Log, Store, StoreOptions, StreamOptio
 
 use super::{Outcome, Proposal, StreamGroup, Ticket};
 use crate::clock::Now;
-use crate::consumer::{Limits, Names, Surroundings, config};
-use crate::effect::{Delivery, Effects, Handed};
-use crate::stream::{Alone, Context, Create, Incoming, check_create};
+use crate::consumer::{CheckContext, Limits, Names, config};
+use crate::effect::{Delivery, Effects, SendResult};
+use crate::stream::{Context, Create, Incoming, NoStreams, check_create};
 use crate::{Command, Environment};
 
 pub(super) const SECOND: u64 = 1_000_000_000;
@@ -55,8 +55,8 @@ pub(super) struct Recorder {
     pub(super) flushes: usize,
     pub(super) advisories: Vec<String>,
     /// Content of each advisory.
-    pub(super) advised: Vec<String>,
-    pub(super) deaf: BTreeSet<String>,
+    pub(super) advisory_bodies: Vec<String>,
+    pub(super) without_interest: BTreeSet<String>,
     /// Subjects whose receivers have no room.
     pub(super) full: BTreeSet<String>,
     seed: u64,
@@ -67,10 +67,10 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Effects for Recorder {
-    fn deliver(&mut self, delivery: &Delivery<'_>) -> Handed {
+    fn deliver(&mut self, delivery: &Delivery<'_>) -> SendResult {
         let to = text(delivery.to);
-        if self.deaf.contains(&to) {
-            return Handed::NoInterest;
+        if self.without_interest.contains(&to) {
+            return SendResult::NoInterest;
         }
         self.deliveries.push((
             to,
@@ -78,14 +78,14 @@ impl Effects for Recorder {
             text(delivery.reply),
             text(delivery.message.payload()),
         ));
-        Handed::Taken {
+        SendResult::Taken {
             bytes: delivery.message.body().len(),
         }
     }
 
-    fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed {
+    fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
         self.sent.push((text(to), text(headers) + &text(payload)));
-        Handed::Taken { bytes: 0 }
+        SendResult::Taken { bytes: 0 }
     }
 
     fn has_room(&self, to: &[u8]) -> bool {
@@ -97,7 +97,7 @@ impl Effects for Recorder {
     }
 
     fn has_interest(&self, subject: &[u8], _group: Option<&[u8]>) -> bool {
-        !self.deaf.contains(&text(subject))
+        !self.without_interest.contains(&text(subject))
     }
 
     fn wants_advisory(&self, _subject: &[u8]) -> bool {
@@ -106,7 +106,7 @@ impl Effects for Recorder {
 
     fn advisory(&mut self, subject: &[u8], json: &[u8]) {
         self.advisories.push(text(subject));
-        self.advised.push(text(json));
+        self.advisory_bodies.push(text(json));
     }
 
     fn random(&mut self) -> u64 {
@@ -160,7 +160,7 @@ pub(super) fn stream(change: impl FnOnce(&mut StreamConfig)) -> StreamConfig {
     let environment = Environment::new("$G");
     let context = Context {
         environment: &environment,
-        streams: &Alone,
+        streams: &NoStreams,
         pedantic: false,
     };
     let request = natterjack_jsapi::stream::StreamRequest {
@@ -213,21 +213,21 @@ impl World {
     pub(super) fn restart(self, change: impl FnOnce(&mut StreamConfig)) -> Self {
         let Self { disk, now, store, .. } = self;
         store.shutdown();
-        Self::found(disk, now, change)
+        Self::recover(disk, now, change)
     }
 
     /// Simulates a power loss: unsynced writes are lost.
     pub(super) fn crash(self, change: impl FnOnce(&mut StreamConfig)) -> Self {
         let disk = self.disk.crash(self.disk.operations(), Crash::Lose);
         self.store.shutdown();
-        Self::found(disk, self.now, change)
+        Self::recover(disk, self.now, change)
     }
 
-    fn found(disk: SimDisk, now: Now, change: impl FnOnce(&mut StreamConfig)) -> Self {
+    fn recover(disk: SimDisk, now: Now, change: impl FnOnce(&mut StreamConfig)) -> Self {
         let store = open(&disk);
         let (mut log, messages) = store.open_stream(GroupId(5), &StreamOptions::default()).unwrap();
-        let kept = log.checkpoint().cloned();
-        let checkpoint = kept.as_ref().map(|(at, state)| (*at, state.as_ref()));
+        let stored = log.checkpoint().cloned();
+        let checkpoint = stored.as_ref().map(|(at, state)| (*at, state.as_ref()));
         let mut fx = Recorder::default();
         let config = stream(change);
         let mut group = StreamGroup::restore(config, GoTime(0), messages, names(), checkpoint, now);
@@ -286,7 +286,7 @@ impl World {
         outcomes
     }
 
-    pub(super) fn pass(&mut self, ns: u64) {
+    pub(super) fn advance(&mut self, ns: u64) {
         self.now = self.now.plus(ns);
         self.group.on_tick(self.now, &mut self.fx);
         self.settle();
@@ -334,13 +334,13 @@ impl World {
             ..ConsumerConfig::default()
         };
         change(&mut config);
-        let around = Surroundings {
+        let context = CheckContext {
             stream: self.group.stream().config(),
             limits: &Limits::default(),
             pedantic: false,
             durable: !config.durable_name.is_empty(),
         };
-        config::check(&mut config, &around).unwrap();
+        config::check(&mut config, &context).unwrap();
         let command = self.group.prepare_consumer(name.into(), config, self.now);
         match self.command(command) {
             Outcome::Consumer(id) => id,

@@ -22,14 +22,14 @@ fn an_ack_names_stream_and_sequence() {
 }
 
 #[test]
-fn acks_precede_the_move_to_segments_unless_room_is_short() {
+fn acks_precede_apply_unless_near_a_storage_limit() {
     let mut world = World::new(|_| {});
-    for (most, flushes) in [(u64::MAX, 1), (1000, 2), (110, 2)] {
-        let usage = Usage::new(Some(most), errors::ACCOUNT_RESOURCES_EXCEEDED);
+    for (max, flushes) in [(u64::MAX, 1), (1000, 2), (110, 2)] {
+        let usage = Usage::new(Some(max), errors::ACCOUNT_RESOURCES_EXCEEDED);
         world.group.set_charge(Charge::new(vec![Arc::new(usage)]));
-        let told = world.publish("s.a", "1");
-        assert!(told.contains(r#""seq":"#), "{told}");
-        assert_eq!(world.fx.flushes, flushes, "of {most} bytes");
+        let ack = world.publish("s.a", "1");
+        assert!(ack.contains(r#""seq":"#), "{ack}");
+        assert_eq!(world.fx.flushes, flushes, "of {max} bytes");
     }
 }
 
@@ -53,7 +53,7 @@ fn a_second_message_of_one_id_is_a_duplicate_until_the_window_ends() {
     assert_eq!(world.publish_with("s.a", "1", &id), r#"{"stream":"S","seq":1}"#);
     let again = r#"{"stream":"S","seq":1,"duplicate": true}"#;
     assert_eq!(world.publish_with("s.a", "1", &id), again);
-    world.pass(121 * SECOND);
+    world.advance(121 * SECOND);
     assert_eq!(world.publish_with("s.a", "1", &id), r#"{"stream":"S","seq":2}"#);
 }
 
@@ -101,12 +101,12 @@ fn limits_evict_the_oldest_or_refuse_the_newest() {
 }
 
 #[test]
-fn old_messages_leave_by_age() {
+fn messages_expire_by_max_age() {
     let mut world = World::new(|c| c.max_age = Nanos::from_secs(10));
     world.publish("s.a", "1");
-    world.pass(5 * SECOND);
+    world.advance(5 * SECOND);
     world.publish("s.a", "2");
-    world.pass(6 * SECOND);
+    world.advance(6 * SECOND);
     let state = world.group.info(world.now).state;
     assert_eq!((state.messages, state.first_seq), (1, 2));
 }
@@ -127,7 +127,7 @@ fn a_purge_keeps_the_requested_messages() {
 }
 
 #[test]
-fn without_interest_a_message_leaves_no_trace_but_its_number() {
+fn without_interest_a_message_only_uses_a_sequence() {
     let mut world = World::new(|c| c.retention = Retention::Interest);
     assert_eq!(world.publish("s.a", "1"), r#"{"stream":"S","seq":1}"#);
     assert_eq!(world.group.info(world.now).state.messages, 0);
@@ -152,18 +152,22 @@ fn readers_wait_for_unacknowledged_messages_only() {
         world.group.publish(world.now, &message, &mut world.fx);
     };
     publish(&mut world, Some(b"pub"));
-    assert_eq!(world.group.awaited(), None, "its publisher waits for an ack");
+    assert_eq!(
+        world.group.awaited_message(),
+        None,
+        "its publisher waits for an ack"
+    );
     publish(&mut world, None);
-    let awaited = world.group.awaited();
+    let awaited = world.group.awaited_message();
     assert_eq!(awaited, Some(Seq(2)));
     world.settle_one();
-    assert!(awaited.is_some_and(|seq| world.group.is_there(seq)));
+    assert!(awaited.is_some_and(|seq| world.group.is_applied_up_to(seq)));
     publish(&mut world, Some(b"pub"));
-    assert_eq!(world.group.awaited(), None);
+    assert_eq!(world.group.awaited_message(), None);
 }
 
 #[test]
-fn messages_of_a_stream_that_persists_later_wait_for_no_disk() {
+fn async_persist_mode_does_not_wait_for_a_sync() {
     for (mode, relaxed) in [(PersistMode::Default, false), (PersistMode::Async, true)] {
         let mut world = World::new(|config| config.persist_mode = mode);
         let message = Incoming {

@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Puts the next proposal in flight as `index`, without writing it.
-    fn fly(&mut self, index: u64) {
+    fn propose_as(&mut self, index: u64) {
         let proposal = self.group.take_proposal(self.now).unwrap();
         self.group.proposed(LogIndex(index), proposal);
     }
@@ -37,7 +37,7 @@ impl World {
         self.group.failed(LogIndex(index), WHY, &mut self.fx);
     }
 
-    fn told(&mut self) -> Vec<String> {
+    fn take_replies(&mut self) -> Vec<String> {
         let sent = self.fx.sent.drain(..);
         sent.map(|(_, text)| text).collect()
     }
@@ -50,7 +50,7 @@ fn the_next_message_gets_the_sequence_of_the_first_refused() {
     for (index, payload) in [(101, "two"), (102, "three")] {
         world.send(payload, "Nats-Msg-Id: same");
         world.send(payload, "");
-        world.fly(index);
+        world.propose_as(index);
     }
     // Accepted, but not proposed yet.
     world.send("four", "");
@@ -61,10 +61,10 @@ fn the_next_message_gets_the_sequence_of_the_first_refused() {
     );
     world.send("five", "");
     world.refuse(102);
-    let told = world.told();
-    assert_eq!(told.len(), 6, "{told:?}");
+    let replies = world.take_replies();
+    assert_eq!(replies.len(), 6, "{replies:?}");
     let error = r#"{"error":{"code":503,"err_code":10077,"description":"no space left on device"},"stream":"S","seq":0}"#;
-    for text in told {
+    for text in replies {
         assert_eq!(text, error);
     }
     let ack = world.publish_with("s.a", "six", &[("Nats-Msg-Id", "same")]);
@@ -78,9 +78,9 @@ fn last_message_id_survives_a_refusal() {
     let mut world = World::new(|_| {});
     world.publish_with("s.a", "one", &[("Nats-Msg-Id", "kept")]);
     world.send("two", "Nats-Msg-Id: gone");
-    world.fly(101);
+    world.propose_as(101);
     world.refuse(101);
-    world.told();
+    world.take_replies();
     let wrong = world.publish_with("s.a", "x", &[("Nats-Expected-Last-Msg-Id", "gone")]);
     assert!(wrong.contains("10070"), "{wrong}");
     let right = world.publish_with("s.a", "x", &[("Nats-Expected-Last-Msg-Id", "kept")]);
@@ -88,11 +88,11 @@ fn last_message_id_survives_a_refusal() {
 }
 
 #[test]
-fn a_command_behind_refused_messages_still_means_the_same() {
+fn a_command_after_refused_messages_keeps_its_effect() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "one");
     world.send("two", "");
-    world.fly(101);
+    world.propose_as(101);
     let purge = Command::Purge {
         filter: String::new(),
         up_to: 50,
@@ -101,7 +101,7 @@ fn a_command_behind_refused_messages_still_means_the_same() {
     world.group.propose(purge, None);
     world.send("three", "");
     world.refuse(101);
-    assert_eq!(world.told().len(), 2);
+    assert_eq!(world.take_replies().len(), 2);
     world.settle();
     let ack = world.publish("s.a", "four");
     assert!(ack.contains(r#""seq":50"#), "{ack}");
@@ -120,7 +120,7 @@ fn refused_removals_are_repeated_when_there_is_space() {
         .group
         .on_ack(id, world.now, &ack, (b"+ACK", None), &mut world.fx);
     for index in [101, 102] {
-        world.fly(index);
+        world.propose_as(index);
         world.refuse(index);
         assert!(world.group.take_proposal(world.now).is_none(), "not at once");
         let due = world.group.next_deadline_ns(world.now).unwrap();
@@ -133,7 +133,7 @@ fn refused_removals_are_repeated_when_there_is_space() {
 }
 
 #[test]
-fn consumer_delete_is_answered_after_its_messages_left() {
+fn consumer_delete_is_answered_after_its_messages_are_removed() {
     for is_refused in [false, true] {
         let mut world = World::new(|c| c.retention = Retention::Interest);
         let id = world.consumer("a", |_| {});
@@ -144,7 +144,7 @@ fn consumer_delete_is_answered_after_its_messages_left() {
         assert_eq!(world.group.info(world.now).state.messages, 1);
         assert_eq!(world.group.take_completed(), []);
         if is_refused {
-            world.fly(101);
+            world.propose_as(101);
             world.refuse(101);
         } else {
             world.settle_one();

@@ -16,9 +16,9 @@ use crate::stream::Incoming;
 use crate::{Command, Outcome, StreamGroup, Ticket};
 
 /// A deterministic pseudo-random generator.
-pub(super) struct Dice(pub(super) u64);
+pub(super) struct SeededRng(pub(super) u64);
 
-impl Dice {
+impl SeededRng {
     pub(super) fn below(&mut self, n: u64) -> u64 {
         self.0 = self
             .0
@@ -28,14 +28,14 @@ impl Dice {
     }
 }
 
-pub(super) struct Replica {
+pub(super) struct TestReplica {
     pub(super) group: StreamGroup,
     log: Log,
     store: Store,
     pub(super) fx: Recorder,
 }
 
-impl Replica {
+impl TestReplica {
     fn new(config: &StreamConfig, me: u64, now: Now) -> Self {
         let store = open(&disk());
         let (log, messages) = store
@@ -62,20 +62,20 @@ impl Replica {
     }
 }
 
-pub(super) struct Pair {
-    pub(super) replicas: [Replica; 2],
+pub(super) struct ReplicaPair {
+    pub(super) replicas: [TestReplica; 2],
     pub(super) leader: usize,
     pub(super) now: Now,
-    flights: u64,
+    last_proposal_id: u64,
     /// Proposals that may still be committed.
-    on_the_way: VecDeque<(LogIndex, EntryBody)>,
+    in_flight: VecDeque<(LogIndex, EntryBody)>,
     outcomes: Vec<(Ticket, Outcome)>,
     /// Payloads that were acknowledged, by sequence.
     acknowledged: BTreeMap<u64, String>,
     published: u64,
 }
 
-impl Pair {
+impl ReplicaPair {
     pub(super) fn new(change: impl FnOnce(&mut StreamConfig)) -> Self {
         Self::of(&stream(change))
     }
@@ -84,11 +84,11 @@ impl Pair {
     pub(super) fn of(config: &StreamConfig) -> Self {
         let now = Now::at(1_000 * SECOND);
         let mut pair = Self {
-            replicas: [Replica::new(config, 1, now), Replica::new(config, 2, now)],
+            replicas: [TestReplica::new(config, 1, now), TestReplica::new(config, 2, now)],
             leader: 0,
             now,
-            flights: 0,
-            on_the_way: VecDeque::new(),
+            last_proposal_id: 0,
+            in_flight: VecDeque::new(),
             outcomes: Vec::new(),
             acknowledged: BTreeMap::new(),
             published: 0,
@@ -97,7 +97,7 @@ impl Pair {
         pair
     }
 
-    pub(super) fn leader(&mut self) -> &mut Replica {
+    pub(super) fn leader(&mut self) -> &mut TestReplica {
         &mut self.replicas[self.leader]
     }
 
@@ -114,10 +114,10 @@ impl Pair {
     /// The replica that serves consumer `name`, and its id there.
     pub(super) fn serving(&mut self, name: &str) -> Option<(usize, u32)> {
         let id = self.leader().group.consumers().lookup(name)?;
-        let is_away = self.leader().group.consumers().served_by(id).is_some();
-        let at = if is_away { 1 - self.leader } else { self.leader };
-        let there = self.replicas[at].group.consumers().lookup(name);
-        there.map(|id| (at, id))
+        let is_remote = self.leader().group.consumers().served_by(id).is_some();
+        let at = if is_remote { 1 - self.leader } else { self.leader };
+        let found = self.replicas[at].group.consumers().lookup(name);
+        found.map(|id| (at, id))
     }
 
     /// Hands consumer `name` over to replica `at`.
@@ -139,16 +139,16 @@ impl Pair {
             let Some(proposal) = replica.group.take_proposal(now) else {
                 return;
             };
-            self.flights += 1;
-            let flight = LogIndex(self.flights);
-            self.on_the_way.push_back((flight, proposal.body.clone()));
-            replica.group.proposed(flight, proposal);
+            self.last_proposal_id += 1;
+            let proposal_id = LogIndex(self.last_proposal_id);
+            self.in_flight.push_back((proposal_id, proposal.body.clone()));
+            replica.group.proposed(proposal_id, proposal);
         }
     }
 
     /// Commits the oldest proposal everywhere.
     fn commit_one(&mut self) -> bool {
-        let Some((flight, body)) = self.on_the_way.pop_front() else {
+        let Some((proposal_id, body)) = self.in_flight.pop_front() else {
             return false;
         };
         let mut indexes = Vec::new();
@@ -156,10 +156,10 @@ impl Pair {
             let index = replica.write(&body);
             indexes.push(index);
             if n == self.leader {
-                let told = replica
+                let outcomes = replica
                     .group
-                    .committed_as(flight, index, self.now, &mut replica.fx);
-                self.outcomes.extend(told);
+                    .committed_as(proposal_id, index, self.now, &mut replica.fx);
+                self.outcomes.extend(outcomes);
                 self.outcomes.extend(replica.group.take_completed());
             } else {
                 // The follower's clock differs from the leader's.
@@ -172,12 +172,12 @@ impl Pair {
             }
         }
         assert_eq!(indexes[0], indexes[1]);
-        self.hear();
+        self.collect_pub_acks();
         true
     }
 
     /// Collects pub acks, whose reply subject ends in the payload.
-    fn hear(&mut self) {
+    fn collect_pub_acks(&mut self) {
         // Leave ack confirmations for the test that waits for them.
         let sent = self
             .leader()
@@ -237,7 +237,7 @@ impl Pair {
     }
 
     /// Pulls, and acknowledges a random part of the deliveries.
-    fn consume(&mut self, name: &str, dice: &mut Dice) {
+    fn consume(&mut self, name: &str, rng: &mut SeededRng) {
         let now = self.now;
         let Some((at, id)) = self.serving(name) else {
             return;
@@ -247,7 +247,7 @@ impl Pair {
         replica.group.on_pull(id, now, b"in", body, &mut replica.fx);
         while replica.group.run(now, &mut replica.fx, 1000) {}
         for (_, _, reply, _) in std::mem::take(&mut replica.fx.deliveries) {
-            if dice.below(3) > 0 {
+            if rng.below(3) > 0 {
                 let ack = AckSubject::parse(reply.as_bytes()).unwrap();
                 replica
                     .group
@@ -257,15 +257,15 @@ impl Pair {
     }
 
     /// Makes the other replica the leader. The first `kept` proposals in flight are committed.
-    pub(super) fn swap(&mut self, kept: usize) {
+    pub(super) fn swap_leader(&mut self, kept: usize) {
         let now = self.now;
         let next = &mut self.replicas[1 - self.leader];
-        next.group.forsake(&mut next.fx);
+        next.group.stop_serving(&mut next.fx);
         let old = self.leader();
-        let told = old.group.step_down(&mut old.fx);
-        self.outcomes.extend(told);
-        self.hear();
-        for (_, body) in self.on_the_way.drain(..).take(kept) {
+        let outcomes = old.group.step_down(&mut old.fx);
+        self.outcomes.extend(outcomes);
+        self.collect_pub_acks();
+        for (_, body) in self.in_flight.drain(..).take(kept) {
             for replica in &mut self.replicas {
                 let index = replica.write(&body);
                 let entry = Committed {
@@ -275,20 +275,20 @@ impl Pair {
                 replica.group.replay(&entry, now, &mut replica.fx);
             }
         }
-        self.on_the_way.clear();
+        self.in_flight.clear();
         self.leader = 1 - self.leader;
         self.leader().group.lead(now);
     }
 
-    pub(super) fn agree(&self, when: &str) {
+    pub(super) fn assert_agree(&self, when: &str) {
         let [a, b] = &self.replicas;
-        let text = |r: &Replica| String::from_utf8_lossy(&r.group.checkpoint()).into_owned();
+        let text = |r: &TestReplica| String::from_utf8_lossy(&r.group.checkpoint()).into_owned();
         assert_eq!(text(a), text(b), "{when}");
         assert_eq!(a.group.digest(), b.group.digest(), "{when}");
     }
 
     /// Asserts that both replicas have every acknowledged message unchanged.
-    fn keeps_acknowledged(&self) {
+    fn assert_acknowledged_stored(&self) {
         for replica in &self.replicas {
             for (seq, payload) in &self.acknowledged {
                 let message = replica
@@ -308,43 +308,43 @@ impl Pair {
 }
 
 /// Runs one random step.
-fn step(pair: &mut Pair, dice: &mut Dice) {
+fn step(pair: &mut ReplicaPair, rng: &mut SeededRng) {
     let subjects = ["s.a", "s.b", "s.c"];
-    let at = usize::try_from(dice.below(3)).unwrap();
-    match dice.below(16) {
+    let at = usize::try_from(rng.below(3)).unwrap();
+    match rng.below(16) {
         0..6 => pair.publish(subjects[at], None),
         6 => {
-            let id = dice.below(20);
+            let id = rng.below(20);
             pair.publish(subjects[at], Some(id));
         }
         7 => pair.consumer(["c", "d"][at % 2]),
-        8 | 9 => pair.consume(["c", "d"][at % 2], dice),
+        8 | 9 => pair.consume(["c", "d"][at % 2], rng),
         10 => {
-            pair.now = pair.now.plus(dice.below(3) * SECOND);
+            pair.now = pair.now.plus(rng.below(3) * SECOND);
             let now = pair.now;
             let replica = pair.leader();
             replica.group.on_tick(now, &mut replica.fx);
         }
         11 => pair.pump(),
-        12 => pair.hand_over(["c", "d"][at % 2], usize::from(dice.below(2) == 0)),
+        12 => pair.hand_over(["c", "d"][at % 2], usize::from(rng.below(2) == 0)),
         _ => drop(pair.commit_one()),
     }
 }
 
-fn run(seed: u64, change: impl FnOnce(&mut StreamConfig)) -> Pair {
-    let mut dice = Dice(seed);
-    let mut pair = Pair::new(change);
+fn run(seed: u64, change: impl FnOnce(&mut StreamConfig)) -> ReplicaPair {
+    let mut rng = SeededRng(seed);
+    let mut pair = ReplicaPair::new(change);
     for n in 0..600 {
-        step(&mut pair, &mut dice);
+        step(&mut pair, &mut rng);
         if n % 40 == 39 {
             pair.pump();
-            let kept = usize::try_from(dice.below(4)).unwrap();
-            pair.swap(kept);
-            pair.agree(&format!("seed {seed}, step {n}, after a change of leaders"));
+            let kept = usize::try_from(rng.below(4)).unwrap();
+            pair.swap_leader(kept);
+            pair.assert_agree(&format!("seed {seed}, step {n}, after a change of leaders"));
         }
     }
     pair.settle();
-    pair.agree(&format!("seed {seed}, at the end"));
+    pair.assert_agree(&format!("seed {seed}, at the end"));
     pair
 }
 
@@ -353,13 +353,13 @@ fn replicas_agree_and_keep_acknowledged_messages() {
     for seed in 0..4 {
         let pair = run(seed, |c| c.duplicate_window.0 = (10 * SECOND).cast_signed());
         assert!(pair.acknowledged.len() > 50, "only {}", pair.acknowledged.len());
-        pair.keeps_acknowledged();
+        pair.assert_acknowledged_stored();
         pair.end();
     }
 }
 
 #[test]
-fn replicas_agree_where_messages_leave() {
+fn replicas_agree_when_messages_are_removed() {
     for seed in 0..4 {
         let age = (5 * SECOND).cast_signed();
         run(seed, |c| c.retention = Retention::WorkQueue).end();
@@ -370,16 +370,16 @@ fn replicas_agree_where_messages_leave() {
 }
 
 #[test]
-fn messages_behind_a_refused_one_are_void_everywhere() {
-    let mut pair = Pair::new(|_| {});
+fn messages_after_a_refused_entry_are_void_on_all_replicas() {
+    let mut pair = ReplicaPair::new(|_| {});
     pair.publish("s.a", None);
     pair.settle();
     pair.publish("s.a", None);
     pair.pump();
     pair.publish("s.a", None);
     pair.pump();
-    assert_eq!(pair.on_the_way.len(), 2);
-    let (refused, _) = pair.on_the_way.pop_front().unwrap();
+    assert_eq!(pair.in_flight.len(), 2);
+    let (refused, _) = pair.in_flight.pop_front().unwrap();
     let replica = pair.leader();
     assert!(
         replica
@@ -392,19 +392,19 @@ fn messages_behind_a_refused_one_are_void_everywhere() {
         "an entry is in flight"
     );
     pair.settle();
-    pair.agree("after a void entry");
+    pair.assert_agree("after a void entry");
     assert_eq!(pair.acknowledged.len(), 1);
     pair.publish("s.a", None);
     pair.settle();
-    pair.agree("afterwards");
+    pair.assert_agree("afterwards");
     assert_eq!(pair.acknowledged.keys().copied().collect::<Vec<_>>(), [1, 2]);
-    pair.keeps_acknowledged();
+    pair.assert_acknowledged_stored();
     pair.end();
 }
 
 #[test]
-fn a_jump_counts_on_the_messages_before_it() {
-    let mut pair = Pair::new(|_| {});
+fn a_sequence_skip_is_conditional_on_earlier_messages() {
+    let mut pair = ReplicaPair::new(|_| {});
     pair.publish("s.a", None);
     pair.settle();
     let jump = Command::Purge {
@@ -416,26 +416,26 @@ fn a_jump_counts_on_the_messages_before_it() {
     pair.publish("s.a", None);
     pair.settle();
     assert_eq!(pair.outcomes, [(Ticket(1), Outcome::Purged(1))]);
-    pair.agree("after a jump");
+    pair.assert_agree("after a jump");
     assert!(pair.acknowledged.contains_key(&10), "{:?}", pair.acknowledged);
     // A stale conditional skip, as a former leader may leave in the log, has no effect.
-    let stale = Command::counting_on(
+    let stale = Command::with_expected_last_seq(
         natterjack_store::Seq(1),
         &Command::Skip { last: 50, ts_ns: 0 }.encode(),
     );
-    pair.on_the_way
+    pair.in_flight
         .push_back((LogIndex(99), EntryBody::Command(stale)));
-    pair.swap(1);
+    pair.swap_leader(1);
     pair.publish("s.a", None);
     pair.settle();
-    pair.agree("after a stale jump");
+    pair.assert_agree("after a stale jump");
     assert!(pair.acknowledged.contains_key(&11), "{:?}", pair.acknowledged);
     pair.end();
 }
 
 #[test]
 fn clients_of_a_deposed_leader_get_an_answer() {
-    let mut pair = Pair::new(|_| {});
+    let mut pair = ReplicaPair::new(|_| {});
     pair.consumer("c");
     pair.settle();
     let now = pair.now;
@@ -446,8 +446,8 @@ fn clients_of_a_deposed_leader_get_an_answer() {
         .on_pull(id, now, b"in", br#"{"batch":5}"#, &mut replica.fx);
     let delete = Command::ConsumerDelete { id };
     replica.group.propose(delete, Some(Ticket(7)));
-    let told = replica.group.step_down(&mut replica.fx);
-    assert_eq!(told, [(Ticket(7), Outcome::Failed("leadership lost".into()))]);
+    let outcomes = replica.group.step_down(&mut replica.fx);
+    assert_eq!(outcomes, [(Ticket(7), Outcome::Failed("leadership lost".into()))]);
     let (to, status) = &replica.fx.sent[0];
     assert_eq!(to, "in");
     assert!(status.starts_with("NATS/1.0 409 Leadership Change"), "{status}");
@@ -456,15 +456,15 @@ fn clients_of_a_deposed_leader_get_an_answer() {
 }
 
 #[test]
-fn a_state_that_is_taken_over_has_its_message_ids() {
-    let mut pair = Pair::new(|_| ());
+fn an_installed_snapshot_keeps_its_message_ids() {
+    let mut pair = ReplicaPair::new(|_| ());
     for id in 1..=3 {
         pair.publish("s.a", Some(id));
     }
     pair.settle();
     let state = pair.leader().group.checkpoint();
-    let mut other = Replica::new(&stream(|_| ()), 2, pair.now);
-    assert!(other.group.take_over(LogIndex(9), &state, pair.now));
+    let mut other = TestReplica::new(&stream(|_| ()), 2, pair.now);
+    assert!(other.group.install_snapshot(LogIndex(9), &state, pair.now));
     assert!(other.group.checkpoint() == state, "the states differ");
     other.store.shutdown();
     pair.end();

@@ -24,17 +24,17 @@ fn check(mut world: World) {
     assert_eq!((info.num_ack_pending, info.num_pending), (1, 1));
     assert_eq!(info.delivered.stream_seq, 3);
     assert_eq!(world.pull(id, r#"{"batch":9}"#), ["4"]);
-    world.pass(31 * SECOND);
+    world.advance(31 * SECOND);
     assert_eq!(world.take_deliveries(), ["2", "4"], "1 and 3 were acknowledged");
 }
 
 #[test]
-fn from_the_log() {
+fn restores_from_the_log() {
     check(consumed().restart(|_| {}));
 }
 
 #[test]
-fn from_a_checkpoint() {
+fn restores_from_a_checkpoint() {
     let mut world = consumed();
     world.checkpoint();
     check(world.restart(|_| {}));

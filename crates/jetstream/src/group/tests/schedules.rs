@@ -81,14 +81,14 @@ fn a_schedule_in_a_refused_batch_allows_no_cancellation() {
 }
 
 #[test]
-fn a_schedule_stays_within_the_storage_limit_and_goes_on_with_room() {
+fn a_schedule_respects_the_storage_limit_and_resumes_after_a_purge() {
     let mut world = World::new(scheduling);
     let usage = Arc::new(Usage::new(Some(1000), errors::ACCOUNT_RESOURCES_EXCEEDED));
     world.group.set_charge(Charge::new(vec![usage]));
     send(&mut world, "s.timer", EVERY_SECOND);
     world.settle();
     for _ in 0..2 {
-        (0..30).for_each(|_| world.pass(SECOND));
+        (0..30).for_each(|_| world.advance(SECOND));
         assert!(count(&world, "s.run") > 1);
         assert!(world.group.state().bytes <= 1000);
         world.command(Command::Purge {
@@ -104,13 +104,13 @@ fn a_schedule_writes_nothing_into_a_sealed_stream() {
     let mut world = World::new(scheduling);
     send(&mut world, "s.timer", EVERY_SECOND);
     world.settle();
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(count(&world, "s.run"), 1);
     world.group.stream.config = StreamConfig {
         sealed: true,
         ..stream(scheduling)
     };
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(count(&world, "s.run"), 1);
 }
 
@@ -125,7 +125,7 @@ fn the_target_of_a_schedule_is_transformed() {
     });
     send(&mut world, "s.timer", EVERY_SECOND);
     world.settle();
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!((count(&world, "s.run"), count(&world, "s.in.run")), (0, 1));
 }
 
@@ -135,12 +135,12 @@ fn only_a_clients_message_ends_the_schedule_of_its_subject() {
     send(&mut world, "s.timer", EVERY_SECOND);
     send(&mut world, "s.first", &EVERY_SECOND.replace("s.run", "s.timer"));
     world.settle();
-    (0..50).for_each(|_| world.pass(SECOND / 10));
+    (0..50).for_each(|_| world.advance(SECOND / 10));
     assert!(count(&world, "s.timer") > 3);
     let runs = count(&world, "s.run");
     assert!(runs >= 3, "{runs} runs");
     send(&mut world, "s.timer", "");
     world.settle();
-    (0..50).for_each(|_| world.pass(SECOND / 10));
+    (0..50).for_each(|_| world.advance(SECOND / 10));
     assert_eq!(count(&world, "s.run"), runs);
 }

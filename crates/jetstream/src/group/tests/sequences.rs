@@ -23,7 +23,7 @@ enum Step {
         subject: u8,
         all: bool,
     },
-    Mortal {
+    PublishWithTtl {
         subject: u8,
     },
     Purge {
@@ -38,7 +38,7 @@ enum Step {
         msgs: u8,
         per_subject: u8,
     },
-    Pass {
+    Advance {
         seconds: u8,
     },
     Restart {
@@ -53,23 +53,23 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         6 => (subject.clone(), proptest::option::of(0u8..8)).prop_map(|(subject, id)| Step::Publish { subject, id }),
         2 => (subject.clone(), 0u8..20).prop_map(|(subject, last)| Step::Expect { subject, last }),
         1 => (subject.clone(), any::<bool>()).prop_map(|(subject, all)| Step::Rollup { subject, all }),
-        2 => subject.clone().prop_map(|subject| Step::Mortal { subject }),
+        2 => subject.clone().prop_map(|subject| Step::PublishWithTtl { subject }),
         1 => (proptest::option::of(subject), 0u8..30, 0u8..3)
             .prop_map(|(subject, up_to, keep)| Step::Purge { subject, up_to, keep }),
         2 => (0u8..30).prop_map(|seq| Step::Delete { seq }),
         1 => (0u8..12, 0u8..4).prop_map(|(msgs, per_subject)| Step::Limits { msgs, per_subject }),
-        2 => (1u8..40).prop_map(|seconds| Step::Pass { seconds }),
+        2 => (1u8..40).prop_map(|seconds| Step::Advance { seconds }),
         1 => any::<(bool, bool)>().prop_map(|(checkpoint, crash)| Step::Restart { checkpoint, crash }),
     ];
     proptest::collection::vec(step, 1..60)
 }
 
 /// A message in the model: its subject, and when its TTL expires.
-type Kept = (u8, Option<u64>);
+type ModelMessage = (u8, Option<u64>);
 
 #[derive(Debug, Default)]
 struct Model {
-    messages: BTreeMap<u64, Kept>,
+    messages: BTreeMap<u64, ModelMessage>,
     last: u64,
     ids: BTreeMap<u8, (u64, u64)>,
     msgs: u64,
@@ -91,9 +91,9 @@ impl Model {
     fn enforce(&mut self) {
         for subject in 0..4 {
             let own = self.of(subject);
-            let most = usize::try_from(self.per_subject).unwrap();
-            if most > 0 && own.len() > most {
-                for seq in &own[..own.len() - most] {
+            let max = usize::try_from(self.per_subject).unwrap();
+            if max > 0 && own.len() > max {
+                for seq in &own[..own.len() - max] {
                     self.messages.remove(seq);
                 }
             }
@@ -108,8 +108,8 @@ impl Model {
             Some(subject) => self.of(subject),
             None => self.messages.keys().copied().collect(),
         };
-        let most = matching.len() - matching.len().min(usize::try_from(keep).unwrap());
-        for seq in &matching[..most] {
+        let max = matching.len() - matching.len().min(usize::try_from(keep).unwrap());
+        for seq in &matching[..max] {
             if up_to == 0 || *seq < up_to {
                 self.messages.remove(seq);
             }
@@ -170,7 +170,7 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
             model.messages.retain(|_, kept| !all && kept.0 != subject);
             model.store(subject, None);
         }
-        Step::Mortal { subject } => {
+        Step::PublishWithTtl { subject } => {
             world.publish_with(&name(subject), "x", &[("Nats-TTL", "30s")]);
             model.store(subject, Some(now + 30 * SECOND));
         }
@@ -198,8 +198,8 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
             (model.msgs, model.per_subject) = (u64::from(msgs), u64::from(per_subject));
             model.enforce();
         }
-        Step::Pass { seconds } => {
-            world.pass(u64::from(seconds) * SECOND);
+        Step::Advance { seconds } => {
+            world.advance(u64::from(seconds) * SECOND);
             let now = world.now.mono_ns;
             model
                 .messages

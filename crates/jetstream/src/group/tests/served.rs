@@ -5,10 +5,10 @@ use natterjack_jsapi::stream::Retention;
 use natterjack_store::Seq;
 
 use super::SECOND;
-use super::replicas::Pair;
+use super::replicas::ReplicaPair;
 
 /// Pulls on the serving replica, and returns the ack subjects of the deliveries.
-fn pull(pair: &mut Pair, count: usize) -> Vec<String> {
+fn pull(pair: &mut ReplicaPair, count: usize) -> Vec<String> {
     let now = pair.now;
     let (at, id) = pair.serving("c").expect("somebody serves it");
     let replica = &mut pair.replicas[at];
@@ -21,18 +21,18 @@ fn pull(pair: &mut Pair, count: usize) -> Vec<String> {
     deliveries.into_iter().map(|(_, _, reply, _)| reply).collect()
 }
 
-fn ack(pair: &mut Pair, reply: &str, told: &[u8]) {
+fn ack(pair: &mut ReplicaPair, reply: &str, confirm_to: &[u8]) {
     let now = pair.now;
     let (at, id) = pair.serving("c").expect("somebody serves it");
     let replica = &mut pair.replicas[at];
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     replica
         .group
-        .on_ack(id, now, &ack, (b"+ACK", Some(told)), &mut replica.fx);
+        .on_ack(id, now, &ack, (b"+ACK", Some(confirm_to)), &mut replica.fx);
 }
 
-fn served_by_follower(retention: Retention) -> Pair {
-    let mut pair = Pair::new(|c| c.retention = retention);
+fn served_by_follower(retention: Retention) -> ReplicaPair {
+    let mut pair = ReplicaPair::new(|c| c.retention = retention);
     pair.consumer("c");
     pair.settle();
     pair.hand_over("c", 1);
@@ -48,9 +48,9 @@ fn a_follower_serves_and_its_acks_remove_messages() {
         pair.publish("s.a", None);
     }
     pair.settle();
-    let came = pull(&mut pair, 4);
-    assert_eq!(came.len(), 4);
-    for reply in &came[..3] {
+    let received = pull(&mut pair, 4);
+    assert_eq!(received.len(), 4);
+    for reply in &received[..3] {
         ack(&mut pair, reply, b"told");
     }
     assert!(
@@ -58,19 +58,19 @@ fn a_follower_serves_and_its_acks_remove_messages() {
         "nothing is on disk yet"
     );
     pair.settle();
-    let told = pair.replicas[1]
+    let confirmations = pair.replicas[1]
         .fx
         .sent
         .iter()
         .filter(|(to, _)| to == "told")
         .count();
-    assert_eq!(told, 3);
+    assert_eq!(confirmations, 3);
     assert_eq!(
         pair.leader().group.state().first_seq,
         4,
         "acknowledged messages are removed"
     );
-    pair.agree("after acks at the follower");
+    pair.assert_agree("after acks at the follower");
     // After the handover back to the leader, only unacknowledged messages are redelivered.
     pair.hand_over("c", 0);
     pair.settle();
@@ -79,11 +79,11 @@ fn a_follower_serves_and_its_acks_remove_messages() {
     let now = pair.now;
     let leader = pair.leader();
     leader.group.on_tick(now, &mut leader.fx);
-    let again: Vec<Seq> = pull(&mut pair, 5)
+    let redelivered: Vec<Seq> = pull(&mut pair, 5)
         .iter()
         .map(|reply| Seq(AckSubject::parse(reply.as_bytes()).unwrap().stream_seq))
         .collect();
-    assert_eq!(again, [Seq(4), Seq(5)]);
+    assert_eq!(redelivered, [Seq(4), Seq(5)]);
     pair.end();
 }
 
@@ -103,23 +103,23 @@ fn clients_learn_that_another_server_serves() {
 }
 
 #[test]
-fn a_new_stream_leader_goes_on_with_the_follower() {
+fn a_follower_keeps_its_consumer_across_stream_leader_changes() {
     let mut pair = served_by_follower(Retention::Limits);
     for _ in 0..3 {
         pair.publish("s.a", None);
     }
     pair.settle();
-    let came = pull(&mut pair, 2);
-    ack(&mut pair, &came[0], b"told");
+    let received = pull(&mut pair, 2);
+    ack(&mut pair, &received[0], b"told");
     // The report is lost with the leader.
-    pair.swap(0);
+    pair.swap_leader(0);
     pair.settle();
     assert_eq!(pair.serving("c").unwrap().0, 1, "it is the stream's leader now");
-    pair.swap(0);
+    pair.swap_leader(0);
     pair.settle();
     assert_eq!(pair.serving("c").unwrap().0, 1, "it keeps serving as a follower");
     assert_eq!(pull(&mut pair, 5).len(), 3);
-    pair.agree("after two changes of leaders");
+    pair.assert_agree("after two changes of leaders");
     pair.end();
 }
 
@@ -128,8 +128,8 @@ fn late_reports_are_void() {
     let mut pair = served_by_follower(Retention::Limits);
     pair.publish("s.a", None);
     pair.settle();
-    let came = pull(&mut pair, 1);
-    ack(&mut pair, &came[0], b"told");
+    let received = pull(&mut pair, 1);
+    ack(&mut pair, &received[0], b"told");
     let now = pair.now;
     let follower = &mut pair.replicas[1];
     let report = follower.group.take_report(now, &mut follower.fx).unwrap();
@@ -140,7 +140,7 @@ fn late_reports_are_void() {
     let info = pair.leader().group.consumer_info(1, now).unwrap();
     assert_eq!((info.delivered.consumer_seq, info.ack_floor.stream_seq), (0, 0));
     assert!(pair.replicas[1].fx.sent.iter().all(|(to, _)| to != "told"));
-    pair.agree("after a late report");
+    pair.assert_agree("after a late report");
     pair.end();
 }
 
@@ -150,11 +150,11 @@ fn unreported_acks_are_not_confirmed_when_the_consumer_comes_back() {
     pair.publish("s.a", None);
     pair.publish("s.a", None);
     pair.settle();
-    let (came, now) = (pull(&mut pair, 2), pair.now);
-    ack(&mut pair, &came[0], b"told");
+    let (received, now) = (pull(&mut pair, 2), pair.now);
+    ack(&mut pair, &received[0], b"told");
     let follower = &mut pair.replicas[1];
     let _lost = follower.group.take_report(now, &mut follower.fx).unwrap();
-    ack(&mut pair, &came[1], b"told");
+    ack(&mut pair, &received[1], b"told");
     pair.hand_over("c", 1);
     pair.settle();
     assert_eq!(pull(&mut pair, 2).len(), 2);

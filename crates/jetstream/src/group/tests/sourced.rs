@@ -37,14 +37,14 @@ fn sourcing(config: &mut StreamConfig) {
 }
 
 /// Copies pages from `origin` until it has no more.
-pub(super) fn follow(world: &mut World, origin: &mut World) {
+pub(super) fn copy_all(world: &mut World, origin: &mut World) {
     let key = world.group.upstream_keys().next().unwrap().to_owned();
     for _ in 0..100 {
-        let Next::Read(ask) = world.group.ask_upstream(&key, world.now) else {
+        let Next::Read(request) = world.group.next_upstream_step(&key, world.now) else {
             panic!("expected a read request");
         };
-        let page = origin.group.read_page(&ask);
-        let done = page.messages.is_empty() && ask.identity == page.identity;
+        let page = origin.group.read_page(&request);
+        let done = page.messages.is_empty() && request.identity == page.identity;
         world.group.take_page(&key, world.now, &page);
         world.settle();
         origin.settle();
@@ -64,12 +64,12 @@ fn payloads(world: &mut World) -> Vec<(u64, String)> {
     (1..=last).filter_map(load).collect()
 }
 
-fn shown(list: &[(u64, &str)]) -> Vec<(u64, String)> {
+fn expected(list: &[(u64, &str)]) -> Vec<(u64, String)> {
     list.iter().map(|(n, t)| (*n, (*t).to_owned())).collect()
 }
 
 #[test]
-fn a_mirror_is_the_same_with_all_gaps() {
+fn a_mirror_keeps_sequences_and_gaps() {
     let mut origin = origin(|_| {});
     origin.command(Command::Delete { seq: 2, erase: false });
     origin.command(Command::Skip {
@@ -78,13 +78,13 @@ fn a_mirror_is_the_same_with_all_gaps() {
     });
     origin.publish("s.b", "far");
     let mut world = World::new(mirror);
-    follow(&mut world, &mut origin);
-    let all = shown(&[(1, "1"), (3, "3"), (4, "4"), (1_001, "far")]);
+    copy_all(&mut world, &mut origin);
+    let all = expected(&[(1, "1"), (3, "3"), (4, "4"), (1_001, "far")]);
     assert_eq!(payloads(&mut world), all);
     let mut world = world.restart(mirror);
     assert_eq!(payloads(&mut world), all);
     origin.publish("s.b", "more");
-    follow(&mut world, &mut origin);
+    copy_all(&mut world, &mut origin);
     assert_eq!(payloads(&mut world).last(), Some(&(1_002, "more".to_owned())));
     let (own, theirs) = (world.group.info(world.now), origin.group.info(origin.now));
     assert_eq!(own.state.messages, theirs.state.messages);
@@ -93,12 +93,12 @@ fn a_mirror_is_the_same_with_all_gaps() {
 }
 
 #[test]
-fn sources_go_on_where_they_were() {
+fn sources_resume_after_a_restart() {
     let mut origin = origin(|_| {});
     let mut world = World::new(sourcing);
     world.publish("own", "mine");
-    follow(&mut world, &mut origin);
-    let first = shown(&[(1, "mine"), (2, "1"), (3, "2"), (4, "3"), (5, "4")]);
+    copy_all(&mut world, &mut origin);
+    let first = expected(&[(1, "mine"), (2, "1"), (3, "2"), (4, "3"), (5, "4")]);
     assert_eq!(payloads(&mut world), first);
     for checkpoint in [false, true] {
         if checkpoint {
@@ -111,12 +111,12 @@ fn sources_go_on_where_they_were() {
             keep: 0,
         });
         world = world.restart(sourcing);
-        follow(&mut world, &mut origin);
-        assert_eq!(payloads(&mut world), shown(&[(1, "mine")]));
+        copy_all(&mut world, &mut origin);
+        assert_eq!(payloads(&mut world), expected(&[(1, "mine")]));
     }
     origin.publish("s.c", "5");
-    follow(&mut world, &mut origin);
-    assert_eq!(payloads(&mut world), shown(&[(1, "mine"), (6, "5")]));
+    copy_all(&mut world, &mut origin);
+    assert_eq!(payloads(&mut world), expected(&[(1, "mine"), (6, "5")]));
     assert_eq!(world.group.info(world.now).sources[0].seq, 5);
 }
 
@@ -134,19 +134,19 @@ fn sources_continue_after_messages_that_older_servers_copied() {
         world.group.unpack_message(&copied).unwrap();
         world.settle();
         world.group.unpack_end(1, &[], world.now).unwrap();
-        follow(&mut world, &mut origin);
-        assert_eq!(payloads(&mut world), shown(&[(1, "3"), (2, "4")]), "{header}");
+        copy_all(&mut world, &mut origin);
+        assert_eq!(payloads(&mut world), expected(&[(1, "3"), (2, "4")]), "{header}");
     }
 }
 
 #[test]
-fn an_origin_made_again_is_read_from_its_beginning() {
+fn a_recreated_origin_is_read_from_its_beginning() {
     let mut first = origin(|_| {});
     let mut world = World::new(sourcing);
-    follow(&mut world, &mut first);
+    copy_all(&mut world, &mut first);
     let mut second = World::later(SECOND);
     second.publish("s.a", "again");
-    follow(&mut world, &mut second);
+    copy_all(&mut world, &mut second);
     assert_eq!(payloads(&mut world).last(), Some(&(5, "again".to_owned())));
 }
 
@@ -158,24 +158,24 @@ fn sources_drop_duplicates() {
         c.duplicate_window.0 = 120_000_000_000;
     });
     world.publish_with("own", "3 was here", &[("Nats-Msg-Id", "3")]);
-    follow(&mut world, &mut origin);
+    copy_all(&mut world, &mut origin);
     assert_eq!(
         payloads(&mut world),
-        shown(&[(1, "3 was here"), (2, "1"), (3, "2"), (4, "4")])
+        expected(&[(1, "3 was here"), (2, "1"), (3, "2"), (4, "4")])
     );
     // Skipped duplicates count as copied, so the origin may remove them.
     let key = world.group.upstream_keys().next().unwrap().to_owned();
-    assert_eq!(world.group.followed(&key), Some((4, 4)));
+    assert_eq!(world.group.upstream_progress(&key), Some((4, 4)));
     origin.publish_with("s.a", "4 again", &[("Nats-Msg-Id", "5")]);
     world.publish_with("own", "5 was here", &[("Nats-Msg-Id", "5")]);
-    follow(&mut world, &mut origin);
-    assert_eq!(world.group.followed(&key), Some((5, 5)));
+    copy_all(&mut world, &mut origin);
+    assert_eq!(world.group.upstream_progress(&key), Some((5, 5)));
 }
 
 #[test]
 fn a_work_queue_is_copied_by_a_durable_consumer() {
     let mut origin = origin(|c| c.retention = Retention::WorkQueue);
-    let asked = ConsumerConfig {
+    let requested = ConsumerConfig {
         name: "JS_SRC_x".into(),
         deliver_subject: "here".into(),
         max_deliver: 1,
@@ -186,36 +186,36 @@ fn a_work_queue_is_copied_by_a_durable_consumer() {
         ack_policy: AckPolicy::None,
         ..ConsumerConfig::default()
     };
-    let mut config = asked.clone();
-    assert_eq!(origin.group.fit_copier(&mut config, "rest"), Some(0));
+    let mut config = requested.clone();
+    assert_eq!(origin.group.adapt_source_consumer(&mut config, "rest"), Some(0));
     assert_eq!(
         (config.durable_name.as_str(), config.ack_policy, config.direct),
         ("JS_SRC_x", AckPolicy::FlowControl, false)
     );
     let id = origin.consumer("JS_SRC_x", |c| *c = config);
-    origin.group.lend(id, 0, origin.now);
+    origin.group.reset_for_source(id, 0, origin.now);
     origin.group.consumers().on_interest(id, origin.now, true);
     origin.settle();
     assert_eq!(origin.take_deliveries().len(), 4);
     // Nothing is redelivered. When idle, the consumer sends a flow control request, whose reply releases messages.
-    origin.pass(SECOND);
+    origin.advance(SECOND);
     assert!(origin.take_deliveries().is_empty());
-    let (_, told) = origin.fx.sent.last().cloned().unwrap();
-    assert!(told.contains("FlowControl Request"), "{told}");
+    let (_, sent) = origin.fx.sent.last().cloned().unwrap();
+    assert!(sent.contains("FlowControl Request"), "{sent}");
     let block = b"NATS/1.0\r\nNats-Last-Consumer: 3\r\nNats-Last-Stream: 3\r\n\r\n";
     let (now, subject) = (origin.now, b"$JS.FC.S.JS_SRC_x.none");
     origin
         .group
         .on_flow_reply(id, now, subject, block, &mut origin.fx);
     origin.settle();
-    assert_eq!(payloads(&mut origin), shown(&[(4, "4")]));
+    assert_eq!(payloads(&mut origin), expected(&[(4, "4")]));
     // On a reconnect, the consumer gets the new deliver subject and filter.
     let mut config = ConsumerConfig {
         deliver_subject: "there".into(),
         filter_subject: "s.a".into(),
-        ..asked.clone()
+        ..requested.clone()
     };
-    assert_eq!(origin.group.fit_copier(&mut config, "rest"), Some(0));
+    assert_eq!(origin.group.adapt_source_consumer(&mut config, "rest"), Some(0));
     assert_eq!(
         (
             config.deliver_subject.as_str(),
@@ -226,13 +226,17 @@ fn a_work_queue_is_copied_by_a_durable_consumer() {
     );
     // An origin with limits retention creates an ephemeral consumer per request.
     let mut keeps = World::new(|_| {});
-    let mut config = asked;
-    assert_eq!(keeps.group.fit_copier(&mut config, "rest"), None);
+    let mut config = requested;
+    assert_eq!(keeps.group.adapt_source_consumer(&mut config, "rest"), None);
     assert_eq!((config.name.as_str(), config.direct), ("JS_SRC_x-rest", true));
     keeps.consumer("JS_SRC_x-rest", |c| *c = config);
     let consumers = keeps.group.consumers();
     assert_eq!(
-        (consumers.len(), consumers.shown(), consumers.list().count()),
+        (
+            consumers.len(),
+            consumers.listed_count(),
+            consumers.list().count()
+        ),
         (1, 0, 0)
     );
 }
@@ -266,11 +270,11 @@ fn identity_of_earlier_versions_still_matches() {
     assert_eq!(origin.group.check_identity(&former), Ok(()));
     let world = World::new(sourcing);
     let key = world.group.upstream_keys().next().unwrap();
-    let Next::Read(mut ask) = world.group.ask_upstream(key, world.now) else {
+    let Next::Read(mut request) = world.group.next_upstream_step(key, world.now) else {
         panic!("expected a read request");
     };
-    ask.identity.clone_from(&former);
-    let page = origin.group.read_page(&ask);
+    request.identity.clone_from(&former);
+    let page = origin.group.read_page(&request);
     assert_eq!((page.identity, page.messages.len()), (former, 4));
 }
 
@@ -278,12 +282,12 @@ fn identity_of_earlier_versions_still_matches() {
 fn a_former_mirror_copies_nothing() {
     let mut origin = origin(|_| {});
     let mut world = World::new(mirror);
-    follow(&mut world, &mut origin);
+    copy_all(&mut world, &mut origin);
     let mut config = world.group.stream().config().clone();
     config.mirror = None;
     config.subjects = vec!["s.>".into()];
     world.command(Command::Config(Box::new(config)));
-    let next = world.group.ask_upstream("ORIGIN > >", world.now);
+    let next = world.group.next_upstream_step("ORIGIN > >", world.now);
     assert!(matches!(next, Next::Gone));
     assert_eq!(world.publish("s.a", "x"), r#"{"stream":"S","seq":5}"#);
 }
@@ -301,19 +305,22 @@ fn oversized_messages_block_a_source_until_they_fit() {
         };
         let mut world = World::new(small);
         let key = world.group.upstream_keys().next().unwrap().to_owned();
-        let Next::Read(ask) = world.group.ask_upstream(&key, world.now) else {
+        let Next::Read(request) = world.group.next_upstream_step(&key, world.now) else {
             panic!("expected a read request");
         };
-        let page = origin.group.read_page(&ask);
+        let page = origin.group.read_page(&request);
         world.group.take_page(&key, world.now, &page);
         world.settle();
-        assert_eq!(payloads(&mut world), shown(&[(1, "1")]));
-        assert!(matches!(world.group.ask_upstream(&key, world.now), Next::Wait(_)));
+        assert_eq!(payloads(&mut world), expected(&[(1, "1")]));
+        assert!(matches!(
+            world.group.next_upstream_step(&key, world.now),
+            Next::Wait(_)
+        ));
         let mut config = world.group.stream().config().clone();
         config.max_msg_size = -1;
         world.command(Command::Config(Box::new(config)));
-        world.pass(SECOND);
-        follow(&mut world, &mut origin);
+        world.advance(SECOND);
+        copy_all(&mut world, &mut origin);
         assert_eq!(payloads(&mut world).len(), 3);
     }
 }

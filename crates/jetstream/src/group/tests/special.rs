@@ -17,7 +17,7 @@ fn messages(world: &World) -> (u64, u64) {
 }
 
 #[test]
-fn counters_go_on_after_a_restart() {
+fn counters_survive_a_restart() {
     let mut world = World::new(|c| c.allow_msg_counter = true);
     assert_eq!(
         world.publish_with("s.a", "", &[("Nats-Incr", "5")]),
@@ -33,7 +33,7 @@ fn counters_go_on_after_a_restart() {
 }
 
 #[test]
-fn a_batch_is_stored_whole_or_not_at_all() {
+fn a_batch_is_stored_atomically() {
     let mut world = World::new(|c| c.allow_atomic = true);
     assert_eq!(batched(&mut world, "s.a", "b", 1, &[]), "");
     assert_eq!(messages(&world), (0, 0));
@@ -76,15 +76,15 @@ fn a_refused_batch_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_batch_that_stands_still_is_dropped() {
+fn an_idle_batch_times_out() {
     let mut world = World::new(|c| c.allow_atomic = true);
     batched(&mut world, "s.a", "b", 1, &[]);
     let due = world.group.next_deadline_ns(world.now).unwrap();
     assert_eq!(due, world.now.mono_ns + 10 * SECOND);
-    world.pass(10 * SECOND);
-    let mut told = world.fx.sent.iter().map(|(to, _)| to.as_str());
+    world.advance(10 * SECOND);
+    let mut subjects = world.fx.sent.iter().map(|(to, _)| to.as_str());
     assert_eq!(
-        told.next_back(),
+        subjects.next_back(),
         Some("$JS.EVENT.ADVISORY.STREAM.BATCH_ABANDONED.S")
     );
     let late = batched(&mut world, "s.a", "b", 2, &[("Nats-Batch-Commit", "1")]);
@@ -92,7 +92,7 @@ fn a_batch_that_stands_still_is_dropped() {
 }
 
 #[test]
-fn the_last_of_a_subject_leaves_a_marker() {
+fn expiry_of_the_last_message_of_a_subject_writes_a_marker() {
     let marked = |c: &mut natterjack_jsapi::stream::StreamConfig| {
         c.subject_delete_marker_ttl.0 = 60_000_000_000;
         c.max_msgs_per_subject = 1;
@@ -101,22 +101,22 @@ fn the_last_of_a_subject_leaves_a_marker() {
     world.publish_with("s.a", "x", &[("Nats-TTL", "2")]);
     world.publish_with("s.b", "x", &[("Nats-TTL", "2")]);
     world.publish("s.b", "y");
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(messages(&world), (2, 3));
     let mut world = world.restart(marked);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(messages(&world), (2, 4));
     let marker = world.group.store().load(Seq(4)).unwrap();
     assert_eq!(marker.subject(), b"s.a");
     assert!(marker.headers().windows(6).any(|w| w == b"MaxAge"));
     let mut world = world.restart(marked);
     assert_eq!(messages(&world), (2, 4));
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(messages(&world), (1, 4), "an expired marker leaves no marker");
 }
 
 #[test]
-fn a_replacement_is_the_same_after_a_restart() {
+fn a_rollup_survives_a_restart() {
     let mut world = World::new(|c| c.allow_rollup_hdrs = true);
     for subject in ["s.a", "s.b", "s.a"] {
         world.publish(subject, "x");
@@ -132,7 +132,7 @@ fn a_replacement_is_the_same_after_a_restart() {
 }
 
 #[test]
-fn a_purge_may_move_on_beyond_the_last_sequence() {
+fn a_purge_may_skip_beyond_the_last_sequence() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "x");
     let command = crate::Command::Purge {
@@ -149,7 +149,7 @@ fn a_purge_may_move_on_beyond_the_last_sequence() {
 }
 
 #[test]
-fn schedules_go_on_after_a_restart() {
+fn schedules_survive_a_restart() {
     let scheduling = |c: &mut natterjack_jsapi::stream::StreamConfig| {
         c.allow_msg_schedules = true;
     };
@@ -161,26 +161,30 @@ fn schedules_go_on_after_a_restart() {
         ("Nats-Schedule-Target", "s.once"),
     ];
     world.publish_with("s.later", "once", &once);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(messages(&world), (2, 2));
     let mut world = world.restart(scheduling);
-    world.pass(4 * SECOND);
-    assert_eq!(messages(&world), (2, 3), "the one-time schedule is replaced by its message");
+    world.advance(4 * SECOND);
+    assert_eq!(
+        messages(&world),
+        (2, 3),
+        "the one-time schedule is replaced by its message"
+    );
     world.checkpoint();
     let mut world = world.restart(scheduling);
-    world.pass(5 * SECOND);
+    world.advance(5 * SECOND);
     assert_eq!(messages(&world), (3, 4));
     let mut world = world.restart(scheduling);
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(messages(&world), (3, 4));
-    world.pass(9 * SECOND);
+    world.advance(9 * SECOND);
     assert_eq!(messages(&world), (4, 5));
     world.command(crate::Command::Purge {
         filter: "s.tick".into(),
         up_to: 0,
         keep: 0,
     });
-    world.pass(60 * SECOND);
+    world.advance(60 * SECOND);
     assert_eq!(messages(&world), (3, 5), "a purged schedule publishes nothing");
 }
 

@@ -49,7 +49,7 @@ fn a_filter_edit_recounts_and_delivers_the_rest() {
 }
 
 #[test]
-fn a_message_that_leaves_after_a_filter_edit_is_not_waited_for() {
+fn a_message_removed_after_a_filter_edit_is_not_pending() {
     let mut world = filled(3);
     let id = world.consumer("c", |c| {
         c.filter_subject = "s.1".into();
@@ -92,11 +92,11 @@ fn a_purge_of_some_subjects_skips_purged_messages_only() {
 }
 
 #[test]
-fn a_process_that_stood_still_delivers_again_and_loses_nothing() {
+fn a_suspended_process_redelivers_and_loses_nothing() {
     let mut world = filled(4);
     let id = world.consumer("c", |c| c.ack_wait = Nanos::from_secs(2));
     assert_eq!(world.pull(id, "2"), ["1", "2"]);
-    world.pass(13 * SECOND);
+    world.advance(13 * SECOND);
     assert_eq!(counts(&world, id), (2, 2, 0, 0));
     assert_eq!(world.pull(id, "9"), ["1", "2", "3", "4"]);
     assert_eq!(counts(&world, id), (0, 4, 2, 0));
@@ -156,12 +156,12 @@ fn a_rollup_keeps_pending_messages_from_before_a_filter_edit() {
     update(&mut world, id, |c| c.filter_subject = "s.2".into());
     world.publish_with("s.2", "r", &[("Nats-Rollup", "sub")]);
     assert_eq!(counts(&world, id), (1, 1, 0, 0));
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert_eq!(world.pull(id, "2"), ["1", "r"]);
 }
 
 #[test]
-fn a_purge_frees_places_of_pending_messages() {
+fn a_purge_makes_room_under_max_ack_pending() {
     let mut world = filled(4);
     let id = world.consumer("c", |c| c.max_ack_pending = 2);
     assert_eq!(world.pull(id, "9"), ["1", "2"]);
@@ -187,14 +187,14 @@ fn the_ack_floor_never_passes_pending_messages_with_ack_all() {
     assert_eq!(world.pull(id, "1"), ["3"]);
     world.command(Command::Delete { seq: 3, erase: false });
     assert_eq!(counts(&world, id), (0, 1, 0, 1), "2 is pending above the floor");
-    world.pass(31 * SECOND);
+    world.advance(31 * SECOND);
     assert_eq!(world.pull(id, "1"), ["2"]);
     world.ack(id, "$JS.ACK.S.c.2.2.5.0.0", "+ACK");
     assert_eq!(counts(&world, id).1, 0);
 }
 
 #[test]
-fn a_message_given_up_can_still_be_acknowledged() {
+fn a_message_at_max_deliver_can_still_be_acknowledged() {
     let mut world = World::new(|c| c.retention = Retention::WorkQueue);
     world.publish("s.a", "1");
     let id = world.consumer("c", |c| {
@@ -202,7 +202,7 @@ fn a_message_given_up_can_still_be_acknowledged() {
         c.max_deliver = 1;
     });
     assert_eq!(world.pull(id, "1"), ["1"]);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert!(world.pull(id, "1").is_empty());
     assert_eq!(counts(&world, id).1, 0);
     assert_eq!(
@@ -215,7 +215,7 @@ fn a_message_given_up_can_still_be_acknowledged() {
 }
 
 #[test]
-fn messages_held_only_by_an_old_filter_leave() {
+fn messages_held_only_by_an_old_filter_are_removed() {
     let mut world = World::new(|c| c.retention = Retention::Interest);
     let held = world.consumer("a", |_| {});
     let done = world.consumer("b", |_| {});
@@ -232,7 +232,7 @@ fn messages_removed_before_a_restart_are_not_pending() {
     let mut world = filled(3);
     let id = world.consumer("c", |_| {});
     assert_eq!(world.pull(id, "3"), ["1", "2", "3"]);
-    world.pass(SECOND);
+    world.advance(SECOND);
     // The removal is logged, but the resulting consumer change is not.
     world
         .group
@@ -274,7 +274,7 @@ fn a_reset_forgets_the_list_of_last_messages_after_a_restart_too() {
 }
 
 #[test]
-fn ack_all_removes_given_up_messages() {
+fn ack_all_removes_messages_at_max_deliver() {
     let mut world = World::new(|c| c.retention = Retention::Interest);
     let id = world.consumer("c", |c| {
         c.ack_policy = AckPolicy::All;
@@ -285,7 +285,7 @@ fn ack_all_removes_given_up_messages() {
         world.publish("s.a", &n.to_string());
     }
     assert_eq!(world.pull(id, "2"), ["1", "2"]);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert_eq!(world.pull(id, "1"), ["3"]);
     world.command(Command::Delete { seq: 1, erase: false });
     world.ack(id, "$JS.ACK.S.c.1.3.3.0.0", "+ACK");
@@ -293,7 +293,7 @@ fn ack_all_removes_given_up_messages() {
 }
 
 #[test]
-fn messages_of_a_deleted_consumer_leave_after_a_crash() {
+fn messages_of_a_deleted_consumer_are_removed_after_a_crash() {
     let mut world = World::new(|c| c.retention = Retention::Interest);
     let gone = world.consumer("a", |_| {});
     let done = world.consumer("b", |_| {});
@@ -320,7 +320,7 @@ fn acked_messages_stay_out_of_a_work_queue_after_a_crash() {
     let id = world.group.consumers().lookup("a").unwrap();
     assert_eq!(counts(&world, id).1, 1, "1 is pending, 2 is removed");
     assert_eq!(world.group.info(world.now).state.messages, 1);
-    world.pass(31 * SECOND);
+    world.advance(31 * SECOND);
     assert_eq!(world.pull(id, "5"), ["1"]);
 }
 
@@ -360,23 +360,23 @@ fn a_raised_limit_lets_the_rest_of_a_work_queue_through() {
 }
 
 #[test]
-fn a_short_wait_does_not_wait_for_a_long_one() {
+fn a_long_backoff_does_not_delay_a_short_one() {
     let mut world = filled(1);
     let id = world.consumer("c", |c| {
         c.backoff = vec![Nanos::from_secs(1), Nanos::from_secs(60)]
     });
     assert_eq!(world.pull(id, "9"), ["1"]);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert_eq!(world.take_deliveries(), ["1"]);
     world.publish("s.a", "2");
     assert_eq!(world.take_deliveries(), ["2"]);
-    world.pass(SECOND + SECOND / 10);
+    world.advance(SECOND + SECOND / 10);
     assert_eq!(world.take_deliveries(), ["2"], "1 waits for a minute");
 }
 
 /// The table in the README names these tests and no others.
 #[test]
-fn the_table_is_whole() {
+fn readme_lists_all_tests() {
     let readme = include_str!("../../../README.md");
     let listed: Vec<&str> = readme
         .lines()

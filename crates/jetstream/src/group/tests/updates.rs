@@ -46,17 +46,17 @@ fn copies_expire_once_ttls_are_allowed_also_after_a_restart() {
         origin.publish_with("s.a", "x", &[("Nats-TTL", ttl)]);
     }
     let mut world = World::new(mirror);
-    super::sourced::follow(&mut world, &mut origin);
-    world.pass(5 * SECOND);
+    super::sourced::copy_all(&mut world, &mut origin);
+    world.advance(5 * SECOND);
     assert_eq!(world.group.state().messages, 3);
     let mut config = world.group.stream().config().clone();
     config.allow_msg_ttl = true;
     world.command(Command::Config(Box::new(config)));
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.group.state().messages, 2);
     world.checkpoint();
     let mut world = world.restart(mirror);
-    world.pass(3600 * SECOND);
+    world.advance(3600 * SECOND);
     assert_eq!(
         (world.group.state().first_seq, world.group.state().messages),
         (3, 1)

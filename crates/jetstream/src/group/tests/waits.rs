@@ -10,9 +10,9 @@ fn push(config: &mut ConsumerConfig) {
     config.deliver_subject = "to".into();
 }
 
-fn listen(world: &mut World, id: u32) -> Vec<String> {
+fn subscribe(world: &mut World, id: u32) -> Vec<String> {
     world.group.consumers().on_interest(id, world.now, true);
-    world.pass(0);
+    world.advance(0);
     world.take_deliveries()
 }
 
@@ -24,9 +24,9 @@ fn nothing_is_redelivered_without_an_ack_wait() {
         push(c);
         c.backoff = vec![Nanos(0)];
     });
-    assert_eq!(listen(&mut world, id), ["1"]);
+    assert_eq!(subscribe(&mut world, id), ["1"]);
     for _ in 0..10 {
-        world.pass(SECOND);
+        world.advance(SECOND);
     }
     assert!(world.take_deliveries().is_empty());
 }
@@ -39,14 +39,14 @@ fn a_longer_ack_wait_counts_for_pending_messages() {
         push(c);
         c.ack_wait = Nanos::from_secs(2);
     });
-    assert_eq!(listen(&mut world, id), ["1"]);
+    assert_eq!(subscribe(&mut world, id), ["1"]);
     let mut config = world.group.consumers().config(id).unwrap().clone();
     config.ack_wait = Nanos::from_secs(30);
     let config = Box::new(config);
     world.command(Command::ConsumerUpdate { id, config });
-    world.pass(5 * SECOND);
+    world.advance(5 * SECOND);
     assert!(world.take_deliveries().is_empty());
-    world.pass(26 * SECOND);
+    world.advance(26 * SECOND);
     assert_eq!(world.take_deliveries(), ["1"]);
 }
 
@@ -62,14 +62,14 @@ fn a_burst_passes_and_then_the_rate_holds() {
         push(c);
         c.rate_limit_bps = 100 * 1024 * 8;
     });
-    assert_eq!(listen(&mut world, id).len(), 1);
-    world.pass(SECOND);
+    assert_eq!(subscribe(&mut world, id).len(), 1);
+    world.advance(SECOND);
     assert!(world.take_deliveries().is_empty());
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.take_deliveries().len(), 1);
-    world.pass(5 * SECOND);
+    world.advance(5 * SECOND);
     assert!(world.take_deliveries().is_empty());
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.take_deliveries().len(), 1);
 }
 
@@ -77,23 +77,23 @@ fn a_burst_passes_and_then_the_rate_holds() {
 fn replay_keeps_the_recorded_order_and_spacing() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "1");
-    world.pass(SECOND);
+    world.advance(SECOND);
     world.publish("s.a", "2");
     world.publish("s.a", "3");
-    world.pass(3 * SECOND);
+    world.advance(3 * SECOND);
     world.publish("s.a", "4");
     let id = world.consumer("c", |c| {
         push(c);
         c.replay_policy = ReplayPolicy::Original;
     });
-    assert_eq!(listen(&mut world, id), ["1"]);
-    world.pass(SECOND / 2);
+    assert_eq!(subscribe(&mut world, id), ["1"]);
+    world.advance(SECOND / 2);
     assert!(world.take_deliveries().is_empty());
-    world.pass(SECOND / 2);
+    world.advance(SECOND / 2);
     assert_eq!(world.take_deliveries(), ["2", "3"]);
-    world.pass(2 * SECOND);
+    world.advance(2 * SECOND);
     assert!(world.take_deliveries().is_empty());
-    world.pass(SECOND);
+    world.advance(SECOND);
     assert_eq!(world.take_deliveries(), ["4"]);
 }
 
@@ -102,7 +102,7 @@ fn a_pause_in_the_past_has_one_advisory_and_no_effect() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "1");
     let id = world.consumer("c", |_| {});
-    let told = |world: &mut World| {
+    let pause_advisories = |world: &mut World| {
         world
             .fx
             .advisories
@@ -112,15 +112,15 @@ fn a_pause_in_the_past_has_one_advisory_and_no_effect() {
     };
     let until = Some(GoTime(1));
     world.command(Command::ConsumerPause { id, until });
-    assert_eq!(told(&mut world), 1);
-    world.pass(SECOND);
+    assert_eq!(pause_advisories(&mut world), 1);
+    world.advance(SECOND);
     world.command(Command::ConsumerPause { id, until });
-    assert_eq!(told(&mut world), 0);
+    assert_eq!(pause_advisories(&mut world), 0);
     assert_eq!(world.pull(id, "1"), ["1"]);
 }
 
 #[test]
-fn a_request_that_does_not_wait_is_answered_while_paused() {
+fn a_no_wait_request_is_answered_while_paused() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "1");
     let id = world.consumer("c", |_| {});
@@ -131,7 +131,7 @@ fn a_request_that_does_not_wait_is_answered_while_paused() {
 }
 
 #[test]
-fn a_request_that_does_not_wait_does_not_wait_to_be_eligible() {
+fn an_ineligible_no_wait_request_ends_at_once() {
     let mut world = World::new(|_| {});
     world.publish("s.a", "1");
     world.publish("s.a", "2");
@@ -189,9 +189,9 @@ fn rate_limited_messages_keep_their_pending_count() {
         push(c);
         c.rate_limit_bps = 100 * 1024 * 8;
     });
-    assert_eq!(listen(&mut world, id).len(), 1);
+    assert_eq!(subscribe(&mut world, id).len(), 1);
     world.publish("s.a", "late");
-    world.pass(2 * SECOND);
+    world.advance(2 * SECOND);
     let pending: Vec<String> = world
         .fx
         .deliveries

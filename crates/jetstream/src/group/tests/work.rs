@@ -5,7 +5,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use super::{SECOND, World};
 
 /// Adds consumers that match no test message. Bypasses the log, which would sync for each.
-fn bystanders(world: &mut World, count: u32) {
+fn add_unrelated_consumers(world: &mut World, count: u32) {
     for n in 0..count {
         let config = ConsumerConfig {
             durable_name: format!("other{n}"),
@@ -21,15 +21,15 @@ fn bystanders(world: &mut World, count: u32) {
 
 /// Counts consumer visits for a publish with delivery, an ack, a removal and an idle second, next to `count` unrelated
 /// consumers.
-fn looks(count: u32) -> [u64; 4] {
+fn visits(count: u32) -> [u64; 4] {
     let mut world = World::new(|_| {});
     let id = world.consumer("c", |c| c.filter_subject = "s.mine".into());
-    bystanders(&mut world, count);
+    add_unrelated_consumers(&mut world, count);
     world.settle();
     world.pull(id, "2");
-    let mut seen = world.group.consumers.looks;
+    let mut seen = world.group.consumers.visits;
     let mut since = |world: &World| {
-        let new = world.group.consumers.looks - seen;
+        let new = world.group.consumers.visits - seen;
         seen += new;
         new
     };
@@ -41,14 +41,14 @@ fn looks(count: u32) -> [u64; 4] {
     world.command(crate::Command::Delete { seq: 1, erase: false });
     let removed = since(&world);
     for _ in 0..10 {
-        world.pass(SECOND / 10);
+        world.advance(SECOND / 10);
     }
     [published, acknowledged, removed, since(&world)]
 }
 
 #[test]
 fn a_message_costs_the_same_beside_ten_and_ten_thousand_other_consumers() {
-    let few = looks(10);
+    let few = visits(10);
     assert!(few[0] >= 2, "one visit to wake it and one to deliver: {few:?}");
-    assert_eq!(few, looks(10_000));
+    assert_eq!(few, visits(10_000));
 }

@@ -50,9 +50,9 @@ pub(super) fn limits(config: &mut StreamConfig, context: &Context<'_>) -> Result
     if config.num_replicas == 0 {
         config.num_replicas = 1;
     }
-    let most = limits::REPLICAS_MAX;
-    if config.num_replicas > most {
-        return Err(invalid(format_args!("maximum replicas is {most}")));
+    let max = limits::REPLICAS_MAX;
+    if config.num_replicas > max {
+        return Err(invalid(format_args!("maximum replicas is {max}")));
     }
     if config.num_replicas < 0 {
         return Err(errors::REPLICAS_COUNT_CANNOT_BE_NEGATIVE);

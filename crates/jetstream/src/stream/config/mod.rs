@@ -16,6 +16,9 @@ use crate::environment::Environment;
 
 pub use update::check_update;
 
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::Alone;
+
 /// Read access to the account's streams, for validation.
 pub trait Streams: Sync {
     /// The configuration of the stream called `name`.
@@ -28,9 +31,9 @@ pub trait Streams: Sync {
 
 /// An account without streams.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Alone;
+pub struct NoStreams;
 
-impl Streams for Alone {
+impl Streams for NoStreams {
     fn config(&self, _name: &str) -> Option<&StreamConfig> {
         None
     }
@@ -91,7 +94,7 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
     fields::features(&mut config, context)?;
     origins::check(&mut config, context)?;
     subjects::check(&mut config)?;
-    bytes_limits(&config, context.environment)?;
+    check_max_bytes(&config, context.environment)?;
     subjects::transforms(&mut config, context)?;
     if config
         .placement
@@ -107,7 +110,7 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
 }
 
 /// Checks `max_bytes` against the account's limits for the stream's tier, if there are any.
-fn bytes_limits(config: &StreamConfig, environment: &Environment) -> Result<(), ApiError> {
+fn check_max_bytes(config: &StreamConfig, environment: &Environment) -> Result<(), ApiError> {
     let Ok(limits) = environment.allowances.limits(config.num_replicas) else {
         return Ok(());
     };
@@ -156,7 +159,7 @@ pub fn check_create_with(
     has_room: impl FnOnce(&StreamConfig) -> Result<(), ApiError>,
 ) -> Result<Create, ApiError> {
     let wanted = &request.config;
-    check_named(name, wanted)?;
+    check_subject_name(name, wanted)?;
     if wanted.sealed {
         return Err(invalid("stream configuration for create can not be sealed"));
     }
@@ -188,7 +191,7 @@ pub fn check_create_with(
     Ok(Create::New(config))
 }
 
-fn check_named(name: &str, wanted: &StreamConfig) -> Result<(), ApiError> {
+fn check_subject_name(name: &str, wanted: &StreamConfig) -> Result<(), ApiError> {
     if wanted.name != name {
         return Err(errors::STREAM_MISMATCH);
     }
@@ -209,7 +212,7 @@ pub fn check_restore(
     context: &Context<'_>,
     has_room: impl FnOnce(&StreamConfig) -> Result<(), ApiError>,
 ) -> Result<StreamConfig, ApiError> {
-    check_named(name, wanted)?;
+    check_subject_name(name, wanted)?;
     let mut wanted = wanted.clone();
     let sealed = std::mem::take(&mut wanted.sealed);
     let mut config = check(&wanted, context)?;
@@ -240,7 +243,7 @@ pub fn store_level(config: &mut StreamConfig) {
 #[must_use]
 pub fn shown(config: &StreamConfig) -> StreamConfig {
     let mut shown = config.clone();
-    versioning::set_shown(&mut shown.metadata);
+    versioning::add_server_keys(&mut shown.metadata);
     shown
 }
 

@@ -13,7 +13,7 @@ use super::{Context, invalid, is_asset_name};
 
 /// Local origins and external prefixes, collected for the checks that run after all sources.
 #[derive(Default)]
-struct Seen<'a> {
+struct Collected<'a> {
     /// Local origins, each once.
     origins: Vec<&'a StreamConfig>,
     names: HashSet<&'a str>,
@@ -21,7 +21,7 @@ struct Seen<'a> {
     api_prefixes: Vec<String>,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> Collected<'a> {
     fn origin(&mut self, origin: &'a StreamConfig) {
         if self.names.insert(&origin.name) {
             self.origins.push(origin);
@@ -42,20 +42,20 @@ impl<'a> Seen<'a> {
 
 /// Checks the mirror, the sources, their prefixes and cycles.
 pub(super) fn check(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
-    let mut seen = Seen::default();
+    let mut collected = Collected::default();
     if let Some(mirror) = config.mirror.clone() {
         exclusions(config)?;
-        mirror_itself(config, &mirror)?;
+        check_mirror(config, &mirror)?;
         if mirror.external.is_none() {
-            mirror_origin(config, &mirror, context, &mut seen)?;
+            mirror_origin(config, &mirror, context, &mut collected)?;
         }
-        seen.external(&mirror);
+        collected.external(&mirror);
     }
     if !config.sources.is_empty() && config.allow_msg_schedules {
         return Err(errors::SOURCE_WITH_MSG_SCHEDULES);
     }
-    sources(config, context, &mut seen)?;
-    prefixes(&seen)?;
+    sources(config, context, &mut collected)?;
+    prefixes(&collected)?;
     cycles(config, context)
 }
 
@@ -77,7 +77,7 @@ fn exclusions(config: &StreamConfig) -> Result<(), ApiError> {
 }
 
 /// Whether a preconfigured consumer, if any, is valid and not combined with a start or filter.
-fn consumer_fits(source: &StreamSource) -> bool {
+fn is_consumer_valid(source: &StreamSource) -> bool {
     source.consumer.as_ref().is_none_or(|consumer| {
         let deliver = consumer.deliver_subject.as_bytes();
         is_asset_name(&consumer.name)
@@ -98,8 +98,8 @@ fn filters(transforms: &[SubjectTransform]) -> Vec<&[u8]> {
     transforms.iter().map(|t| t.src.as_bytes()).collect()
 }
 
-fn mirror_itself(config: &StreamConfig, mirror: &StreamSource) -> Result<(), ApiError> {
-    if !consumer_fits(mirror) {
+fn check_mirror(config: &StreamConfig, mirror: &StreamSource) -> Result<(), ApiError> {
+    if !is_consumer_valid(mirror) {
         return Err(errors::MIRROR_DURABLE_CONSUMER_CFG_INVALID);
     }
     if !mirror.filter_subject.is_empty() && !mirror.subject_transforms.is_empty() {
@@ -126,7 +126,7 @@ fn mirror_origin<'a>(
     config: &mut StreamConfig,
     mirror: &StreamSource,
     context: &Context<'a>,
-    seen: &mut Seen<'a>,
+    collected: &mut Collected<'a>,
 ) -> Result<(), ApiError> {
     if !is_asset_name(&mirror.name) {
         return Err(errors::MIRROR_INVALID_STREAM_NAME);
@@ -134,8 +134,8 @@ fn mirror_origin<'a>(
     let Some(origin) = context.streams.config(&mirror.name) else {
         return Ok(());
     };
-    seen.origin(origin);
-    if is_smaller(config, origin) {
+    collected.origin(origin);
+    if has_smaller_max_msg_size(config, origin) {
         return Err(errors::MIRROR_MAX_MESSAGE_SIZE_TOO_BIG);
     }
     if config.mirror_direct != origin.allow_direct {
@@ -146,11 +146,15 @@ fn mirror_origin<'a>(
 }
 
 /// Whether the origin may hold messages that are too large here.
-fn is_smaller(config: &StreamConfig, origin: &StreamConfig) -> bool {
+fn has_smaller_max_msg_size(config: &StreamConfig, origin: &StreamConfig) -> bool {
     config.max_msg_size > 0 && origin.max_msg_size > 0 && config.max_msg_size < origin.max_msg_size
 }
 
-fn sources<'a>(config: &StreamConfig, context: &Context<'a>, seen: &mut Seen<'a>) -> Result<(), ApiError> {
+fn sources<'a>(
+    config: &StreamConfig,
+    context: &Context<'a>,
+    collected: &mut Collected<'a>,
+) -> Result<(), ApiError> {
     let mut names = HashSet::new();
     let mut consumers = HashSet::new();
     for source in &config.sources {
@@ -161,7 +165,7 @@ fn sources<'a>(config: &StreamConfig, context: &Context<'a>, seen: &mut Seen<'a>
             return Err(errors::SOURCE_DUPLICATE_DETECTED);
         }
         source_filters(source)?;
-        if !consumer_fits(source) {
+        if !is_consumer_valid(source) {
             return Err(errors::SOURCE_DURABLE_CONSUMER_CFG_INVALID);
         }
         if source.consumer.is_some() && !consumers.insert(crate::source::consumer_name(source)) {
@@ -170,12 +174,12 @@ fn sources<'a>(config: &StreamConfig, context: &Context<'a>, seen: &mut Seen<'a>
         if source.external.is_none()
             && let Some(origin) = context.streams.config(&source.name)
         {
-            seen.origin(origin);
-            if is_smaller(config, origin) {
+            collected.origin(origin);
+            if has_smaller_max_msg_size(config, origin) {
                 return Err(errors::SOURCE_MAX_MESSAGE_SIZE_TOO_BIG);
             }
         }
-        seen.external(source);
+        collected.external(source);
     }
     Ok(())
 }
@@ -198,13 +202,13 @@ fn source_filters(source: &StreamSource) -> Result<(), ApiError> {
 }
 
 /// Checks that external deliver and API prefixes do not overlap with this account's streams or API.
-fn prefixes(seen: &Seen<'_>) -> Result<(), ApiError> {
+fn prefixes(collected: &Collected<'_>) -> Result<(), ApiError> {
     // A subject with a prefix is longer than without: only one that ends in `>` can match both.
-    let all = seen.origins.iter().flat_map(|origin| &origin.subjects);
+    let all = collected.origins.iter().flat_map(|origin| &origin.subjects);
     let open: Vec<&String> = all
         .filter(|s| tokens(s.as_bytes()).next_back() == Some(FULL))
         .collect();
-    for prefix in &seen.deliver_prefixes {
+    for prefix in &collected.deliver_prefixes {
         if !is_valid_publish(prefix.as_bytes()) {
             return Err(errors::stream_invalid_external_delivery_subj(prefix));
         }
@@ -214,7 +218,7 @@ fn prefixes(seen: &Seen<'_>) -> Result<(), ApiError> {
             }
         }
     }
-    for prefix in &seen.api_prefixes {
+    for prefix in &collected.api_prefixes {
         if !is_valid_publish(prefix.as_bytes()) {
             return Err(invalid(format_args!(
                 "stream external api prefix {prefix:?} must be a valid subject without wildcards"

@@ -76,7 +76,7 @@ fn as_nats_server_answers() {
 fn refusal(config: StreamConfig, environment: &Environment) -> String {
     let context = Context {
         environment,
-        streams: &Alone,
+        streams: &NoStreams,
         pedantic: false,
     };
     check(&config, &context).unwrap_err().description.into_owned()
@@ -148,7 +148,7 @@ fn limits_of_server_and_account_hold() {
     );
     let context = Context {
         environment: &environment,
-        streams: &Alone,
+        streams: &NoStreams,
         pedantic: false,
     };
     let config = check(

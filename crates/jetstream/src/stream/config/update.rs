@@ -27,8 +27,8 @@ pub fn check_update(
     if config.num_replicas > 1 && !context.environment.clustered {
         return Err(errors::STREAM_REPLICAS_NOT_SUPPORTED);
     }
-    fixed(old, &config)?;
-    one_way(old, &config)?;
+    check_immutable(old, &config)?;
+    check_irreversible(old, &config)?;
     if config.sealed {
         config.max_age = Nanos(0);
         config.discard = Discard::New;
@@ -44,7 +44,7 @@ pub fn check_update(
 }
 
 /// Rejects changes of immutable fields.
-fn fixed(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
+fn check_immutable(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
     if new.storage != old.storage {
         return Err(invalid("stream configuration update can not change storage type"));
     }
@@ -58,7 +58,7 @@ fn fixed(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
 }
 
 /// Rejects changes that would undo an irreversible setting.
-fn one_way(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
+fn check_irreversible(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
     if old.sealed && !new.sealed {
         return Err(invalid(
             "stream configuration update can not unseal a sealed stream",

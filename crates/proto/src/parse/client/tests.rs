@@ -163,7 +163,7 @@ fn corpus() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn committed_corpus_holds() {
+fn committed_corpus_passes() {
     for input in corpus() {
         fuzz_one(&input);
     }

@@ -16,17 +16,17 @@ fn leaderless() -> Status {
 }
 
 /// The liveness of three servers, all last seen at `at`. None claims the leadership.
-fn heard(at: Duration) -> BTreeMap<ServerId, Heard> {
-    let heard = Heard {
+fn all_alive(at: Duration) -> BTreeMap<ServerId, Liveness> {
+    let liveness = Liveness {
         at,
         incarnation: 1,
-        ..Heard::default()
+        ..Liveness::default()
     };
-    BTreeMap::from([(1, heard), (2, heard), (3, heard)])
+    BTreeMap::from([(1, liveness), (2, liveness), (3, liveness)])
 }
 
 #[test]
-fn slow_rounds_are_no_suspension() {
+fn slow_rounds_do_not_count_as_a_pause() {
     let status = Status {
         leader: Some(1),
         leads: true,
@@ -34,11 +34,11 @@ fn slow_rounds_are_no_suspension() {
         ..leaderless()
     };
     let mut elections = Elections::new(1, 0);
-    let mut steps_down = |passed: &[u64], now: u64| {
-        for at in passed {
-            elections.pass(ms(*at));
+    let mut steps_down = |skipped: &[u64], now: u64| {
+        for at in skipped {
+            elections.skip_round(ms(*at));
         }
-        elections.decide(ms(now), &status, &heard(ms(now)), 0) == Some(Act::StepDown)
+        elections.decide(ms(now), &status, &all_alive(ms(now)), 0) == Some(ElectionAction::StepDown)
     };
     assert!(!steps_down(&[], 0));
     assert!(!steps_down(&[200, 400, 600, 800], 1000));
@@ -49,46 +49,50 @@ fn slow_rounds_are_no_suspension() {
 }
 
 /// Returns the times between `from` and `to` at which the member starts an election, in milliseconds.
-fn elects(elections: &mut Elections, status: &Status, from: u64, to: u64) -> Vec<u64> {
+fn election_times(elections: &mut Elections, status: &Status, from: u64, to: u64) -> Vec<u64> {
     let rounds = (from..to).step_by(50);
     rounds
-        .filter(|now| elections.decide(ms(*now), status, &heard(ms(*now)), 0).is_some())
+        .filter(|now| {
+            elections
+                .decide(ms(*now), status, &all_alive(ms(*now)), 0)
+                .is_some()
+        })
         .collect()
 }
 
 #[test]
-fn lost_elections_are_repeated_ever_later() {
-    let times = elects(&mut Elections::new(1, 0), &leaderless(), 0, 5000);
+fn failed_elections_back_off() {
+    let times = election_times(&mut Elections::new(1, 0), &leaderless(), 0, 5000);
     assert_eq!(times, [0, 400, 800, 1600, 3200, 4800]);
 }
 
 #[test]
-fn elections_without_a_quorum_neither_wait_nor_take_room() {
+fn elections_without_a_quorum_are_exempt_from_limit_and_backoff() {
     let mut elections = Elections::new(1, 0);
     elections.set_campaigns(CAMPAIGNS_MAX);
     for now in (0..4000).step_by(400) {
-        let act = elections.decide(ms(now), &leaderless(), &BTreeMap::new(), 0);
-        assert_eq!(act, Some(Act::Elect { pre: true }));
+        let action = elections.decide(ms(now), &leaderless(), &BTreeMap::new(), 0);
+        assert_eq!(action, Some(ElectionAction::Elect { pre: true }));
         assert!(!elections.is_campaigning());
     }
 }
 
 #[test]
-fn first_elections_wait_for_room_and_keep_their_order() {
+fn first_attempts_respect_the_limit_and_keep_their_order() {
     for (me, first) in [(1, 1000), (2, 1100), (3, 1250)] {
         let mut elections = Elections::new(me, 0);
         elections.set_campaigns(CAMPAIGNS_MAX);
-        assert!(elects(&mut elections, &leaderless(), 0, 1000).is_empty());
+        assert!(election_times(&mut elections, &leaderless(), 0, 1000).is_empty());
         elections.set_campaigns(0);
-        assert_eq!(elects(&mut elections, &leaderless(), 1000, 1300), [first]);
+        assert_eq!(election_times(&mut elections, &leaderless(), 1000, 1300), [first]);
         assert!(elections.is_campaigning());
     }
 }
 
 #[test]
-fn a_new_term_puts_the_next_election_off() {
+fn a_new_term_postpones_the_next_election() {
     let (mut elections, mut status) = (Elections::new(1, 0), leaderless());
-    assert_eq!(elects(&mut elections, &status, 0, 300), [0]);
+    assert_eq!(election_times(&mut elections, &status, 0, 300), [0]);
     status.term += 1;
-    assert_eq!(elects(&mut elections, &status, 300, 800), [700]);
+    assert_eq!(election_times(&mut elections, &status, 300, 800), [700]);
 }

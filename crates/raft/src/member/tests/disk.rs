@@ -13,7 +13,7 @@ use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use rand::RngExt;
 
-use super::world::{Disk, pass};
+use super::world::{Disk, sleep};
 use crate::member::{Body, Done, Extent, LogStorage, Position, Record, Vote};
 
 #[derive(Debug, Clone, Default)]
@@ -21,7 +21,7 @@ struct Image {
     vote: Option<Vote>,
     purged: Option<Position>,
     entries: BTreeMap<LogIndex, Record>,
-    doubts: bool,
+    is_recovering: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -31,11 +31,11 @@ enum Write {
     Cut(LogIndex),
     Purge(Position),
     Restart(Position),
-    Trust,
+    FinishRecovery,
 }
 
 impl Image {
-    fn take(&mut self, write: &Write) {
+    fn apply(&mut self, write: &Write) {
         match write {
             Write::Vote(vote) => self.vote = Some(*vote),
             Write::Append(records) => {
@@ -50,7 +50,7 @@ impl Image {
                 self.purged = Some(*upto);
                 self.entries = self.entries.split_off(&upto.index.next());
             }
-            Write::Trust => self.doubts = false,
+            Write::FinishRecovery => self.is_recovering = false,
             Write::Restart(at) => {
                 self.purged = Some(*at);
                 self.entries.clear();
@@ -61,14 +61,14 @@ impl Image {
 
 #[derive(Default)]
 struct State {
-    now: Image,
+    current: Image,
     durable: Image,
     queue: VecDeque<(Write, Option<Done>)>,
     is_syncing: bool,
     /// Incremented by each power cut. A sync from an earlier generation never completes.
-    life: u64,
+    generation: u64,
     /// Duration of a sync, or `None` for a random one.
-    takes: Option<Duration>,
+    latency: Option<Duration>,
 }
 
 /// Handle of the log, which outlives the member.
@@ -76,7 +76,7 @@ struct State {
 pub(super) struct SimLog {
     state: Arc<Mutex<State>>,
     /// Makes votes durable ahead of earlier appends: the bug that the single write queue prevents.
-    vote_overtakes: bool,
+    votes_overtake: bool,
 }
 
 impl std::fmt::Debug for SimLog {
@@ -87,16 +87,16 @@ impl std::fmt::Debug for SimLog {
 
 impl SimLog {
     /// Erases the disk. With `is_noticed` the member restarts as recovering.
-    pub(super) fn lose(&self, is_noticed: bool) {
+    pub(super) fn erase(&self, is_noticed: bool) {
         let mut state = self.state.lock();
-        let doubts = is_noticed;
-        (state.now, state.durable) = (
+        let is_recovering = is_noticed;
+        (state.current, state.durable) = (
             Image {
-                doubts,
+                is_recovering,
                 ..Image::default()
             },
             Image {
-                doubts,
+                is_recovering,
                 ..Image::default()
             },
         );
@@ -104,32 +104,32 @@ impl SimLog {
 
     pub(super) fn lose_vote(&self) {
         let mut state = self.state.lock();
-        (state.now.vote, state.durable.vote) = (None, None);
+        (state.current.vote, state.durable.vote) = (None, None);
     }
 
     fn push(&self, write: Write, done: Option<Done>) {
         let mut state = self.state.lock();
-        state.now.take(&write);
+        state.current.apply(&write);
         state.queue.push_back((write, done));
         if !std::mem::replace(&mut state.is_syncing, true) {
-            drop(SimRuntime::spawn(self.clone().sync(state.life)));
+            drop(SimRuntime::spawn(self.clone().sync(state.generation)));
         }
     }
 
-    async fn sync(self, life: u64) {
+    async fn sync(self, generation: u64) {
         loop {
-            let (count, takes) = {
+            let (count, latency) = {
                 let state = self.state.lock();
-                (state.queue.len(), state.takes)
+                (state.queue.len(), state.latency)
             };
             let random = Duration::from_micros(SimRuntime::thread_rng().random_range(300..3000));
-            pass(takes.unwrap_or(random)).await;
+            sleep(latency.unwrap_or(random)).await;
             let mut state = self.state.lock();
-            if state.life != life {
+            if state.generation != generation {
                 return;
             }
             let round: Vec<_> = state.queue.drain(..count).collect();
-            round.iter().for_each(|(write, _)| state.durable.take(write));
+            round.iter().for_each(|(write, _)| state.durable.apply(write));
             state.is_syncing = !state.queue.is_empty();
             let is_over = !state.is_syncing;
             drop(state);
@@ -145,9 +145,9 @@ impl SimLog {
 }
 
 impl Disk for SimLog {
-    fn new(vote_overtakes: bool) -> Self {
+    fn new(votes_overtake: bool) -> Self {
         Self {
-            vote_overtakes,
+            votes_overtake,
             ..Self::default()
         }
     }
@@ -158,16 +158,16 @@ impl Disk for SimLog {
 
     fn power_cut(&self) {
         let mut state = self.state.lock();
-        state.life += 1;
+        state.generation += 1;
         state.is_syncing = false;
-        state.now = state.durable.clone();
+        state.current = state.durable.clone();
         let lost: Vec<_> = state.queue.drain(..).collect();
         drop(state);
         drop(lost);
     }
 
-    fn set_takes(&self, takes: Option<Duration>) {
-        self.state.lock().takes = takes;
+    fn set_latency(&self, latency: Option<Duration>) {
+        self.state.lock().latency = latency;
     }
 
     fn durable(&self) -> Vec<Body> {
@@ -178,7 +178,7 @@ impl Disk for SimLog {
 
 impl LogStorage for SimLog {
     fn extent(&self) -> Extent {
-        let image = &self.state.lock().now;
+        let image = &self.state.lock().current;
         Extent {
             vote: image.vote,
             purged: image.purged,
@@ -191,27 +191,27 @@ impl LogStorage for SimLog {
     }
 
     fn vote(&self, vote: Vote, done: Done) {
-        if !self.vote_overtakes {
+        if !self.votes_overtake {
             return self.push(Write::Vote(vote), Some(done));
         }
         let mut state = self.state.lock();
-        state.now.vote = Some(vote);
+        state.current.vote = Some(vote);
         state.durable.vote = Some(vote);
         drop(state);
         done(Ok(()));
     }
 
     fn doubts(&self) -> bool {
-        self.state.lock().now.doubts
+        self.state.lock().current.is_recovering
     }
 
     fn trust(&self) {
-        self.push(Write::Trust, None);
+        self.push(Write::FinishRecovery, None);
     }
 
     fn cut(&self, from: LogIndex) {
         // In memory only, as in the journal. Entries that reappear after a crash are truncated again.
-        self.state.lock().now.take(&Write::Cut(from));
+        self.state.lock().current.apply(&Write::Cut(from));
     }
 
     fn purge(&self, upto: Position) {
@@ -230,7 +230,7 @@ impl LogStorage for SimLog {
             bytes = bytes.saturating_add(record.body.size());
             before == 0 || bytes <= max_bytes
         };
-        let records = state.now.entries.range(range).map(|(_, record)| record);
+        let records = state.current.entries.range(range).map(|(_, record)| record);
         Ok(records.take_while(fits).cloned().collect())
     }
 }

@@ -6,24 +6,27 @@ use super::*;
 
 /// Runs the scenario in which a vote must not overtake appends. Returns whether a publish was acknowledged while only
 /// the leader had it on disk.
-pub(super) fn acknowledged_early<D: Disk>(vote_overtakes: bool) -> bool {
+pub(super) fn acknowledged_early<D: Disk>(votes_overtake: bool) -> bool {
     SimRuntime::with_seed(1).block_on(async move {
-        let world = World::<Words<D>>::new(ALL, vote_overtakes);
-        world.form_with(&ALL).await;
-        world.publish_until_taken(b"one").await;
-        pass(ms(300)).await;
+        let world = World::<Recorder<D>>::new(ALL, votes_overtake);
+        world.bootstrap_with(&ALL).await;
+        world.publish_until_committed(b"one").await;
+        sleep(ms(300)).await;
         let leader = world.leader().await;
         let (two, three) = (1 + leader % 3, 1 + (leader + 1) % 3);
         for id in [two, three] {
-            world.disk(id).set_takes(Some(ms(4000)));
+            world.disk(id).set_latency(Some(ms(4000)));
         }
         let answer = world.publish(leader, b"two").unwrap();
-        pass(ms(700)).await;
+        sleep(ms(700)).await;
         // A follower that has lost contact with the leader asks the other follower for its vote.
         world.cut(leader, three);
-        pass(ms(800)).await;
-        world.member(three).unwrap().act(Act::Elect { pre: false });
-        pass(ms(400)).await;
+        sleep(ms(800)).await;
+        world
+            .member(three)
+            .unwrap()
+            .act(ElectionAction::Elect { pre: false });
+        sleep(ms(400)).await;
         let mut answer = answer;
         let is_acknowledged = matches!(answer.try_recv(), Ok(Ok(_)));
         let two = message(b"two");
@@ -46,50 +49,50 @@ fn votes_wait_for_the_appends_before_them() {
 
 /// A follower loses its disk after acknowledging a message that the third server never received. Returns whether the
 /// message survives when these two servers are left without the leader for a while.
-fn outlives_a_lost_disk(is_noticed: bool) -> bool {
+fn survives_a_lost_disk(is_noticed: bool) -> bool {
     SimRuntime::with_seed(1).block_on(async move {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let leader = world.leader().await;
-        let (lossy, cut) = (1 + leader % 3, 1 + (leader + 1) % 3);
-        world.isolate(cut);
-        world.publish_until_taken(b"two").await;
-        world.power_cut(lossy).await;
+        let (wiped, isolated) = (1 + leader % 3, 1 + (leader + 1) % 3);
+        world.isolate(isolated);
+        world.publish_until_committed(b"two").await;
+        world.power_cut(wiped).await;
         world.power_cut(leader).await;
-        world.disk(lossy).lose(is_noticed);
+        world.disk(wiped).erase(is_noticed);
         world.heal();
-        world.start(lossy).await;
-        pass(ms(6000)).await;
+        world.start(wiped).await;
+        sleep(ms(6000)).await;
         world.start(leader).await;
-        let agreed = world.agreed().await;
+        let agreed = world.await_agreement().await;
         agreed.iter().any(|(_, body)| *body == message(b"two"))
     })
 }
 
 #[test]
 fn a_member_without_its_disk_elects_no_leader_that_lacks_acknowledged_entries() {
-    assert!(outlives_a_lost_disk(true));
+    assert!(survives_a_lost_disk(true));
     assert!(
-        !outlives_a_lost_disk(false),
+        !survives_a_lost_disk(false),
         "the scenario does not expose the bug"
     );
 }
 
 #[test]
-fn a_member_that_lost_its_disk_votes_again_once_it_has_everything() {
+fn a_member_that_lost_its_disk_votes_again_after_recovery() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.publish_until_taken(b"one").await;
-        let lossy = 1 + world.leader().await % 3;
-        world.power_cut(lossy).await;
-        world.disk(lossy).lose(true);
-        world.start(lossy).await;
-        assert!(world.member(lossy).unwrap().status().doubts);
-        let doubts = || world.member(lossy).unwrap().status().doubts;
-        world.until("recovery finishes", || !doubts()).await;
-        let other = ALL.into_iter().find(|id| *id != lossy).unwrap();
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.publish_until_committed(b"one").await;
+        let wiped = 1 + world.leader().await % 3;
+        world.power_cut(wiped).await;
+        world.disk(wiped).erase(true);
+        world.start(wiped).await;
+        assert!(world.member(wiped).unwrap().status().doubts);
+        let is_recovering = || world.member(wiped).unwrap().status().doubts;
+        world.until("recovery finishes", || !is_recovering()).await;
+        let other = ALL.into_iter().find(|id| *id != wiped).unwrap();
         world.power_cut(other).await;
-        world.publish_until_taken(b"two").await;
+        world.publish_until_committed(b"two").await;
     });
 }
 
@@ -97,37 +100,37 @@ fn a_member_that_lost_its_disk_votes_again_once_it_has_everything() {
 fn a_member_whose_stop_was_cancelled_answers_with_errors() {
     use futures_util::FutureExt as _;
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
         let member = world.member(world.leader().await).unwrap();
         assert!(member.stop().now_or_never().is_none());
-        pass(ms(100)).await;
-        assert!(member.form(&Members::voting(ALL)).await.is_err());
+        sleep(ms(100)).await;
+        assert!(member.bootstrap(&Members::voting(ALL)).await.is_err());
     });
 }
 
 #[test]
-fn a_group_whose_members_all_lost_their_disks_begins_anew() {
+fn a_group_that_lost_all_disks_bootstraps_again() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.publish_until_taken(b"one").await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.publish_until_committed(b"one").await;
         for id in ALL {
             world.power_cut(id).await;
-            world.disk(id).lose(true);
+            world.disk(id).erase(true);
         }
         for id in ALL {
             world.start(id).await;
         }
-        world.agreed().await;
+        world.await_agreement().await;
     });
 }
 
 #[test]
-fn a_leader_without_quorum_refuses_and_goes_on() {
+fn a_leader_without_a_quorum_refuses_proposals_and_recovers() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let leader = world.leader().await;
-        pass(ms(settings::ANSWER_TIMEOUT_MS)).await;
+        sleep(ms(settings::ANSWER_TIMEOUT_MS)).await;
         // The followers receive the leader's messages, but their responses are lost.
         for other in ALL.into_iter().filter(|id| *id != leader) {
             world.cut(other, leader);
@@ -138,16 +141,16 @@ fn a_leader_without_quorum_refuses_and_goes_on() {
             "{refused:?}"
         );
         world.heal();
-        let agreed = world.agreed().await;
+        let agreed = world.await_agreement().await;
         assert!(agreed.iter().all(|(_, body)| *body != message(b"refused")));
     });
 }
 
 #[test]
-fn a_deposed_leader_learns_it_and_its_proposals_are_void() {
+fn a_deposed_leader_is_notified_and_its_proposals_are_dropped() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.publish_until_taken(b"one").await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.publish_until_committed(b"one").await;
         let leader = world.leader().await;
         world.isolate(leader);
         let lost = world.publish(leader, b"lost").unwrap();
@@ -156,12 +159,12 @@ fn a_deposed_leader_learns_it_and_its_proposals_are_void() {
                 .any(|id| id != leader && world.member(id).unwrap().status().leads)
         };
         world.until("another leads", elected).await;
-        world.publish_until_taken(b"two").await;
+        world.publish_until_committed(b"two").await;
         world.heal();
-        let agreed = world.agreed().await;
+        let agreed = world.await_agreement().await;
         assert!(agreed.iter().all(|(_, body)| *body != message(b"lost")));
         assert_eq!(lost.await.unwrap(), Err(Refusal::Unknown));
-        assert_eq!(world.with(leader, |words, _| words.leads), Some(None));
+        assert_eq!(world.with(leader, |recorder, _| recorder.leads), Some(None));
     });
 }
 
@@ -192,17 +195,17 @@ fn a_checkpoint_that_is_ahead_of_the_log_replaces_it() {
 }
 
 #[test]
-fn a_driver_that_applies_nothing_is_given_no_more() {
+fn a_stuck_driver_causes_backpressure() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.publish_until_taken(b"one").await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.publish_until_committed(b"one").await;
         let leader = world.leader().await;
         let slow = 1 + leader % 3;
-        world.with(slow, |words, _| words.is_stuck = true);
+        world.with(slow, |recorder, _| recorder.is_stuck = true);
         for _ in 0..12 {
-            world.publish_until_taken(&[0; 1 << 20]).await;
+            world.publish_until_committed(&[0; 1 << 20]).await;
         }
-        pass(ms(500)).await;
+        sleep(ms(500)).await;
         let large = |id| {
             world
                 .applied(id)
@@ -212,12 +215,12 @@ fn a_driver_that_applies_nothing_is_given_no_more() {
         };
         assert_eq!(large(slow), 8);
         assert_eq!(large(leader), 12);
-        let catch_up = |words: &mut Words, member: &Member<SimRuntime>| {
-            words.is_stuck = false;
-            member.applied(words.applied.last().unwrap().0);
+        let catch_up = |recorder: &mut Recorder, member: &Member<SimRuntime>| {
+            recorder.is_stuck = false;
+            member.applied(recorder.applied.last().unwrap().0);
         };
         world.with(slow, catch_up);
-        world.agreed().await;
+        world.await_agreement().await;
     });
 }
 
@@ -228,9 +231,9 @@ fn body_size(body: &EntryBody) -> usize {
 /// Publishes under power cuts, slow disks and partitions. After healing, every acknowledged message must be on all
 /// servers.
 pub(super) async fn chaos<D: Disk>(seed: u64) {
-    let world = World::<Words<D>>::form(&ALL).await;
+    let world = World::<Recorder<D>>::bootstrap(&ALL).await;
     let mut acknowledged = BTreeSet::new();
-    let mut answers: Vec<(u64, Answered)> = Vec::new();
+    let mut answers: Vec<(u64, OutcomeReceiver)> = Vec::new();
     let end = world::now() + ms(8000);
     let mut fault = world::now();
     let mut down = BTreeSet::new();
@@ -252,7 +255,7 @@ pub(super) async fn chaos<D: Disk>(seed: u64) {
                 }
                 2 => world.isolate(id),
                 3 => world.cut(id, 1 + id % 3),
-                4 => world.disk(id).set_takes(Some(ms(world::random(3000)))),
+                4 => world.disk(id).set_latency(Some(ms(world::random(3000)))),
                 _ => {
                     world.heal();
                     for id in std::mem::take(&mut down) {
@@ -265,7 +268,7 @@ pub(super) async fn chaos<D: Disk>(seed: u64) {
         for id in ALL {
             answers.extend(world.publish(id, payload.as_bytes()).map(|answer| (n, answer)));
         }
-        pass(ms(5)).await;
+        sleep(ms(5)).await;
         answers.retain_mut(|(n, answer)| match answer.try_recv() {
             Ok(Ok(_)) => !acknowledged.insert(*n),
             Ok(Err(_)) | Err(oneshot::error::TryRecvError::Closed) => false,
@@ -276,7 +279,7 @@ pub(super) async fn chaos<D: Disk>(seed: u64) {
     for id in down {
         world.start(id).await;
     }
-    let agreed = world.agreed().await;
+    let agreed = world.await_agreement().await;
     for n in &acknowledged {
         let wanted = message(n.to_string().as_bytes());
         let found = agreed.iter().filter(|(_, body)| *body == wanted).count();
@@ -302,10 +305,10 @@ fn nothing_acknowledged_is_lost_under_random_faults() {
 #[test]
 fn members_that_lost_their_votes_elect_in_a_later_term_than_their_logs() {
     SimRuntime::with_seed(1).block_on(async move {
-        let world = World::<Words>::form(&ALL).await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
         let mut term = 0;
         for loses_votes in [false, false, false, true] {
-            world.agreed().await;
+            world.await_agreement().await;
             for id in ALL {
                 world.power_cut(id).await;
             }
@@ -325,12 +328,12 @@ fn members_that_lost_their_votes_elect_in_a_later_term_than_their_logs() {
 #[test]
 fn a_longer_log_of_an_earlier_epoch_does_not_follow_a_promoted_member() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let leader = world.leader().await;
         let survivor = 1 + leader % 3;
         world.isolate(survivor);
-        world.publish_until_taken(b"only on the others").await;
+        world.publish_until_committed(b"only on the others").await;
         let stopped = world.member(survivor).unwrap();
         stopped.stop().await;
         stopped.promote(stopped.last().unwrap(), 1).await.unwrap();
@@ -342,7 +345,7 @@ fn a_longer_log_of_an_earlier_epoch_does_not_follow_a_promoted_member() {
         let last = old.last();
         world.heal();
         let wanted = Members::voting([survivor, leader]);
-        let _unfinished = SimRuntime::timeout(ms(2000), promoted.change(&wanted)).await;
+        let _unfinished = SimRuntime::timeout(ms(2000), promoted.change_members(&wanted)).await;
         assert!(old.is_superseded());
         assert_eq!((old.epoch(), old.last()), (0, last));
         assert!(promoted.status().leads);

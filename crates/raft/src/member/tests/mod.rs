@@ -16,24 +16,24 @@ use openraft_rt_sim::SimRuntime;
 use tokio::sync::oneshot;
 
 use super::*;
-use world::{ALL, App, World, ms, pass};
+use world::{ALL, App, World, ms, sleep};
 
 /// A driver that records the applied entries in order. It has no checkpoints, so a restart applies the whole log again.
-struct Words<D = disk::SimLog> {
+struct Recorder<D = disk::SimLog> {
     applied: Vec<(LogIndex, EntryBody)>,
     leads: Option<u64>,
     proposals: u64,
-    waiting: BTreeMap<Flight, oneshot::Sender<Result<LogIndex, Refusal>>>,
+    waiting: BTreeMap<ProposalId, oneshot::Sender<Result<LogIndex, Refusal>>>,
     /// While set, the driver does not report entries as applied.
     is_stuck: bool,
     disk: PhantomData<D>,
 }
 
-impl<D: world::Disk> App for Words<D> {
+impl<D: world::Disk> App for Recorder<D> {
     type Disk = D;
 
-    fn start(me: ServerId, disk: &D) -> (Self, Mark) {
-        let words = Self {
+    fn start(me: ServerId, disk: &D) -> (Self, AppliedState) {
+        let recorder = Self {
             applied: Vec::new(),
             leads: None,
             proposals: 0,
@@ -41,30 +41,33 @@ impl<D: world::Disk> App for Words<D> {
             is_stuck: false,
             disk: PhantomData,
         };
-        (words, disk.mark(me))
+        (recorder, disk.applied_state(me))
     }
 
-    fn event(&mut self, event: Event, member: &Member<SimRuntime>) {
+    fn on_event(&mut self, event: Event, member: &Member<SimRuntime>) {
         match event {
-            Event::Committed { at, what } => {
-                match what {
-                    What::Own(flight, body) => {
+            Event::Committed { at, what: payload } => {
+                match payload {
+                    Payload::Own(proposal_id, body) => {
                         self.applied.push((at, body));
-                        if let Some(waits) = self.waiting.remove(&flight) {
-                            let _gone = waits.send(Ok(at));
+                        if let Some(sender) = self.waiting.remove(&proposal_id) {
+                            let _receiver_dropped = sender.send(Ok(at));
                         }
                     }
-                    What::Body(body) => self.applied.push((at, body)),
-                    What::Blank { term, mine } => self.leads = mine.then_some(term),
-                    What::Members(_) => {}
+                    Payload::Body(body) => self.applied.push((at, body)),
+                    Payload::Blank { term, mine } => self.leads = mine.then_some(term),
+                    Payload::Members(_) => {}
                 }
                 if !self.is_stuck {
                     member.applied(at);
                 }
             }
-            Event::Refused { flight, why } => {
-                if let Some(waits) = self.waiting.remove(&flight) {
-                    let _gone = waits.send(Err(why));
+            Event::Refused {
+                flight: proposal_id,
+                why,
+            } => {
+                if let Some(sender) = self.waiting.remove(&proposal_id) {
+                    let _receiver_dropped = sender.send(Err(why));
                 }
             }
             Event::Deposed { term } => {
@@ -75,7 +78,7 @@ impl<D: world::Disk> App for Words<D> {
     }
 }
 
-type Answered = oneshot::Receiver<Result<LogIndex, Refusal>>;
+type OutcomeReceiver = oneshot::Receiver<Result<LogIndex, Refusal>>;
 
 fn message(payload: &[u8]) -> EntryBody {
     let mut batch = BatchBuilder::default();
@@ -89,21 +92,21 @@ fn message(payload: &[u8]) -> EntryBody {
     EntryBody::Messages(batch.finish())
 }
 
-impl<D: world::Disk> World<Words<D>> {
+impl<D: world::Disk> World<Recorder<D>> {
     /// Proposes a message through `id`, if it leads.
-    fn publish(&self, id: ServerId, payload: &[u8]) -> Option<Answered> {
-        self.with(id, |words, member| {
+    fn publish(&self, id: ServerId, payload: &[u8]) -> Option<OutcomeReceiver> {
+        self.with(id, |recorder, member| {
             let (sender, receiver) = oneshot::channel();
-            words.proposals += 1;
-            let flight = Flight(words.proposals);
-            words.waiting.insert(flight, sender);
-            member.propose(words.leads?, message(payload), flight);
+            recorder.proposals += 1;
+            let proposal_id = ProposalId(recorder.proposals);
+            recorder.waiting.insert(proposal_id, sender);
+            member.propose(recorder.leads?, message(payload), proposal_id);
             Some(receiver)
         })?
     }
 
     /// Publishes through the leader, retrying until the entry is committed.
-    async fn publish_until_taken(&self, payload: &[u8]) -> LogIndex {
+    async fn publish_until_committed(&self, payload: &[u8]) -> LogIndex {
         loop {
             let leader = self.leader().await;
             if let Some(answer) = self.publish(leader, payload)
@@ -111,18 +114,18 @@ impl<D: world::Disk> World<Words<D>> {
             {
                 return at;
             }
-            pass(ms(10)).await;
+            sleep(ms(10)).await;
         }
     }
 
     fn applied(&self, id: ServerId) -> Vec<(LogIndex, EntryBody)> {
-        self.with(id, |words, _| words.applied.clone())
+        self.with(id, |recorder, _| recorder.applied.clone())
             .unwrap_or_default()
     }
 
     /// Waits until all servers have applied the same entries, and returns those.
-    async fn agreed(&self) -> Vec<(LogIndex, EntryBody)> {
-        let last = self.publish_until_taken(b"last").await;
+    async fn await_agreement(&self) -> Vec<(LogIndex, EntryBody)> {
+        let last = self.publish_until_committed(b"last").await;
         let has_last = |id| self.applied(id).iter().any(|(at, _)| *at == last);
         self.until("all apply the last entry", || ALL.into_iter().all(has_last))
             .await;
@@ -138,18 +141,18 @@ impl<D: world::Disk> World<Words<D>> {
 }
 
 #[test]
-fn a_publish_outlives_its_leader() {
+fn a_publish_survives_the_loss_of_its_leader() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        let first = world.publish_until_taken(b"one").await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        let first = world.publish_until_committed(b"one").await;
         let leader = world.leader().await;
         world.power_cut(leader).await;
         let from = world::now();
-        let second = world.publish_until_taken(b"two").await;
+        let second = world.publish_until_committed(b"two").await;
         assert!(world::now() - from < ms(2000), "took {:?}", world::now() - from);
         assert_ne!(world.leader().await, leader);
         world.start(leader).await;
-        let agreed = world.agreed().await;
+        let agreed = world.await_agreement().await;
         let kept: Vec<_> = agreed.iter().take(2).cloned().collect();
         assert_eq!(kept, [(first, message(b"one")), (second, message(b"two"))]);
     });
@@ -161,10 +164,10 @@ fn the_same_seed_gives_the_same_trace() {
         let mut runtime = SimRuntime::with_seed(seed);
         runtime.record_trace(true);
         runtime.block_on(async {
-            let world = World::<Words>::form(&ALL).await;
-            world.publish_until_taken(b"one").await;
+            let world = World::<Recorder>::bootstrap(&ALL).await;
+            world.publish_until_committed(b"one").await;
             world.power_cut(world.leader().await).await;
-            world.publish_until_taken(b"two").await;
+            world.publish_until_committed(b"two").await;
         });
         let trace = runtime.take_trace();
         let mut hasher = DefaultHasher::new();
@@ -178,31 +181,31 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn a_group_grows_and_shrinks() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&[1]).await;
-        world.publish_until_taken(b"alone").await;
+        let world = World::<Recorder>::bootstrap(&[1]).await;
+        world.publish_until_committed(b"alone").await;
         let member = world.member(1).unwrap();
-        member.change(&Members::voting(ALL)).await.unwrap();
+        member.change_members(&Members::voting(ALL)).await.unwrap();
         assert_eq!(member.status().members, Members::voting(ALL));
-        world.agreed().await;
+        world.await_agreement().await;
         world.power_cut(3).await;
-        world.publish_until_taken(b"without one").await;
+        world.publish_until_committed(b"without one").await;
         world.start(3).await;
-        member.change(&Members::voting([1])).await.unwrap();
+        member.change_members(&Members::voting([1])).await.unwrap();
         assert_eq!(member.status().members, Members::voting([1]));
         world.power_cut(2).await;
         world.power_cut(3).await;
-        world.publish_until_taken(b"alone again").await;
+        world.publish_until_committed(b"alone again").await;
     });
 }
 
 #[test]
-fn a_quiet_group_of_distant_servers_takes_the_first_proposal() {
+fn an_idle_group_of_distant_servers_accepts_the_first_proposal() {
     for round_trip in [120, 200, 300] {
         SimRuntime::with_seed(1).block_on(async move {
-            let world = World::<Words>::new(ALL, false);
-            world.set_distance(ms(round_trip / 2));
-            world.form_with(&ALL).await;
-            pass(ms(10_000)).await;
+            let world = World::<Recorder>::new(ALL, false);
+            world.set_link_latency(ms(round_trip / 2));
+            world.bootstrap_with(&ALL).await;
+            sleep(ms(10_000)).await;
             let answer = world.publish(world.leader().await, b"far").unwrap();
             let answer = answer.await.unwrap();
             assert!(answer.is_ok(), "{round_trip} ms: {answer:?}");
@@ -211,41 +214,41 @@ fn a_quiet_group_of_distant_servers_takes_the_first_proposal() {
 }
 
 #[test]
-fn a_quiet_group_lets_a_member_go() {
+fn an_idle_group_can_remove_a_member() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
-        pass(ms(10_000)).await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
+        sleep(ms(10_000)).await;
         let leader = world.leader().await;
         let rest = Members::voting(ALL.into_iter().filter(|id| *id != 1 + leader % 3));
-        world.member(leader).unwrap().change(&rest).await.unwrap();
+        world.member(leader).unwrap().change_members(&rest).await.unwrap();
     });
 }
 
 #[test]
-fn servers_that_do_not_answer_get_no_vote_that_the_group_would_need() {
+fn unreachable_servers_become_voters_only_if_a_quorum_remains() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&[1]).await;
-        world.publish_until_taken(b"alone").await;
+        let world = World::<Recorder>::bootstrap(&[1]).await;
+        world.publish_until_committed(b"alone").await;
         let member = world.member(1).unwrap();
         world.isolate(2);
-        let change = member.change(&Members::voting([1, 2])).await;
+        let change = member.change_members(&Members::voting([1, 2])).await;
         assert!(matches!(change, Err(ChangeError::Behind(2))), "{change:?}");
-        world.publish_until_taken(b"still alone").await;
-        member.change(&Members::voting(ALL)).await.unwrap();
-        world.publish_until_taken(b"two of three").await;
+        world.publish_until_committed(b"still alone").await;
+        member.change_members(&Members::voting(ALL)).await.unwrap();
+        world.publish_until_committed(b"two of three").await;
         world.heal();
-        world.agreed().await;
+        world.await_agreement().await;
     });
 }
 
 #[test]
 fn a_group_under_load_grows_and_shrinks() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&[1]).await;
+        let world = World::<Recorder>::bootstrap(&[1]).await;
         let member = world.member(1).unwrap();
-        let (busy, taken) = (world.clone(), Arc::new(AtomicU64::new(0)));
-        let counted = Arc::clone(&taken);
+        let (busy, committed) = (world.clone(), Arc::new(AtomicU64::new(0)));
+        let counted = Arc::clone(&committed);
         drop(SimRuntime::spawn(async move {
             loop {
                 if let Some(answer) = busy.publish(1, b"busy")
@@ -253,17 +256,17 @@ fn a_group_under_load_grows_and_shrinks() {
                 {
                     counted.fetch_add(1, Ordering::Relaxed);
                 }
-                pass(Duration::from_micros(100)).await;
+                sleep(Duration::from_micros(100)).await;
             }
         }));
         for members in [Members::voting(ALL), Members::voting([1])] {
-            let before = taken.load(Ordering::Relaxed);
-            let changed = SimRuntime::timeout(ms(10_000), member.change(&members)).await;
+            let before = committed.load(Ordering::Relaxed);
+            let changed = SimRuntime::timeout(ms(10_000), member.change_members(&members)).await;
             changed.expect("the members change in time").unwrap();
             assert_eq!(member.status().members, members);
             world
                 .until("publishing continues", || {
-                    taken.load(Ordering::Relaxed) > before + 100
+                    committed.load(Ordering::Relaxed) > before + 100
                 })
                 .await;
         }
@@ -271,40 +274,45 @@ fn a_group_under_load_grows_and_shrinks() {
 }
 
 #[test]
-fn only_leaders_change_members_or_hand_over() {
+fn only_leaders_change_members_or_transfer_leadership() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.publish_until_taken(b"one").await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.publish_until_committed(b"one").await;
         let leader = world.leader().await;
         let follower = world.member(1 + leader % 3).unwrap();
-        let change = follower.change(&Members::voting([1])).await;
+        let change = follower.change_members(&Members::voting([1])).await;
         assert!(matches!(change, Err(ChangeError::NotLeading)));
         assert!(matches!(
-            follower.transfer(leader).await,
+            follower.transfer_leadership(leader).await,
             Err(ChangeError::NotLeading)
         ));
     });
 }
 
 #[test]
-fn leadership_is_handed_to_a_member_that_has_everything() {
+fn leadership_is_transferred_only_to_a_caught_up_member() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let leader = world.leader().await;
         let (next, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
         world.isolate(other);
-        world.publish_until_taken(b"one").await;
-        let behind = world.member(leader).unwrap().transfer(other).await;
+        world.publish_until_committed(b"one").await;
+        let behind = world.member(leader).unwrap().transfer_leadership(other).await;
         assert!(matches!(behind, Err(ChangeError::Behind(id)) if id == other));
         world.heal();
-        world.agreed().await;
-        pass(ms(50)).await;
-        world.member(leader).unwrap().transfer(next).await.unwrap();
-        let leads = |id| world.with(id, |words, _| words.leads).flatten().is_some();
+        world.await_agreement().await;
+        sleep(ms(50)).await;
+        world
+            .member(leader)
+            .unwrap()
+            .transfer_leadership(next)
+            .await
+            .unwrap();
+        let leads = |id| world.with(id, |recorder, _| recorder.leads).flatten().is_some();
         world
             .until("the next leads", || leads(next) && !leads(leader))
             .await;
-        world.agreed().await;
+        world.await_agreement().await;
     });
 }

@@ -3,24 +3,24 @@
 use super::*;
 
 #[test]
-fn a_restarted_follower_hears_of_no_commit_from_before_its_absence() {
+fn a_restarted_follower_receives_no_stale_commit_index() {
     // openraft backs off between attempts to reach a member, so the timing of the restart matters.
-    for away_ms in (0..1000).step_by(50) {
+    for downtime_ms in (0..1000).step_by(50) {
         SimRuntime::with_seed(1).block_on(async move {
-            let world = World::<Words>::form(&ALL).await;
-            world.agreed().await;
+            let world = World::<Recorder>::bootstrap(&ALL).await;
+            world.await_agreement().await;
             let follower = 1 + world.leader().await % 3;
             world.power_cut(follower).await;
-            world.publish_until_taken(b"one").await;
-            pass(ms(20)).await;
-            let last = world.publish_until_taken(b"two").await;
-            pass(ms(away_ms)).await;
+            world.publish_until_committed(b"one").await;
+            sleep(ms(20)).await;
+            let last = world.publish_until_committed(b"two").await;
+            sleep(ms(downtime_ms)).await;
             world.start(follower).await;
             let member = world.member(follower).unwrap();
             while member.leader_commit().is_none() {
-                pass(Duration::from_micros(100)).await;
+                sleep(Duration::from_micros(100)).await;
             }
-            assert_eq!(member.leader_commit(), Some(last), "after {away_ms} ms");
+            assert_eq!(member.leader_commit(), Some(last), "after {downtime_ms} ms");
         });
     }
 }
@@ -28,21 +28,21 @@ fn a_restarted_follower_hears_of_no_commit_from_before_its_absence() {
 #[test]
 fn a_lease_ends_before_another_member_leads() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let leader = world.leader().await;
         let member = world.member(leader).unwrap();
         let term = member.status().term;
         assert!(member.has_lease(term));
         assert!(!member.has_lease(term - 1));
-        pass(ms(5000)).await;
+        sleep(ms(5000)).await;
         assert!(!member.has_lease(term), "an idle group has no heartbeats");
         member.renew_lease().await;
         assert!(member.has_lease(term));
 
         world.isolate(leader);
         while world.leader().await == leader {
-            pass(ms(5)).await;
+            sleep(ms(5)).await;
         }
         assert!(member.status().leads, "it knows of no other leader");
         assert!(!member.has_lease(term));

@@ -11,7 +11,7 @@ use natterjack_store::{GroupId, MemberLog, MsgStore, Store, StoreOptions, Stream
 use openraft::AsyncRuntime;
 use parking_lot::Mutex;
 
-use super::world::{Disk, pass, random};
+use super::world::{Disk, random, sleep};
 use super::*;
 
 const GROUP: GroupId = GroupId(5);
@@ -32,13 +32,13 @@ struct State {
     /// A log that was opened together with its messages, and not taken yet.
     log: Option<MemberLog>,
     /// Incremented by each power cut. Completions from an earlier generation are ignored.
-    life: u64,
-    takes: Option<Duration>,
+    generation: u64,
+    latency: Option<Duration>,
     /// Whether writes are waiting for the next step of the store.
-    waits: bool,
+    has_pending_writes: bool,
     is_writing: bool,
     /// Whether the log was written by an unreplicated stream.
-    is_alone: bool,
+    is_unreplicated: bool,
     /// If set, votes are stored here and overtake appends: the bug that the single write queue prevents.
     votes: Option<Option<Vote>>,
 }
@@ -75,12 +75,12 @@ impl StoreDisk {
     }
 
     /// Writes two messages as an unreplicated stream. With `is_saved` a checkpoint covers the first.
-    fn write_alone(&self, is_saved: bool) {
+    fn write_unreplicated(&self, is_saved: bool) {
         let store = self.store();
         let (group, mut messages) = store.create_stream(GROUP, &StreamOptions::default()).unwrap();
         for text in [b"one", b"two"] {
-            let told = group.append(message(text), false, Box::new(|told| told.unwrap()));
-            told.unwrap();
+            let result = group.append(message(text), false, Box::new(|result| result.unwrap()));
+            result.unwrap();
             store.step();
         }
         if is_saved {
@@ -88,32 +88,32 @@ impl StoreDisk {
         }
         store.shutdown();
         let mut state = self.0.lock();
-        (state.store, state.is_alone) = (None, true);
+        (state.store, state.is_unreplicated) = (None, true);
     }
 
     /// Schedules the pending writes to become durable after the disk's latency.
-    fn write(&self) {
+    fn schedule_write(&self) {
         let mut state = self.0.lock();
-        state.waits = true;
+        state.has_pending_writes = true;
         if state.store.is_some() && !std::mem::replace(&mut state.is_writing, true) {
-            drop(SimRuntime::spawn(self.clone().run(state.life)));
+            drop(SimRuntime::spawn(self.clone().run(state.generation)));
         }
     }
 
-    async fn run(self, life: u64) {
+    async fn run(self, generation: u64) {
         loop {
-            let takes = self.0.lock().takes;
-            let takes = takes.unwrap_or_else(|| Duration::from_micros(300 + random(2700)));
-            pass(takes).await;
+            let latency = self.0.lock().latency;
+            let latency = latency.unwrap_or_else(|| Duration::from_micros(300 + random(2700)));
+            sleep(latency).await;
             let store = {
                 let mut state = self.0.lock();
-                state.waits = false;
-                state.store.clone().filter(|_| state.life == life)
+                state.has_pending_writes = false;
+                state.store.clone().filter(|_| state.generation == generation)
             };
             let Some(store) = store else { return };
             store.step();
             let mut state = self.0.lock();
-            if !state.waits {
+            if !state.has_pending_writes {
                 state.is_writing = false;
                 return;
             }
@@ -121,10 +121,10 @@ impl StoreDisk {
     }
 
     /// Wraps `done` so that it is dropped if the power is cut first.
-    fn heard(&self, done: Done) -> Done {
-        let (disk, life) = (self.clone(), self.0.lock().life);
+    fn guard_completion(&self, done: Done) -> Done {
+        let (disk, generation) = (self.clone(), self.0.lock().generation);
         Box::new(move |outcome| {
-            let is_alive = disk.0.lock().life == life;
+            let is_alive = disk.0.lock().generation == generation;
             if is_alive {
                 done(outcome);
             }
@@ -133,44 +133,44 @@ impl StoreDisk {
 }
 
 impl Disk for StoreDisk {
-    fn new(vote_overtakes: bool) -> Self {
+    fn new(votes_overtake: bool) -> Self {
         let disk = SimDisk::default();
         Self(Arc::new(Mutex::new(State {
             disk,
             store: None,
             log: None,
-            life: 0,
-            takes: None,
-            waits: false,
+            generation: 0,
+            latency: None,
+            has_pending_writes: false,
             is_writing: false,
-            is_alone: false,
-            votes: vote_overtakes.then_some(None),
+            is_unreplicated: false,
+            votes: votes_overtake.then_some(None),
         })))
     }
 
     fn log(&self) -> Arc<dyn LogStorage> {
         let log = self.0.lock().log.take();
         let log = log.unwrap_or_else(|| self.store().member_group(GROUP).unwrap());
-        Arc::new(Written {
+        Arc::new(DelayedLog {
             log: JournalLog::open(log).unwrap(),
             disk: self.clone(),
         })
     }
 
-    fn mark(&self, me: ServerId) -> Mark {
-        if !self.0.lock().is_alone {
-            return Mark::default();
+    fn applied_state(&self, me: ServerId) -> AppliedState {
+        if !self.0.lock().is_unreplicated {
+            return AppliedState::default();
         }
         let _messages = self.open_stream();
         let state = self.0.lock();
-        Mark::alone(me, state.log.as_ref().unwrap())
+        AppliedState::sole_voter(me, state.log.as_ref().unwrap())
     }
 
     fn power_cut(&self) {
         let (store, disk) = {
             let mut state = self.0.lock();
             let Some(store) = state.store.take() else { return };
-            state.life += 1;
+            state.generation += 1;
             (state.is_writing, state.log) = (false, None);
             (store, state.disk.clone())
         };
@@ -182,8 +182,8 @@ impl Disk for StoreDisk {
         self.0.lock().disk = disk.crash(cut, Crash::Seed(random(u64::MAX)));
     }
 
-    fn set_takes(&self, takes: Option<Duration>) {
-        self.0.lock().takes = takes;
+    fn set_latency(&self, latency: Option<Duration>) {
+        self.0.lock().latency = latency;
     }
 
     fn durable(&self) -> Vec<Body> {
@@ -201,12 +201,12 @@ impl Disk for StoreDisk {
 
 /// A member's log with simulated disk latency.
 #[derive(Debug)]
-struct Written {
+struct DelayedLog {
     log: Arc<JournalLog>,
     disk: StoreDisk,
 }
 
-impl LogStorage for Written {
+impl LogStorage for DelayedLog {
     fn extent(&self) -> Extent {
         let extent = self.log.extent();
         let own = self.disk.0.lock().votes;
@@ -221,8 +221,8 @@ impl LogStorage for Written {
     }
 
     fn append(&self, entries: Vec<Record>, done: Done) {
-        self.log.append(entries, self.disk.heard(done));
-        self.disk.write();
+        self.log.append(entries, self.disk.guard_completion(done));
+        self.disk.schedule_write();
     }
 
     fn vote(&self, vote: Vote, done: Done) {
@@ -230,8 +230,8 @@ impl LogStorage for Written {
         if own.is_some() {
             return done(Ok(()));
         }
-        self.log.vote(vote, self.disk.heard(done));
-        self.disk.write();
+        self.log.vote(vote, self.disk.guard_completion(done));
+        self.disk.schedule_write();
     }
 
     fn doubts(&self) -> bool {
@@ -240,7 +240,7 @@ impl LogStorage for Written {
 
     fn trust(&self) {
         self.log.trust();
-        self.disk.write();
+        self.disk.schedule_write();
     }
 
     fn cut(&self, from: LogIndex) {
@@ -249,12 +249,12 @@ impl LogStorage for Written {
 
     fn purge(&self, upto: Position) {
         self.log.purge(upto);
-        self.disk.write();
+        self.disk.schedule_write();
     }
 
     fn restart(&self, at: Position) {
         self.log.restart(at);
-        self.disk.write();
+        self.disk.schedule_write();
     }
 
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>> {
@@ -272,13 +272,13 @@ fn votes_wait_for_the_appends_before_them_in_the_journal() {
 }
 
 #[test]
-fn a_stream_without_replicas_goes_on_as_a_group_of_one() {
+fn an_unreplicated_stream_continues_as_a_group_of_one() {
     for is_saved in [false, true] {
         SimRuntime::with_seed(1).block_on(async move {
-            let world = World::<Words<StoreDisk>>::new([1], false);
-            world.disk(1).write_alone(is_saved);
+            let world = World::<Recorder<StoreDisk>>::new([1], false);
+            world.disk(1).write_unreplicated(is_saved);
             world.start(1).await;
-            world.publish_until_taken(b"next").await;
+            world.publish_until_committed(b"next").await;
             let applied: Vec<_> = world.applied(1).into_iter().map(|(_, body)| body).collect();
             let all = [message(b"one"), message(b"two"), message(b"next")];
             assert_eq!(applied, all[usize::from(is_saved)..]);

@@ -3,17 +3,17 @@
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
 use super::types::RaftEntry;
-use super::wire::{Append, Ask, Request};
+use super::wire::{Append, Request, RequestVote};
 use super::world::{Disk as _, now};
 use super::*;
 
 type Types = MemberTypes<SimRuntime>;
 
-impl World<Words> {
+impl World<Recorder> {
     fn set_delays(&self, sync_ms: u64, round_trip_ms: u64) {
-        self.set_distance(ms(round_trip_ms / 2));
+        self.set_link_latency(ms(round_trip_ms / 2));
         for id in ALL {
-            self.disk(id).set_takes(Some(ms(sync_ms)));
+            self.disk(id).set_latency(Some(ms(sync_ms)));
         }
     }
 
@@ -31,7 +31,7 @@ impl World<Words> {
         let mut answers = Vec::new();
         for _ in 0..40 {
             answers.push(self.publish(leader, b"message").unwrap());
-            pass(ms(100)).await;
+            sleep(ms(100)).await;
         }
         for answer in answers {
             SimRuntime::timeout(ms(10_000), answer)
@@ -43,7 +43,7 @@ impl World<Words> {
     }
 }
 
-async fn ask(member: &Member<SimRuntime>, call: Call) -> io::Result<Reply> {
+async fn call_member(member: &Member<SimRuntime>, call: Call) -> io::Result<Reply> {
     let request = Request { call: Some(call) }.encode_to_vec();
     let answer = member.answer(request.into()).await?;
     Ok(Response::decode(answer).unwrap().reply.unwrap())
@@ -61,13 +61,13 @@ fn slow_disks_and_links_elect_leaders_and_refuse_nothing() {
     ];
     for (seed, (sync_ms, round_trip_ms, failover_ms)) in (0..10).zip(delays.into_iter().cycle()) {
         SimRuntime::with_seed(seed).block_on(async move {
-            let world = World::<Words>::new(ALL, false);
+            let world = World::<Recorder>::new(ALL, false);
             world.set_delays(sync_ms, round_trip_ms);
-            world.form_with(&ALL).await;
+            world.bootstrap_with(&ALL).await;
             let (leader, _) = world.serving_leader().await;
             world.publish_without_refusal(leader).await;
             // Long enough for openraft to require a new acknowledgement from a quorum.
-            pass(ms(settings::ANSWER_TIMEOUT_MS)).await;
+            sleep(ms(settings::ANSWER_TIMEOUT_MS)).await;
             world.publish_without_refusal(leader).await;
             world.power_cut(leader).await;
             let start = now();
@@ -82,15 +82,15 @@ fn slow_disks_and_links_elect_leaders_and_refuse_nothing() {
 #[test]
 fn a_stall_of_all_disks_ends_no_lease() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let (leader, member) = world.serving_leader().await;
         let term = member.status().term;
         world.set_delays(2000, 0);
         let answer = world.publish(leader, b"stalled").unwrap();
         let start = now();
         while now() - start < ms(1800) {
-            pass(ms(100)).await;
+            sleep(ms(100)).await;
             member.renew_lease().await;
             assert!(member.has_lease(term));
             let status = member.status();
@@ -106,11 +106,11 @@ fn a_stall_of_all_disks_ends_no_lease() {
 #[test]
 fn reads_are_confirmed_over_links_slower_than_the_lease() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
         let (_, member) = world.serving_leader().await;
         let term = member.status().term;
         world.set_delays(1, 1000);
-        pass(ms(5000)).await;
+        sleep(ms(5000)).await;
         let arrived = now();
         member.renew_lease().await;
         assert!(!member.had_lease(term, now() - arrived));
@@ -121,16 +121,16 @@ fn reads_are_confirmed_over_links_slower_than_the_lease() {
 }
 
 #[test]
-fn a_cut_link_leaves_a_quiet_group_its_leader() {
+fn an_idle_group_keeps_its_leader_when_one_link_is_cut() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let (leader, member) = world.serving_leader().await;
         let term = member.status().term;
-        pass(ms(5000)).await;
+        sleep(ms(5000)).await;
         world.cut(leader, 1 + leader % 3);
         world.cut(1 + leader % 3, leader);
-        pass(ms(10_000)).await;
+        sleep(ms(10_000)).await;
         for id in ALL {
             assert_eq!(world.member(id).unwrap().status().term, term);
         }
@@ -140,8 +140,8 @@ fn a_cut_link_leaves_a_quiet_group_its_leader() {
 #[test]
 fn a_restarted_follower_keeps_the_lease_and_catches_up() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let (leader, member) = world.serving_leader().await;
         let follower = 1 + leader % 3;
         let vote = Vote {
@@ -155,16 +155,16 @@ fn a_restarted_follower_keeps_the_lease_and_catches_up() {
         world.start(follower).await;
         let member = world.member(follower).unwrap();
         let is_granted = async || {
-            let request = Ask::of(&VoteRequest::<Types>::new(vote.to_raft(), last), false);
-            let reply = ask(&member, Call::Ask(request)).await.unwrap();
-            reply.into_voted::<SimRuntime>().unwrap().vote_granted
+            let request = RequestVote::from_raft(&VoteRequest::<Types>::new(vote.to_raft(), last), false);
+            let reply = call_member(&member, Call::RequestVote(request)).await.unwrap();
+            reply.into_vote_response::<SimRuntime>().unwrap().vote_granted
         };
-        pass(ms(LEASE_MS - 10)).await;
+        sleep(ms(LEASE_MS - 10)).await;
         assert!(!is_granted().await);
-        pass(ms(20)).await;
+        sleep(ms(20)).await;
         assert!(is_granted().await);
         assert!(!member.has_caught_up());
-        let missed = world.publish_until_taken(b"missed").await;
+        let missed = world.publish_until_committed(b"missed").await;
         world.heal();
         world.until("it catches up", || member.has_caught_up()).await;
         assert!(world.applied(follower).iter().any(|(at, _)| *at == missed));
@@ -196,26 +196,28 @@ fn entries_with_a_gap_are_refused() {
             leader_commit: None,
             entries: indexes.iter().map(entry).collect(),
         };
-        Append::of(&request, 0, 0).into_raft::<SimRuntime>().is_ok()
+        Append::from_raft(&request, 0, 0)
+            .into_raft::<SimRuntime>()
+            .is_ok()
     };
     assert!(append(None, &[1, 2]) && append(Some(4), &[5, 6]));
     assert!(!append(None, &[2]) && !append(Some(4), &[6]) && !append(Some(4), &[5, 7]));
 }
 
 #[test]
-fn a_transfer_that_its_caller_gives_up_holds_no_proposals() {
+fn a_cancelled_transfer_releases_deferred_proposals() {
     SimRuntime::with_seed(1).block_on(async {
-        let world = World::<Words>::form(&ALL).await;
-        world.agreed().await;
+        let world = World::<Recorder>::bootstrap(&ALL).await;
+        world.await_agreement().await;
         let leader = world.leader().await;
         let (member, behind) = (world.member(leader).unwrap(), 1 + leader % 3);
         world.isolate(behind);
-        world.publish_until_taken(b"one").await;
+        world.publish_until_committed(b"one").await;
         assert!(
-            SimRuntime::timeout(ms(50), member.transfer(behind))
+            SimRuntime::timeout(ms(50), member.transfer_leadership(behind))
                 .await
                 .is_err()
         );
-        world.publish_until_taken(b"two").await;
+        world.publish_until_committed(b"two").await;
     });
 }

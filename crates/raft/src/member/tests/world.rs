@@ -14,7 +14,8 @@ use rand::RngExt;
 use tokio::sync::mpsc::unbounded_channel;
 
 use crate::member::{
-    Body, Elections, Event, Heard, LogStorage, Mark, Member, Members, ServerId, Start, Transport, Way,
+    AppliedState, Body, Channel, Elections, Event, Liveness, LogStorage, Member, Members, ServerId, Start,
+    Transport,
 };
 
 pub(super) const ALL: [ServerId; 3] = [1, 2, 3];
@@ -24,7 +25,7 @@ pub(super) const fn ms(n: u64) -> Duration {
 }
 
 /// Sleeps in virtual time.
-pub(super) async fn pass(time: Duration) {
+pub(super) async fn sleep(time: Duration) {
     let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
 }
 
@@ -38,23 +39,23 @@ pub(super) fn random(below: u64) -> u64 {
 
 /// Disk of a server. It outlives the server.
 pub(super) trait Disk: Clone + Send + Sync + 'static {
-    /// Creates an empty disk. With `vote_overtakes`, votes become durable ahead of earlier appends: the bug that the
+    /// Creates an empty disk. With `votes_overtake`, votes become durable ahead of earlier appends: the bug that the
     /// single write queue prevents.
-    fn new(vote_overtakes: bool) -> Self;
+    fn new(votes_overtake: bool) -> Self;
 
     /// Opens the member's log.
     fn log(&self) -> Arc<dyn LogStorage>;
 
     /// The applied state from which a previously unreplicated log continues, with `me` as its only voter.
-    fn mark(&self, _me: ServerId) -> Mark {
-        Mark::default()
+    fn applied_state(&self, _me: ServerId) -> AppliedState {
+        AppliedState::default()
     }
 
     /// Drops everything that is not durable.
     fn power_cut(&self);
 
     /// Sets the duration of a write, or `None` for a random one.
-    fn set_takes(&self, takes: Option<Duration>);
+    fn set_latency(&self, latency: Option<Duration>);
 
     /// The entries that would survive a power cut.
     fn durable(&self) -> Vec<Body>;
@@ -65,12 +66,12 @@ pub(super) trait App: Send + 'static {
     type Disk: Disk;
 
     /// Restores the driver from its last checkpoint, and returns it with its applied state.
-    fn start(me: ServerId, disk: &Self::Disk) -> (Self, Mark)
+    fn start(me: ServerId, disk: &Self::Disk) -> (Self, AppliedState)
     where
         Self: Sized;
 
     /// Handles one event.
-    fn event(&mut self, event: Event, member: &Member<SimRuntime>);
+    fn on_event(&mut self, event: Event, member: &Member<SimRuntime>);
 }
 
 struct Server<A> {
@@ -93,7 +94,7 @@ struct Shared<A: App> {
     disks: BTreeMap<ServerId, A::Disk>,
     cut: Mutex<BTreeSet<(ServerId, ServerId)>>,
     /// Additional one-way latency of each message.
-    distance: Mutex<Duration>,
+    link_latency: Mutex<Duration>,
 }
 
 pub(super) struct World<A: App>(Arc<Shared<A>>);
@@ -105,12 +106,12 @@ impl<A: App> Clone for World<A> {
 }
 
 /// The transport of one server.
-struct Wire<A: App> {
+struct SimTransport<A: App> {
     from: ServerId,
     world: World<A>,
 }
 
-impl<A: App> Clone for Wire<A> {
+impl<A: App> Clone for SimTransport<A> {
     fn clone(&self) -> Self {
         Self {
             from: self.from,
@@ -119,13 +120,13 @@ impl<A: App> Clone for Wire<A> {
     }
 }
 
-impl<A: App> Wire<A> {
-    async fn cross(&self, from: ServerId, to: ServerId) -> io::Result<Server<A>> {
-        let distance = *self.world.0.distance.lock();
-        pass(distance + Duration::from_micros(100 + random(1400))).await;
+impl<A: App> SimTransport<A> {
+    async fn transmit(&self, from: ServerId, to: ServerId) -> io::Result<Server<A>> {
+        let link_latency = *self.world.0.link_latency.lock();
+        sleep(link_latency + Duration::from_micros(100 + random(1400))).await;
         if self.world.is_cut(from, to) {
             // The message is dropped, and the call times out.
-            pass(ms(300)).await;
+            sleep(ms(300)).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
         let server = self.world.0.servers.lock().get(&to).cloned();
@@ -133,41 +134,41 @@ impl<A: App> Wire<A> {
     }
 }
 
-impl<A: App> Transport for Wire<A> {
-    async fn call(&self, to: ServerId, request: Bytes, _way: Way) -> io::Result<Bytes> {
-        let server = self.cross(self.from, to).await?;
+impl<A: App> Transport for SimTransport<A> {
+    async fn call(&self, to: ServerId, request: Bytes, _channel: Channel) -> io::Result<Bytes> {
+        let server = self.transmit(self.from, to).await?;
         let answer = server.member.answer(request).await?;
-        self.cross(to, self.from).await?;
+        self.transmit(to, self.from).await?;
         Ok(answer)
     }
 }
 
 impl<A: App> World<A> {
-    pub(super) fn new(servers: impl IntoIterator<Item = ServerId>, vote_overtakes: bool) -> Self {
-        let disks = servers.into_iter().map(|id| (id, A::Disk::new(vote_overtakes)));
+    pub(super) fn new(servers: impl IntoIterator<Item = ServerId>, votes_overtake: bool) -> Self {
+        let disks = servers.into_iter().map(|id| (id, A::Disk::new(votes_overtake)));
         Self(Arc::new(Shared {
             servers: Mutex::default(),
             incarnations: Mutex::default(),
             disks: disks.collect(),
             cut: Mutex::default(),
-            distance: Mutex::default(),
+            link_latency: Mutex::default(),
         }))
     }
 
     /// Starts all servers and a group of `voters`.
-    pub(super) async fn form(voters: &[ServerId]) -> Self {
+    pub(super) async fn bootstrap(voters: &[ServerId]) -> Self {
         let world = Self::new(ALL, false);
-        world.form_with(voters).await;
+        world.bootstrap_with(voters).await;
         world
     }
 
-    pub(super) async fn form_with(&self, voters: &[ServerId]) {
+    pub(super) async fn bootstrap_with(&self, voters: &[ServerId]) {
         for id in self.0.disks.keys() {
             self.start(*id).await;
         }
         let first = self.member(voters[0]).unwrap();
         first
-            .form(&Members::voting(voters.iter().copied()))
+            .bootstrap(&Members::voting(voters.iter().copied()))
             .await
             .unwrap();
         self.leader().await;
@@ -185,19 +186,19 @@ impl<A: App> World<A> {
     pub(super) fn with<T>(
         &self,
         id: ServerId,
-        look: impl FnOnce(&mut A, &Member<SimRuntime>) -> T,
+        access: impl FnOnce(&mut A, &Member<SimRuntime>) -> T,
     ) -> Option<T> {
         let server = self.0.servers.lock().get(&id).cloned()?;
         let mut app = server.app.lock();
-        Some(look(&mut app, &server.member))
+        Some(access(&mut app, &server.member))
     }
 
     pub(super) async fn start(&self, id: ServerId) {
-        let (app, mark) = A::start(id, self.disk(id));
+        let (app, applied_state) = A::start(id, self.disk(id));
         // unbounded: an inbox only queues, and the member pauses while its driver has much to apply.
         let (sender, mut inbox) = unbounded_channel();
-        let tell = Box::new(move |event| drop(sender.send(event)));
-        let wire = Wire {
+        let on_event = Box::new(move |event| drop(sender.send(event)));
+        let transport = SimTransport {
             from: id,
             world: self.clone(),
         };
@@ -205,12 +206,12 @@ impl<A: App> World<A> {
         let member = Member::start(
             Start {
                 me: id,
-                mark,
+                mark: applied_state,
                 servers: ALL.into(),
             },
             log,
-            wire,
-            tell,
+            transport,
+            on_event,
         )
         .await
         .unwrap();
@@ -222,7 +223,7 @@ impl<A: App> World<A> {
         self.0.servers.lock().insert(id, server.clone());
         drop(SimRuntime::spawn(async move {
             while let Some(event) = inbox.recv().await {
-                server.app.lock().event(event, &server.member);
+                server.app.lock().on_event(event, &server.member);
             }
         }));
         drop(SimRuntime::spawn(self.clone().schedule(id)));
@@ -261,13 +262,13 @@ impl<A: App> World<A> {
     }
 
     /// Delays every message by `one_way`.
-    pub(super) fn set_distance(&self, one_way: Duration) {
-        *self.0.distance.lock() = one_way;
+    pub(super) fn set_link_latency(&self, one_way: Duration) {
+        *self.0.link_latency.lock() = one_way;
     }
 
     pub(super) fn heal(&self) {
         self.0.cut.lock().clear();
-        self.0.disks.values().for_each(|disk| disk.set_takes(None));
+        self.0.disks.values().for_each(|disk| disk.set_latency(None));
     }
 
     fn is_cut(&self, from: ServerId, to: ServerId) -> bool {
@@ -283,35 +284,35 @@ impl<A: App> World<A> {
             if let Some((_, id)) = leader.max() {
                 return id;
             }
-            pass(ms(5)).await;
+            sleep(ms(5)).await;
         }
         panic!("nobody leads for 20 s");
     }
 
     /// Waits until `holds`.
-    pub(super) async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
+    pub(super) async fn until(&self, description: &str, mut holds: impl FnMut() -> bool) {
         let end = now() + ms(20_000);
         while !holds() {
-            assert!(now() < end, "not within 20 s: {what}");
-            pass(ms(5)).await;
+            assert!(now() < end, "not within 20 s: {description}");
+            sleep(ms(5)).await;
         }
     }
 
     /// Runs the heartbeats and elections of one server's member.
     async fn schedule(self, me: ServerId) {
         let mut elections = Elections::new(me, 0);
-        let life = self.0.incarnations.lock()[&me];
-        let mut heard: BTreeMap<ServerId, Heard> = BTreeMap::new();
+        let own_incarnation = self.0.incarnations.lock()[&me];
+        let mut liveness: BTreeMap<ServerId, Liveness> = BTreeMap::new();
         loop {
-            pass(ms(50)).await;
+            sleep(ms(50)).await;
             let incarnations = self.0.incarnations.lock().clone();
-            let member = self.member(me).filter(|_| incarnations[&me] == life);
+            let member = self.member(me).filter(|_| incarnations[&me] == own_incarnation);
             let Some(member) = member else { return };
             for (id, incarnation) in incarnations.into_iter().filter(|(id, _)| *id != me) {
-                let entry = heard.entry(id).or_insert_with(|| Heard {
+                let entry = liveness.entry(id).or_insert_with(|| Liveness {
                     at: now(),
                     incarnation,
-                    ..Heard::default()
+                    ..Liveness::default()
                 });
                 if self.is_cut(id, me) || self.is_cut(me, id) {
                     continue;
@@ -319,7 +320,7 @@ impl<A: App> World<A> {
                 let other = self.member(id);
                 entry.refuses = other.is_none();
                 if let Some(other) = other {
-                    *entry = Heard {
+                    *entry = Liveness {
                         at: now(),
                         incarnation,
                         refuses: false,
@@ -328,10 +329,10 @@ impl<A: App> World<A> {
                 }
             }
             let random = random(u64::MAX);
-            let act = elections.decide(now(), &member.status(), &heard, random);
+            let action = elections.decide(now(), &member.status(), &liveness, random);
             member.set_leader_alive_for(elections.leader_alive_for());
-            if let Some(act) = act {
-                member.act(act);
+            if let Some(action) = action {
+                member.act(action);
             }
         }
     }

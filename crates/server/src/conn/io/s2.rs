@@ -9,23 +9,23 @@ use bytes::{Buf as _, BufMut, BytesMut};
 use parking_lot::Mutex;
 
 /// Starts each stream; several streams may follow each other on a connection.
-const STREAM: [u8; 10] = *b"\xff\x06\x00\x00S2sTwO";
+const STREAM_IDENTIFIER: [u8; 10] = *b"\xff\x06\x00\x00S2sTwO";
 /// Size of a chunk header.
-const HEAD: usize = 4;
+const HEADER_BYTES: usize = 4;
 /// Size of the checksum that precedes a chunk's data.
-const SUM: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 /// Chunk types. Those from `SKIPPABLE_MIN` upwards may be skipped.
 const COMPRESSED: u8 = 0;
-const PLAIN: u8 = 1;
-const SKIPPED: u8 = 0x80;
+const UNCOMPRESSED: u8 = 1;
+const SKIPPABLE_MIN: u8 = 0x80;
 /// Maximum uncompressed size of a written chunk.
-const BLOCK: usize = 256 * 1024;
+const WRITE_BLOCK_BYTES: usize = 256 * 1024;
 /// Maximum uncompressed size of a chunk that the format allows.
-const BLOCK_MAX: usize = 4 << 20;
+const BLOCK_BYTES_MAX: usize = 4 << 20;
 /// Shorter blocks are not compressed.
-const WORTH: usize = 32;
+const COMPRESS_BYTES_MIN: usize = 32;
 /// Buffer space reserved for one read.
-const READ: usize = 64 * 1024;
+const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// Compression level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,15 +53,15 @@ impl Level {
         }
     }
 
-    fn pack(self, block: &[u8]) -> Option<Vec<u8>> {
-        let packed = match self {
-            _ if block.len() < WORTH => return None,
+    fn compress(self, block: &[u8]) -> Option<Vec<u8>> {
+        let compressed = match self {
+            _ if block.len() < COMPRESS_BYTES_MIN => return None,
             Self::Uncompressed => return None,
             Self::Fast => minlz::encode(block),
             Self::Better => minlz::encode_better(block),
             Self::Best => minlz::encode_best(block),
         };
-        (packed.len() < block.len()).then_some(packed)
+        (compressed.len() < block.len()).then_some(compressed)
     }
 }
 
@@ -70,8 +70,10 @@ pub(crate) fn checksum(block: &[u8]) -> u32 {
     crc32c::crc32c(block).rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-fn chunk(kind: u8, block: &[u8], data: &[u8], out: &mut Vec<u8>) {
-    let len = u32::try_from(SUM + data.len()).unwrap_or(u32::MAX).to_le_bytes();
+fn write_chunk(kind: u8, block: &[u8], data: &[u8], out: &mut Vec<u8>) {
+    let len = u32::try_from(CHECKSUM_BYTES + data.len())
+        .unwrap_or(u32::MAX)
+        .to_le_bytes();
     out.extend_from_slice(&[kind, len[0], len[1], len[2]]);
     out.extend_from_slice(&checksum(block).to_le_bytes());
     out.extend_from_slice(data);
@@ -79,11 +81,11 @@ fn chunk(kind: u8, block: &[u8], data: &[u8], out: &mut Vec<u8>) {
 
 /// Writes `bytes` as a stream.
 fn encode(level: Level, bytes: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(&STREAM);
-    for block in bytes.chunks(BLOCK) {
-        match level.pack(block) {
-            Some(packed) => chunk(COMPRESSED, block, &packed, out),
-            None => chunk(PLAIN, block, block, out),
+    out.extend_from_slice(&STREAM_IDENTIFIER);
+    for block in bytes.chunks(WRITE_BLOCK_BYTES) {
+        match level.compress(block) {
+            Some(compressed) => write_chunk(COMPRESSED, block, &compressed, out),
+            None => write_chunk(UNCOMPRESSED, block, block, out),
         }
     }
 }
@@ -94,39 +96,39 @@ fn corrupt(what: &'static str) -> io::Error {
 
 /// Decompresses complete chunks from `input` until `out` holds `limit` bytes. The limit is needed because a chunk of a
 /// few bytes can expand to megabytes.
-fn decode(input: &mut BytesMut, out: &mut BytesMut, enough: usize) -> io::Result<()> {
-    while out.len() < enough
-        && let Some(head) = input.first_chunk::<HEAD>()
+fn decode(input: &mut BytesMut, out: &mut BytesMut, limit: usize) -> io::Result<()> {
+    while out.len() < limit
+        && let Some(header) = input.first_chunk::<HEADER_BYTES>()
     {
-        let kind = head[0];
-        let len = usize::try_from(u32::from_le_bytes([head[1], head[2], head[3], 0])).unwrap_or(0);
-        if len > BLOCK_MAX + BLOCK_MAX / 6 + 64 {
+        let kind = header[0];
+        let len = usize::try_from(u32::from_le_bytes([header[1], header[2], header[3], 0])).unwrap_or(0);
+        if len > BLOCK_BYTES_MAX + BLOCK_BYTES_MAX / 6 + 64 {
             return Err(corrupt("a chunk is too large"));
         }
-        if input.len() < HEAD + len {
-            input.reserve(HEAD + len - input.len());
+        if input.len() < HEADER_BYTES + len {
+            input.reserve(HEADER_BYTES + len - input.len());
             return Ok(());
         }
-        input.advance(HEAD);
+        input.advance(HEADER_BYTES);
         let data = input.split_to(len);
-        if kind >= SKIPPED {
+        if kind >= SKIPPABLE_MIN {
             continue;
         }
-        let (sum, data) = data
-            .split_first_chunk::<SUM>()
+        let (stored_checksum, data) = data
+            .split_first_chunk::<CHECKSUM_BYTES>()
             .ok_or_else(|| corrupt("a chunk is too short"))?;
         let block = match kind {
-            PLAIN => data.to_vec(),
+            UNCOMPRESSED => data.to_vec(),
             COMPRESSED => {
                 let (size, _) = minlz::decode_len(data).map_err(|_| corrupt("a block has no length"))?;
-                if size > BLOCK_MAX {
+                if size > BLOCK_BYTES_MAX {
                     return Err(corrupt("a block is too large"));
                 }
                 minlz::decode(data).map_err(|_| corrupt("a block is corrupt"))?
             }
             _ => return Err(corrupt("unknown chunk type")),
         };
-        if block.len() > BLOCK_MAX || checksum(&block) != u32::from_le_bytes(*sum) {
+        if block.len() > BLOCK_BYTES_MAX || checksum(&block) != u32::from_le_bytes(*stored_checksum) {
             return Err(corrupt("a checksum does not match"));
         }
         out.extend_from_slice(&block);
@@ -140,15 +142,15 @@ struct Outgoing {
     bytes: Vec<u8>,
     sent: usize,
     /// Input bytes that were compressed, but whose write returned `WouldBlock`. Reported when the caller retries.
-    owed: usize,
+    unreported: usize,
 }
 
 #[derive(Debug, Default)]
 struct Incoming {
     /// Chunks that are not decompressed yet.
-    packed: BytesMut,
+    compressed: BytesMut,
     /// Decompressed bytes that are not read yet.
-    ready: BytesMut,
+    decompressed: BytesMut,
 }
 
 /// The compression of a connection.
@@ -158,7 +160,7 @@ pub(crate) struct S2 {
     outgoing: Mutex<Outgoing>,
     incoming: Mutex<Incoming>,
     /// Whether a read may return data even if the socket is not readable.
-    has_more: AtomicBool,
+    has_buffered_input: AtomicBool,
 }
 
 impl S2 {
@@ -167,7 +169,7 @@ impl S2 {
             level: AtomicU8::new(level as u8),
             outgoing: Mutex::default(),
             incoming: Mutex::default(),
-            has_more: AtomicBool::new(false),
+            has_buffered_input: AtomicBool::new(false),
         }
     }
 
@@ -181,14 +183,15 @@ impl S2 {
     }
 
     /// Adds input that was read from the socket before compression was enabled.
-    pub(super) fn unread(&self, bytes: &[u8]) {
-        self.incoming.lock().packed.extend_from_slice(bytes);
-        self.has_more.store(!bytes.is_empty(), Ordering::Relaxed);
+    pub(super) fn push_input(&self, bytes: &[u8]) {
+        self.incoming.lock().compressed.extend_from_slice(bytes);
+        self.has_buffered_input
+            .store(!bytes.is_empty(), Ordering::Relaxed);
     }
 
     /// Whether a read may return data even if the socket is not readable.
-    pub(super) fn has_more(&self) -> bool {
-        self.has_more.load(Ordering::Relaxed)
+    pub(super) fn has_buffered_input(&self) -> bool {
+        self.has_buffered_input.load(Ordering::Relaxed)
     }
 
     /// Decompresses available input until `into` is full. `read` reads from the socket.
@@ -198,21 +201,26 @@ impl S2 {
         mut read: impl FnMut(&mut BytesMut) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut incoming = self.incoming.lock();
-        let Incoming { packed, ready } = &mut *incoming;
-        self.has_more.store(false, Ordering::Relaxed);
-        decode(packed, ready, BLOCK)?;
-        while ready.is_empty() {
-            packed.reserve(READ);
-            if read(packed)? == 0 {
+        let Incoming {
+            compressed,
+            decompressed,
+        } = &mut *incoming;
+        self.has_buffered_input.store(false, Ordering::Relaxed);
+        decode(compressed, decompressed, WRITE_BLOCK_BYTES)?;
+        while decompressed.is_empty() {
+            compressed.reserve(READ_BYTES_MAX);
+            if read(compressed)? == 0 {
                 return Ok(0);
             }
-            decode(packed, ready, BLOCK)?;
+            decode(compressed, decompressed, WRITE_BLOCK_BYTES)?;
         }
-        let some = ready.split_to(ready.len().min(into.remaining_mut()));
-        into.put_slice(&some);
-        self.has_more
-            .store(!ready.is_empty() || !packed.is_empty(), Ordering::Relaxed);
-        Ok(some.len())
+        let piece = decompressed.split_to(decompressed.len().min(into.remaining_mut()));
+        into.put_slice(&piece);
+        self.has_buffered_input.store(
+            !decompressed.is_empty() || !compressed.is_empty(),
+            Ordering::Relaxed,
+        );
+        Ok(piece.len())
     }
 
     /// Compresses and writes up to one block of `slices`. `write` writes to the socket.
@@ -222,25 +230,25 @@ impl S2 {
         mut write: impl FnMut(&[u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut out = self.outgoing.lock();
-        out.push(&mut write)?;
-        if out.owed == 0 {
+        out.flush(&mut write)?;
+        if out.unreported == 0 {
             let mut plain = Vec::new();
             for slice in slices {
-                let room = BLOCK.saturating_sub(plain.len());
+                let room = WRITE_BLOCK_BYTES.saturating_sub(plain.len());
                 plain.extend_from_slice(&slice[..slice.len().min(room)]);
             }
             out.bytes.clear();
             out.sent = 0;
             encode(self.level(), &plain, &mut out.bytes);
-            out.owed = plain.len();
-            out.push(&mut write)?;
+            out.unreported = plain.len();
+            out.flush(&mut write)?;
         }
-        Ok(std::mem::take(&mut out.owed))
+        Ok(std::mem::take(&mut out.unreported))
     }
 }
 
 impl Outgoing {
-    fn push(&mut self, write: &mut impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<()> {
+    fn flush(&mut self, write: &mut impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<()> {
         while self.sent < self.bytes.len() {
             match write(&self.bytes[self.sent..])? {
                 0 => return Err(ErrorKind::WriteZero.into()),
@@ -258,21 +266,27 @@ impl Outgoing {
 /// If the results differ, which indicates a bug.
 #[cfg(any(fuzzing, test, feature = "fuzz"))]
 pub fn fuzz_s2(input: &[u8]) {
-    let run = |stream: &[u8], size: usize, enough: usize| {
-        let (mut packed, mut out) = (BytesMut::new(), BytesMut::new());
-        let is_sound = stream.chunks(size).all(|piece| {
-            packed.extend_from_slice(piece);
-            decode(&mut packed, &mut out, enough).is_ok()
+    let run = |stream: &[u8], size: usize, limit: usize| {
+        let (mut compressed, mut out) = (BytesMut::new(), BytesMut::new());
+        let is_valid = stream.chunks(size).all(|piece| {
+            compressed.extend_from_slice(piece);
+            decode(&mut compressed, &mut out, limit).is_ok()
         });
-        (out, is_sound)
+        (out, is_valid)
     };
-    let whole = run(input, usize::MAX, BLOCK);
-    assert!(whole.0.len() < BLOCK + BLOCK_MAX, "output exceeds the limit by more than one block");
-    assert!(whole == run(input, 1, BLOCK), "chunking changed the outcome");
-    let mut packed = Vec::new();
-    encode(Level::Fast, input, &mut packed);
-    let (out, is_sound) = run(&packed, usize::MAX, usize::MAX);
-    assert!(is_sound && out == input, "compression changed the bytes");
+    let unsplit = run(input, usize::MAX, WRITE_BLOCK_BYTES);
+    assert!(
+        unsplit.0.len() < WRITE_BLOCK_BYTES + BLOCK_BYTES_MAX,
+        "output exceeds the limit by more than one block"
+    );
+    assert!(
+        unsplit == run(input, 1, WRITE_BLOCK_BYTES),
+        "chunking changed the outcome"
+    );
+    let mut compressed = Vec::new();
+    encode(Level::Fast, input, &mut compressed);
+    let (out, is_valid) = run(&compressed, usize::MAX, usize::MAX);
+    assert!(is_valid && out == input, "compression changed the bytes");
 }
 
 #[cfg(test)]
@@ -280,43 +294,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damaged_streams_read_alike_in_any_pieces() {
-        let mut sound = Vec::new();
+    fn corrupt_streams_decode_the_same_however_split() {
+        let mut valid = Vec::new();
         encode(
             Level::Fast,
             &b"LMSG orders.eu 5\r\nhello\r\n".repeat(40),
-            &mut sound,
+            &mut valid,
         );
-        encode(Level::Uncompressed, b"PING\r\n", &mut sound);
-        fuzz_s2(&sound);
+        encode(Level::Uncompressed, b"PING\r\n", &mut valid);
+        fuzz_s2(&valid);
         for seed in 0..2000_u32 {
             let [at, byte, other_at, other_byte] = checksum(&seed.to_le_bytes()).to_le_bytes();
-            let mut damaged = sound.clone();
-            damaged[usize::from(at) % sound.len()] = byte;
+            let mut damaged = valid.clone();
+            damaged[usize::from(at) % valid.len()] = byte;
             fuzz_s2(&damaged);
-            damaged[usize::from(other_at) % sound.len()] = other_byte;
+            damaged[usize::from(other_at) % valid.len()] = other_byte;
             fuzz_s2(&damaged);
         }
     }
 
     #[test]
-    fn a_read_unpacks_a_bounded_amount() {
-        let mut packed = Vec::new();
-        encode(Level::Fast, &vec![0; BLOCK], &mut packed);
+    fn a_read_decompresses_a_bounded_amount() {
+        let mut compressed = Vec::new();
+        encode(Level::Fast, &vec![0; WRITE_BLOCK_BYTES], &mut compressed);
         let s2 = S2::new(Level::Fast);
-        s2.unread(&packed.repeat(20));
-        let (mut room, mut total) = (vec![0; READ], 0);
-        while s2.has_more() {
+        s2.push_input(&compressed.repeat(20));
+        let (mut room, mut total) = (vec![0; READ_BYTES_MAX], 0);
+        while s2.has_buffered_input() {
             total += s2
                 .read(&mut &mut room[..], |_| Err(ErrorKind::WouldBlock.into()))
                 .unwrap();
-            assert!(s2.incoming.lock().ready.len() < 2 * BLOCK);
+            assert!(s2.incoming.lock().decompressed.len() < 2 * WRITE_BLOCK_BYTES);
         }
-        assert_eq!(total, 20 * BLOCK);
+        assert_eq!(total, 20 * WRITE_BLOCK_BYTES);
     }
 
     #[test]
-    fn checksums_are_those_of_the_format() {
+    fn checksums_match_the_format() {
         for block in [&b""[..], b"123456789", &[7; 100_000]] {
             assert_eq!(checksum(block), minlz::crc::crc(block));
         }
@@ -326,13 +340,13 @@ mod tests {
     fn written_bytes_are_read_back_in_any_chunks() {
         let text: Vec<u8> = b"RMSG $G orders.eu 5\r\nhello\r\n".repeat(30_000);
         for level in Level::ALL {
-            let mut packed = Vec::new();
-            encode(level, &text, &mut packed);
-            encode(level, b"PING\r\n", &mut packed);
-            assert_eq!(packed.len() < text.len() / 10, level != Level::Uncompressed);
+            let mut compressed = Vec::new();
+            encode(level, &text, &mut compressed);
+            encode(level, b"PING\r\n", &mut compressed);
+            assert_eq!(compressed.len() < text.len() / 10, level != Level::Uncompressed);
             for piece in [7, 4096, usize::MAX] {
                 let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
-                for some in packed.chunks(piece.min(packed.len())) {
+                for some in compressed.chunks(piece.min(compressed.len())) {
                     input.extend_from_slice(some);
                     decode(&mut input, &mut out, usize::MAX).unwrap();
                 }
@@ -342,30 +356,30 @@ mod tests {
     }
 
     #[test]
-    fn the_official_reader_reads_it() {
+    fn minlz_reader_decodes_the_output() {
         let text = b"the same few words, again and again; ".repeat(1000);
-        let mut packed = Vec::new();
-        encode(Level::Best, &text, &mut packed);
+        let mut compressed = Vec::new();
+        encode(Level::Best, &text, &mut compressed);
         let mut read = Vec::new();
-        io::Read::read_to_end(&mut minlz::Reader::new(&packed[..]), &mut read).unwrap();
+        io::Read::read_to_end(&mut minlz::Reader::new(&compressed[..]), &mut read).unwrap();
         assert_eq!(read, text);
     }
 
     #[test]
-    fn damage_is_an_error() {
-        let mut packed = Vec::new();
-        encode(Level::Fast, &[7; 1000], &mut packed);
-        for at in STREAM.len()..packed.len() {
-            let mut damaged = BytesMut::from(&packed[..]);
+    fn corruption_is_an_error() {
+        let mut compressed = Vec::new();
+        encode(Level::Fast, &[7; 1000], &mut compressed);
+        for at in STREAM_IDENTIFIER.len()..compressed.len() {
+            let mut damaged = BytesMut::from(&compressed[..]);
             damaged[at] ^= 1;
             let mut out = BytesMut::new();
-            let done = decode(&mut damaged, &mut out, usize::MAX);
-            assert!(done.is_err() || out.is_empty(), "byte {at}");
+            let result = decode(&mut damaged, &mut out, usize::MAX);
+            assert!(result.is_err() || out.is_empty(), "byte {at}");
         }
     }
 
     #[test]
-    fn a_write_that_blocks_goes_on_with_the_same_bytes() {
+    fn a_blocked_write_is_retried_with_the_same_bytes() {
         let s2 = S2::new(Level::Fast);
         let (mut taken, mut room) = (Vec::new(), 5);
         let text = [IoSlice::new(b"PING\r\n"), IoSlice::new(b"PONG\r\n")];

@@ -9,7 +9,7 @@ use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::gone;
+use super::not_connected;
 use super::tls::Tls;
 use crate::conn::Conn;
 
@@ -27,7 +27,7 @@ impl ByteStream {
     /// Takes over `conn`, whose outbound queue must be empty.
     pub(crate) fn new(conn: &Arc<Conn>, unread: Bytes) -> io::Result<Self> {
         Ok(Self {
-            socket: conn.io.socket().ok_or_else(gone)?,
+            socket: conn.io.socket().ok_or_else(not_connected)?,
             conn: Arc::clone(conn),
             unread,
         })
@@ -37,11 +37,11 @@ impl ByteStream {
         if let Some(tls) = self.conn.io.tls() {
             return tls.read((&*self.socket).into(), buffer);
         }
-        let (room, mut read) = (buffer.remaining(), 0);
+        let (capacity, mut read) = (buffer.remaining(), 0);
         let outcome = self.socket.try_io(Interest::READABLE, || {
             read = self.socket.try_read_buf(buffer)?;
             // A short read has emptied the socket. Clearing its readiness saves the system call that would find that out.
-            if (1..room).contains(&read) {
+            if (1..capacity).contains(&read) {
                 return Err(ErrorKind::WouldBlock.into());
             }
             Ok(read)
@@ -63,7 +63,7 @@ impl AsyncRead for ByteStream {
             return Poll::Ready(Ok(()));
         }
         loop {
-            if !self.conn.io.tls().is_some_and(Tls::has_more) {
+            if !self.conn.io.tls().is_some_and(Tls::has_buffered_input) {
                 ready!(self.socket.poll_read_ready(context))?;
             }
             match self.try_read(buffer) {

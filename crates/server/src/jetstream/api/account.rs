@@ -5,11 +5,11 @@ use natterjack_jsapi::response;
 use super::{ApiTask, Request};
 
 impl ApiTask {
-    pub(super) async fn info(&mut self, request: &Request) {
-        self.account.shown().await;
+    pub(super) async fn account_info(&mut self, request: &Request) {
+        self.account.wait_for_state().await;
         let info = self.account.info();
         let mut out = Vec::new();
         response::record(&mut out, "account_info_response", &info);
-        self.answer(request, &out);
+        self.respond(request, &out);
     }
 }

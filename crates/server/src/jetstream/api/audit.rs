@@ -15,10 +15,10 @@ use super::Request;
 use crate::clock;
 use crate::conn::Conn;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::wire::Wire;
+use crate::jetstream::outbox::Outbox;
 use crate::system;
 
-const AUDIT: &str = "$JS.EVENT.ADVISORY.API";
+const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
 
 /// Describes the client of a request for advisories.
 pub(super) fn client_info(conn: Option<&Conn>, account: &JsAccount) -> ClientInfo {
@@ -38,66 +38,76 @@ pub(super) fn client_info(conn: Option<&Conn>, account: &JsAccount) -> ClientInf
 }
 
 /// The `client` field for an unidentified client.
-pub(super) const UNKNOWN: &[u8] = b"{}";
+pub(super) const EMPTY_CLIENT: &[u8] = b"{}";
 /// The `client` field for requests that are answered before their client is looked up.
-pub(super) const NOBODY: &[u8] = b"null";
+pub(super) const NULL_CLIENT: &[u8] = b"null";
 
 /// A request and its response.
 pub(super) struct Exchange<'a> {
     /// Subject without the API prefix.
-    pub(super) rest: &'a str,
+    pub(super) suffix: &'a str,
     pub(super) body: &'a [u8],
     pub(super) response: &'a [u8],
 }
 
 /// Counts a handled request if JetStream is enabled, and publishes its audit event. As in nats-server, callers skip
 /// this for message gets and consumer resets.
-pub(super) fn answered(wire: &mut Wire, account: &JsAccount, request: &Request, response: &[u8]) {
+pub(super) fn record_response(outbox: &mut Outbox, account: &JsAccount, request: &Request, response: &[u8]) {
     if account.is_enabled() {
         account.api_total.fetch_add(1, Ordering::Relaxed);
     }
-    let told = Exchange {
-        rest: &request.rest,
+    let exchange = Exchange {
+        suffix: &request.suffix,
         body: &request.body,
         response,
     };
-    tell(wire, &told, |o| {
-        o.field("client", &client_info(request.from.as_deref(), account));
+    publish(outbox, &exchange, |o| {
+        o.field("client", &client_info(request.conn.as_deref(), account));
     });
 }
 
 /// Counts a failed request if JetStream is enabled.
-pub(super) fn refused(account: &JsAccount) {
+pub(super) fn count_error(account: &JsAccount) {
     if account.is_enabled() {
         account.api_errors.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Publishes the audit event of a request. `client` writes the `client` field.
-pub(super) fn tell(wire: &mut Wire, told: &Exchange<'_>, client: impl FnOnce(&mut ObjectWriter<'_>)) {
-    if !wire.wants_advisory(AUDIT.as_bytes()) {
+pub(super) fn publish(
+    outbox: &mut Outbox,
+    exchange: &Exchange<'_>,
+    client: impl FnOnce(&mut ObjectWriter<'_>),
+) {
+    if !outbox.wants_advisory(AUDIT_SUBJECT.as_bytes()) {
         return;
     }
-    let host = Arc::clone(&wire.host);
+    let host = Arc::clone(&outbox.host);
     let id = nuid(&mut rand::random);
     let json = advisory::event("api_audit", &id, clock::wall(), |o| {
         o.text("server", host.name());
         client(o);
-        o.text("subject", &format!("$JS.API.{}", told.rest));
-        if !told.body.is_empty() {
-            o.text("request", &String::from_utf8_lossy(told.body));
+        o.text("subject", &format!("$JS.API.{}", exchange.suffix));
+        if !exchange.body.is_empty() {
+            o.text("request", &String::from_utf8_lossy(exchange.body));
         }
-        o.text("response", &String::from_utf8_lossy(told.response));
+        o.text("response", &String::from_utf8_lossy(exchange.response));
         o.omit("domain", &host.options().jetstream.domain);
     });
     // nats-server sends this advisory with an empty reply subject.
-    wire.send(AUDIT.as_bytes(), Some(b""), &[], &json);
+    outbox.send(AUDIT_SUBJECT.as_bytes(), Some(b""), &[], &json);
 }
 
 /// Publishes a stream action advisory. `verb` goes into the subject, `action` into the body.
-pub(super) fn stream_action(wire: &mut Wire, account: &JsAccount, stream: &str, what: &str, action: &str) {
-    let subject = format!("{ADVISORY_PREFIX}STREAM.{what}.{stream}");
-    if !wire.wants_advisory(subject.as_bytes()) {
+pub(super) fn stream_action(
+    outbox: &mut Outbox,
+    account: &JsAccount,
+    stream: &str,
+    verb: &str,
+    action: &str,
+) {
+    let subject = format!("{ADVISORY_PREFIX}STREAM.{verb}.{stream}");
+    if !outbox.wants_advisory(subject.as_bytes()) {
         return;
     }
     let id = nuid(&mut rand::random);
@@ -107,11 +117,11 @@ pub(super) fn stream_action(wire: &mut Wire, account: &JsAccount, stream: &str, 
         o.text("action", action);
         o.omit("domain", domain);
     });
-    wire.advisory(subject.as_bytes(), &json);
+    outbox.advisory(subject.as_bytes(), &json);
 }
 
 /// Publishes the advisories of one snapshot or restore.
-pub(super) struct Backup {
+pub(super) struct BackupAdvisories {
     account: Arc<JsAccount>,
     stream: String,
     start: GoTime,
@@ -119,39 +129,39 @@ pub(super) struct Backup {
     client: ClientInfo,
 }
 
-impl Backup {
-    pub(super) fn begun(account: &Arc<JsAccount>, stream: &str, request: &Request) -> Self {
+impl BackupAdvisories {
+    pub(super) fn new(account: &Arc<JsAccount>, stream: &str, request: &Request) -> Self {
         Self {
             account: Arc::clone(account),
             stream: stream.to_owned(),
             start: clock::wall(),
-            client: client_info(request.from.as_deref(), account),
+            client: client_info(request.conn.as_deref(), account),
         }
     }
 
     /// Publishes the start of a snapshot, with the stream's state.
-    pub(super) fn snapshot_created(&self, wire: &mut Wire, state: &StreamState) {
-        self.tell(wire, "snapshot_create", |o| {
+    pub(super) fn snapshot_created(&self, outbox: &mut Outbox, state: &StreamState) {
+        self.publish(outbox, "snapshot_create", |o| {
             o.field("state", state);
             o.field("client", &self.client);
         });
     }
 
-    pub(super) fn snapshot_complete(&self, wire: &mut Wire) {
-        self.tell(wire, "snapshot_complete", |o| {
+    pub(super) fn snapshot_complete(&self, outbox: &mut Outbox) {
+        self.publish(outbox, "snapshot_complete", |o| {
             o.field("start", &self.start);
             o.field("end", &clock::wall());
             o.field("client", &self.client);
         });
     }
 
-    pub(super) fn restore_created(&self, wire: &mut Wire) {
-        self.tell(wire, "restore_create", |o| o.field("client", &self.client));
+    pub(super) fn restore_created(&self, outbox: &mut Outbox) {
+        self.publish(outbox, "restore_create", |o| o.field("client", &self.client));
     }
 
     /// Publishes the end of a restore, whether or not it succeeded.
-    pub(super) fn restore_complete(&self, wire: &mut Wire, bytes: u64) {
-        self.tell(wire, "restore_complete", |o| {
+    pub(super) fn restore_complete(&self, outbox: &mut Outbox, bytes: u64) {
+        self.publish(outbox, "restore_complete", |o| {
             o.field("start", &self.start);
             o.field("end", &clock::wall());
             o.field("bytes", &bytes);
@@ -159,9 +169,9 @@ impl Backup {
         });
     }
 
-    fn tell(&self, wire: &mut Wire, kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) {
+    fn publish(&self, outbox: &mut Outbox, kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) {
         let subject = format!("{ADVISORY_PREFIX}STREAM.{}.{}", kind.to_uppercase(), self.stream);
-        if !wire.wants_advisory(subject.as_bytes()) {
+        if !outbox.wants_advisory(subject.as_bytes()) {
             return;
         }
         let id = nuid(&mut rand::random);
@@ -171,6 +181,6 @@ impl Backup {
             fields(o);
             o.omit("domain", domain);
         });
-        wire.advisory(subject.as_bytes(), &json);
+        outbox.advisory(subject.as_bytes(), &json);
     }
 }

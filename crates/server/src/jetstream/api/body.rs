@@ -21,54 +21,58 @@ const MAY_BE_EMPTY: [&str; 8] = [
 ];
 
 /// Body size from which parsing and validation may take milliseconds.
-const LONG_BYTES_MIN: usize = 16 * 1024;
+const LARGE_BYTES_MIN: usize = 16 * 1024;
 
 impl Request {
     /// Parses the body as nats-server's type `go_type`. Types whose body may be empty also accept text that is not
     /// JSON.
     pub(super) fn parse<T: json::GoFields + Default>(
         &self,
-        root: &'static str,
+        go_type: &'static str,
         strict: bool,
     ) -> Result<T, ApiError> {
         let is_json = matches!(self.body.trim_ascii().first(), Some(b'{' | b'['));
-        if !is_json && MAY_BE_EMPTY.contains(&root) {
+        if !is_json && MAY_BE_EMPTY.contains(&go_type) {
             return Ok(T::default());
         }
-        let read = json::from_request(&self.body, root, true);
+        let parsed = json::from_request(&self.body, go_type, true);
         if strict {
-            return read.map_err(|why| self.invalid(&why));
+            return parsed.map_err(|why| self.invalid_json(&why));
         }
         // Without strict mode, nats-server parses the body again more leniently.
-        read.or_else(|_| json::from_whole(&self.body, root))
-            .map_err(|why| self.invalid(&why))
+        parsed
+            .or_else(|_| json::from_whole(&self.body, go_type))
+            .map_err(|why| self.invalid_json(&why))
     }
 
     /// Logs an invalid body and returns its API error.
-    fn invalid(&self, why: &impl Display) -> ApiError {
+    fn invalid_json(&self, why: &impl Display) -> ApiError {
         let account = self
-            .from
+            .conn
             .as_ref()
-            .map(|conn| Arc::clone(&conn.facts.lock().account));
+            .map(|conn| Arc::clone(&conn.state.lock().account));
         let account = account.as_ref().map_or("", |account| &account.name);
-        let subject = format!("{API_PREFIX}{}", self.rest);
+        let subject = format!("{API_PREFIX}{}", self.suffix);
         tracing::warn!("Invalid JetStream request '{account} > {subject}': {why}");
         errors::invalid_json(why)
     }
 
     /// Parses the body leniently even in strict mode, as nats-server does for some requests.
-    pub(super) fn whole<T: json::GoFields + Default>(&self, root: &'static str) -> Result<T, ApiError> {
-        json::from_whole(&self.body, root).map_err(|why| self.invalid(&why))
+    pub(super) fn parse_lenient<T: json::GoFields + Default>(
+        &self,
+        go_type: &'static str,
+    ) -> Result<T, ApiError> {
+        json::from_whole(&self.body, go_type).map_err(|why| self.invalid_json(&why))
     }
 
     /// Whether parsing and validation may take milliseconds.
-    pub(super) const fn is_long(&self) -> bool {
-        self.body.len() >= LONG_BYTES_MIN
+    pub(super) const fn is_large(&self) -> bool {
+        self.body.len() >= LARGE_BYTES_MIN
     }
 
     /// Bytes that the request counts for in the mailbox.
     pub(super) const fn weight(&self) -> usize {
-        self.rest.len() + self.reply.len() + self.body.len() + 256
+        self.suffix.len() + self.reply.len() + self.body.len() + 256
     }
 
     /// Whether the body is empty or an object without fields.

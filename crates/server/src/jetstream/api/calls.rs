@@ -9,7 +9,7 @@ use natterjack_jsapi::{ApiCall, ApiError, errors};
 use super::Request;
 
 /// Whether `call` needs clustered mode.
-pub(super) const fn clustered_only(call: &ApiCall<'_>) -> bool {
+pub(super) const fn is_clustered_only(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
         ApiCall::StreamPeerRemove { .. }
@@ -23,7 +23,7 @@ pub(super) const fn clustered_only(call: &ApiCall<'_>) -> bool {
 }
 
 /// Whether `call` is a leader step-down of a stream or consumer.
-pub(super) const fn steps_down(call: &ApiCall<'_>) -> bool {
+pub(super) const fn is_step_down(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
         ApiCall::StreamLeaderStepDown { .. } | ApiCall::ConsumerLeaderStepDown { .. }
@@ -111,32 +111,32 @@ impl StreamCall {
         )
     }
 
-    pub(super) const fn is_of_message(&self) -> bool {
+    pub(super) const fn is_single_message(&self) -> bool {
         matches!(self, Self::GetMessage | Self::DeleteMessage)
     }
 }
 
 /// Checks that the body is empty or present, as `call` requires.
-pub(super) fn check_before(request: &Request, call: &ApiCall<'_>) -> Result<(), ApiError> {
+pub(super) fn check_body(request: &Request, call: &ApiCall<'_>) -> Result<(), ApiError> {
     let must_be_empty = matches!(
         call,
         ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerDelete { .. }
     );
-    let must_not_be = matches!(
+    let needs_body = matches!(
         call,
         ApiCall::StreamMsgGet { .. } | ApiCall::StreamMsgDelete { .. }
     );
     if must_be_empty && !request.is_empty() {
         return Err(errors::NOT_EMPTY_REQUEST);
     }
-    if must_not_be && request.is_empty() {
+    if needs_body && request.is_empty() {
         return Err(errors::BAD_REQUEST);
     }
     Ok(())
 }
 
 /// Runs the checks that nats-server performs before it rejects a request for its required API level.
-pub(super) fn check_before_level(
+pub(super) fn check_before_api_level(
     request: &Request,
     call: &ApiCall<'_>,
     strict: bool,
@@ -148,7 +148,7 @@ pub(super) fn check_before_level(
         ApiCall::ConsumerPause { .. } => request
             .parse::<Pause>("JSApiConsumerPauseRequest", strict)
             .map(drop),
-        ApiCall::ConsumerInfo { .. } => check_before(request, call),
+        ApiCall::ConsumerInfo { .. } => check_body(request, call),
         _ => Ok(()),
     }
 }

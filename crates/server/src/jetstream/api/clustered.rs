@@ -22,248 +22,259 @@ use super::list::{STREAMS_MAX, page};
 use super::{ApiTask, Request, audit, consumer, encode_error};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{Changed, MetaGroup, requests};
+use crate::jetstream::meta::{MetaGroup, StreamChange, requests};
 use crate::jetstream::stream::Stream;
 use crate::router::sub::Target;
-use crate::spawn::aside;
+use crate::spawn::run_blocking;
 
 /// Timeout for another server's stream infos.
-const GATHER: Duration = Duration::from_secs(4);
+const GATHER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a created or updated stream to have a leader.
-pub(super) const LEADER_MAX: Duration = Duration::from_secs(4);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// An API request that is answered outside the API task, usually after waiting for other servers.
-pub(super) struct Later {
+pub(super) struct PendingResponse {
     account: Arc<JsAccount>,
-    group: Arc<MetaGroup>,
+    meta: Arc<MetaGroup>,
     request: Request,
     kind: &'static str,
 }
 
-impl Later {
+impl PendingResponse {
     pub(super) fn new(
         account: &Arc<JsAccount>,
-        group: &Arc<MetaGroup>,
+        meta: &Arc<MetaGroup>,
         request: &Request,
         kind: &'static str,
     ) -> Self {
         Self {
             account: Arc::clone(account),
-            group: Arc::clone(group),
+            meta: Arc::clone(meta),
             request: request.clone(),
             kind,
         }
     }
 
-    pub(super) fn answer(&self, out: &[u8]) {
-        let mut wire = self.account.wire();
-        wire.answer(&self.request.reply, out);
-        audit::answered(&mut wire, &self.account, &self.request, out);
-        wire.lane.flush();
+    pub(super) fn respond(&self, out: &[u8]) {
+        let mut outbox = self.account.outbox();
+        outbox.send_response(&self.request.reply, out);
+        audit::record_response(&mut outbox, &self.account, &self.request, out);
+        outbox.dispatcher.flush();
     }
 
-    pub(super) fn refuse(&self, error: &ApiError) {
-        audit::refused(&self.account);
+    pub(super) fn respond_error(&self, error: &ApiError) {
+        audit::count_error(&self.account);
         let mut out = Vec::new();
         encode_error(&mut out, self.kind, error);
-        self.answer(&out);
+        self.respond(&out);
     }
 
     /// The server of this cluster on which the requester subscribes to the response.
-    fn requesters_server(&self) -> Option<ServerId> {
-        if self.request.from.is_some() {
-            return Some(self.group.peers.me());
+    fn requester_server(&self) -> Option<ServerId> {
+        if self.request.conn.is_some() {
+            return Some(self.meta.peers.me());
         }
         let found = self.account.account.sublist.read().matches(&self.request.reply);
         found.plain.iter().find_map(|sub| match &sub.0.target {
-            Target::Route(remote) => self.group.server(&remote.route.remote_name),
+            Target::Route(remote) => self.meta.find_server(&remote.route.remote_name),
             _ => None,
         })
     }
 
     /// Responds with the consumers of the offline stream `group`, using the names that its leader last reported.
-    pub(super) fn offline_consumers(&self, group: u64) {
-        let mut all = self.group.consumer_names.of(group).ok_or(errors::STREAM_OFFLINE);
+    pub(super) fn list_offline_consumers(&self, group: u64) {
+        let mut all = self.meta.consumer_names.get(group).ok_or(errors::STREAM_OFFLINE);
         if let Ok(all) = &mut all {
-            all.retain(|name| !self.group.is_doomed(group, name));
+            all.retain(|name| !self.meta.has_tombstone(group, name));
         }
-        let strict = self.account.strict();
-        match all.and_then(|all| consumer::unserved(&self.request, self.kind, &all, strict)) {
-            Ok(out) => self.answer(&out),
-            Err(error) => self.refuse(&error),
+        let strict = self.account.is_strict();
+        match all.and_then(|all| consumer::list_without_leader(&self.request, self.kind, &all, strict)) {
+            Ok(out) => self.respond(&out),
+            Err(error) => self.respond_error(&error),
         }
     }
 
     /// Deletes the consumer `name` of the leaderless stream `group` by adding a tombstone. Only a local `replica` can
     /// tell that the consumer does not exist: the cached names of an offline stream may be stale.
-    pub(super) async fn doom(self, group: u64, name: String, replica: Option<Arc<Stream>>) {
-        let (is_known, unknown) = match replica {
+    pub(super) async fn tombstone_consumer(self, group: u64, name: String, replica: Option<Arc<Stream>>) {
+        let (is_known, not_found_error) = match replica {
             Some(stream) => {
-                let seen = stream.seen_consumers().await;
+                let known = stream.known_consumers().await;
                 (
-                    seen.iter().any(|seen| seen.info.name == name),
+                    known.iter().any(|known| known.info.name == name),
                     errors::CONSUMER_NOT_FOUND,
                 )
             }
             None => {
-                let names = self.group.consumer_names.of(group);
+                let names = self.meta.consumer_names.get(group);
                 (
                     names.is_some_and(|names| names.contains(&name)),
                     errors::CONSUMER_OFFLINE,
                 )
             }
         };
-        let done = if !self.request.is_empty() {
+        let result = if !self.request.is_empty() {
             Err(errors::NOT_EMPTY_REQUEST)
         } else if is_known {
-            self.group.doom(group, name).await
+            self.meta.add_tombstone(group, name).await
         } else {
-            Err(unknown)
+            Err(not_found_error)
         };
-        self.finish(done);
+        self.finish(result);
     }
 
     /// Responds with success or with the error.
-    pub(super) fn finish(&self, done: Result<(), ApiError>) {
-        match done {
-            Ok(()) => self.succeed(),
-            Err(error) => self.refuse(&error),
+    pub(super) fn finish(&self, result: Result<(), ApiError>) {
+        match result {
+            Ok(()) => self.respond_success(),
+            Err(error) => self.respond_error(&error),
         }
     }
 
-    fn succeed(&self) {
+    fn respond_success(&self) {
         let mut out = Vec::new();
         response::success(&mut out, self.kind);
-        self.answer(&out);
+        self.respond(&out);
     }
 
     /// Asks the stream's leader to send the response once it has applied meta log entry `index`. As in nats-server,
     /// there is no response without a leader.
-    async fn served(self, assigned: Arc<Assigned>, index: u64, change: Changed) {
-        let question = requests::SendInfo {
+    async fn respond_from_leader(self, assigned: Arc<Assigned>, index: u64, change: StreamChange) {
+        let request = requests::SendInfo {
             account: self.account.account.name.to_string(),
             reply: String::from_utf8_lossy(&self.request.reply).into_owned(),
             group: assigned.group,
             index,
             change,
         };
-        let told = await_leader(&*self.group, &assigned, &question, LEADER_MAX);
-        let Some(text) = told.await else {
+        let reply = await_leader(&*self.meta, &assigned, &request, LEADER_TIMEOUT);
+        let Some(text) = reply.await else {
             let name = &assigned.config.name;
             return tracing::warn!("Stream {name:?} has no leader yet: the request gets no response");
         };
-        let mut wire = self.account.wire();
-        audit::answered(&mut wire, &self.account, &self.request, text.as_bytes());
-        wire.lane.flush();
+        let mut outbox = self.account.outbox();
+        audit::record_response(&mut outbox, &self.account, &self.request, text.as_bytes());
+        outbox.dispatcher.flush();
     }
 
     /// Cancels a move, which returns the stream to its previous servers.
     async fn cancel_move(self, name: &str) -> Result<(), ApiError> {
-        let assigned = listed(&self.account, &self.group, name)?;
-        let index = moves::cancel(&*self.group, &assigned).await?;
-        let assigned = listed(&self.account, &self.group, name)?;
-        tokio::spawn(self.served(assigned, index, Changed::Returned));
+        let assigned = find_assignment(&self.account, &self.meta, name)?;
+        let index = moves::cancel(&*self.meta, &assigned).await?;
+        let assigned = find_assignment(&self.account, &self.meta, name)?;
+        tokio::spawn(self.respond_from_leader(assigned, index, StreamChange::MoveCancelled));
         Ok(())
     }
 
     /// Responds once all reachable servers have removed their replicas.
-    async fn gone(self, assigned: Arc<Assigned>, index: u64) {
-        let question = requests::AwaitDeleted {
+    async fn respond_when_deleted(self, assigned: Arc<Assigned>, index: u64) {
+        let request = requests::AwaitDeleted {
             group: assigned.group,
             index,
         };
-        let asked = assigned
+        let calls = assigned
             .members
             .iter()
-            .map(|server| self.group.ask(*server, &question));
-        let _gone = join_all(asked).await;
-        self.succeed();
+            .map(|server| self.meta.send_request(*server, &request));
+        let _replies = join_all(calls).await;
+        self.respond_success();
     }
 
     /// Responds with a page of stream infos, gathered from the streams' leaders.
-    async fn list(self, at: Page, streams: Vec<Arc<Assigned>>) {
+    async fn respond_with_list(self, paging: Page, streams: Vec<Arc<Assigned>>) {
         let mut by_server: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for assigned in &streams {
-            for server in servers_of(&*self.group, assigned) {
+            for server in servers_of(&*self.meta, assigned) {
                 by_server.entry(server).or_default().push(assigned.group);
             }
         }
-        let group = &self.group;
-        let asked = by_server.into_iter().map(|(server, groups)| async move {
-            let question = requests::StreamInfos { groups };
-            let infos = group.ask(server, &question);
-            timeout(GATHER, infos).await.ok().flatten().unwrap_or_default()
+        let meta = &self.meta;
+        let calls = by_server.into_iter().map(|(server, groups)| async move {
+            let request = requests::StreamInfos { groups };
+            let infos = meta.send_request(server, &request);
+            timeout(GATHER_TIMEOUT, infos)
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default()
         });
-        let mut infos: BTreeMap<u64, String> = join_all(asked).await.into_iter().flatten().collect();
+        let mut infos: BTreeMap<u64, String> = join_all(calls).await.into_iter().flatten().collect();
         let (mut found, mut missing) = (Vec::new(), Vec::new());
         for assigned in &streams {
             match infos.remove(&assigned.group) {
                 Some(info) => found.push(info.into_bytes()),
                 None => {
                     missing.push(assigned.config.name.clone());
-                    found.extend(group.is_away(assigned).then(|| group.offline(assigned)));
+                    found.extend(
+                        meta.is_offline(assigned)
+                            .then(|| meta.offline_stream_info(assigned)),
+                    );
                 }
             }
         }
         let found: Vec<&[u8]> = found.iter().map(Vec::as_slice).collect();
         let mut out = Vec::new();
-        response::gathered(&mut out, self.kind, &at, "streams", &found, &missing);
-        self.answer(&out);
+        response::gathered(&mut out, self.kind, &paging, "streams", &found, &missing);
+        self.respond(&out);
     }
 
     /// Responds with the account's usage, summed over all servers.
-    async fn info(self) {
-        let info = self.group.account_info(&self.account).await;
+    async fn respond_with_account_info(self) {
+        let info = self.meta.account_info(&self.account).await;
         let mut out = Vec::new();
         response::record(&mut out, self.kind, &info);
-        self.answer(&out);
+        self.respond(&out);
     }
 }
 
 /// Looks up the assignment of one of the account's streams.
-pub(super) fn listed(account: &JsAccount, group: &MetaGroup, name: &str) -> Result<Arc<Assigned>, ApiError> {
-    let found = group.read(|registry| registry.stream(&account.account.name, name).cloned());
+pub(super) fn find_assignment(
+    account: &JsAccount,
+    meta: &MetaGroup,
+    name: &str,
+) -> Result<Arc<Assigned>, ApiError> {
+    let found = meta.read(|registry| registry.stream(&account.account.name, name).cloned());
     found.ok_or(errors::STREAM_NOT_FOUND)
 }
 
 impl ApiTask {
     /// Handles the calls that belong to the meta leader. Returns `false` for other calls.
-    pub(super) async fn decide(
+    pub(super) async fn handle_as_meta_leader(
         &mut self,
-        group: &Arc<MetaGroup>,
+        meta: &Arc<MetaGroup>,
         request: &Request,
         call: &ApiCall<'_>,
     ) -> bool {
-        let later = Later::new(&self.account, group, request, call.response());
-        let done = match *call {
+        let pending = PendingResponse::new(&self.account, meta, request, call.response());
+        let result = match *call {
             ApiCall::Info => {
-                tokio::spawn(later.info());
+                tokio::spawn(pending.respond_with_account_info());
                 Ok(())
             }
-            ApiCall::StreamNames => return self.names(group, request, call.response()),
-            ApiCall::StreamList => self.gather(later),
-            ApiCall::StreamCreate { stream } => self.make(later, stream).await,
-            ApiCall::StreamUpdate { stream } => self.change(later, stream).await,
-            ApiCall::StreamDelete { stream } => self.remove(later, stream).await,
-            ApiCall::StreamCancelMove { stream } => later.cancel_move(stream).await,
+            ApiCall::StreamNames => return self.names_clustered(meta, request, call.response()),
+            ApiCall::StreamList => self.list_clustered(pending),
+            ApiCall::StreamCreate { stream } => self.create_clustered(pending, stream).await,
+            ApiCall::StreamUpdate { stream } => self.update_clustered(pending, stream).await,
+            ApiCall::StreamDelete { stream } => self.delete_clustered(pending, stream).await,
+            ApiCall::StreamCancelMove { stream } => pending.cancel_move(stream).await,
             _ => return false,
         };
-        if let Err(error) = done {
-            self.refuse(request, call.response(), &error);
+        if let Err(error) = result {
+            self.respond_error(request, call.response(), &error);
         }
         true
     }
 
-    pub(super) fn stream_of_list(&self, group: &MetaGroup, name: &str) -> Result<Arc<Assigned>, ApiError> {
-        listed(&self.account, group, name)
+    pub(super) fn assignment(&self, meta: &MetaGroup, name: &str) -> Result<Arc<Assigned>, ApiError> {
+        find_assignment(&self.account, meta, name)
     }
 
-    async fn make(&mut self, later: Later, name: &str) -> Result<(), ApiError> {
-        let request = &later.request;
-        let checked = aside(request.is_long(), || {
-            let wanted: StreamRequest = request.parse("StreamConfigRequest", self.account.strict())?;
+    async fn create_clustered(&mut self, pending: PendingResponse, name: &str) -> Result<(), ApiError> {
+        let request = &pending.request;
+        let checked = run_blocking(request.is_large(), || {
+            let params: StreamRequest = request.parse("StreamConfigRequest", self.account.is_strict())?;
             let configs = self.account.configs();
-            let created = check_create(name, &wanted, &configs.context(wanted.pedantic))?;
+            let created = check_create(name, &params, &configs.context(params.pedantic))?;
             if let Create::New(config) = &created {
                 configs
                     .environment
@@ -275,96 +286,105 @@ impl ApiTask {
         let config = match checked? {
             Create::New(config) => config,
             Create::Existing => {
-                let assigned = self.stream_of_list(&later.group, name)?;
+                let assigned = self.assignment(&pending.meta, name)?;
                 let version = assigned.version;
-                tokio::spawn(later.served(assigned, version, Changed::Existing));
+                tokio::spawn(pending.respond_from_leader(assigned, version, StreamChange::Existing));
                 return Ok(());
             }
         };
         let members = placement::choose_near(
-            &*later.group,
-            request.cluster.as_deref(),
-            later.requesters_server(),
+            &*pending.meta,
+            request.origin_cluster.as_deref(),
+            pending.requester_server(),
             &config,
         )
         .await?;
         let account = &self.account.account.name;
         let assigned = Assigned::new(account, clock::wall(), config, &members);
         let entry = Entry::Create(Box::new(assigned));
-        let index = later.group.commit(&entry, errors::STREAM_NAME_EXIST).await?;
-        let assigned = self.stream_of_list(&later.group, name)?;
-        audit::stream_action(&mut self.wire, &self.account, name, "CREATED", "create");
-        tokio::spawn(later.served(assigned, index, Changed::Created));
+        let index = pending.meta.commit(&entry, errors::STREAM_NAME_EXIST).await?;
+        let assigned = self.assignment(&pending.meta, name)?;
+        audit::stream_action(&mut self.outbox, &self.account, name, "CREATED", "create");
+        tokio::spawn(pending.respond_from_leader(assigned, index, StreamChange::Created));
         Ok(())
     }
 
-    async fn change(&mut self, later: Later, name: &str) -> Result<(), ApiError> {
-        let request = &later.request;
-        let config = aside(request.is_long(), || {
-            let wanted: StreamRequest = request.parse("StreamConfigRequest", self.account.strict())?;
+    async fn update_clustered(&mut self, pending: PendingResponse, name: &str) -> Result<(), ApiError> {
+        let request = &pending.request;
+        let config = run_blocking(request.is_large(), || {
+            let params: StreamRequest = request.parse("StreamConfigRequest", self.account.is_strict())?;
             let configs = self.account.configs();
-            let context = configs.context(wanted.pedantic);
-            let config = check_update(name, configs.get(name), &wanted, &context)?;
+            let context = configs.context(params.pedantic);
+            let config = check_update(name, configs.get(name), &params, &context)?;
             configs
                 .environment
                 .allowances
                 .check_reserved(&config, configs.streams())?;
             Ok::<_, ApiError>(config)
         })?;
-        let assigned = self.stream_of_list(&later.group, name)?;
+        let assigned = self.assignment(&pending.meta, name)?;
         // Validate first, since a rejected update must not move the stream.
-        later.group.check_with_leader(&assigned, &config).await?;
-        let index = moves::update(&*later.group, &assigned, config, request.cluster.as_deref()).await?;
-        let assigned = self.stream_of_list(&later.group, name)?;
-        audit::stream_action(&mut self.wire, &self.account, name, "UPDATED", "modify");
-        tokio::spawn(later.served(assigned, index, Changed::Updated));
+        pending.meta.validate_with_leader(&assigned, &config).await?;
+        let index = moves::update(
+            &*pending.meta,
+            &assigned,
+            config,
+            request.origin_cluster.as_deref(),
+        )
+        .await?;
+        let assigned = self.assignment(&pending.meta, name)?;
+        audit::stream_action(&mut self.outbox, &self.account, name, "UPDATED", "modify");
+        tokio::spawn(pending.respond_from_leader(assigned, index, StreamChange::Updated));
         Ok(())
     }
 
-    async fn remove(&mut self, later: Later, name: &str) -> Result<(), ApiError> {
-        if !later.request.is_empty() {
+    async fn delete_clustered(&mut self, pending: PendingResponse, name: &str) -> Result<(), ApiError> {
+        if !pending.request.is_empty() {
             return Err(errors::NOT_EMPTY_REQUEST);
         }
-        let assigned = self.stream_of_list(&later.group, name)?;
+        let assigned = self.assignment(&pending.meta, name)?;
         let entry = Entry::Delete {
             group: assigned.group,
         };
-        let index = later.group.commit(&entry, errors::STREAM_NOT_FOUND).await?;
-        audit::stream_action(&mut self.wire, &self.account, name, "DELETED", "delete");
-        tokio::spawn(later.gone(assigned, index));
+        let index = pending.meta.commit(&entry, errors::STREAM_NOT_FOUND).await?;
+        audit::stream_action(&mut self.outbox, &self.account, name, "DELETED", "delete");
+        tokio::spawn(pending.respond_when_deleted(assigned, index));
         Ok(())
     }
 
-    fn matching_of_list(&self, group: &MetaGroup, wanted: &StreamList) -> Vec<Arc<Assigned>> {
-        let subject = wanted.subject.as_bytes();
-        let keeps = |config: &StreamConfig| {
-            let mut own = config.subjects.iter();
-            subject.is_empty() || own.any(|own| collides(own.as_bytes(), subject))
+    fn matching_assignments(&self, meta: &MetaGroup, params: &StreamList) -> Vec<Arc<Assigned>> {
+        let subject = params.subject.as_bytes();
+        let is_match = |config: &StreamConfig| {
+            let mut candidates = config.subjects.iter();
+            subject.is_empty() || candidates.any(|candidates| collides(candidates.as_bytes(), subject))
         };
         let account = &self.account.account.name;
-        group.read(|registry| {
-            let own = registry.of_account(account);
-            own.filter(|assigned| keeps(&assigned.config)).cloned().collect()
+        meta.read(|registry| {
+            let candidates = registry.of_account(account);
+            candidates
+                .filter(|assigned| is_match(&assigned.config))
+                .cloned()
+                .collect()
         })
     }
 
-    fn names(&mut self, group: &MetaGroup, request: &Request, kind: &str) -> bool {
-        let Some(wanted) = self.read_list(request, kind) else {
+    fn names_clustered(&mut self, meta: &MetaGroup, request: &Request, kind: &str) -> bool {
+        let Some(params) = self.parse_list(request, kind) else {
             return true;
         };
-        let all = self.matching_of_list(group, &wanted);
+        let all = self.matching_assignments(meta, &params);
         let all: Vec<String> = all.iter().map(|a| a.config.name.clone()).collect();
-        self.answer_names(request, kind, &all, wanted.offset);
+        self.respond_names(request, kind, &all, params.offset);
         true
     }
 
-    fn gather(&self, later: Later) -> Result<(), ApiError> {
-        let wanted: StreamList = later
+    fn list_clustered(&self, pending: PendingResponse) -> Result<(), ApiError> {
+        let params: StreamList = pending
             .request
-            .parse("JSApiStreamListRequest", self.account.strict())?;
-        let all = self.matching_of_list(&later.group, &wanted);
-        let (at, streams) = page(&all, wanted.offset, STREAMS_MAX);
-        tokio::spawn(later.list(at, streams));
+            .parse("JSApiStreamListRequest", self.account.is_strict())?;
+        let all = self.matching_assignments(&pending.meta, &params);
+        let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
+        tokio::spawn(pending.respond_with_list(paging, streams));
         Ok(())
     }
 }

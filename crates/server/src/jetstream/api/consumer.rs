@@ -10,7 +10,7 @@ use natterjack_subject::names::random_name;
 
 use super::calls::CreateNames;
 use super::list::page;
-use super::{Asked, Request};
+use super::{Request, StreamApiRequest};
 use crate::clock;
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
 
@@ -22,7 +22,7 @@ pub(super) const CONSUMERS_MAX: u64 = 256;
 const NAME_CHARS: usize = 8;
 
 /// Returns the error for a create request whose stream does not exist. Errors in the request itself take precedence.
-pub(super) fn check_without_stream(
+pub(super) fn error_without_stream(
     request: &Request,
     stream: &str,
     names: &CreateNames,
@@ -30,66 +30,66 @@ pub(super) fn check_without_stream(
 ) -> ApiError {
     let checked = request
         .parse::<CreateRequest>("CreateConsumerRequest", strict)
-        .and_then(|mut wanted| check_form(stream, names.form(), &mut wanted));
+        .and_then(|mut params| check_form(stream, names.form(), &mut params));
     checked.err().unwrap_or(errors::STREAM_NOT_FOUND)
 }
 
 /// Builds the CONSUMER.NAMES or CONSUMER.LIST response for `all` consumers of a leaderless stream. A list reports them
 /// as missing, since no server serves them.
-pub(super) fn unserved(
+pub(super) fn list_without_leader(
     request: &Request,
     kind: &str,
     all: &[String],
     strict: bool,
 ) -> Result<Vec<u8>, ApiError> {
-    let wanted: ConsumerList = request.parse("JSApiConsumersRequest", strict)?;
+    let params: ConsumerList = request.parse("JSApiConsumersRequest", strict)?;
     let mut out = Vec::new();
     if kind == "consumer_list_response" {
-        let (at, names) = page(all, wanted.offset, CONSUMERS_MAX);
-        response::gathered(&mut out, kind, &at, "consumers", &[], &names);
+        let (paging, names) = page(all, params.offset, CONSUMERS_MAX);
+        response::gathered(&mut out, kind, &paging, "consumers", &[], &names);
     } else {
-        let (at, names) = page(all, wanted.offset, NAMES_MAX);
-        response::names(&mut out, kind, &at, "consumers", Some(&names));
+        let (paging, names) = page(all, params.offset, NAMES_MAX);
+        response::names(&mut out, kind, &paging, "consumers", Some(&names));
     }
     Ok(out)
 }
 
 /// Parses and validates an unpin request.
-pub(super) fn wanted_unpin(request: &Request) -> Result<Unpin, ApiError> {
-    let wanted: Unpin = request.whole("JSApiConsumerUnpinRequest")?;
-    if wanted.group.is_empty() {
+pub(super) fn parse_unpin(request: &Request) -> Result<Unpin, ApiError> {
+    let params: Unpin = request.parse_lenient("JSApiConsumerUnpinRequest")?;
+    if params.group.is_empty() {
         return Err(errors::invalid_json("consumer group not specified"));
     }
-    check_group_name(&wanted.group)?;
-    Ok(wanted)
+    check_group_name(&params.group)?;
+    Ok(params)
 }
 
 /// Whether and how a mirror or source uses a consumer.
 #[derive(Debug, Clone, Copy)]
-enum Copies {
+enum SourcingKind {
     /// An ordinary consumer.
-    No,
+    NotSourcing,
     /// An ephemeral consumer created for the mirror or source.
-    ByOwn,
+    Ephemeral,
     /// A durable consumer, which is reset to this sequence, or continues if the sequence is 0.
-    ByDurable(u64),
+    Durable(u64),
 }
 
-impl Asked {
+impl StreamApiRequest {
     /// The header block that identifies this stream to a mirror or source.
-    fn identity_block(&self, task: &StreamTask) -> Vec<u8> {
-        let known = self.request.identity.as_deref().unwrap_or_default();
-        let identity = task.group.identity_for(known);
+    fn identity_headers(&self, task: &StreamTask) -> Vec<u8> {
+        let expected = self.request.stream_identity.as_deref().unwrap_or_default();
+        let identity = task.group.identity_for(expected);
         format!("NATS/1.0\r\n{}: {identity}\r\n\r\n", headers::STREAM_IDENTITY).into_bytes()
     }
 
     /// Acknowledges the messages that the requesting mirror or source has stored, provided that the request has this
     /// stream's identity. Returns whether it acknowledged.
     fn confirm_copied(&self, task: &mut StreamTask, id: u32) -> bool {
-        let identity = self.request.identity.as_deref().unwrap_or_default();
+        let identity = self.request.stream_identity.as_deref().unwrap_or_default();
         let copied = self
             .request
-            .copied
+            .copied_seq
             .filter(|_| task.group.check_identity(identity).is_ok());
         if let Some(seq) = copied {
             task.group.confirm_copied(id, seq, clock::now());
@@ -98,7 +98,7 @@ impl Asked {
     }
 
     pub(super) fn consumer_create(self, task: &mut StreamTask, names: &CreateNames) {
-        let (admitted, copies) = match self.admit(task, names) {
+        let (admitted, sourcing) = match self.admit(task, names) {
             Ok(admitted) => admitted,
             Err(error) => return self.finish(task, Err(error)),
         };
@@ -107,12 +107,12 @@ impl Asked {
                 // nats-server treats this as an update.
                 task.group
                     .consumers()
-                    .advise_paused(id, clock::now(), &mut task.wire);
-                self.finish_create(task, id, copies);
+                    .advise_paused(id, clock::now(), &mut task.outbox);
+                self.finish_create(task, id, sourcing);
             }
             Admitted::Proposed(command) => {
                 task.propose_consumer(command, move |task, outcome| match outcome {
-                    Outcome::Consumer(id) => self.finish_create(task, id, copies),
+                    Outcome::Consumer(id) => self.finish_create(task, id, sourcing),
                     Outcome::Failed(why) => self.finish(task, Err(errors::consumer_create(why))),
                     _ => self.finish(task, Err(errors::CONSUMER_NOT_FOUND)),
                 })
@@ -122,64 +122,69 @@ impl Asked {
 
     /// Responds to a create request. A mirror or source also gets the stream's identity, so that it notices when the
     /// stream is recreated.
-    fn finish_create(self, task: &mut StreamTask, id: u32, copies: Copies) {
-        if let Copies::ByDurable(start) = copies {
+    fn finish_create(self, task: &mut StreamTask, id: u32, sourcing: SourcingKind) {
+        if let SourcingKind::Durable(start) = sourcing {
             self.confirm_copied(task, id);
-            task.group.lend(id, start, clock::now());
+            task.group.reset_for_source(id, start, clock::now());
             // Build the response before the consumer delivers: a mirror skips all sequences up to `delivered`.
-            let done = self.created(task, id);
+            let result = self.created_response(task, id);
             let ticket = task.ticket(move |task, outcome| {
                 if let Outcome::Failed(why) = outcome {
                     self.finish(task, Err(errors::consumer_create(why)));
-                } else if matches!(task.served_by(id), ServedBy::Server(_)) {
-                    self.finish_copier(task, id, copies);
+                } else if matches!(task.served_by(id), ServedBy::Remote(_)) {
+                    self.forward_or_respond_created(task, id, sourcing);
                 } else {
-                    let headers = self.identity_block(task);
-                    self.finish_with(task, &headers, done);
+                    let headers = self.identity_headers(task);
+                    self.finish_with(task, &headers, result);
                 }
             });
-            task.group.tell_when_written(ticket);
+            task.group.notify_when_durable(ticket);
             return;
         }
-        self.finish_copier(task, id, copies);
+        self.forward_or_respond_created(task, id, sourcing);
     }
 
-    fn finish_copier(self, task: &mut StreamTask, id: u32, copies: Copies) {
-        let alone = move |asked: Self, task: &mut StreamTask| asked.finish_created(task, id, copies);
-        if let Some(asked) = self.pass_on(task, id, alone) {
-            asked.finish_created(task, id, copies);
+    fn forward_or_respond_created(self, task: &mut StreamTask, id: u32, sourcing: SourcingKind) {
+        let fallback =
+            move |request: Self, task: &mut StreamTask| request.respond_created(task, id, sourcing);
+        if let Some(request) = self.forward(task, id, fallback) {
+            request.respond_created(task, id, sourcing);
         }
     }
 
-    fn finish_created(&self, task: &mut StreamTask, id: u32, copies: Copies) {
-        let done = self.created(task, id);
-        let headers = match copies {
-            Copies::No => Vec::new(),
-            Copies::ByOwn | Copies::ByDurable(_) => self.identity_block(task),
+    fn respond_created(&self, task: &mut StreamTask, id: u32, sourcing: SourcingKind) {
+        let result = self.created_response(task, id);
+        let headers = match sourcing {
+            SourcingKind::NotSourcing => Vec::new(),
+            SourcingKind::Ephemeral | SourcingKind::Durable(_) => self.identity_headers(task),
         };
-        self.finish_with(task, &headers, done);
+        self.finish_with(task, &headers, result);
     }
 
-    fn admit(&self, task: &mut StreamTask, names: &CreateNames) -> Result<(Admitted, Copies), ApiError> {
-        let mut wanted: CreateRequest = self.parse("CreateConsumerRequest")?;
-        check_form(&task.stream.name, names.form(), &mut wanted)?;
+    fn admit(
+        &self,
+        task: &mut StreamTask,
+        names: &CreateNames,
+    ) -> Result<(Admitted, SourcingKind), ApiError> {
+        let mut params: CreateRequest = self.parse("CreateConsumerRequest")?;
+        check_form(&task.stream.name, names.form(), &mut params)?;
         let name = || {
             let mut name = String::new();
             random_name(NAME_CHARS, &mut rand::random, &mut name);
             name
         };
-        let mut copies = Copies::No;
-        if wanted.config.direct || wanted.config.sourcing {
+        let mut sourcing = SourcingKind::NotSourcing;
+        if params.config.direct || params.config.sourcing {
             task.group
-                .check_identity(self.request.identity.as_deref().unwrap_or_default())?;
-            let start = task.group.fit_copier(&mut wanted.config, &name());
-            copies = start.map_or(Copies::ByOwn, Copies::ByDurable);
+                .check_identity(self.request.stream_identity.as_deref().unwrap_or_default())?;
+            let start = task.group.adapt_source_consumer(&mut params.config, &name());
+            sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
         }
-        let limits = self.account.consumer_limits(&mut task.group, &wanted.config)?;
+        let limits = self.account.consumer_limits(&mut task.group, &params.config)?;
         let admitted = task
             .group
-            .admit_consumer(wanted, &limits, name, clock::now(), &task.wire);
-        let is_clustered = self.account.jetstream.group().is_some();
+            .admit_consumer(params, &limits, name, clock::now(), &task.outbox);
+        let is_clustered = self.account.jetstream.meta_group().is_some();
         match admitted {
             // The stream does not know that it is clustered, and mistakes one replica for a standalone server.
             Err(error)
@@ -187,30 +192,30 @@ impl Asked {
             {
                 Err(errors::CONSUMER_REPLICAS_EXCEEDS_STREAM)
             }
-            other => Ok((other?, copies)),
+            other => Ok((other?, sourcing)),
         }
     }
 
-    fn created(&self, task: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {
+    fn created_response(&self, task: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {
         // The response includes the interest in the deliver subject, so update that first.
-        task.settle_consumers();
+        task.sync_consumers();
         let info = task
             .group
             .consumer_info(id, clock::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
-        Ok(self.shown(task, id, info))
+        Ok(self.info_response(task, id, info))
     }
 
     /// Encodes a consumer info response, with the consumer's raft group in clustered mode.
-    fn shown(&self, task: &mut StreamTask, id: u32, info: ConsumerInfo) -> Vec<u8> {
+    fn info_response(&self, task: &mut StreamTask, id: u32, info: ConsumerInfo) -> Vec<u8> {
         let mut out = Vec::new();
-        match self.account.jetstream.group() {
-            Some(group) => {
+        match self.account.jetstream.meta_group() {
+            Some(meta) => {
                 let served_by = task.served_by(id);
                 response::record(
                     &mut out,
                     self.kind,
-                    &group.consumer(&task.stream, info, served_by),
+                    &meta.consumer_info(&task.stream, info, served_by),
                 );
             }
             None => response::record(&mut out, self.kind, &info),
@@ -229,13 +234,15 @@ impl Asked {
         let id = Self::lookup(task, name)?;
         // Pull requests of disconnected clients do not count as waiting.
         let now = clock::now();
-        task.group.consumers().drop_deaf(id, now, &task.wire);
+        task.group
+            .consumers()
+            .drop_pulls_without_interest(id, now, &task.outbox);
         let info = task
             .group
             .consumer_info(id, now)
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
-        let mut json = self.shown(task, id, info);
-        if self.request.rest.starts_with("CONSUMER.EXPLAIN.") {
+        let mut json = self.info_response(task, id, info);
+        if self.request.suffix.starts_with("CONSUMER.EXPLAIN.") {
             let reasons = task.group.consumers().explain(id, now);
             let reason =
                 |r: &Reason| serde_json::json!({"reason": r.name, "text": r.text, "advice": r.advice});
@@ -247,44 +254,44 @@ impl Asked {
         Ok(json)
     }
 
-    fn list_request(&self) -> Result<ConsumerList, ApiError> {
+    fn parse_list(&self) -> Result<ConsumerList, ApiError> {
         self.parse("JSApiConsumersRequest")
     }
 
     pub(super) fn consumer_names(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
-        let wanted = self.list_request()?;
+        let params = self.parse_list()?;
         let all: Vec<String> = task
             .group
             .consumers()
             .list()
             .map(|(name, _)| name.to_owned())
             .collect();
-        let (at, names) = page(&all, wanted.offset, NAMES_MAX);
+        let (paging, names) = page(&all, params.offset, NAMES_MAX);
         let mut out = Vec::new();
-        response::names(&mut out, self.kind, &at, "consumers", Some(&names));
+        response::names(&mut out, self.kind, &paging, "consumers", Some(&names));
         Ok(out)
     }
 
     /// Lists the consumers that the local replica of a leaderless stream knows.
-    pub(super) fn consumers_of_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
-        let seen = task.group.seen_consumers(clock::now());
-        let mut all: Vec<String> = seen.into_iter().map(|seen| seen.info.name).collect();
-        if let (Some(meta), Some(group)) = (self.account.jetstream.group(), task.group_number()) {
-            all.retain(|name| !meta.is_doomed(group, name));
+    pub(super) fn list_from_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+        let known = task.group.consumer_views(clock::now());
+        let mut all: Vec<String> = known.into_iter().map(|known| known.info.name).collect();
+        if let (Some(meta), Some(group)) = (self.account.jetstream.meta_group(), task.group_id()) {
+            all.retain(|name| !meta.has_tombstone(group, name));
         }
         all.sort_unstable();
-        unserved(&self.request, self.kind, &all, self.account.strict())
+        list_without_leader(&self.request, self.kind, &all, self.account.is_strict())
     }
 
     pub(super) fn consumer_list(self, task: &mut StreamTask) {
-        let wanted = match self.list_request() {
-            Ok(wanted) => wanted,
+        let params = match self.parse_list() {
+            Ok(params) => params,
             Err(error) => return self.finish(task, Err(error)),
         };
         let all: Vec<u32> = task.group.consumers().list().map(|(_, id)| id).collect();
-        let (at, ids) = page(&all, wanted.offset, CONSUMERS_MAX);
-        if let Some(group) = self.account.jetstream.group().cloned() {
-            return self.list_with_others(task, &group, at, &ids);
+        let (paging, ids) = page(&all, params.offset, CONSUMERS_MAX);
+        if let Some(meta) = self.account.jetstream.meta_group().cloned() {
+            return self.gather_consumer_list(task, &meta, paging, &ids);
         }
         let now = clock::now();
         let infos: Vec<ConsumerInfo> = ids
@@ -292,12 +299,12 @@ impl Asked {
             .filter_map(|id| {
                 let mut info = task.group.consumer_info(*id, now)?;
                 // Lists show the stored configuration.
-                versioning::clear_shown(&mut info.config.metadata);
+                versioning::remove_server_keys(&mut info.config.metadata);
                 Some(info)
             })
             .collect();
         let mut out = Vec::new();
-        response::records(&mut out, self.kind, &at, "consumers", &infos);
+        response::records(&mut out, self.kind, &paging, "consumers", &infos);
         self.finish(task, Ok(out));
     }
 
@@ -307,47 +314,47 @@ impl Asked {
             Err(error) => return self.finish(task, Err(error)),
         };
         task.propose(Command::ConsumerDelete { id }, move |task, outcome| {
-            let done = match outcome {
+            let result = match outcome {
                 Outcome::Failed(why) => Err(errors::consumer_create(why)),
-                _ => Ok(self.success()),
+                _ => Ok(self.success_response()),
             };
-            self.finish(task, done);
+            self.finish(task, result);
         });
     }
 
     pub(super) fn consumer_pause(self, task: &mut StreamTask, name: &str) {
-        let read = self
+        let parsed = self
             .parse::<Pause>("JSApiConsumerPauseRequest")
-            .and_then(|wanted| Ok((Self::lookup(task, name)?, wanted.pause_until)));
-        let (id, until) = match read {
-            Ok(read) => read,
+            .and_then(|params| Ok((Self::lookup(task, name)?, params.pause_until)));
+        let (id, until) = match parsed {
+            Ok(parsed) => parsed,
             Err(error) => return self.finish(task, Err(error)),
         };
         let until = until.filter(|t| !t.is_zero());
         task.propose(Command::ConsumerPause { id, until }, move |task, outcome| {
-            let done = match outcome {
+            let result = match outcome {
                 Outcome::Failed(why) => Err(errors::consumer_create(why)),
                 _ => {
-                    let left = until.map_or(0, |t| t.0.saturating_sub(clock::wall().0));
+                    let remaining = until.map_or(0, |t| t.0.saturating_sub(clock::wall().0));
                     let mut out = Vec::new();
-                    let shown = until.unwrap_or(GoTime::ZERO);
-                    response::paused(&mut out, left > 0, shown, Nanos(left.max(0)));
+                    let pause_until = until.unwrap_or(GoTime::ZERO);
+                    response::paused(&mut out, remaining > 0, pause_until, Nanos(remaining.max(0)));
                     Ok(out)
                 }
             };
-            self.finish(task, done);
+            self.finish(task, result);
         });
     }
 
     pub(super) fn consumer_unpin(&self, task: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
-        let wanted = wanted_unpin(&self.request)?;
+        let params = parse_unpin(&self.request)?;
         let id = Self::lookup(task, name)?;
         let config = task.group.consumers().config(id);
-        if !config.is_some_and(|c| c.priority_groups.contains(&wanted.group)) {
+        if !config.is_some_and(|c| c.priority_groups.contains(&params.group)) {
             return Err(errors::CONSUMER_INVALID_PRIORITY_GROUP);
         }
         let now = clock::now();
-        task.group.consumers().unpin(id, now, &mut task.wire);
+        task.group.consumers().unpin(id, now, &mut task.outbox);
         let mut out = Vec::new();
         response::bare(&mut out, self.kind);
         Ok(out)
@@ -357,11 +364,11 @@ impl Asked {
         // A reset of a missing consumer gets no response.
         let Ok(id) = Self::lookup(task, name) else { return };
         // A reset may start at the ack floor, so it needs the consumer's exact state.
-        task.without_group(id, move |task| self.confirm_and_reset(task, id));
+        task.run_without_group(id, move |task| self.confirm_and_reset(task, id));
     }
 
     fn confirm_and_reset(self, task: &mut StreamTask, id: u32) {
-        if !self.request.has_level || !self.confirm_copied(task, id) {
+        if !self.request.is_level_supported || !self.confirm_copied(task, id) {
             return self.reset(task, id);
         }
         // Wait until the ack is durable. Otherwise the reset would overtake it and make it void.
@@ -369,63 +376,68 @@ impl Asked {
             Outcome::Failed(why) => self.finish_reset(task, Err(errors::consumer_invalid_reset(why))),
             _ => self.reset(task, id),
         });
-        task.group.tell_when_written(ticket);
+        task.group.notify_when_durable(ticket);
     }
 
     fn reset(self, task: &mut StreamTask, id: u32) {
-        match self.wanted_reset(task, id) {
-            Ok(next) => {
+        match self.reset_sequence(task, id) {
+            Ok(next_seq) => {
                 let ticket = task.ticket(move |task, outcome| {
-                    let done = match outcome {
+                    let result = match outcome {
                         Outcome::Failed(why) => Err(errors::consumer_invalid_reset(why)),
-                        _ => self.started_over(task, id, next),
+                        _ => self.reset_response(task, id, next_seq),
                     };
-                    self.finish_reset(task, done);
+                    self.finish_reset(task, result);
                 });
-                task.group.propose_reset(id, next, Some(ticket));
+                task.group.propose_reset(id, next_seq, Some(ticket));
             }
             Err(error) => self.finish_reset(task, Err(error)),
         }
     }
 
-    fn finish_reset(&self, task: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
-        let out = done.unwrap_or_else(|error| {
+    fn finish_reset(&self, task: &mut StreamTask, result: Result<Vec<u8>, ApiError>) {
+        let out = result.unwrap_or_else(|error| {
             let mut out = Vec::new();
             response::reset_refused(&mut out, &error);
             out
         });
         // A client that sent a stream identity gets this stream's, to compare the two.
-        let known = self.request.identity.as_ref();
-        let block = known.map_or_else(Vec::new, |_| self.identity_block(task));
+        let expected = self.request.stream_identity.as_ref();
+        let block = expected.map_or_else(Vec::new, |_| self.identity_headers(task));
         // nats-server sends this response with an empty reply subject.
-        task.wire.respond(&self.request.reply, Some(b""), &block, &out);
+        task.outbox
+            .send_response_with(&self.request.reply, Some(b""), &block, &out);
     }
 
     /// Validates a reset request, and returns the sequence to deliver next.
-    fn wanted_reset(&self, task: &StreamTask, id: u32) -> Result<u64, ApiError> {
-        if !self.request.has_level {
+    fn reset_sequence(&self, task: &StreamTask, id: u32) -> Result<u64, ApiError> {
+        if !self.request.is_level_supported {
             return Err(errors::REQUIRED_API_LEVEL);
         }
-        let wanted: Reset = if self.request.body.is_empty() {
+        let params: Reset = if self.request.body.is_empty() {
             Reset::default()
         } else {
-            self.request.whole("JSApiConsumerResetRequest")?
+            self.request.parse_lenient("JSApiConsumerResetRequest")?
         };
-        task.group.check_reset(id, wanted.seq)
+        task.group.check_reset(id, params.seq)
     }
 
-    fn started_over(&self, task: &mut StreamTask, id: u32, next: u64) -> Result<Vec<u8>, ApiError> {
+    fn reset_response(&self, task: &mut StreamTask, id: u32, next_seq: u64) -> Result<Vec<u8>, ApiError> {
         let info = task
             .group
             .consumer_info(id, clock::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut out = Vec::new();
-        match self.account.jetstream.group() {
-            Some(group) => {
+        match self.account.jetstream.meta_group() {
+            Some(meta) => {
                 let served_by = task.served_by(id);
-                response::reset(&mut out, &group.consumer(&task.stream, info, served_by), next);
+                response::reset(
+                    &mut out,
+                    &meta.consumer_info(&task.stream, info, served_by),
+                    next_seq,
+                );
             }
-            None => response::reset(&mut out, &info, next),
+            None => response::reset(&mut out, &info, next_seq),
         }
         Ok(out)
     }

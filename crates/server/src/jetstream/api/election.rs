@@ -6,17 +6,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use natterjack_cluster::api::{is_for_meta_leader, is_unknown, stream_led};
+use natterjack_cluster::api::{is_for_meta_leader, is_unsupported, responsible_stream};
 use natterjack_jsapi::{ApiCall, errors};
 use natterjack_raft::member::Status;
 
-use super::calls::steps_down;
+use super::calls::is_step_down;
 use super::{ApiTask, Request};
 use crate::clock;
 use crate::jetstream::meta::MetaGroup;
 
 /// How long a request is deferred. Official clients time out after 5 s.
-const WAIT_NS: u64 = 4_000_000_000;
+const DEFER_TIMEOUT_NS: u64 = 4_000_000_000;
 /// Limits of deferred requests: their number per account, and the size of one body. Requests beyond them are dropped.
 const REQUESTS_MAX: usize = 1024;
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -37,7 +37,7 @@ impl ApiTask {
     /// Returns the group responsible for `call`, if this server is a member of it and knows of no live leader.
     fn electing(&self, meta: &MetaGroup, call: &ApiCall<'_>) -> Option<Electing> {
         // The new leader must not repeat the step-down that caused the election.
-        if is_unknown(call) || steps_down(call) || meta.peers.is_removed() {
+        if is_unsupported(call) || is_step_down(call) || meta.peers.is_removed() {
             return None;
         }
         let lacks_leader = |status: Status| {
@@ -47,17 +47,17 @@ impl ApiTask {
         let stream = if is_for_meta_leader(call) {
             None
         } else {
-            Some(stream_led(call)?)
+            Some(responsible_stream(call)?)
         };
         let account = &self.account.account.name;
         let group = stream.and_then(|name| meta.read(|registry| Some(registry.stream(account, name)?.group)));
         let Some(group) = group else {
-            let is_electing = !meta.leads() && !meta.lacks_leader() && lacks_leader(meta.status());
+            let is_electing = !meta.is_leader() && !meta.lacks_leader() && lacks_leader(meta.status());
             return is_electing.then_some(Electing::Meta);
         };
-        let replica = meta.held.get(group)?;
-        let is_electing = !replica.leads() && !replica.speaks_without_quorum();
-        (is_electing && lacks_leader(replica.stream.replicas())).then_some(Electing::Stream)
+        let replica = meta.local_replicas.get(group)?;
+        let is_electing = !replica.leads() && !replica.responds_without_quorum();
+        (is_electing && lacks_leader(replica.stream.raft_status())).then_some(Electing::Stream)
     }
 
     /// Queues a request while its group has no leader, in case this server wins the election.
@@ -69,25 +69,26 @@ impl ApiTask {
                 claim: None,
                 ..request.clone()
             };
-            self.deferred.push_back((request, clock::mono() + WAIT_NS));
+            self.deferred
+                .push_back((request, clock::mono() + DEFER_TIMEOUT_NS));
         }
     }
 
     /// Handles the deferred requests whose election has ended or whose deadline has passed.
-    pub(super) async fn serve_deferred(&mut self) {
-        let Some(meta) = self.account.jetstream.group().cloned() else {
+    pub(super) async fn handle_deferred(&mut self) {
+        let Some(meta) = self.account.jetstream.meta_group().cloned() else {
             return;
         };
-        for (request, until_ns) in std::mem::take(&mut self.deferred) {
-            let Some(call) = ApiCall::parse(&request.rest) else {
+        for (request, deadline_ns) in std::mem::take(&mut self.deferred) {
+            let Some(call) = ApiCall::parse(&request.suffix) else {
                 continue;
             };
             match self.electing(&meta, &call) {
-                None => self.serve(&request).await,
-                Some(_) if clock::mono() < until_ns => self.deferred.push_back((request, until_ns)),
+                None => self.handle(&request).await,
+                Some(_) if clock::mono() < deadline_ns => self.deferred.push_back((request, deadline_ns)),
                 // As in nats-server, a restore gets no response without a meta leader.
                 Some(Electing::Meta) if !matches!(call, ApiCall::StreamRestore { .. }) => {
-                    self.refuse(&request, call.response(), &errors::CLUSTER_NOT_AVAIL);
+                    self.respond_error(&request, call.response(), &errors::CLUSTER_NOT_AVAIL);
                 }
                 Some(_) => {}
             }

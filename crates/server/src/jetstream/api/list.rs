@@ -29,28 +29,28 @@ pub(super) fn page<T: Clone>(all: &[T], offset: i64, limit: u64) -> (Page, Vec<T
 }
 
 impl ApiTask {
-    fn matching(&self, wanted: &StreamList) -> Vec<Arc<Stream>> {
-        let subject = wanted.subject.as_bytes();
-        let keeps = |s: &Arc<Stream>| {
+    fn matching_streams(&self, params: &StreamList) -> Vec<Arc<Stream>> {
+        let subject = params.subject.as_bytes();
+        let is_match = |s: &Arc<Stream>| {
             subject.is_empty()
                 || s.config()
                     .subjects
                     .iter()
-                    .any(|own| collides(own.as_bytes(), subject))
+                    .any(|stream_subject| collides(stream_subject.as_bytes(), subject))
         };
-        self.account.streams().into_iter().filter(keeps).collect()
+        self.account.streams().into_iter().filter(is_match).collect()
     }
 
-    pub(super) fn read_list(&mut self, request: &Request, kind: &str) -> Option<StreamList> {
-        let root = if kind == "stream_list_response" {
+    pub(super) fn parse_list(&mut self, request: &Request, kind: &str) -> Option<StreamList> {
+        let go_type = if kind == "stream_list_response" {
             "JSApiStreamListRequest"
         } else {
             "JSApiStreamNamesRequest"
         };
-        match request.parse(root, self.account.strict()) {
-            Ok(wanted) => Some(wanted),
+        match request.parse(go_type, self.account.is_strict()) {
+            Ok(params) => Some(params),
             Err(error) => {
-                self.refuse(request, kind, &error);
+                self.respond_error(request, kind, &error);
                 None
             }
         }
@@ -58,34 +58,38 @@ impl ApiTask {
 
     pub(super) fn stream_names(&mut self, request: &Request) {
         let kind = "stream_names_response";
-        let Some(wanted) = self.read_list(request, kind) else {
+        let Some(params) = self.parse_list(request, kind) else {
             return;
         };
-        let all: Vec<String> = self.matching(&wanted).iter().map(|s| s.name.clone()).collect();
-        self.answer_names(request, kind, &all, wanted.offset);
+        let all: Vec<String> = self
+            .matching_streams(&params)
+            .iter()
+            .map(|s| s.name.clone())
+            .collect();
+        self.respond_names(request, kind, &all, params.offset);
     }
 
     /// Responds with a page of stream names.
-    pub(super) fn answer_names(&mut self, request: &Request, kind: &str, all: &[String], offset: i64) {
-        let (at, names) = page(all, offset, NAMES_MAX);
+    pub(super) fn respond_names(&mut self, request: &Request, kind: &str, all: &[String], offset: i64) {
+        let (paging, names) = page(all, offset, NAMES_MAX);
         // nats-server writes `null` for an empty page; in clustered mode only if no stream matches at all.
         let has_list = !all.is_empty() && self.account.jetstream.is_clustered();
         let names = Some(names).filter(|names| has_list || !names.is_empty());
         let mut out = Vec::new();
-        response::names(&mut out, kind, &at, "streams", names.as_deref());
-        self.answer(request, &out);
+        response::names(&mut out, kind, &paging, "streams", names.as_deref());
+        self.respond(request, &out);
     }
 
     pub(super) async fn stream_list(&mut self, request: &Request) {
         let kind = "stream_list_response";
-        let Some(wanted) = self.read_list(request, kind) else {
+        let Some(params) = self.parse_list(request, kind) else {
             return;
         };
-        let all = self.matching(&wanted);
-        let (at, streams) = page(&all, wanted.offset, STREAMS_MAX);
+        let all = self.matching_streams(&params);
+        let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
         let mut infos = Vec::with_capacity(streams.len());
         for stream in streams {
-            let info = stream.ask_read(|task| {
+            let info = stream.execute_read(|task| {
                 let mut info = task.group.info(clock::now());
                 info.config = task.group.stream().config().clone();
                 info
@@ -93,7 +97,7 @@ impl ApiTask {
             infos.extend(info.await);
         }
         let mut out = Vec::new();
-        response::records(&mut out, kind, &at, "streams", &infos);
-        self.answer(request, &out);
+        response::records(&mut out, kind, &paging, "streams", &infos);
+        self.respond(request, &out);
     }
 }

@@ -5,35 +5,35 @@ use natterjack_jsapi::request::{MsgDelete, MsgGet};
 use natterjack_jsapi::response::{self, StoredMessage};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 
-use super::{Asked, Request};
+use super::{Request, StreamApiRequest};
 use crate::jetstream::stream_task::StreamTask;
 
 /// Parses a STREAM.MSG.GET request, and runs the checks that need no stream.
-pub(super) fn wanted_message(request: &Request, strict: bool) -> Result<MsgGet, ApiError> {
-    let mut wanted: MsgGet = request.parse("JSApiMsgGetRequest", strict)?;
-    let several = wanted.batch > 0 || wanted.max_bytes > 0;
+pub(super) fn parse_msg_get(request: &Request, strict: bool) -> Result<MsgGet, ApiError> {
+    let mut params: MsgGet = request.parse("JSApiMsgGetRequest", strict)?;
+    let is_batch = params.batch > 0 || params.max_bytes > 0;
     // Only direct gets support several subjects.
-    wanted.multi_last.clear();
-    if several || direct::check(&wanted).is_err() {
+    params.multi_last.clear();
+    if is_batch || direct::check(&params).is_err() {
         return Err(errors::BAD_REQUEST);
     }
-    Ok(wanted)
+    Ok(params)
 }
 
-impl Asked {
+impl StreamApiRequest {
     /// Responds with a stored message. As in nats-server, a successful get is neither counted nor audited.
     pub(super) fn get_message(&self, task: &mut StreamTask) {
         match self.find_message(task) {
-            Ok(found) => task.wire.answer(&self.request.reply, &found),
-            refused @ Err(_) => self.finish(task, refused),
+            Ok(found) => task.outbox.send_response(&self.request.reply, &found),
+            failure @ Err(_) => self.finish(task, failure),
         }
     }
 
     fn find_message(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
-        let wanted = wanted_message(&self.request, self.account.strict())?;
-        let found = match direct::find(task.group.store(), &wanted) {
+        let params = parse_msg_get(&self.request, self.account.is_strict())?;
+        let found = match direct::find(task.group.store(), &params) {
             Some(found) => found,
-            None if direct::is_damaged(task.group.store(), &wanted) => {
+            None if direct::is_damaged(task.group.store(), &params) => {
                 return Err(errors::stream_general("message is damaged"));
             }
             None => return Err(errors::NO_MESSAGE_FOUND),
@@ -41,7 +41,7 @@ impl Asked {
         let message = StoredMessage {
             subject: found.subject(),
             seq: found.seq().0,
-            headers: if wanted.no_hdr { &[] } else { found.headers() },
+            headers: if params.no_hdr { &[] } else { found.headers() },
             data: found.payload(),
             time: GoTime(found.ts_ns()),
         };
@@ -51,29 +51,29 @@ impl Asked {
     }
 
     pub(super) fn delete_message(self, task: &mut StreamTask) {
-        let wanted: MsgDelete = match self.parse("JSApiMsgDeleteRequest") {
-            Ok(wanted) => wanted,
+        let params: MsgDelete = match self.parse("JSApiMsgDeleteRequest") {
+            Ok(params) => params,
             Err(error) => return self.finish(task, Err(error)),
         };
-        if let Err(error) = task.group.check_delete(wanted.seq) {
+        if let Err(error) = task.group.check_delete(params.seq) {
             let config = task.group.stream().config();
             if config.sealed || config.deny_delete || config.num_replicas > 1 {
                 return self.finish(task, Err(error));
             }
             // As in nats-server, a missing message counts as an API error only for a replicated stream.
-            let refused = self.refusal(&error);
-            return self.tell(task, &[], &refused);
+            let failure = self.error_response(&error);
+            return self.respond(task, &[], &failure);
         }
         let command = Command::Delete {
-            seq: wanted.seq,
-            erase: !wanted.no_erase,
+            seq: params.seq,
+            erase: !params.no_erase,
         };
         task.propose(command, move |task, outcome| {
-            let done = match outcome {
+            let result = match outcome {
                 Outcome::Failed(why) => Err(errors::stream_msg_delete_failed(why)),
-                _ => Ok(self.success()),
+                _ => Ok(self.success_response()),
             };
-            self.finish(task, done);
+            self.finish(task, result);
         });
     }
 }

@@ -10,18 +10,18 @@ mod audit;
 mod backup;
 mod body;
 mod calls;
+mod cluster_role;
 mod clustered;
 mod consumer;
 mod election;
-mod groups;
-mod heading;
+mod forwarding;
 mod list;
+mod membership;
 mod message;
+mod missing_stream;
 mod moves;
-mod no_stream;
 mod queue;
-mod served;
-mod speaks;
+mod request_headers;
 mod stream;
 pub(super) mod system;
 mod template;
@@ -34,26 +34,28 @@ use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
 use tokio::time::timeout;
 
-use self::calls::{StreamCall, check_before, check_before_level, clustered_only, steps_down, stream_of};
-use self::heading::{copied, identity};
-pub(super) use self::queue::Requests;
-use self::queue::{Limits, Waiting};
-pub(super) use self::served::{answer as answer_served, infos as infos_served};
-pub(super) use self::template::listen_all as listen_templates;
+use self::calls::{
+    StreamCall, check_before_api_level, check_body, is_clustered_only, is_step_down, stream_of,
+};
+pub(super) use self::forwarding::{handle_forwarded, local_infos as local_consumer_infos};
+pub(super) use self::queue::RequestQueue;
+use self::queue::{Limits, Work};
+use self::request_headers::{copied_seq, stream_identity};
+pub(super) use self::template::subscribe_all as subscribe_templates;
 use super::account::JsAccount;
 use super::meta::MetaGroup;
+use super::outbox::Outbox;
 use super::stream::Stream;
 use super::stream_task::StreamTask;
-use super::wire::Wire;
 use crate::conn::Conn;
-use crate::mailbox::{Claim, Mailbox};
-use crate::router::lane::Lane;
+use crate::mailbox::{ByteReservation, Mailbox};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Service;
-use crate::spawn::aside;
+use crate::spawn::run_blocking;
 
 /// Calls that the streams' own subscriptions handle.
-const SERVED_ELSEWHERE: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
+const STREAM_SERVED_PREFIXES: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
 /// Bytes of unanswered requests above which their publishers are throttled.
 const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -61,36 +63,36 @@ const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     /// Subject without the API prefix.
-    rest: String,
+    suffix: String,
     reply: Vec<u8>,
     body: Vec<u8>,
     /// Whether this server supports the API level that the request requires.
-    has_level: bool,
+    is_level_supported: bool,
     /// Identity of the stream that a mirror or source expects, if it knows one.
-    identity: Option<String>,
+    stream_identity: Option<String>,
     /// Last sequence that the requesting mirror or source has stored.
-    copied: Option<u64>,
+    copied_seq: Option<u64>,
     /// The requesting client, if it is connected to this server.
-    from: Option<Arc<Conn>>,
+    conn: Option<Arc<Conn>>,
     /// The requester's cluster, if it is not this one.
-    cluster: Option<String>,
+    origin_cluster: Option<String>,
     /// Counts the request against the API queue's limit for as long as any task holds a copy.
-    claim: Option<Arc<Claim>>,
+    claim: Option<Arc<ByteReservation>>,
 }
 
 impl Request {
     /// A request without a reply subject, whose response the caller sends: the forwarding server or the system
     /// account's API.
-    const fn passed_on(rest: String, body: Vec<u8>) -> Self {
+    const fn forwarded(suffix: String, body: Vec<u8>) -> Self {
         Self {
-            rest,
+            suffix,
             reply: Vec::new(),
             body,
-            has_level: true,
-            identity: None,
-            copied: None,
-            from: None,
-            cluster: None,
+            is_level_supported: true,
+            stream_identity: None,
+            copied_seq: None,
+            conn: None,
+            origin_cluster: None,
             claim: None,
         }
     }
@@ -98,15 +100,15 @@ impl Request {
 
 /// Subscription to the account's API subjects.
 #[derive(Debug)]
-pub(super) struct Api {
+pub(super) struct ApiService {
     account: Arc<JsAccount>,
-    mailbox: Arc<Mailbox<Requests>>,
+    mailbox: Arc<Mailbox<RequestQueue>>,
     limits: Limits,
 }
 
-impl Api {
+impl ApiService {
     /// Creates the service, and the mailbox that its task reads.
-    pub(super) fn new(account: &Arc<JsAccount>) -> (Self, Arc<Mailbox<Requests>>) {
+    pub(super) fn new(account: &Arc<JsAccount>) -> (Self, Arc<Mailbox<RequestQueue>>) {
         let mailbox = Arc::new(Mailbox::new(REQUEST_BYTES_MAX));
         let service = Self {
             account: Arc::clone(account),
@@ -117,7 +119,7 @@ impl Api {
     }
 
     /// Whether another account or a hub handles the requests, because this account has no JetStream of its own.
-    fn is_answered_elsewhere(&self) -> bool {
+    fn is_handled_elsewhere(&self) -> bool {
         let (account, host) = (&self.account.account, &self.account.jetstream.host);
         let uses_hub = || {
             host.options()
@@ -125,122 +127,123 @@ impl Api {
                 .get(&*account.name)
                 .is_some_and(String::is_empty)
         };
-        !self.account.is_enabled() && (account.imports.has_api() || uses_hub())
+        !self.account.is_enabled() && (account.imports.imports_jetstream_api() || uses_hub())
     }
 }
 
-impl Service for Api {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
-        let rest = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
-        if SERVED_ELSEWHERE.iter().any(|p| rest.starts_with(p)) || self.is_answered_elsewhere() {
+impl Service for ApiService {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
+        let suffix = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
+        if STREAM_SERVED_PREFIXES.iter().any(|p| suffix.starts_with(p)) || self.is_handled_elsewhere() {
             return false;
         }
         let request = Request {
-            rest: String::from_utf8_lossy(rest).into_owned(),
+            suffix: String::from_utf8_lossy(suffix).into_owned(),
             // A request without a reply subject is still executed.
             reply: message.reply.unwrap_or_default().to_vec(),
             body: message.payload().to_vec(),
-            has_level: has_api_level(message.headers()),
-            identity: identity(message.headers()),
-            copied: copied(message.headers()),
-            from: message.from.cloned(),
-            cluster: lane.cluster_of(message),
+            is_level_supported: has_api_level(message.headers()),
+            stream_identity: stream_identity(message.headers()),
+            copied_seq: copied_seq(message.headers()),
+            conn: message.from.cloned(),
+            origin_cluster: dispatcher.cluster_of(message),
             claim: None,
         };
         let mut dropped = queue::Dropped::default();
-        let full = self.mailbox.push(request.weight(), |requests| {
-            dropped = requests.take_in(request, self.limits);
+        let is_full = self.mailbox.push(request.weight(), |requests| {
+            dropped = requests.push_request(request, self.limits);
         });
-        self.mailbox.settle(dropped.bytes);
-        queue::report(&self.account.jetstream.host, dropped);
-        if full {
-            lane.wait_at(&self.mailbox.gate);
+        self.mailbox.release(dropped.bytes);
+        queue::report_dropped(&self.account.jetstream.host, dropped);
+        if is_full {
+            dispatcher.set_backpressure(&self.mailbox.backpressure);
         }
         true
     }
 }
 
 /// Runs the account's API task until it is aborted.
-pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<Requests>>) {
+pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQueue>>) {
     let mut task = ApiTask {
-        wire: account.wire(),
+        outbox: account.outbox(),
         mailbox: Arc::clone(&mailbox),
         deferred: election::Deferred::new(),
         account,
     };
-    let mut requests = Requests::default();
+    let mut requests = RequestQueue::default();
     loop {
         if task.deferred.is_empty() {
-            mailbox.arrived().await;
+            mailbox.wait_for_items().await;
         } else {
-            let _either = timeout(election::POLL_INTERVAL, mailbox.arrived()).await;
-            task.serve_deferred().await;
+            let _timed_out = timeout(election::POLL_INTERVAL, mailbox.wait_for_items()).await;
+            task.handle_deferred().await;
         }
         mailbox.take(&mut requests);
-        for waiting in requests.drain() {
-            match waiting {
-                Waiting::Call(mut request) => {
-                    request.claim = Some(Arc::new(mailbox.gate.claim(request.weight())));
-                    mailbox.settle(request.weight());
-                    task.serve(&request).await;
+        for work in requests.drain() {
+            match work {
+                Work::Call(mut request) => {
+                    request.claim = Some(Arc::new(mailbox.backpressure.reserve(request.weight())));
+                    mailbox.release(request.weight());
+                    task.handle(&request).await;
                 }
-                Waiting::PendingPublish(pending) => {
+                Work::PendingPublish(pending) => {
                     let bytes = pending.bytes();
                     task.create_stream_for(pending).await;
-                    mailbox.settle(bytes);
+                    mailbox.release(bytes);
                 }
             }
         }
-        task.wire.lane.flush();
+        task.outbox.dispatcher.flush();
     }
 }
 
 /// Task that handles an account's API requests.
 struct ApiTask {
     account: Arc<JsAccount>,
-    mailbox: Arc<Mailbox<Requests>>,
-    wire: Wire,
+    mailbox: Arc<Mailbox<RequestQueue>>,
+    outbox: Outbox,
     deferred: election::Deferred,
 }
 
 impl ApiTask {
-    async fn serve(&mut self, request: &Request) {
-        let Some(call) = ApiCall::parse(&request.rest) else {
-            return moves::move_own(&self.account, request).await;
+    async fn handle(&mut self, request: &Request) {
+        let Some(call) = ApiCall::parse(&request.suffix) else {
+            return moves::handle_account_move(&self.account, request).await;
         };
         // As in nats-server. Otherwise a republished message or a publish ack could reset a consumer.
         if request.reply.is_empty() && matches!(call, ApiCall::ConsumerReset { .. }) {
             return;
         }
         if self.account.jetstream.is_clustered() {
-            self.serve_in_cluster(request, &call).await;
-        } else if clustered_only(&call) {
-            self.refuse(request, call.response(), &errors::CLUSTER_REQUIRED);
+            self.handle_in_cluster(request, &call).await;
+        } else if is_clustered_only(&call) {
+            self.respond_error(request, call.response(), &errors::CLUSTER_REQUIRED);
         } else {
-            self.serve_here(request, &call, None).await;
+            self.handle_locally(request, &call, None).await;
         }
-        self.wire.lane.flush();
+        self.outbox.dispatcher.flush();
     }
 
     /// Handles a call that this server is responsible for. `meta` is `None` on a standalone server.
-    async fn serve_here(&mut self, request: &Request, call: &ApiCall<'_>, group: Option<&Arc<MetaGroup>>) {
+    async fn handle_locally(&mut self, request: &Request, call: &ApiCall<'_>, meta: Option<&Arc<MetaGroup>>) {
         let kind = call.response();
         // In nats-server the consumer itself subscribes to its reset, so there is no response without JetStream.
-        let resets = matches!(call, ApiCall::ConsumerReset { .. });
-        if !request.has_level && !resets {
-            let read = check_before_level(request, call, self.account.strict());
-            let error = read.err().unwrap_or(errors::REQUIRED_API_LEVEL);
-            self.refuse(request, kind, &error);
+        let is_reset = matches!(call, ApiCall::ConsumerReset { .. });
+        if !request.is_level_supported && !is_reset {
+            let checked = check_before_api_level(request, call, self.account.is_strict());
+            let error = checked.err().unwrap_or(errors::REQUIRED_API_LEVEL);
+            self.respond_error(request, kind, &error);
         } else if !self.account.is_enabled() {
             // For a step-down, nats-server checks the stream before the account.
-            if steps_down(call) {
-                self.refuse(request, kind, &errors::STREAM_NOT_FOUND);
-            } else if !resets {
-                self.refuse(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);
+            if is_step_down(call) {
+                self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
+            } else if !is_reset {
+                self.respond_error(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);
             }
-        } else if let Some(group) = group {
-            let is_done = self.decide(group, request, call).await || self.regroup(group, request, call).await;
-            if !is_done {
+        } else if let Some(meta) = meta {
+            let is_handled = self.handle_as_meta_leader(meta, request, call).await
+                || self.handle_membership_call(meta, request, call).await;
+            if !is_handled {
                 self.dispatch(request, call).await;
             }
         } else {
@@ -250,7 +253,7 @@ impl ApiTask {
 
     async fn dispatch(&mut self, request: &Request, call: &ApiCall<'_>) {
         match *call {
-            ApiCall::Info => self.info(request).await,
+            ApiCall::Info => self.account_info(request).await,
             ApiCall::StreamCreate { stream } => self.create(request, stream).await,
             ApiCall::StreamUpdate { stream } => self.update(request, stream).await,
             ApiCall::StreamDelete { stream } => self.delete(request, stream).await,
@@ -263,61 +266,63 @@ impl ApiTask {
             ApiCall::StreamNames => self.stream_names(request),
             ApiCall::StreamList => self.stream_list(request).await,
             ApiCall::MsgNext { .. } | ApiCall::DirectGet { .. } => {}
-            _ => self.hand_over(request, call),
+            _ => self.submit_to_stream(request, call),
         }
     }
 
     /// Passes a call about one stream to that stream's task.
-    fn hand_over(&mut self, request: &Request, call: &ApiCall<'_>) {
-        let (Some(name), Some(handed)) = (stream_of(call), StreamCall::new(call)) else {
+    fn submit_to_stream(&mut self, request: &Request, call: &ApiCall<'_>) {
+        let (Some(name), Some(stream_call)) = (stream_of(call), StreamCall::new(call)) else {
             return;
         };
         let kind = call.response();
-        if let Err(error) = check_before(request, call) {
-            self.refuse(request, kind, &error);
+        if let Err(error) = check_body(request, call) {
+            self.respond_error(request, kind, &error);
             return;
         }
         let Some(stream) = self.account.stream(name) else {
-            self.refuse_without_stream(request, call);
+            self.respond_missing_stream(request, call);
             return;
         };
-        let asked = Asked {
+        let stream_request = StreamApiRequest {
             account: Arc::clone(&self.account),
             request: request.clone(),
             kind,
         };
-        if matches!(handed, StreamCall::GetMessage) {
-            stream.call(move |task| task.read_as_leader(move |task| asked.answer_aside(handed, task)));
-        } else if handed.is_read() {
-            stream.read(move |task| asked.answer_aside(handed, task));
+        if matches!(stream_call, StreamCall::GetMessage) {
+            stream.submit(move |task| {
+                task.read_as_leader(move |task| stream_request.handle(stream_call, task))
+            });
+        } else if stream_call.is_read() {
+            stream.submit_read(move |task| stream_request.handle(stream_call, task));
         } else {
-            stream.call(move |task| asked.answer_aside(handed, task));
+            stream.submit(move |task| stream_request.handle(stream_call, task));
         }
     }
 
-    fn refuse_without_stream(&mut self, request: &Request, call: &ApiCall<'_>) {
-        let Some(error) = no_stream::answer(request, call, self.account.strict()) else {
+    fn respond_missing_stream(&mut self, request: &Request, call: &ApiCall<'_>) {
+        let Some(error) = missing_stream::error_for(request, call, self.account.is_strict()) else {
             return;
         };
         let is_list = matches!(call, ApiCall::ConsumerList { .. });
         if is_list && error == errors::STREAM_NOT_FOUND && self.account.jetstream.is_clustered() {
-            self.answer(request, &no_stream::empty_consumer_list(call.response()));
+            self.respond(request, &missing_stream::empty_consumer_list(call.response()));
         } else {
-            self.refuse(request, call.response(), &error);
+            self.respond_error(request, call.response(), &error);
         }
     }
 
-    fn refuse(&mut self, request: &Request, kind: &str, error: &ApiError) {
-        audit::refused(&self.account);
+    fn respond_error(&mut self, request: &Request, kind: &str, error: &ApiError) {
+        audit::count_error(&self.account);
         let mut out = Vec::new();
         encode_error(&mut out, kind, error);
-        self.answer(request, &out);
+        self.respond(request, &out);
     }
 
     /// Sends a response and records it for auditing.
-    fn answer(&mut self, request: &Request, json: &[u8]) {
-        self.wire.answer(&request.reply, json);
-        audit::answered(&mut self.wire, &self.account, request, json);
+    fn respond(&mut self, request: &Request, json: &[u8]) {
+        self.outbox.send_response(&request.reply, json);
+        audit::record_response(&mut self.outbox, &self.account, request, json);
     }
 
     fn stream(&self, name: &str) -> Option<Arc<Stream>> {
@@ -340,80 +345,81 @@ fn encode_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
 }
 
 /// An API request that is handled in a stream's task.
-struct Asked {
+struct StreamApiRequest {
     account: Arc<JsAccount>,
     request: Request,
     kind: &'static str,
 }
 
-impl Asked {
+impl StreamApiRequest {
     /// Handles the call, in `run_blocking` if a large request or stream can make it slow.
-    fn answer_aside(self, call: StreamCall, task: &mut StreamTask) {
-        let is_long = !call.is_of_message() && task.group.store().state().msgs >= LONG_MESSAGES_MIN;
-        aside(is_long || self.request.is_long(), || self.answer(call, task));
+    fn handle(self, call: StreamCall, task: &mut StreamTask) {
+        let is_slow = !call.is_single_message() && task.group.store().state().msgs >= LONG_MESSAGES_MIN;
+        run_blocking(is_slow || self.request.is_large(), || self.dispatch(call, task));
     }
 
-    fn answer(self, call: StreamCall, task: &mut StreamTask) {
-        let done = match call {
+    fn dispatch(self, call: StreamCall, task: &mut StreamTask) {
+        let result = match call {
             StreamCall::Info => self.stream_info(task),
             StreamCall::Purge => return self.purge(task),
             StreamCall::GetMessage => return self.get_message(task),
             StreamCall::DeleteMessage => return self.delete_message(task),
             StreamCall::CreateConsumer(names) => {
-                return task.create_in_turn(Box::new(move |task| self.consumer_create(task, &names)));
+                return task.enqueue_creation(Box::new(move |task| self.consumer_create(task, &names)));
             }
             StreamCall::ConsumerNames => self.consumer_names(task),
             StreamCall::ConsumerList => return self.consumer_list(task),
-            StreamCall::ConsumerInfo(name) => return self.info_of_consumer(task, name),
+            StreamCall::ConsumerInfo(name) => return self.route_consumer_info(task, name),
             StreamCall::DeleteConsumer(name) => return self.consumer_delete(task, &name),
             StreamCall::PauseConsumer(name) => return self.consumer_pause(task, &name),
-            StreamCall::UnpinConsumer(name) => return self.unpin_consumer(task, &name),
+            StreamCall::UnpinConsumer(name) => return self.route_consumer_unpin(task, &name),
             StreamCall::ResetConsumer(name) => return self.consumer_reset(task, &name),
         };
-        self.finish(task, done);
+        self.finish(task, result);
     }
 
     /// Answers an info or list call from the local replica of a stream that has lost its quorum.
-    fn answer_from_replica(self, call: &StreamCall, task: &mut StreamTask) {
-        let done = match call {
+    fn respond_from_replica(self, call: &StreamCall, task: &mut StreamTask) {
+        let result = match call {
             StreamCall::Info => self.stream_info(task),
-            _ => self.consumers_of_replica(task),
+            _ => self.list_from_replica(task),
         };
-        self.finish(task, done);
+        self.finish(task, result);
     }
 
     /// Responds with the result or the error.
-    fn finish(&self, task: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
-        self.finish_with(task, &[], done);
+    fn finish(&self, task: &mut StreamTask, result: Result<Vec<u8>, ApiError>) {
+        self.finish_with(task, &[], result);
     }
 
     /// Responds with the result and `headers`, or with the error alone.
-    fn finish_with(&self, task: &mut StreamTask, headers: &[u8], done: Result<Vec<u8>, ApiError>) {
-        let headers = if done.is_ok() { headers } else { &[] };
-        let out = done.unwrap_or_else(|error| {
-            audit::refused(&self.account);
-            self.refusal(&error)
+    fn finish_with(&self, task: &mut StreamTask, headers: &[u8], result: Result<Vec<u8>, ApiError>) {
+        let headers = if result.is_ok() { headers } else { &[] };
+        let out = result.unwrap_or_else(|error| {
+            audit::count_error(&self.account);
+            self.error_response(&error)
         });
-        self.tell(task, headers, &out);
+        self.respond(task, headers, &out);
     }
 
     /// Encodes an error as this request's response type.
-    fn refusal(&self, error: &ApiError) -> Vec<u8> {
+    fn error_response(&self, error: &ApiError) -> Vec<u8> {
         let mut out = Vec::new();
         encode_error(&mut out, self.kind, error);
         out
     }
 
-    fn tell(&self, task: &mut StreamTask, headers: &[u8], out: &[u8]) {
-        task.wire.respond(&self.request.reply, None, headers, out);
-        audit::answered(&mut task.wire, &self.account, &self.request, out);
+    fn respond(&self, task: &mut StreamTask, headers: &[u8], out: &[u8]) {
+        task.outbox
+            .send_response_with(&self.request.reply, None, headers, out);
+        audit::record_response(&mut task.outbox, &self.account, &self.request, out);
     }
 
-    fn parse<T: json::GoFields + Default>(&self, root: &'static str) -> Result<T, ApiError> {
-        self.request.parse(root, self.account.strict())
+    fn parse<T: json::GoFields + Default>(&self, go_type: &'static str) -> Result<T, ApiError> {
+        self.request.parse(go_type, self.account.is_strict())
     }
 
-    fn success(&self) -> Vec<u8> {
+    fn success_response(&self) -> Vec<u8> {
         let mut out = Vec::new();
         response::success(&mut out, self.kind);
         out

@@ -8,34 +8,34 @@ use natterjack_jsapi::request::Move;
 use natterjack_jsapi::{ApiError, errors};
 
 use super::Request;
-use super::clustered::Later;
+use super::clustered::PendingResponse;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{Changed, MetaGroup};
+use crate::jetstream::meta::{MetaGroup, StreamChange};
 
 /// A call that moves a stream off a server, or cancels a move.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MoveCall<'a> {
     account: &'a str,
     stream: &'a str,
-    cancels: bool,
+    is_cancel: bool,
 }
 
 impl<'a> MoveCall<'a> {
     /// Parses a subject without the API prefix. Returns `None` for other calls.
-    pub(super) fn parse(rest: &'a str) -> Option<Self> {
-        let (verb, names) = rest.strip_prefix("ACCOUNT.STREAM.")?.split_once('.')?;
+    pub(super) fn parse(suffix: &'a str) -> Option<Self> {
+        let (verb, names) = suffix.strip_prefix("ACCOUNT.STREAM.")?.split_once('.')?;
         let (account, stream) = names.split_once('.')?;
-        let cancels = verb == "CANCEL_MOVE";
-        ((cancels || verb == "MOVE") && !stream.contains('.')).then_some(Self {
+        let is_cancel = verb == "CANCEL_MOVE";
+        ((is_cancel || verb == "MOVE") && !stream.contains('.')).then_some(Self {
             account,
             stream,
-            cancels,
+            is_cancel,
         })
     }
 
     /// The `type` suffix of the response.
     pub(super) const fn response(self) -> &'static str {
-        if self.cancels {
+        if self.is_cancel {
             "stream_cancel_move_response"
         } else {
             "stream_update_response"
@@ -43,11 +43,11 @@ impl<'a> MoveCall<'a> {
     }
 
     /// The change that the stream's leader reports.
-    pub(super) const fn change(self) -> Changed {
-        if self.cancels {
-            Changed::Returned
+    pub(super) const fn change(self) -> StreamChange {
+        if self.is_cancel {
+            StreamChange::MoveCancelled
         } else {
-            Changed::Updated
+            StreamChange::Updated
         }
     }
 
@@ -57,42 +57,42 @@ impl<'a> MoveCall<'a> {
     /// nats-server's error for why the placement cannot change.
     pub(super) async fn commit(
         self,
-        group: &MetaGroup,
+        meta: &MetaGroup,
         request: &Request,
         strict: bool,
     ) -> Result<u64, ApiError> {
-        if self.cancels {
-            let assigned = group.stream_to_move(self.account, self.stream)?;
-            moves::cancel(group, &assigned).await?;
+        if self.is_cancel {
+            let assigned = meta.stream_to_move(self.account, self.stream)?;
+            moves::cancel(meta, &assigned).await?;
             return Ok(assigned.group);
         }
-        let wanted: Move = request.parse("JSApiMetaServerStreamMoveRequest", strict)?;
-        let assigned = group.stream_to_move(self.account, self.stream)?;
-        group.take_off(&assigned, &wanted).await?;
+        let params: Move = request.parse("JSApiMetaServerStreamMoveRequest", strict)?;
+        let assigned = meta.stream_to_move(self.account, self.stream)?;
+        meta.move_off_server(&assigned, &params).await?;
         Ok(assigned.group)
     }
 }
 
 /// Handles `request` if it moves one of the streams of `account` or cancels such a move.
-pub(super) async fn move_own(account: &Arc<JsAccount>, request: &Request) {
-    let call = MoveCall::parse(&request.rest).filter(|call| call.account == &*account.account.name);
-    let group = account.jetstream.group().filter(|group| group.leads());
-    let (Some(call), Some(group)) = (call, group.map(Arc::clone)) else {
+pub(super) async fn handle_account_move(account: &Arc<JsAccount>, request: &Request) {
+    let call = MoveCall::parse(&request.suffix).filter(|call| call.account == &*account.account.name);
+    let meta = account.jetstream.meta_group().filter(|meta| meta.is_leader());
+    let (Some(call), Some(meta)) = (call, meta.map(Arc::clone)) else {
         return;
     };
-    let later = Later::new(account, &group, request, call.response());
-    if !request.has_level {
-        return later.refuse(&errors::REQUIRED_API_LEVEL);
+    let pending = PendingResponse::new(account, &meta, request, call.response());
+    if !request.is_level_supported {
+        return pending.respond_error(&errors::REQUIRED_API_LEVEL);
     }
-    let number = match call.commit(&group, request, account.strict()).await {
-        Ok(number) => number,
-        Err(error) => return later.refuse(&error),
+    let group_id = match call.commit(&meta, request, account.is_strict()).await {
+        Ok(group_id) => group_id,
+        Err(error) => return pending.respond_error(&error),
     };
     let change = call.change();
     tokio::spawn(async move {
-        match group.info_after(number, change).await {
-            Ok(info) => later.answer(info.as_bytes()),
-            Err(error) => later.refuse(&error),
+        match meta.info_after_change(group_id, change).await {
+            Ok(info) => pending.respond(info.as_bytes()),
+            Err(error) => pending.respond_error(&error),
         }
     });
 }

@@ -11,30 +11,30 @@ use natterjack_subject::names::nuid;
 use super::Request;
 use super::template::PendingPublish;
 use crate::clock;
-use crate::jetstream::host::{Host, advise};
-use crate::mailbox::Pile;
+use crate::jetstream::host::{Host, publish_advisory};
+use crate::mailbox::MailboxQueue;
 
 /// Subject of the advisory about dropped requests.
-const LIMIT_REACHED: &str = "$JS.EVENT.ADVISORY.API.LIMIT_REACHED";
+const LIMIT_REACHED_SUBJECT: &str = "$JS.EVENT.ADVISORY.API.LIMIT_REACHED";
 
 /// An item for the API task.
 #[derive(Debug)]
-pub(super) enum Waiting {
+pub(super) enum Work {
     Call(Request),
     /// A message on a template's subject whose stream must be created first.
     PendingPublish(PendingPublish),
 }
 
 #[derive(Debug, Default)]
-pub(in crate::jetstream) struct Requests {
-    waiting: Vec<Waiting>,
+pub(in crate::jetstream) struct RequestQueue {
+    items: Vec<Work>,
     calls: usize,
     infos: usize,
 }
 
-impl Pile for Requests {
+impl MailboxQueue for RequestQueue {
     fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.items.is_empty()
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Dropped {
     requests: usize,
     /// Bytes that they counted for in the mailbox.
     pub(super) bytes: usize,
-    infos: bool,
+    is_info: bool,
 }
 
 /// Maximum numbers of queued requests; `None` leaves only the mailbox's byte limit.
@@ -66,7 +66,7 @@ impl Limits {
 }
 
 /// Subject prefixes of info requests, which have a separate queue in nats-server.
-const INFOS: [&str; 8] = [
+const INFO_PREFIXES: [&str; 8] = [
     "INFO",
     "STREAM.NAMES",
     "STREAM.LIST",
@@ -77,20 +77,22 @@ const INFOS: [&str; 8] = [
     "CONSUMER.LIST.",
 ];
 
-fn asks(request: &Request) -> bool {
-    INFOS.iter().any(|verb| request.rest.starts_with(verb))
+fn is_info_request(request: &Request) -> bool {
+    INFO_PREFIXES
+        .iter()
+        .any(|prefix| request.suffix.starts_with(prefix))
 }
 
-impl Requests {
-    pub(super) fn create_stream_for(&mut self, pending: PendingPublish) {
-        self.waiting.push(Waiting::PendingPublish(pending));
+impl RequestQueue {
+    pub(super) fn push_pending_publish(&mut self, pending: PendingPublish) {
+        self.items.push(Work::PendingPublish(pending));
     }
 
     /// Queues a request. If that reaches the limit, drops all requests of its kind. Returns what was dropped.
-    pub(super) fn take_in(&mut self, request: Request, limits: Limits) -> Dropped {
-        let infos = (limits.calls.is_some() || limits.infos.is_some()) && asks(&request);
-        self.waiting.push(Waiting::Call(request));
-        let (count, limit) = if infos {
+    pub(super) fn push_request(&mut self, request: Request, limits: Limits) -> Dropped {
+        let is_info = (limits.calls.is_some() || limits.infos.is_some()) && is_info_request(&request);
+        self.items.push(Work::Call(request));
+        let (count, limit) = if is_info {
             (&mut self.infos, limits.infos)
         } else {
             (&mut self.calls, limits.calls)
@@ -101,48 +103,48 @@ impl Requests {
         }
         *count = 0;
         let mut dropped = Dropped {
-            infos,
+            is_info,
             ..Dropped::default()
         };
-        self.waiting.retain(|waiting| {
-            let Waiting::Call(request) = waiting else {
+        self.items.retain(|work| {
+            let Work::Call(request) = work else {
                 return true;
             };
-            let goes = asks(request) == infos;
-            if goes {
+            let is_dropped = is_info_request(request) == is_info;
+            if is_dropped {
                 dropped.requests += 1;
                 dropped.bytes += request.weight();
             }
-            !goes
+            !is_dropped
         });
         dropped
     }
 
     pub(in crate::jetstream) const fn len(&self) -> usize {
-        self.waiting.len()
+        self.items.len()
     }
 
     pub(in crate::jetstream) fn count_infos(&self) -> usize {
-        let is_info = |waiting: &&Waiting| matches!(waiting, Waiting::Call(request) if asks(request));
-        self.waiting.iter().filter(is_info).count()
+        let is_info = |work: &&Work| matches!(work, Work::Call(request) if is_info_request(request));
+        self.items.iter().filter(is_info).count()
     }
 
     /// Removes and returns all queued items, in order.
-    pub(super) fn drain(&mut self) -> std::vec::Drain<'_, Waiting> {
+    pub(super) fn drain(&mut self) -> std::vec::Drain<'_, Work> {
         (self.calls, self.infos) = (0, 0);
-        self.waiting.drain(..)
+        self.items.drain(..)
     }
 }
 
 /// Reports dropped requests in the log and to the system account.
-pub(super) fn report(host: &Arc<dyn Host>, dropped: Dropped) {
+pub(super) fn report_dropped(host: &Arc<dyn Host>, dropped: Dropped) {
     if dropped.requests == 0 {
         return;
     }
-    let which = if dropped.infos { " info" } else { "" };
+    let which = if dropped.is_info { " info" } else { "" };
     let requests = dropped.requests;
     tracing::warn!("JetStream API{which} queue limit reached, dropping {requests} requests");
-    advise(host, LIMIT_REACHED, || {
+    publish_advisory(host, LIMIT_REACHED_SUBJECT, || {
         let domain = &host.options().jetstream.domain;
         let id = nuid(&mut rand::random);
         advisory::event("api_limit_reached", &id, clock::wall(), |o| {
@@ -157,35 +159,35 @@ pub(super) fn report(host: &Arc<dyn Host>, dropped: Dropped) {
 mod tests {
     use super::*;
 
-    fn request(rest: &str) -> Request {
+    fn request(suffix: &str) -> Request {
         Request {
-            rest: rest.to_owned(),
+            suffix: suffix.to_owned(),
             reply: Vec::new(),
             body: Vec::new(),
-            has_level: true,
-            identity: None,
-            copied: None,
-            from: None,
-            cluster: None,
+            is_level_supported: true,
+            stream_identity: None,
+            copied_seq: None,
+            conn: None,
+            origin_cluster: None,
             claim: None,
         }
     }
 
     #[test]
-    fn at_its_limit_a_kind_is_dropped_whole_and_the_other_stays() {
+    fn reaching_a_limit_drops_only_requests_of_that_kind() {
         let limits = Limits {
             calls: Some(3),
             infos: Some(100),
         };
-        let mut requests = Requests::default();
-        for rest in ["STREAM.PURGE.S", "STREAM.INFO.S", "STREAM.PURGE.S"] {
-            assert_eq!(requests.take_in(request(rest), limits), Dropped::default());
+        let mut requests = RequestQueue::default();
+        for suffix in ["STREAM.PURGE.S", "STREAM.INFO.S", "STREAM.PURGE.S"] {
+            assert_eq!(requests.push_request(request(suffix), limits), Dropped::default());
         }
-        let dropped = requests.take_in(request("STREAM.PURGE.S"), limits);
-        assert_eq!((dropped.requests, dropped.infos), (3, false));
+        let dropped = requests.push_request(request("STREAM.PURGE.S"), limits);
+        assert_eq!((dropped.requests, dropped.is_info), (3, false));
         assert_eq!(requests.drain().count(), 1);
         assert_eq!(
-            requests.take_in(request("STREAM.PURGE.S"), limits),
+            requests.push_request(request("STREAM.PURGE.S"), limits),
             Dropped::default()
         );
     }
@@ -196,14 +198,14 @@ mod tests {
             calls: None,
             infos: None,
         };
-        let mut requests = Requests::default();
+        let mut requests = RequestQueue::default();
         for _ in 0..1_000 {
             assert_eq!(
-                requests.take_in(request("STREAM.INFO.S"), limits),
+                requests.push_request(request("STREAM.INFO.S"), limits),
                 Dropped::default()
             );
         }
-        requests.take_in(request("STREAM.PURGE.S"), limits);
+        requests.push_request(request("STREAM.PURGE.S"), limits);
         assert_eq!(requests.count_infos(), 1_000);
         assert_eq!(requests.drain().count(), 1_001);
     }

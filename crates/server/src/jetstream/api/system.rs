@@ -16,161 +16,161 @@ use super::moves::MoveCall;
 use super::{Request, audit};
 use crate::account::Account;
 use crate::jetstream::meta::rescued;
-use crate::jetstream::wire::Wire;
+use crate::jetstream::outbox::Outbox;
 use crate::jetstream::{JetStream, MetaGroup};
-use crate::mailbox::{Mailbox, Pile};
-use crate::router::lane::Lane;
+use crate::mailbox::{Mailbox, MailboxQueue};
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::spawn::vital;
+use crate::spawn::spawn_critical;
 
 /// Bytes of queued requests above which their publishers are throttled.
 const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
 /// Memory of a queued request in addition to its subject, reply and body, bytes.
 const REQUEST_OVERHEAD: usize = 64;
 /// Calls that get a response only in clustered mode.
-const OF_CLUSTERS: [&str; 4] = [
+const CLUSTER_CALLS: [&str; 4] = [
     "META.LEADER.STEPDOWN",
     "META.RESCUE",
     "SERVER.REMOVE",
     "SERVER.EVACUATE",
 ];
 /// Prefix of calls about whole accounts.
-const OF_ACCOUNTS: &str = "ACCOUNT.";
+const ACCOUNT_PREFIX: &str = "ACCOUNT.";
 
 #[derive(Debug)]
-struct Asked {
+struct SystemRequest {
     /// Subject without the API prefix.
-    rest: String,
+    suffix: String,
     reply: Vec<u8>,
     body: Vec<u8>,
     /// Account info and purge requests with headers are left to other servers.
-    headed: bool,
+    has_headers: bool,
     /// Whether a server of another cluster sent the request on behalf of an account. Only servers with that account's
     /// streams respond.
     is_forwarded: bool,
 }
 
-impl Asked {
+impl SystemRequest {
     fn weight(&self) -> usize {
-        self.rest.len() + self.reply.len() + self.body.len() + REQUEST_OVERHEAD
+        self.suffix.len() + self.reply.len() + self.body.len() + REQUEST_OVERHEAD
     }
 
     /// Converts to a [`Request`], which can parse bodies.
-    fn request(&self) -> Request {
-        Request::passed_on(self.rest.clone(), self.body.clone())
+    fn to_api_request(&self) -> Request {
+        Request::forwarded(self.suffix.clone(), self.body.clone())
     }
 
     /// The account to purge, if this is a purge request.
-    fn purged(&self) -> Option<&str> {
-        let account = self.rest.strip_prefix("ACCOUNT.PURGE.")?;
+    fn purge_account(&self) -> Option<&str> {
+        let account = self.suffix.strip_prefix("ACCOUNT.PURGE.")?;
         (!account.contains('.')).then_some(account)
     }
 }
 
 #[derive(Debug, Default)]
-struct AskedCalls(Vec<Asked>);
+struct SystemQueue(Vec<SystemRequest>);
 
-impl Pile for AskedCalls {
+impl MailboxQueue for SystemQueue {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
 #[derive(Debug)]
-struct Intake(Arc<Mailbox<AskedCalls>>);
+struct SystemService(Arc<Mailbox<SystemQueue>>);
 
-impl Service for Intake {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
-        let rest = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
-        let asked = Asked {
-            rest: String::from_utf8_lossy(rest).into_owned(),
+impl Service for SystemService {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
+        let suffix = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
+        let request = SystemRequest {
+            suffix: String::from_utf8_lossy(suffix).into_owned(),
             reply: message.reply.unwrap_or_default().to_vec(),
             body: message.payload().to_vec(),
-            headed: !message.headers().is_empty(),
-            is_forwarded: message.is_on_behalf
+            has_headers: !message.headers().is_empty(),
+            is_forwarded: message.has_request_info
                 || Headers::new(message.headers())
                     .get(headers::REQUEST_INFO)
                     .is_some(),
         };
-        let full = self.0.push(asked.weight(), |asks| asks.0.push(asked));
-        if full {
-            lane.wait_at(&self.0.gate);
+        let is_full = self.0.push(request.weight(), |queue| queue.0.push(request));
+        if is_full {
+            dispatcher.set_backpressure(&self.0.backpressure);
         }
         true
     }
 }
 
 /// Starts the API of the system account.
-pub(in crate::jetstream) fn open(jetstream: &Arc<JetStream>, account: &Arc<Account>) {
+pub(in crate::jetstream) fn start(jetstream: &Arc<JetStream>, account: &Arc<Account>) {
     let mailbox = Arc::new(Mailbox::new(REQUESTS_BYTES_MAX));
-    let intake = Intake(Arc::clone(&mailbox));
-    let sub = Sub::service(b"$JS.API.>", Arc::new(intake));
-    let task = ApiTask {
-        wire: Wire::new(&jetstream.host, account),
+    let service = SystemService(Arc::clone(&mailbox));
+    let sub = Sub::service(b"$JS.API.>", Arc::new(service));
+    let task = SystemApiTask {
+        outbox: Outbox::new(&jetstream.host, account),
         jetstream: Arc::clone(jetstream),
     };
-    let serving = vital("The JetStream API of the system account", task.serve(mailbox));
-    jetstream.serve(Arc::clone(account), sub, serving);
+    let handle = spawn_critical("The JetStream API of the system account", task.serve(mailbox));
+    jetstream.register_service(Arc::clone(account), sub, handle);
 }
 
-struct ApiTask {
+struct SystemApiTask {
     jetstream: Arc<JetStream>,
-    wire: Wire,
+    outbox: Outbox,
 }
 
-impl ApiTask {
-    async fn serve(mut self, mailbox: Arc<Mailbox<AskedCalls>>) {
-        let mut asks = AskedCalls::default();
+impl SystemApiTask {
+    async fn serve(mut self, mailbox: Arc<Mailbox<SystemQueue>>) {
+        let mut queue = SystemQueue::default();
         loop {
-            mailbox.arrived().await;
-            mailbox.take(&mut asks);
-            for asked in asks.0.drain(..) {
-                self.answer(&asked).await;
-                mailbox.settle(asked.weight());
+            mailbox.wait_for_items().await;
+            mailbox.take(&mut queue);
+            for request in queue.0.drain(..) {
+                self.handle(&request).await;
+                mailbox.release(request.weight());
             }
-            self.wire.lane.flush();
+            self.outbox.dispatcher.flush();
         }
     }
 
-    async fn answer(&mut self, asked: &Asked) {
+    async fn handle(&mut self, request: &SystemRequest) {
         if self.jetstream.is_clustered() {
-            let group = self.jetstream.group().cloned();
-            if asked.rest == "META.RESCUE" {
+            let meta = self.jetstream.meta_group().cloned();
+            if request.suffix == "META.RESCUE" {
                 // Every server handles a rescue for itself.
-                if let Some(group) = group {
-                    self.rescue(&group, asked);
+                if let Some(meta) = meta {
+                    self.rescue(&meta, request);
                 }
                 return;
             }
             // Only the meta leader responds.
-            let Some(group) = group.filter(|group| group.leads()) else {
+            let Some(meta) = meta.filter(|meta| meta.is_leader()) else {
                 return;
             };
-            if self.govern(&group, asked).await {
+            if self.handle_cluster_call(&meta, request).await {
                 return;
             }
         }
-        if asked.rest == "INFO" {
-            if !asked.headed {
-                self.refuse(
-                    asked,
-                    audit::UNKNOWN,
+        if request.suffix == "INFO" {
+            if !request.has_headers {
+                self.respond_error(
+                    request,
+                    audit::EMPTY_CLIENT,
                     "account_info_response",
                     &errors::NOT_ENABLED_FOR_ACCOUNT,
                 );
             }
-        } else if let Some(name) = asked.purged() {
-            if !asked.headed {
-                self.purge(asked, name).await;
+        } else if let Some(name) = request.purge_account() {
+            if !request.has_headers {
+                self.purge(request, name).await;
             }
-        } else if !asked.is_forwarded
-            && !OF_CLUSTERS.contains(&asked.rest.as_str())
-            && !asked.rest.starts_with(OF_ACCOUNTS)
+        } else if !request.is_forwarded
+            && !CLUSTER_CALLS.contains(&request.suffix.as_str())
+            && !request.suffix.starts_with(ACCOUNT_PREFIX)
         {
-            self.refuse(
-                asked,
-                audit::NOBODY,
+            self.respond_error(
+                request,
+                audit::NULL_CLIENT,
                 "system_response",
                 &errors::NOT_ENABLED_FOR_ACCOUNT,
             );
@@ -178,96 +178,108 @@ impl ApiTask {
     }
 
     /// Whether requests with unknown JSON fields are rejected.
-    fn strict(&self) -> bool {
+    fn is_strict(&self) -> bool {
         self.jetstream.host.options().jetstream.strict
     }
 
     /// Parses a non-empty body as nats-server's type `go_type`.
-    fn read<T: json::GoFields + Default>(&self, asked: &Asked, root: &'static str) -> Result<T, ApiError> {
-        let request = asked.request();
-        if request.is_empty() {
+    fn parse<T: json::GoFields + Default>(
+        &self,
+        request: &SystemRequest,
+        go_type: &'static str,
+    ) -> Result<T, ApiError> {
+        let api_request = request.to_api_request();
+        if api_request.is_empty() {
             return Err(errors::BAD_REQUEST);
         }
-        request.parse(root, self.strict())
+        api_request.parse(go_type, self.is_strict())
     }
 
     /// Finds the meta group member that the request names.
-    fn server(&self, group: &MetaGroup, asked: &Asked, root: &'static str) -> Result<u64, ApiError> {
-        group.named_member(&self.read::<Peer>(asked, root)?)
+    fn named_server(
+        &self,
+        meta: &MetaGroup,
+        request: &SystemRequest,
+        go_type: &'static str,
+    ) -> Result<u64, ApiError> {
+        meta.named_member(&self.parse::<Peer>(request, go_type)?)
     }
 
     /// Handles cluster administration calls on the meta leader. Returns `false` for other calls.
-    async fn govern(&mut self, group: &Arc<MetaGroup>, asked: &Asked) -> bool {
-        if let Some(call) = MoveCall::parse(&asked.rest) {
-            self.move_stream(group, asked, call).await;
+    async fn handle_cluster_call(&mut self, meta: &Arc<MetaGroup>, request: &SystemRequest) -> bool {
+        if let Some(call) = MoveCall::parse(&request.suffix) {
+            self.move_stream(meta, request, call).await;
             return true;
         }
-        let (kind, done) = match asked.rest.as_str() {
+        let (kind, result) = match request.suffix.as_str() {
             "META.LEADER.STEPDOWN" => {
-                let wanted = asked
-                    .request()
-                    .parse::<StepDown>("JSApiLeaderStepdownRequest", self.strict());
-                let done = match wanted {
-                    Ok(wanted) => group.hand_over(&group.member(), wanted.placement.as_ref()).await,
+                let params = request
+                    .to_api_request()
+                    .parse::<StepDown>("JSApiLeaderStepdownRequest", self.is_strict());
+                let result = match params {
+                    Ok(params) => meta.hand_over(&meta.member(), params.placement.as_ref()).await,
                     Err(error) => Err(error),
                 };
-                ("meta_leader_stepdown_response", done)
+                ("meta_leader_stepdown_response", result)
             }
             "SERVER.REMOVE" => {
-                let done = match self.server(group, asked, "JSApiMetaServerRemoveRequest") {
-                    Ok(server) => remove_server(&**group, server).await,
+                let result = match self.named_server(meta, request, "JSApiMetaServerRemoveRequest") {
+                    Ok(server) => remove_server(&**meta, server).await,
                     Err(error) => Err(error),
                 };
-                ("meta_server_remove_response", done)
+                ("meta_server_remove_response", result)
             }
             "SERVER.EVACUATE" => {
-                let done = match self.server(group, asked, "JSApiMetaServerEvacuateRequest") {
-                    Ok(server) => evacuate(&**group, server).await,
+                let result = match self.named_server(meta, request, "JSApiMetaServerEvacuateRequest") {
+                    Ok(server) => evacuate(&**meta, server).await,
                     Err(error) => Err(error),
                 };
-                ("meta_server_evacuate_response", done)
+                ("meta_server_evacuate_response", result)
             }
-            _ => match asked.purged() {
-                Some(name) if !asked.headed => {
-                    let done = group.purge(name).await;
+            _ => match request.purge_account() {
+                Some(name) if !request.has_headers => {
+                    let result = meta.purge_account(name).await;
                     let mut out = Vec::new();
-                    match done {
+                    match result {
                         Ok(()) => response::initiated(&mut out, "account_purge_response"),
                         Err(error) => response::error(&mut out, "account_purge_response", &error),
                     }
-                    self.send(asked, audit::UNKNOWN, &out);
+                    self.respond(request, audit::EMPTY_CLIENT, &out);
                     return true;
                 }
                 _ => return false,
             },
         };
-        match done {
+        match result {
             Ok(()) => {
                 let mut out = Vec::new();
                 response::success(&mut out, kind);
-                self.send(asked, audit::UNKNOWN, &out);
+                self.respond(request, audit::EMPTY_CLIENT, &out);
             }
-            Err(error) => self.refuse(asked, audit::UNKNOWN, kind, &error),
+            Err(error) => self.respond_error(request, audit::EMPTY_CLIENT, kind, &error),
         }
         true
     }
 
     /// Moves a stream or cancels its move, and relays the response of the stream's leader.
-    async fn move_stream(&mut self, group: &MetaGroup, asked: &Asked, call: MoveCall<'_>) {
-        let done = match call.commit(group, &asked.request(), self.strict()).await {
-            Ok(number) => group.info_after(number, call.change()).await,
+    async fn move_stream(&mut self, meta: &MetaGroup, request: &SystemRequest, call: MoveCall<'_>) {
+        let result = match call
+            .commit(meta, &request.to_api_request(), self.is_strict())
+            .await
+        {
+            Ok(group_id) => meta.info_after_change(group_id, call.change()).await,
             Err(error) => Err(error),
         };
-        match done {
-            Ok(info) => self.send(asked, audit::UNKNOWN, info.as_bytes()),
-            Err(error) => self.refuse(asked, audit::UNKNOWN, call.response(), &error),
+        match result {
+            Ok(info) => self.respond(request, audit::EMPTY_CLIENT, info.as_bytes()),
+            Err(error) => self.respond_error(request, audit::EMPTY_CLIENT, call.response(), &error),
         }
     }
 
     /// Handles META.RESCUE, with which an operator declares the offline servers permanently lost. For a limited time,
     /// groups without a quorum continue with the remaining servers.
-    fn rescue(&mut self, group: &MetaGroup, asked: &Asked) {
-        let status = group.status();
+    fn rescue(&mut self, meta: &MetaGroup, request: &SystemRequest) {
+        let status = meta.status();
         let members = &status.members;
         let quorum = members
             .voters
@@ -276,17 +288,18 @@ impl ApiTask {
             .max()
             .unwrap_or(0);
         let refuse = |why: &str| Some(errors::cluster_rescue(why));
-        let is_lower =
-            |wanted: i64| usize::try_from(wanted).is_ok_and(|wanted| (1..=quorum).contains(&wanted));
-        let refusal = match self.read::<Rescue>(asked, "JSApiMetaRescueRequest") {
+        let is_valid_quorum = |requested: i64| {
+            usize::try_from(requested).is_ok_and(|requested| (1..=quorum).contains(&requested))
+        };
+        let refusal = match self.parse::<Rescue>(request, "JSApiMetaRescueRequest") {
             Err(error) => Some(error),
             // A server with an empty disk knows no members, but the remaining servers may need its vote.
-            Ok(wanted) if status.doubts && status.leader.is_none() && wanted.quorum_needed > 0 => None,
-            Ok(_) if !members.is_voter(group.peers.me()) => refuse("raft: not a voting member"),
-            Ok(wanted) if !is_lower(wanted.quorum_needed) => {
+            Ok(requested) if status.doubts && status.leader.is_none() && requested.quorum_needed > 0 => None,
+            Ok(_) if !members.is_voter(meta.peers.me()) => refuse("raft: not a voting member"),
+            Ok(requested) if !is_valid_quorum(requested.quorum_needed) => {
                 refuse("raft: rescue quorum must be between 1 and current quorum")
             }
-            Ok(_) if !group.peers.has_stranded() && !group.lacks_leader() => refuse("raft: leader is known"),
+            Ok(_) if !meta.peers.has_quorum_loss() && !meta.lacks_leader() => refuse("raft: leader is known"),
             Ok(_) => None,
         };
         let kind = "meta_rescue_response";
@@ -301,21 +314,23 @@ impl ApiTask {
         out.pop();
         out.extend_from_slice(format!(",\"server\":{name},\"server_id\":\"{}\"", host.id()).as_bytes());
         if refusal.is_none() {
-            group.peers.rescue();
-            let there = group.peers.count_there(members).min(quorum);
+            meta.peers.start_rescue();
+            let new_quorum = meta.peers.count_online(members).min(quorum);
             tracing::warn!(
                 "JetStream rescue: groups without a quorum continue with the online servers, for at most 5 minutes. \
                  Messages that only lost servers had are gone"
             );
-            rescued(group, quorum as u64, there as u64);
-            out.extend_from_slice(format!(",\"prev_quorum\":{quorum},\"new_quorum\":{there}").as_bytes());
+            rescued(meta, quorum as u64, new_quorum as u64);
+            out.extend_from_slice(
+                format!(",\"prev_quorum\":{quorum},\"new_quorum\":{new_quorum}").as_bytes(),
+            );
         }
         out.push(b'}');
-        self.send(asked, audit::UNKNOWN, &out);
+        self.respond(request, audit::EMPTY_CLIENT, &out);
     }
 
     /// Deletes all streams of an account on a standalone server. An unknown account is not an error.
-    async fn purge(&mut self, asked: &Asked, name: &str) {
+    async fn purge(&mut self, request: &SystemRequest, name: &str) {
         let kind = "account_purge_response";
         if let Some(account) = self.jetstream.account(name) {
             let streams = account.streams();
@@ -323,39 +338,39 @@ impl ApiTask {
                 "Purge jetstream account {name} (streams: {}, hasAccount: true)",
                 streams.len()
             );
-            let mut wire = account.wire();
+            let mut outbox = account.outbox();
             for stream in streams {
-                let done = account.delete(&stream).await;
+                let result = account.delete_stream(&stream).await;
                 // Ignore the error if the account has deleted the stream meanwhile.
-                if let Err(why) = done
+                if let Err(why) = result
                     && account.stream(&stream.name).is_some()
                 {
-                    self.refuse(asked, audit::UNKNOWN, kind, &errors::stream_delete(why));
+                    self.respond_error(request, audit::EMPTY_CLIENT, kind, &errors::stream_delete(why));
                     return;
                 }
-                audit::stream_action(&mut wire, &account, &stream.name, "DELETED", "delete");
+                audit::stream_action(&mut outbox, &account, &stream.name, "DELETED", "delete");
             }
-            wire.lane.flush();
+            outbox.dispatcher.flush();
         }
         let mut out = Vec::new();
         response::initiated(&mut out, kind);
-        self.send(asked, audit::UNKNOWN, &out);
+        self.respond(request, audit::EMPTY_CLIENT, &out);
     }
 
-    fn refuse(&mut self, asked: &Asked, who: &[u8], kind: &str, error: &ApiError) {
+    fn respond_error(&mut self, request: &SystemRequest, client_json: &[u8], kind: &str, error: &ApiError) {
         let mut out = Vec::new();
         response::error(&mut out, kind, error);
-        self.send(asked, who, &out);
+        self.respond(request, client_json, &out);
     }
 
-    fn send(&mut self, asked: &Asked, who: &[u8], json: &[u8]) {
+    fn respond(&mut self, request: &SystemRequest, client_json: &[u8], json: &[u8]) {
         // nats-server sends this response with an empty reply subject.
-        self.wire.send(&asked.reply, Some(b""), &[], json);
-        let told = audit::Exchange {
-            rest: &asked.rest,
-            body: &asked.body,
+        self.outbox.send(&request.reply, Some(b""), &[], json);
+        let exchange = audit::Exchange {
+            suffix: &request.suffix,
+            body: &request.body,
             response: json,
         };
-        audit::tell(&mut self.wire, &told, |o| o.raw("client", who));
+        audit::publish(&mut self.outbox, &exchange, |o| o.raw("client", client_json));
     }
 }

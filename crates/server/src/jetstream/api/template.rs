@@ -11,11 +11,11 @@ use natterjack_jsapi::stream::StreamRequest;
 use natterjack_jsapi::{ApiError, errors, response};
 
 use super::list::page;
-use super::{ApiTask, Request, Requests, audit};
+use super::{ApiTask, Request, RequestQueue, audit};
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::services;
+use crate::jetstream::subscriptions;
 use crate::mailbox::Mailbox;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
@@ -37,12 +37,12 @@ pub(super) struct PendingPublish {
 #[derive(Debug)]
 struct TemplateSub {
     account: Arc<JsAccount>,
-    mailbox: Arc<Mailbox<Requests>>,
+    mailbox: Arc<Mailbox<RequestQueue>>,
     template: Arc<str>,
 }
 
 impl Service for TemplateSub {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let Ok(subject) = std::str::from_utf8(message.subject) else {
             return false;
         };
@@ -56,11 +56,11 @@ impl Service for TemplateSub {
             headers_len: message.headers_len,
             body: message.body.to_vec(),
         };
-        let full = self.mailbox.push(pending.bytes(), |requests| {
-            requests.create_stream_for(pending);
+        let is_full = self.mailbox.push(pending.bytes(), |requests| {
+            requests.push_pending_publish(pending);
         });
-        if full {
-            lane.wait_at(&self.mailbox.gate);
+        if is_full {
+            dispatcher.set_backpressure(&self.mailbox.backpressure);
         }
         true
     }
@@ -74,22 +74,22 @@ impl PendingPublish {
 }
 
 /// Subscribes to the subjects of all the account's templates, at start-up.
-pub(in crate::jetstream) fn listen_all(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<Requests>>) {
+pub(in crate::jetstream) fn subscribe_all(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<RequestQueue>>) {
     for template in account.templates() {
-        listen(account, mailbox, &template);
+        subscribe(account, mailbox, &template);
     }
 }
 
-fn listen(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<Requests>>, template: &Template) {
+fn subscribe(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<RequestQueue>>, template: &Template) {
     let subjects = template.config.iter().flat_map(|config| &config.subjects);
     let subs: Vec<_> = subjects
         .map(|subject| {
-            let trap = TemplateSub {
+            let service = TemplateSub {
                 account: Arc::clone(account),
                 mailbox: Arc::clone(mailbox),
                 template: template.name.as_str().into(),
             };
-            Sub::service(subject.as_bytes(), Arc::new(trap))
+            Sub::service(subject.as_bytes(), Arc::new(service))
         })
         .collect();
     for sub in &subs {
@@ -99,26 +99,26 @@ fn listen(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<Requests>>, template: 
 }
 
 /// Validates and stores a template, and subscribes to its subjects.
-async fn make(
+async fn create_template(
     account: &Arc<JsAccount>,
-    mailbox: &Arc<Mailbox<Requests>>,
+    mailbox: &Arc<Mailbox<RequestQueue>>,
     request: &Request,
     name: &str,
 ) -> Result<Template, ApiError> {
-    let wanted: Template = request.parse("StreamTemplateConfig", account.strict())?;
+    let params: Template = request.parse("StreamTemplateConfig", account.is_strict())?;
     let template = {
         let configs = account.configs();
         let exists = account.template(name).is_some();
-        check_template(name, &wanted, exists, &configs.context(false))?
+        check_template(name, &params, exists, &configs.context(false))?
     };
-    let of = TemplateOf {
+    let entry = TemplateOf {
         account: account.account.name.to_string(),
         template: template.clone(),
     };
-    let change = Change::CreateTemplate(Box::new(of));
-    let done = account.jetstream.change(change).await;
-    done.map_err(errors::stream_template_create)?;
-    listen(account, mailbox, &template);
+    let change = Change::CreateTemplate(Box::new(entry));
+    let result = account.jetstream.update_catalog(change).await;
+    result.map_err(errors::stream_template_create)?;
+    subscribe(account, mailbox, &template);
     Ok(template)
 }
 
@@ -126,40 +126,41 @@ impl ApiTask {
     pub(super) async fn template_create(&mut self, request: &Request, name: &str) {
         let kind = "stream_template_create_response";
         let (account, mailbox) = (Arc::clone(&self.account), Arc::clone(&self.mailbox));
-        match make(&account, &mailbox, request, name).await {
+        match create_template(&account, &mailbox, request, name).await {
             Ok(template) => {
                 let mut out = Vec::new();
                 response::template(&mut out, kind, &template, &[]);
-                self.answer(request, &out);
+                self.respond(request, &out);
             }
-            Err(error) => self.refuse(request, kind, &error),
+            Err(error) => self.respond_error(request, kind, &error),
         }
     }
 
     pub(super) fn template_names(&mut self, request: &Request) {
         let kind = "stream_template_names_response";
-        let asked: ConsumerList = match request.parse("JSApiStreamTemplatesRequest", self.account.strict()) {
-            Ok(asked) => asked,
-            Err(error) => return self.refuse(request, kind, &error),
-        };
+        let params: ConsumerList =
+            match request.parse("JSApiStreamTemplatesRequest", self.account.is_strict()) {
+                Ok(params) => params,
+                Err(error) => return self.respond_error(request, kind, &error),
+            };
         let names: Vec<String> = self.account.templates().into_iter().map(|t| t.name).collect();
-        let (at, names) = page(&names, asked.offset, NAMES_MAX);
+        let (paging, names) = page(&names, params.offset, NAMES_MAX);
         let mut out = Vec::new();
-        response::names(&mut out, kind, &at, "streams", Some(&names));
-        self.answer(request, &out);
+        response::names(&mut out, kind, &paging, "streams", Some(&names));
+        self.respond(request, &out);
     }
 
     pub(super) fn template_info(&mut self, request: &Request, name: &str) {
         let kind = "stream_template_info_response";
         if !request.is_empty() {
-            return self.refuse(request, kind, &errors::NOT_EMPTY_REQUEST);
+            return self.respond_error(request, kind, &errors::NOT_EMPTY_REQUEST);
         }
         let Some(template) = self.account.template(name) else {
-            return self.refuse(request, kind, &errors::STREAM_TEMPLATE_NOT_FOUND);
+            return self.respond_error(request, kind, &errors::STREAM_TEMPLATE_NOT_FOUND);
         };
         let mut out = Vec::new();
-        response::template(&mut out, kind, &template, &self.account.made_by(name));
-        self.answer(request, &out);
+        response::template(&mut out, kind, &template, &self.account.template_streams(name));
+        self.respond(request, &out);
     }
 
     pub(super) async fn template_delete(&mut self, request: &Request, name: &str) {
@@ -168,9 +169,9 @@ impl ApiTask {
             Ok(()) => {
                 let mut out = Vec::new();
                 response::success(&mut out, kind);
-                self.answer(request, &out);
+                self.respond(request, &out);
             }
-            Err(error) => self.refuse(request, kind, &error),
+            Err(error) => self.respond_error(request, kind, &error),
         }
     }
 
@@ -182,19 +183,19 @@ impl ApiTask {
             return Err(errors::STREAM_TEMPLATE_NOT_FOUND);
         }
         let account = self.account.account.name.to_string();
-        let made = self.account.made_by(name);
+        let streams = self.account.template_streams(name);
         let change = Change::DeleteTemplate(account, name.to_owned());
-        let done = self.account.jetstream.change(change).await;
-        done.map_err(errors::stream_template_delete)?;
+        let result = self.account.jetstream.update_catalog(change).await;
+        result.map_err(errors::stream_template_delete)?;
         let template_subs = self.account.template_subs.lock().remove(name);
         self.account
             .account
             .unsubscribe_all(&template_subs.unwrap_or_default());
-        let made: Vec<_> = made.iter().filter_map(|name| self.stream(name)).collect();
-        for stream in made {
-            let done = self.account.delete(&stream).await;
-            done.map_err(errors::stream_template_delete)?;
-            audit::stream_action(&mut self.wire, &self.account, &stream.name, "DELETED", "delete");
+        let streams: Vec<_> = streams.iter().filter_map(|name| self.stream(name)).collect();
+        for stream in streams {
+            let result = self.account.delete_stream(&stream).await;
+            result.map_err(errors::stream_template_delete)?;
+            audit::stream_action(&mut self.outbox, &self.account, &stream.name, "DELETED", "delete");
         }
         Ok(())
     }
@@ -204,7 +205,7 @@ impl ApiTask {
         let subject = String::from_utf8_lossy(&pending.subject).into_owned();
         let name = stream_name(&subject);
         if self.stream(&name).is_none()
-            && let Err(error) = self.make_for(&pending.template, &subject).await
+            && let Err(error) = self.create_from_template(&pending.template, &subject).await
         {
             let account = &self.account.account.name;
             tracing::warn!(
@@ -220,32 +221,32 @@ impl ApiTask {
             body: &pending.body,
             ..Routed::default()
         };
-        services::publish(&stream, &message, &mut self.wire.lane);
+        subscriptions::publish(&stream, &message, &mut self.outbox.dispatcher);
     }
 
-    async fn make_for(&mut self, template: &str, subject: &str) -> Result<(), String> {
-        let of = self.account.template(template).ok_or("template not found")?;
-        let made = self.account.made_by(template).len() as u64;
-        if made >= of.max_streams {
+    async fn create_from_template(&mut self, template: &str, subject: &str) -> Result<(), String> {
+        let definition = self.account.template(template).ok_or("template not found")?;
+        let stream_count = self.account.template_streams(template).len() as u64;
+        if stream_count >= definition.max_streams {
             return Err("at limit".to_owned());
         }
-        let config = stream_of(&of, subject);
+        let config = stream_of(&definition, subject);
         let name = config.name.clone();
-        let wanted = StreamRequest {
+        let params = StreamRequest {
             config,
             pedantic: false,
         };
-        let text = |error: ApiError| error.description.into_owned();
+        let describe = |error: ApiError| error.description.into_owned();
         let checked = {
             let configs = self.account.configs();
-            check_create(&name, &wanted, &configs.context(false)).map_err(text)?
+            check_create(&name, &params, &configs.context(false)).map_err(describe)?
         };
         let Create::New(config) = checked else {
             return Ok(());
         };
-        self.account.check_room(&config).map_err(text)?;
-        self.account.create(config, template).await?;
-        audit::stream_action(&mut self.wire, &self.account, &name, "CREATED", "create");
+        self.account.check_resources(&config).map_err(describe)?;
+        self.account.create_stream(config, template).await?;
+        audit::stream_action(&mut self.outbox, &self.account, &name, "CREATED", "create");
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::group::MetaGroup;
-use super::held::Replica;
+use super::local_replicas::OpenReplica;
 use super::requests::RecordDurables;
 use crate::clock;
 use crate::jetstream::stream_task::StreamTask;
@@ -25,33 +25,33 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of changed names that are tracked individually. Beyond it, all consumers count as changed.
 const NAMES_MAX: usize = 1024;
 /// Maximum number of consumers in one meta log entry.
-const ENTRY_CONSUMERS: usize = 32;
+const CONSUMERS_PER_ENTRY: usize = 32;
 /// Maximum number of streams that are recorded concurrently.
-const STREAMS_MAX: usize = 32;
+const CONCURRENT_STREAMS_MAX: usize = 32;
 
 /// The consumers of a stream whose recorded config may be out of date.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::jetstream) struct ChangedConsumers {
     names: BTreeSet<String>,
-    pub(in crate::jetstream) are_all: bool,
+    pub(in crate::jetstream) all_changed: bool,
     /// Whether the replica has lost its consumers, so that they must be recreated from the record.
     pub(in crate::jetstream) are_lost: bool,
 }
 
 impl ChangedConsumers {
     pub(in crate::jetstream) fn add(&mut self, name: &str) {
-        self.are_all |= self.names.len() >= NAMES_MAX;
-        if !self.are_all {
+        self.all_changed |= self.names.len() >= NAMES_MAX;
+        if !self.all_changed {
             self.names.insert(name.to_owned());
         }
     }
 }
 
-pub(super) async fn run(group: Weak<MetaGroup>) {
+pub(super) async fn run(meta: Weak<MetaGroup>) {
     loop {
         clock::pause(INTERVAL).await;
-        let Some(group) = group.upgrade() else { return };
-        group.record_durables().await;
+        let Some(meta) = meta.upgrade() else { return };
+        meta.record_durables().await;
     }
 }
 
@@ -73,13 +73,13 @@ fn durable_config(task: &mut StreamTask, name: &str) -> Option<String> {
 }
 
 /// Creates a consumer unless it exists. Returns whether it exists afterwards.
-async fn restore(replica: &Replica, name: String, config: ConsumerConfig) -> bool {
+async fn recreate_consumer(replica: &OpenReplica, name: String, config: ConsumerConfig) -> bool {
     let (sender, outcome) = oneshot::channel();
     let create = move |task: &mut StreamTask| match task.group.consumers().lookup(&name) {
-        _ if task.follows => {}
+        _ if task.is_follower => {}
         Some(_) => drop(sender.send(Outcome::Done)),
         None => {
-            let (account, stream) = (&task.wire.lane.account.name, &task.stream.name);
+            let (account, stream) = (&task.outbox.dispatcher.account.name, &task.stream.name);
             tracing::warn!(
                 "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
             );
@@ -87,7 +87,9 @@ async fn restore(replica: &Replica, name: String, config: ConsumerConfig) -> boo
             task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));
         }
     };
-    replica.stream.call(|task| task.create_in_turn(Box::new(create)));
+    replica
+        .stream
+        .submit(|task| task.enqueue_creation(Box::new(create)));
     outcome
         .await
         .is_ok_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
@@ -96,53 +98,58 @@ async fn restore(replica: &Replica, name: String, config: ConsumerConfig) -> boo
 impl MetaGroup {
     /// Updates the records of the streams that this server leads.
     pub(super) async fn record_durables(&self) {
-        let _in_order = self.recording.lock().await;
+        let _guard = self.durables_lock.lock().await;
         if !self.has_caught_up() || !self.is_current() {
             return;
         }
-        let mut led = self.held.all();
+        let mut led = self.local_replicas.all();
         led.retain(|(_, replica)| {
             replica.leads() && *replica.stream.changed_consumers.lock() != ChangedConsumers::default()
         });
-        let record = |(group, replica): (u64, Replica)| async move {
-            let (names, are_all, are_lost) = {
+        let record = |(group, replica): (u64, OpenReplica)| async move {
+            let (names, all_changed, are_lost) = {
                 let mut changed = replica.stream.changed_consumers.lock();
                 (
                     std::mem::take(&mut changed.names),
-                    std::mem::take(&mut changed.are_all),
+                    std::mem::take(&mut changed.all_changed),
                     changed.are_lost,
                 )
             };
             let is_done = self
-                .record(
+                .record_stream_durables(
                     group,
                     &replica,
                     ChangedConsumers {
                         names,
-                        are_all,
+                        all_changed,
                         are_lost,
                     },
                 )
                 .await
                 .is_some();
             let mut changed = replica.stream.changed_consumers.lock();
-            changed.are_all |= !is_done;
+            changed.all_changed |= !is_done;
             changed.are_lost &= !is_done;
         };
         futures_util::stream::iter(led)
-            .for_each_concurrent(STREAMS_MAX, record)
+            .for_each_concurrent(CONCURRENT_STREAMS_MAX, record)
             .await;
     }
 
-    async fn record(&self, group: u64, replica: &Replica, changed: ChangedConsumers) -> Option<()> {
+    async fn record_stream_durables(
+        &self,
+        group: u64,
+        replica: &OpenReplica,
+        changed: ChangedConsumers,
+    ) -> Option<()> {
         let ChangedConsumers {
             mut names,
-            are_all,
+            all_changed,
             are_lost,
         } = changed;
         let recorded: BTreeMap<String, (u64, String)> = self.read(|registry| {
             let all = registry.durables(group).into_iter().flatten();
-            all.filter(|(name, _)| are_all || are_lost || names.contains(*name))
+            all.filter(|(name, _)| all_changed || are_lost || names.contains(*name))
                 .map(|(name, record)| (name.clone(), record.clone()))
                 .collect()
         });
@@ -151,10 +158,10 @@ impl MetaGroup {
         }
         let lost = recorded
             .iter()
-            .filter(|(name, (index, _))| (are_lost || *index < group) && !self.is_doomed(group, name));
+            .filter(|(name, (index, _))| (are_lost || *index < group) && !self.has_tombstone(group, name));
         let restoring: Vec<_> = lost
             .filter_map(|(name, (_, config))| {
-                Some(restore(
+                Some(recreate_consumer(
                     replica,
                     name.clone(),
                     json::from_slice(config.as_bytes()).ok()?,
@@ -165,11 +172,11 @@ impl MetaGroup {
             return None;
         }
         names.extend(recorded.keys().cloned());
-        let configs = replica.stream.ask(move |task| {
-            if are_all {
+        let configs = replica.stream.execute(move |task| {
+            if all_changed {
                 names.extend(task.group.consumers().list().map(|(name, _)| name.to_owned()));
             }
-            (!task.follows).then(|| {
+            (!task.is_follower).then(|| {
                 Vec::from_iter(
                     names
                         .iter()
@@ -179,10 +186,10 @@ impl MetaGroup {
         });
         let mut changes = configs.await??;
         changes.retain(|(name, config)| match recorded.get(name) {
-            Some((index, before)) => *index < group || config.as_ref() != Some(before),
+            Some((index, previous)) => *index < group || config.as_ref() != Some(previous),
             None => config.is_some(),
         });
-        for changes in changes.chunks(ENTRY_CONSUMERS) {
+        for changes in changes.chunks(CONSUMERS_PER_ENTRY) {
             let index = ask_meta_leader(
                 self,
                 &RecordDurables {
@@ -191,7 +198,7 @@ impl MetaGroup {
                 },
             )
             .await?;
-            timeout(EFFECT_TIMEOUT, self.has_applied(index)).await.ok()?;
+            timeout(EFFECT_TIMEOUT, self.wait_applied(index)).await.ok()?;
         }
         Some(())
     }

@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 
 use super::advisories;
 use super::consumer_names::ConsumerNames;
-use super::held::Held;
+use super::local_replicas::LocalReplicas;
 use crate::clock;
 use crate::jetstream::JetStream;
+use crate::jetstream::group_network::PeerNetwork;
 use crate::jetstream::host::Host;
-use crate::jetstream::reach::AmongPeers;
 use crate::peers::Peers;
 
 /// Time after start-up during which a missing meta leader is not reported.
@@ -32,13 +32,13 @@ pub(crate) struct MetaGroup {
     jetstream: Weak<JetStream>,
     pub(super) host: Arc<dyn Host>,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) held: Held,
+    pub(crate) local_replicas: LocalReplicas,
     /// Cached consumer names, for streams that go offline.
     pub(crate) consumer_names: Arc<ConsumerNames>,
     /// Serialises the recording of durable consumers.
-    pub(super) recording: tokio::sync::Mutex<()>,
+    pub(super) durables_lock: tokio::sync::Mutex<()>,
     /// The meta leader at the last poll.
-    leader: Mutex<Option<ServerId>>,
+    last_leader: Mutex<Option<ServerId>>,
     leaderless_since: Mutex<Option<Instant>>,
 }
 
@@ -61,16 +61,16 @@ impl MetaGroup {
     ) -> io::Result<(Arc<Self>, meta::Events)> {
         let log = JournalLog::open(jetstream.store.member_group(CLUSTER_GROUP)?)?;
         let (state, events) =
-            MetaState::open(peers.me(), log, Arc::new(AmongPeers::new(&peers, META))).await?;
+            MetaState::open(peers.me(), log, Arc::new(PeerNetwork::new(&peers, META))).await?;
         let group = Arc::new(Self {
             state,
             jetstream: Arc::downgrade(jetstream),
             host: Arc::clone(&jetstream.host),
             peers,
-            held: Held::default(),
+            local_replicas: LocalReplicas::default(),
             consumer_names: Arc::new(ConsumerNames::new()),
-            recording: tokio::sync::Mutex::default(),
-            leader: Mutex::default(),
+            durables_lock: tokio::sync::Mutex::default(),
+            last_leader: Mutex::default(),
             leaderless_since: Mutex::default(),
         });
         meta::join(&*group);
@@ -79,14 +79,14 @@ impl MetaGroup {
 
     pub(crate) async fn stop(&self) {
         self.shut_down(clock::wall()).await;
-        self.held.clear();
+        self.local_replicas.clear();
     }
 
     pub(super) fn jetstream(&self) -> Result<Arc<JetStream>, &'static str> {
         self.jetstream.upgrade().ok_or("JetStream is not running")
     }
 
-    pub(crate) fn cluster(&self) -> String {
+    pub(crate) fn cluster_name(&self) -> String {
         self.peers.cluster_name().to_owned()
     }
 
@@ -102,57 +102,62 @@ impl MetaGroup {
     }
 
     /// Returns the meta leader if it has changed since the last call.
-    pub(super) fn new_leader(&self) -> Option<ServerId> {
+    pub(super) fn take_new_leader(&self) -> Option<ServerId> {
         let leader = self.status().leader;
-        let before = std::mem::replace(&mut *self.leader.lock(), leader);
-        leader.filter(|_| before != leader)
+        let previous = std::mem::replace(&mut *self.last_leader.lock(), leader);
+        leader.filter(|_| previous != leader)
     }
 
     /// Returns advice for the operator if this server has no meta leader because its store belongs to another cluster.
-    pub(crate) fn foreign_store(&self) -> Option<String> {
+    pub(crate) fn cluster_conflict(&self) -> Option<String> {
         self.peers.cluster_conflict().filter(|_| !self.is_current())
     }
 
     /// Whether any server of `cluster` is a member of the meta group.
-    pub(crate) fn includes(&self, cluster: &str) -> bool {
+    pub(crate) fn includes_cluster(&self, cluster: &str) -> bool {
         let members = self.status().members.all();
         let mut peers = self.peers.all().into_iter();
         peers.any(|peer| peer.cluster == cluster && members.contains(&peer.id))
     }
 
     /// Clears the store's first `reports` damage reports once the meta state and all replicas are repaired from peers.
-    pub(in crate::jetstream) fn forget_damage(&self, jetstream: &JetStream, reports: usize) {
+    pub(in crate::jetstream) fn clear_repaired_damage(&self, jetstream: &JetStream, reports: usize) {
         let Health::Damaged(_) = jetstream.store.health() else {
             return;
         };
         let status = self.status();
-        let has_list = !status.doubts && status.lacks.is_none() && status.failure.is_none();
+        let has_meta_state = !status.doubts && status.lacks.is_none() && status.failure.is_none();
         // The meta state may be incomplete at start-up, so the catalog decides which replicas must be open.
         let mut stored = jetstream.stored_replicas().into_iter();
-        let has_all = has_list && stored.all(|number| self.held.get(number).is_some());
-        if has_all && self.is_current() && self.lacking().is_none() && self.held.are_whole() {
-            jetstream.store.heal(reports);
+        let are_all_open =
+            has_meta_state && stored.all(|group_id| self.local_replicas.get(group_id).is_some());
+        if are_all_open
+            && self.is_current()
+            && self.unhealthy_stream().is_none()
+            && self.local_replicas.are_intact()
+        {
+            jetstream.store.mark_repaired(reports);
             tracing::info!("JetStream finished repair: all damaged data was recovered from other servers");
         }
     }
 
     /// Announces new leaders, recovered replicas and lost quorums, and hands over what this server should not lead.
-    pub(super) async fn follow_changes(&self) {
+    pub(super) async fn poll_changes(&self) {
         let Ok(jetstream) = self.jetstream() else { return };
-        for replica in self.held.note_leaders(clock::wall()) {
+        for replica in self.local_replicas.take_newly_elected(clock::wall()) {
             advisories::stream_elected(self, &replica);
         }
-        for replica in self.held.note_doubts() {
+        for replica in self.local_replicas.take_recovered() {
             let (account, name) = (&replica.account.account.name, &replica.stream.name);
             tracing::info!("The replica of stream '{account} > {name}' finished recovery and votes again");
         }
         advisories::meta_elected(self, &jetstream);
         let since = self.leaderless_since.lock().unwrap_or_else(Instant::now);
         *self.leaderless_since.lock() = (!self.is_current()).then_some(since);
-        self.look_for_quorums().await;
-        self.leave_if_removed();
+        self.check_quorums().await;
+        self.disable_if_removed();
         self.recall_consumers();
-        self.leave_to_connected().await;
+        self.hand_over_lost_hub_streams().await;
         if self.peers.should_not_lead() {
             self.hand_over_all().await;
         }

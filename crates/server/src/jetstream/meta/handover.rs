@@ -33,9 +33,9 @@ use tokio::time::timeout;
 use super::group::MetaGroup;
 use super::requests;
 use crate::clock;
-use crate::jetstream::services;
 use crate::jetstream::stream::Stream;
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
+use crate::jetstream::subscriptions;
 use crate::peers::Peer;
 
 /// Time for an interest change to take effect on other servers, in addition to a round trip.
@@ -45,14 +45,14 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a successor to adopt waiting pulls, including its election.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Deliveries resume after this time even if the handover never completes.
-const PAUSE_NS: u64 = 3_000_000_000;
+const PAUSE_TIMEOUT_NS: u64 = 3_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Bytes in a JSON request, encoded as Base64.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Encoded(String);
+pub(crate) struct Base64Bytes(String);
 
-impl Encoded {
+impl Base64Bytes {
     pub(crate) fn new(bytes: &[u8]) -> Self {
         Self(STANDARD.encode(bytes))
     }
@@ -67,9 +67,9 @@ impl Encoded {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct MissedRequest {
     /// `None` for a pull.
-    pub(crate) ack_subject: Option<Encoded>,
-    pub(crate) reply: Option<Encoded>,
-    pub(crate) body: Encoded,
+    pub(crate) ack_subject: Option<Base64Bytes>,
+    pub(crate) reply: Option<Base64Bytes>,
+    pub(crate) body: Base64Bytes,
 }
 
 /// A handover request to another peer of a stream. The reply is `Some(true)` if the peer carried it out. Earlier
@@ -77,9 +77,9 @@ pub(crate) struct MissedRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum HandoverRequest {
     /// Store these copies of waiting pulls, by consumer.
-    Copies(Vec<(u32, Encoded)>),
+    Copies(Vec<(u32, Base64Bytes)>),
     /// Adopt these pulls if you serve the consumer.
-    Offer { consumer: u32, pulls: Encoded },
+    Offer { consumer: u32, pulls: Base64Bytes },
     /// Pause the consumer's deliveries, and wait until its changes are committed.
     Drain { consumer: u32 },
     /// Handle these requests if you serve the consumer.
@@ -88,7 +88,7 @@ pub(crate) enum HandoverRequest {
         missed: Vec<MissedRequest>,
     },
     /// Continue these fast batches if you become the leader.
-    FastBatches(Encoded),
+    FastBatches(Base64Bytes),
     /// To the stream's leader: take back the consumers of the sender, which is stopping.
     Recall,
 }
@@ -105,23 +105,23 @@ async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) ->
 
 /// Ids of the consumers that the follower `server` serves, for a stream that this server leads.
 async fn consumers_at(stream: &Stream, server: ServerId) -> Vec<u32> {
-    let ids = stream.ask(move |task| {
-        let away = task.group.consumers().away();
-        away.filter(|(_, at)| *at == server).map(|(id, _)| id).collect()
+    let ids = stream.execute(move |task| {
+        let remote = task.group.consumers().served_remotely();
+        remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect()
     });
     ids.await.unwrap_or_default()
 }
 
 /// Pauses the deliveries of a stream's locally served consumers until it is dropped.
-struct Pause {
+struct DeliveryPause {
     stream: Arc<Stream>,
     until_ns: u64,
 }
 
-impl Pause {
+impl DeliveryPause {
     fn begin(stream: &Arc<Stream>) -> Self {
-        let (stream, until_ns) = (Arc::clone(stream), clock::mono() + PAUSE_NS);
-        stream.call(move |task| Self::apply(task, until_ns));
+        let (stream, until_ns) = (Arc::clone(stream), clock::mono() + PAUSE_TIMEOUT_NS);
+        stream.submit(move |task| Self::apply(task, until_ns));
         Self { stream, until_ns }
     }
 
@@ -139,14 +139,14 @@ impl Pause {
             Self::apply(task, until_ns);
             task.group.is_drained()
         };
-        wait_until(|| async { self.stream.ask(is_drained).await != Some(false) }).await;
+        wait_until(|| async { self.stream.execute(is_drained).await != Some(false) }).await;
     }
 }
 
-impl Drop for Pause {
+impl Drop for DeliveryPause {
     fn drop(&mut self) {
         let until_ns = self.until_ns;
-        self.stream.call(move |task| {
+        self.stream.submit(move |task| {
             let (consumers, now) = (task.group.consumers(), clock::now());
             for id in consumers.ids().collect::<Vec<_>>() {
                 consumers.resume_deliveries(id, until_ns, now);
@@ -156,12 +156,12 @@ impl Drop for Pause {
 }
 
 /// Restores the subscriptions for this server's role when a handover ends, successfully or not.
-struct Resubscribe<'a>(&'a Stream);
+struct ResubscribeGuard<'a>(&'a Stream);
 
-impl Drop for Resubscribe<'_> {
+impl Drop for ResubscribeGuard<'_> {
     fn drop(&mut self) {
         self.0.is_draining.store(false, Ordering::Release);
-        self.0.call(|task| task.listen());
+        self.0.submit(|task| task.update_subscriptions());
     }
 }
 
@@ -176,53 +176,56 @@ impl MetaGroup {
         peers: &[Peer],
         placement: Option<&Placement>,
     ) -> Result<(), ApiError> {
-        let _only_handover = stream.handover.lock().await;
-        let Some(member) = stream.member().filter(|_| stream.serves()) else {
+        let _guard = stream.handover.lock().await;
+        let Some(member) = stream.member().filter(|_| stream.is_leader()) else {
             return Ok(());
         };
         let voters = member.status().members.all();
-        let Some(&next) = successors(peers, self.peers.me(), &voters, placement)?.first() else {
+        let Some(&successor) = successors(peers, self.peers.me(), &voters, placement)?.first() else {
             return self.hand_over_to(&member, peers, placement).await;
         };
-        self.drain_successor(stream, next).await;
-        let (pause, _resubscribe) = (Pause::begin(stream), Resubscribe(stream));
+        self.drain_successor(stream, successor).await;
+        let (pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
         stream
-            .ask(|task| services::withdraw(&task.stream, &task.wire.lane.account))
+            .execute(|task| subscriptions::withdraw(&task.stream, &task.outbox.dispatcher.account))
             .await;
-        let round_trip = self.ask(next, &MetaMembers);
-        let _late = timeout(STEP_TIMEOUT, round_trip).await;
+        let round_trip = self.send_request(successor, &MetaMembers);
+        let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
         clock::pause(INTEREST_DELAY).await;
         stream.is_draining.store(true, Ordering::Release);
-        stream.ask(|task| task.listen()).await;
+        stream.execute(|task| task.update_subscriptions()).await;
         pause.drain().await;
         self.share_fast_batches(stream).await;
         self.hand_over_to(&member, peers, placement).await?;
-        wait_until(|| async { !stream.serves() }).await;
+        wait_until(|| async { !stream.is_leader() }).await;
         Ok(())
     }
 
     /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
     async fn share_fast_batches(&self, stream: &Stream) {
-        let batches = stream.ask(|task| task.group.fast_batches()).await.flatten();
-        if let Some((batches, group)) = batches.zip(self.held.group_of(stream)) {
-            self.request_all(group, HandoverRequest::FastBatches(Encoded::new(&batches)))
+        let batches = stream.execute(|task| task.group.fast_batches()).await.flatten();
+        if let Some((batches, group)) = batches.zip(self.local_replicas.group_of(stream)) {
+            self.broadcast_handover(group, HandoverRequest::FastBatches(Base64Bytes::new(&batches)))
                 .await;
         }
     }
 
     /// Asks `successor` to commit the deliveries of the consumers that it serves. Once elected, it restores them from
     /// the log.
-    async fn drain_successor(&self, stream: &Stream, next: ServerId) {
-        let Some(group) = self.held.group_of(stream) else {
+    async fn drain_successor(&self, stream: &Stream, successor: ServerId) {
+        let Some(group) = self.local_replicas.group_of(stream) else {
             return;
         };
-        let served = consumers_at(stream, next).await.into_iter();
-        join_all(served.map(|consumer| self.request(next, group, HandoverRequest::Drain { consumer }))).await;
+        let served = consumers_at(stream, successor).await.into_iter();
+        join_all(
+            served.map(|consumer| self.send_handover(successor, group, HandoverRequest::Drain { consumer })),
+        )
+        .await;
     }
 
     /// Waits up to `limit` until `stream` has a leader.
     pub(crate) async fn await_stream_leader(&self, stream: &Stream, limit: Duration) {
-        let group = self.held.group_of(stream);
+        let group = self.local_replicas.group_of(stream);
         let assigned = group.and_then(|group| self.read(|registry| registry.group(group).cloned()));
         if let Some(assigned) = assigned {
             let group = assigned.group;
@@ -231,63 +234,65 @@ impl MetaGroup {
     }
 
     /// Moves consumer `id` of a stream that this server leads to `successor`, and waits until that server serves it.
-    pub(crate) async fn move_consumer(&self, stream: &Arc<Stream>, id: u32, next: ServerId) {
-        let Some(group) = self.held.group_of(stream) else {
+    pub(crate) async fn move_consumer(&self, stream: &Arc<Stream>, id: u32, successor: ServerId) {
+        let Some(group) = self.local_replicas.group_of(stream) else {
             return;
         };
-        let current = stream.ask(move |task| {
+        let current = stream.execute(move |task| {
             task.collect_missed(id);
             task.served_by(id)
         });
         let current = match current.await {
-            Some(ServedBy::Server(server)) => Some(server),
+            Some(ServedBy::Remote(server)) => Some(server),
             _ => None,
         };
         if let Some(server) = current {
-            self.request(server, group, HandoverRequest::Drain { consumer: id })
+            self.send_handover(server, group, HandoverRequest::Drain { consumer: id })
                 .await;
         }
-        let is_begun = stream.ask(move |task| {
+        let has_started = stream.execute(move |task| {
             task.collect_missed(id);
-            task.hand_over(id, next)
+            task.hand_over_consumer(id, successor)
         });
-        if let (Some(false), Some(server)) = (is_begun.await, current) {
-            let question = requests::YieldConsumer {
+        if let (Some(false), Some(server)) = (has_started.await, current) {
+            let message = requests::YieldConsumer {
                 group,
                 consumer: id,
-                to: next,
+                to: successor,
             };
             // As in nats-server, a successful step-down does not guarantee a different leader.
-            let _unanswered = self.ask(server, &question).await;
+            let _no_reply = self.send_request(server, &message).await;
         }
-        let replay = |missed| self.request(next, group, HandoverRequest::Replay { consumer: id, missed });
+        let replay =
+            |missed| self.send_handover(successor, group, HandoverRequest::Replay { consumer: id, missed });
         wait_until(|| replay(Vec::new())).await;
         clock::pause(INTEREST_DELAY).await;
-        if let Some(missed) = stream.ask(move |task| task.take_missed(id)).await {
+        if let Some(missed) = stream.execute(move |task| task.take_missed(id)).await {
             replay(missed).await;
         }
     }
 
     /// Asks the leader of `stream` to take back the consumers that this follower serves.
     pub(super) async fn return_consumers(&self, group: u64, stream: &Stream) {
-        if stream.ask(|task| task.group.serves_as_follower()).await == Some(true)
-            && let Some(leader) = stream.replicas().leader
+        if stream.execute(|task| task.group.serves_as_follower()).await == Some(true)
+            && let Some(leader) = stream.raft_status().leader
         {
-            self.request(leader, group, HandoverRequest::Recall).await;
+            self.send_handover(leader, group, HandoverRequest::Recall).await;
         }
     }
 
     /// Waits until the pulls that waited on this server have been adopted by successors, or ended.
     pub(super) async fn await_pull_offers(stream: &Stream) {
-        stream.ask(StreamTask::offer_pulls).await;
+        stream.execute(StreamTask::offer_pulls).await;
         while stream.pull_offers.load(Ordering::Acquire) > 0 {
             clock::pause(POLL_INTERVAL).await;
         }
     }
 
     /// Sends copies of waiting pulls to the other peers of a stream.
-    pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Encoded)>) {
-        self.request_all(group, HandoverRequest::Copies(copies)).await;
+    pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Base64Bytes)>) {
+        self.broadcast_handover(group, HandoverRequest::Copies(copies))
+            .await;
     }
 
     /// Offers `pulls` to all peers until one of them serves their consumer. Returns whether a peer adopted them in
@@ -296,26 +301,26 @@ impl MetaGroup {
         let Some(assigned) = self.read(|registry| registry.group(group).cloned()) else {
             return false;
         };
-        let pulls = Encoded::new(&pulls.encode(clock::now()));
+        let pulls = Base64Bytes::new(&pulls.encode(clock::now()));
         let request = HandoverRequest::Offer { consumer, pulls };
-        let question = requests::Handover { group, request };
-        let taken = await_leader(self, &assigned, &question, OFFER_TIMEOUT);
-        taken.await.is_some()
+        let message = requests::Handover { group, request };
+        let adopted = await_leader(self, &assigned, &message, OFFER_TIMEOUT);
+        adopted.await.is_some()
     }
 
     /// Sends `request` to all other peers of a stream.
-    async fn request_all(&self, group: u64, request: HandoverRequest) {
+    async fn broadcast_handover(&self, group: u64, request: HandoverRequest) {
         let assigned = self.read(|registry| registry.group(group).cloned());
         let servers = assigned.map(|a| servers_of(self, &a)).into_iter().flatten();
         let others = servers.filter(|id| *id != self.peers.me());
-        join_all(others.map(|id| self.request(id, group, request.clone()))).await;
+        join_all(others.map(|id| self.send_handover(id, group, request.clone()))).await;
     }
 
     /// Sends `request` to `server`, and returns whether it was carried out in time.
-    async fn request(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
-        let question = requests::Handover { group, request };
-        let answer = timeout(STEP_TIMEOUT, self.ask(server, &question)).await;
-        answer.is_ok_and(|answer| answer == Some(Some(true)))
+    async fn send_handover(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
+        let message = requests::Handover { group, request };
+        let reply = timeout(STEP_TIMEOUT, self.send_request(server, &message)).await;
+        reply.is_ok_and(|reply| reply == Some(Some(true)))
     }
 
     /// Handles a handover request from server `from` about stream `group`.
@@ -325,32 +330,34 @@ impl MetaGroup {
         group: u64,
         request: HandoverRequest,
     ) -> Option<bool> {
-        let stream = self.held.get(group)?.stream;
+        let stream = self.local_replicas.get(group)?.stream;
         match request {
-            HandoverRequest::Copies(copies) => stream.call(move |task| task.keep_pull_copies(from, &copies)),
+            HandoverRequest::Copies(copies) => {
+                stream.submit(move |task| task.store_pull_copies(from, &copies))
+            }
             HandoverRequest::Offer { consumer, pulls } => {
                 return stream
-                    .ask(move |task| task.adopt_pulls(from, consumer, &pulls))
+                    .execute(move |task| task.adopt_pulls(from, consumer, &pulls))
                     .await?;
             }
             HandoverRequest::Replay { consumer, missed } => {
                 return stream
-                    .ask(move |task| task.replay_missed(consumer, &missed))
+                    .execute(move |task| task.replay_missed(consumer, &missed))
                     .await?;
             }
             HandoverRequest::Drain { consumer } => {
                 // A report covers all consumers served here, so all of them pause until the last report is committed.
-                let pause = Pause::begin(&stream);
+                let pause = DeliveryPause::begin(&stream);
                 pause.drain().await;
                 let until_ns = pause.until_ns + 1;
-                stream.call(move |task| {
+                stream.submit(move |task| {
                     let consumers = task.group.consumers();
                     consumers.pause_deliveries(consumer, until_ns, clock::now());
                 });
             }
             HandoverRequest::FastBatches(batches) => {
                 stream
-                    .ask(move |task| task.fast_batches = batches.bytes())
+                    .execute(move |task| task.fast_batches = batches.bytes())
                     .await?;
             }
             HandoverRequest::Recall => {

@@ -19,15 +19,15 @@ use natterjack_store::GroupId;
 use tokio::net::lookup_host;
 
 use super::advisories;
-use super::comparing::compare;
+use super::divergence::compare;
 use super::group::MetaGroup;
-use super::held::Replica;
+use super::local_replicas::OpenReplica;
 use crate::clock;
-use crate::peers::{Ask, Topic};
-use crate::spawn::aside;
+use crate::peers::{PeerRequest, Topic};
+use crate::spawn::run_blocking;
 
 /// Whether a configured route points to this server, as it does when all servers share one route list.
-async fn is_own(route: &RouteUrl, port: u16) -> bool {
+async fn is_self_route(route: &RouteUrl, port: u16) -> bool {
     if route.port != port {
         return false;
     }
@@ -40,7 +40,7 @@ async fn is_own(route: &RouteUrl, port: u16) -> bool {
 
 impl Node for MetaGroup {
     type Rt = TokioRuntime;
-    type Replica = Replica;
+    type Replica = OpenReplica;
 
     fn meta(&self) -> &MetaState {
         self
@@ -49,7 +49,7 @@ impl Node for MetaGroup {
     fn settings(&self) -> Settings {
         let options = &self.host.options().jetstream;
         Settings {
-            cluster: self.cluster(),
+            cluster: self.cluster_name(),
             gateways: self.host.clusters(),
             unique_tag: options.unique_tag.clone(),
             max_ha_assets: usize::try_from(options.max_ha_assets).unwrap_or(0),
@@ -68,28 +68,28 @@ impl Node for MetaGroup {
     }
 
     fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T {
-        aside(true, work)
+        run_blocking(true, work)
     }
 
     fn notify(&self, notice: Notice<'_>) {
         let Ok(jetstream) = self.jetstream() else { return };
         match notice {
-            Notice::Assigned(assigned) => jetstream.note(assigned),
-            Notice::Unassigned(assigned) => jetstream.strike(assigned),
+            Notice::Assigned(assigned) => jetstream.record_assignment(assigned),
+            Notice::Unassigned(assigned) => jetstream.remove_assignment(assigned),
             Notice::ClusterId(id) => self.peers.set_cluster_id(id),
-            Notice::Removed => self.note_removed(),
+            Notice::Removed => self.on_removed(),
             Notice::Recreated(assigned) => {
                 advisories::data_lost(self, assigned, "no server of the cluster has its data")
             }
-            Notice::Copied(group) => self.held.note_copied(group),
-            Notice::RepairFailed(group) => self.held.put_off(group),
+            Notice::SnapshotInstalled(group) => self.local_replicas.mark_repaired(group),
+            Notice::RepairFailed(group) => self.local_replicas.delay_repair(group),
             // `poll` publishes the advisories about new leaders.
             Notice::Elected(_) | Notice::Promoting(..) => {}
         }
     }
 
     fn poll(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.follow_changes())
+        Box::pin(self.poll_changes())
     }
 
     fn peers(&self) -> Vec<Peer> {
@@ -100,7 +100,7 @@ impl Node for MetaGroup {
         self.peers.is_online(server)
     }
 
-    fn claims_lead(&self, server: ServerId, group: u64) -> bool {
+    fn claims_leadership(&self, server: ServerId, group: u64) -> bool {
         self.peers.claims_lead(server, group)
     }
 
@@ -112,9 +112,9 @@ impl Node for MetaGroup {
             };
             let port = cluster.listening.get().map_or(0, SocketAddr::port);
             for route in cluster.configured_routes() {
-                if !is_own(&route, port).await {
+                if !is_self_route(&route, port).await {
                     routed += 1;
-                    without_jetstream += usize::from(cluster.lacks_jetstream(&route));
+                    without_jetstream += usize::from(cluster.has_no_jetstream(&route));
                 }
             }
             (routed, without_jetstream)
@@ -124,29 +124,29 @@ impl Node for MetaGroup {
     fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>> {
         let topic = match service {
             Service::Requests => Topic::Meta,
-            Service::Snapshots => Topic::Copy,
+            Service::Snapshots => Topic::Snapshot,
         };
-        Box::pin(self.peers.ask(to, Ask { topic, body }))
+        Box::pin(self.peers.request(to, PeerRequest { topic, body }))
     }
 
     fn is_rescuing(&self) -> bool {
         self.peers.is_rescuing()
     }
 
-    fn silent(&self) -> BTreeSet<ServerId> {
-        self.peers.silent()
+    fn unresponsive(&self) -> BTreeSet<ServerId> {
+        self.peers.silent_servers()
     }
 
     fn set_lost(&self, lost: BTreeSet<ServerId>) {
         self.peers.set_lost(lost);
     }
 
-    fn replica(&self, group: u64) -> Option<Replica> {
-        self.held.get(group)
+    fn replica(&self, group: u64) -> Option<OpenReplica> {
+        self.local_replicas.get(group)
     }
 
-    fn replicas(&self) -> Vec<(u64, Replica)> {
-        self.held.all()
+    fn replicas(&self) -> Vec<(u64, OpenReplica)> {
+        self.local_replicas.all()
     }
 
     fn stored(&self) -> Vec<u64> {
@@ -156,7 +156,7 @@ impl Node for MetaGroup {
     }
 
     fn local_id(&self, group: u64) -> Option<GroupId> {
-        self.jetstream().ok()?.meta.read(|local| local.replica(group))
+        self.jetstream().ok()?.catalog.read(|local| local.replica(group))
     }
 
     fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>> {
@@ -164,23 +164,23 @@ impl Node for MetaGroup {
             let assigned = &opening.assigned;
             let account = self.jetstream()?.account(&assigned.account);
             let account = account.ok_or_else(|| format!("account {:?} is not loaded", assigned.account))?;
-            let stream = account.host(&opening).await?;
+            let stream = account.start_replica(&opening).await?;
             if stream.has_gap.load(Ordering::Relaxed) {
                 advisories::data_lost(self, assigned, "files of its only replica are missing or damaged");
             }
-            self.held.put(assigned.group, &account, stream);
+            self.local_replicas.insert(assigned.group, &account, stream);
             Ok(())
         })
     }
 
     fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if let Some(replica) = self.held.get(group) {
+            if let Some(replica) = self.local_replicas.get(group) {
                 replica
                     .account
-                    .unhost(group, &replica.stream.name, disposal)
+                    .close_replica(group, &replica.stream.name, disposal)
                     .await;
-                self.held.remove(group);
+                self.local_replicas.remove(group);
             }
         })
     }
@@ -190,7 +190,11 @@ impl Node for MetaGroup {
         Box::pin(async move { self.jetstream()?.dispose_stored(group, decide).await })
     }
 
-    fn hand_over_replica(&self, replica: Replica, peers: Vec<Peer>) -> BoxFuture<'_, Result<(), String>> {
+    fn transfer_stream_leadership(
+        &self,
+        replica: OpenReplica,
+        peers: Vec<Peer>,
+    ) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             self.hand_over_stream(&replica.stream, &peers, None)
                 .await
@@ -199,14 +203,14 @@ impl Node for MetaGroup {
     }
 
     fn due_comparisons(&self) -> Vec<u64> {
-        self.held.take_settled()
+        self.local_replicas.take_due_comparisons()
     }
 
-    fn run_task(&self, group: u64, replica: Replica, task: Task) -> BoxFuture<'_, Result<(), String>> {
+    fn run_task(&self, group: u64, replica: OpenReplica, task: Task) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             match task {
-                Task::Configure(assigned) => configure(self, &replica, &assigned).await?,
-                Task::ApplyTombstones => self.bury(group, &replica).await?,
+                Task::Configure(assigned) => apply_assigned_config(self, &replica, &assigned).await?,
+                Task::ApplyTombstones => self.apply_tombstones(group, &replica).await?,
                 Task::Compare => compare(self, group, &replica).await,
             }
             Ok(())
@@ -215,28 +219,37 @@ impl Node for MetaGroup {
 
     fn imports(&self) -> Vec<Assignment> {
         self.jetstream()
-            .map(|jetstream| jetstream.own_streams())
+            .map(|jetstream| jetstream.pending_imports())
             .unwrap_or_default()
     }
 
     fn import_last_seq(&self, account: &str, name: &str) -> Option<u64> {
-        self.jetstream().ok()?.own_last_seq(account, name)
+        self.jetstream().ok()?.pending_import_last_seq(account, name)
     }
 
     fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.jetstream()?.has_brought(&stream).await })
+        Box::pin(async move { self.jetstream()?.finish_import(&stream).await })
     }
 }
 
 /// Applies the assigned config. Runs on the stream's leader.
-async fn configure(meta: &MetaGroup, replica: &Replica, assigned: &Assigned) -> Result<(), String> {
+async fn apply_assigned_config(
+    meta: &MetaGroup,
+    replica: &OpenReplica,
+    assigned: &Assigned,
+) -> Result<(), String> {
     let (config, term) = (assigned.config.clone(), replica.raft_status().term);
-    let Err(error) = replica.account.configure(&replica.stream, config, false).await else {
+    let Err(error) = replica
+        .account
+        .update_stream(&replica.stream, config, false)
+        .await
+    else {
         return Ok(());
     };
     // If the leader changed meanwhile, the error was not a rejection and the config is retried.
     if replica.is_leader() && replica.raft_status().term == term {
-        meta.held.refuse(assigned.group, assigned.version);
+        meta.local_replicas
+            .mark_config_refused(assigned.group, assigned.version);
     }
     Err(error.description.into_owned())
 }
@@ -246,9 +259,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_route_to_itself_names_no_other_server() {
+    async fn a_route_to_this_server_is_recognised() {
         let route = |text: &str| RouteUrl::parse(text).unwrap();
-        assert!(is_own(&route("nats://127.0.0.1:7001"), 7001).await);
-        assert!(!is_own(&route("nats://127.0.0.1:7002"), 7001).await);
+        assert!(is_self_route(&route("nats://127.0.0.1:7001"), 7001).await);
+        assert!(!is_self_route(&route("nats://127.0.0.1:7002"), 7001).await);
     }
 }

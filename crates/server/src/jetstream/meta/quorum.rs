@@ -9,38 +9,38 @@ use natterjack_cluster::membership::quorum::responder;
 
 use super::advisories;
 use super::group::MetaGroup;
-use super::held::Replica;
+use super::local_replicas::OpenReplica;
 
 /// Time without a quorum before requests get errors, since a peer may just be restarting.
-const CERTAIN: Duration = Duration::from_secs(4);
+const GRACE_PERIOD: Duration = Duration::from_secs(4);
 /// Time until the first advisory, and between later ones.
-const ADVISORY: Duration = Duration::from_secs(10);
+const ADVISORY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An ongoing loss of quorum.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::jetstream) struct Stranded {
+pub(in crate::jetstream) struct QuorumLoss {
     since: Instant,
-    advised: Instant,
+    last_advisory: Instant,
 }
 
-impl Stranded {
+impl QuorumLoss {
     pub(in crate::jetstream) const fn new(now: Instant) -> Self {
         Self {
             since: now,
-            advised: now,
+            last_advisory: now,
         }
     }
 
     /// Whether the loss has lasted long enough to respond with errors.
-    pub(super) fn is_certain(&self, now: Instant) -> bool {
-        now.duration_since(self.since) >= CERTAIN
+    pub(super) fn is_past_grace(&self, now: Instant) -> bool {
+        now.duration_since(self.since) >= GRACE_PERIOD
     }
 
     /// Returns whether an advisory is due, and if so restarts the interval.
-    pub(in crate::jetstream) fn take_due(&mut self, now: Instant) -> bool {
-        let is_due = now.duration_since(self.advised) >= ADVISORY;
+    pub(in crate::jetstream) fn take_advisory_due(&mut self, now: Instant) -> bool {
+        let is_due = now.duration_since(self.last_advisory) >= ADVISORY_INTERVAL;
         if is_due {
-            self.advised = now;
+            self.last_advisory = now;
         }
         is_due
     }
@@ -48,24 +48,29 @@ impl Stranded {
 
 impl MetaGroup {
     /// Finds the streams without a quorum that this server responds for, and publishes their advisories.
-    pub(super) async fn look_for_quorums(&self) {
-        let there = self.peers.there();
-        let mut stranded = BTreeSet::new();
+    pub(super) async fn check_quorums(&self) {
+        let online = self.peers.online_servers();
+        let mut without_quorum = BTreeSet::new();
         // Skip the scan, which may cover thousands of groups, while all servers are online.
-        if !self.status().members.all().is_subset(&there) || self.peers.all().len() > there.len() {
-            let speaks = |group, replica: &Replica| {
-                let status = replica.stream.replicas();
+        if !self.status().members.all().is_subset(&online) || self.peers.all().len() > online.len() {
+            let is_responder = |group, replica: &OpenReplica| {
+                let status = replica.stream.raft_status();
                 let responder = if status.members.all().is_empty() && status.leader.is_none() {
-                    responder_for_move(self, group, &there)
+                    responder_for_move(self, group, &online)
                 } else {
-                    responder(&status.members, &there)
+                    responder(&status.members, &online)
                 };
                 !replica.leads() && responder == Some(self.peers.me())
             };
-            let held = self.held.all().into_iter();
-            stranded.extend(held.filter_map(|(group, replica)| speaks(group, &replica).then_some(group)));
+            let replicas = self.local_replicas.all().into_iter();
+            without_quorum.extend(
+                replicas.filter_map(|(group, replica)| is_responder(group, &replica).then_some(group)),
+            );
         }
-        for replica in self.held.note_stranded(&stranded, Instant::now()) {
+        for replica in self
+            .local_replicas
+            .update_quorum_losses(&without_quorum, Instant::now())
+        {
             advisories::quorum_lost(self, &replica).await;
         }
     }
@@ -79,9 +84,11 @@ mod tests {
     fn refusals_begin_after_four_seconds_and_advisories_come_every_ten() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut stranded = Stranded::new(begin);
-        assert!(!stranded.is_certain(at(3)) && stranded.is_certain(at(4)));
-        let due: Vec<u64> = (0..25).filter(|n| stranded.take_due(at(*n))).collect();
+        let mut quorum_loss = QuorumLoss::new(begin);
+        assert!(!quorum_loss.is_past_grace(at(3)) && quorum_loss.is_past_grace(at(4)));
+        let due: Vec<u64> = (0..25)
+            .filter(|n| quorum_loss.take_advisory_due(at(*n)))
+            .collect();
         assert_eq!(due, [10, 20]);
     }
 }

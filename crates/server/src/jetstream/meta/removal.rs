@@ -15,9 +15,9 @@ impl MetaGroup {
     ///
     /// # Errors
     /// 10044 if there is no such member.
-    pub(crate) fn named_member(&self, which: &request::Peer) -> Result<ServerId, ApiError> {
-        let by_name = self.server(&which.peer).filter(|_| !which.peer.is_empty());
-        let is_named = |id: &ServerId| match which.peer_id.as_str() {
+    pub(crate) fn named_member(&self, target: &request::Peer) -> Result<ServerId, ApiError> {
+        let by_name = self.find_server(&target.peer).filter(|_| !target.peer.is_empty());
+        let is_named = |id: &ServerId| match target.peer_id.as_str() {
             "" => by_name == Some(*id),
             key => server_key(*id) == key,
         };
@@ -26,7 +26,7 @@ impl MetaGroup {
     }
 
     /// Logs and announces that this server was removed, once.
-    pub(super) fn note_removed(&self) {
+    pub(super) fn on_removed(&self) {
         if self.peers.set_removed() {
             tracing::error!("JetStream being DISABLED, our server was removed from the cluster");
             advisories::removed(self);
@@ -34,7 +34,7 @@ impl MetaGroup {
     }
 
     /// Disables JetStream once this server is removed and has no replicas left.
-    pub(super) fn leave_if_removed(&self) {
+    pub(super) fn disable_if_removed(&self) {
         if self.peers.is_removed() && self.stored().is_empty() {
             Arc::clone(&self.host).disable_jetstream();
         }

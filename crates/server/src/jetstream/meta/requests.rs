@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use natterjack_cluster::reconcile::recovery::Holding;
+use natterjack_cluster::reconcile::recovery::LocalCopy;
 use natterjack_cluster::reconcile::snapshots;
 use natterjack_cluster::rpc::{self, EFFECT_TIMEOUT, Envelope, Inspect, Rpc};
 use natterjack_cluster::{dispatch, requests};
@@ -22,12 +22,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::super::JetStream;
-use super::comparing::Content;
-use super::consumer_names::{Cursor, News};
+use super::cluster_info;
+use super::consumer_names::{Cursor, NameUpdates};
+use super::divergence::ReplicaDigest;
 use super::group::MetaGroup;
 use super::handover::HandoverRequest;
-use super::held::Replica;
-use super::infos;
+use super::local_replicas::OpenReplica;
 use crate::clock;
 use crate::peers::Topic;
 
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 requests! {
     /// Asks a stream's leader to send the stream info to the client at `reply`, once meta log entry `index` has taken
     /// effect.
-    pub(crate) SendInfo = "Served" { account: String, reply: String, group: u64, index: u64, change: Changed } -> Option<String>;
+    pub(crate) SendInfo = "Served" { account: String, reply: String, group: u64, index: u64, change: StreamChange } -> Option<String>;
     /// Waits until the receiver has removed its replica of the stream that meta log entry `index` deleted.
     pub(crate) AwaitDeleted = "Gone" { group: u64, index: u64 } -> bool;
     /// Asks a stream's leader to validate a config in JSON. The reply is an API error in JSON, or empty if the config
@@ -46,9 +46,9 @@ requests! {
     /// Returns the infos of those `groups` that the receiver leads, or responds for while they have no quorum.
     pub(crate) StreamInfos = "Infos" { groups: Vec<u64> } -> Vec<(u64, String)>;
     /// Returns the usage of those streams of an account that the receiver leads.
-    pub(crate) AccountUsage = "Uses" { account: String } -> Uses;
+    pub(crate) AccountUsage = "Uses" { account: String } -> UsageReport;
     /// The same for several accounts, in the given order.
-    pub(crate) AccountsUsage = "UsesOfAll" { accounts: Vec<String> } -> Vec<Uses>;
+    pub(crate) AccountsUsage = "UsesOfAll" { accounts: Vec<String> } -> Vec<UsageReport>;
     /// An API request that a stream's leader forwards to the server that serves the consumer.
     pub(crate) ConsumerRequest = "Consumer" {
         group: u64,
@@ -74,8 +74,8 @@ requests! {
     /// Asks the meta leader to record durable consumers. The reply is the entry's index.
     pub(crate) RecordDurables = "Durables" { group: u64, changes: Vec<(String, Option<String>)> } -> Option<u64>;
     /// Returns the consumer names that have changed since the cursor, for the streams that the receiver leads.
-    pub(crate) ChangedNames = "ConsumerNames" { since: Cursor } -> News;
-    pub(crate) ReplicaContent = "Content" { group: u64 } -> Option<Content>;
+    pub(crate) ChangedNames = "ConsumerNames" { since: Cursor } -> NameUpdates;
+    pub(crate) ReplicaContent = "Content" { group: u64 } -> Option<ReplicaDigest>;
     /// Returns the group ids and sizes of the streams that the receiver leads for accounts with storage limits.
     pub(crate) StreamSizes = "Sizes" -> Vec<(u64, u64)>;
     /// Asks the receiver to fetch an account that a client has logged in to on the sender.
@@ -86,19 +86,19 @@ requests! {
 
 /// The change that a [`SendInfo`] reports, which selects the response type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Changed {
+pub(crate) enum StreamChange {
     Created,
     /// The stream was restored, or an identical one existed already.
     Existing,
     /// The config or the peers changed.
     Updated,
     #[serde(rename = "Returned")]
-    Returned,
+    MoveCancelled,
 }
 
 /// Usage of an account on one server.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Uses {
+pub(crate) struct UsageReport {
     /// Group id, bytes and number of consumers of each stream that the server leads.
     pub(crate) streams: Vec<(u64, u64, u64)>,
     /// Total and failed API requests.
@@ -110,13 +110,13 @@ pub(crate) struct Uses {
 }
 
 /// Polls `check` at growing intervals until it returns a value or [`EFFECT_TIMEOUT`] has passed.
-async fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let since = Instant::now();
-    while since.elapsed() < EFFECT_TIMEOUT {
-        if let Some(found) = look() {
+async fn poll_until<T>(mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let started_at = Instant::now();
+    while started_at.elapsed() < EFFECT_TIMEOUT {
+        if let Some(found) = check() {
             return Some(found);
         }
-        let wait = POLL_INTERVAL.max(since.elapsed() / 8);
+        let wait = POLL_INTERVAL.max(started_at.elapsed() / 8);
         clock::pause(wait).await;
     }
     None
@@ -124,78 +124,78 @@ async fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
 
 /// Sends a response to a client. It follows the same route as the stream's interest, so the client can publish
 /// immediately.
-fn tell(jetstream: &JetStream, account: &str, reply: &str, answer: &str) {
+fn respond_to_client(jetstream: &JetStream, account: &str, reply: &str, response: &str) {
     if let Some(account) = jetstream.account(account) {
-        let mut wire = account.wire();
-        wire.answer(reply.as_bytes(), answer.as_bytes());
-        wire.lane.flush();
+        let mut outbox = account.outbox();
+        outbox.send_response(reply.as_bytes(), response.as_bytes());
+        outbox.dispatcher.flush();
     }
 }
 
-fn stopped() -> io::Error {
+fn not_running() -> io::Error {
     io::Error::other("JetStream is not running")
 }
 
 impl MetaGroup {
     /// Sends an RPC to `server`, which may be this server. Returns `None` if there is no reply.
-    pub(crate) async fn ask<R: Rpc>(&self, server: ServerId, request: &R) -> Option<R::Reply> {
+    pub(crate) async fn send_request<R: Rpc>(&self, server: ServerId, request: &R) -> Option<R::Reply> {
         rpc::ask(self, server, request).await
     }
 
     /// Registers the handlers for RPCs and snapshot requests from other servers.
-    pub(super) fn listen(self: &Arc<Self>) {
+    pub(super) fn register_handlers(self: &Arc<Self>) {
         let (weak, peers) = (Arc::downgrade(self), Arc::downgrade(&self.peers));
-        self.peers.answering(
+        self.peers.register_handler(
             Topic::Meta,
             Box::new(move |from, body| {
-                let (group, is_removed) = (
+                let (meta, is_removed) = (
                     weak.upgrade(),
                     peers.upgrade().is_some_and(|peers| peers.is_removed()),
                 );
                 Box::pin(async move {
                     let request = Envelope::decode(&body)?;
-                    match group {
-                        Some(group) => group.answer(from, request).await,
+                    match meta {
+                        Some(meta) => meta.handle_request(from, request).await,
                         // A removed server stops only after it has handed over all replicas. Report that, so that no
                         // recovery waits for it.
                         None if is_removed && request.is::<Inspect>() => {
-                            rpc::encode_reply::<Inspect>(&Some(Holding::Nothing))
+                            rpc::encode_reply::<Inspect>(&Some(LocalCopy::Nothing))
                         }
-                        None => Err(stopped()),
+                        None => Err(not_running()),
                     }
                 })
             }),
         );
         let weak = Arc::downgrade(self);
-        self.peers.answering(
-            Topic::Copy,
+        self.peers.register_handler(
+            Topic::Snapshot,
             Box::new(move |_, body| {
-                let group = weak.upgrade();
-                Box::pin(async move { snapshots::answer(&*group.ok_or_else(stopped)?, body).await })
+                let meta = weak.upgrade();
+                Box::pin(async move { snapshots::answer(&*meta.ok_or_else(not_running)?, body).await })
             }),
         );
     }
 
-    async fn answer(&self, from: ServerId, request: Envelope) -> io::Result<Bytes> {
+    async fn handle_request(&self, from: ServerId, request: Envelope) -> io::Result<Bytes> {
         let jetstream = self.jetstream().map_err(io::Error::other)?;
         dispatch!(request {
-            SendInfo(r) => self.served(r.group, r.index, r.change).await.inspect(|info| tell(&jetstream, &r.account, &r.reply, info)),
-            AwaitDeleted(r) => self.has_removed(r.group, r.index).await,
-            CheckConfig(r) => self.check(r.group, &r.config).await,
-            StreamInfos(r) => self.infos(r.groups).await,
-            AccountUsage(r) => self.uses(&jetstream, &r.account).await,
-            AccountsUsage(r) => self.uses_of_all(&jetstream, &r.accounts),
-            ConsumerRequest(r) => self.answer_on_consumer(r).await,
-            ConsumerInfos(r) => self.consumers_here(r.group, r.names, r.applied).await,
+            SendInfo(r) => self.info_when_applied(r.group, r.index, r.change).await.inspect(|info| respond_to_client(&jetstream, &r.account, &r.reply, info)),
+            AwaitDeleted(r) => self.wait_for_removal(r.group, r.index).await,
+            CheckConfig(r) => self.validate_config(r.group, &r.config).await,
+            StreamInfos(r) => self.stream_infos(r.groups).await,
+            AccountUsage(r) => self.account_usage(&jetstream, &r.account).await,
+            AccountsUsage(r) => self.accounts_usage(&jetstream, &r.accounts),
+            ConsumerRequest(r) => self.handle_consumer_request(r).await,
+            ConsumerInfos(r) => self.local_consumer_infos(r.group, r.names, r.applied).await,
             Handover(r) => self.on_handover(from, r.group, r.request).await,
             YieldConsumer(r) => self.yield_consumer(r.group, r.consumer, r.to),
-            AddTombstone(r) => self.commit_doom(&Entry::Doom { group: r.group, consumer: r.consumer }).await,
-            Tombstones(r) => self.doomed(r.group),
-            DropTombstones(r) => self.commit_doom(&Entry::Bury { group: r.group, upto: r.upto }).await,
+            AddTombstone(r) => self.commit_tombstone_entry(&Entry::Doom { group: r.group, consumer: r.consumer }).await,
+            Tombstones(r) => self.tombstones(r.group),
+            DropTombstones(r) => self.commit_tombstone_entry(&Entry::Bury { group: r.group, upto: r.upto }).await,
             RecordDurables(r) => self.propose(&Entry::Durables { group: r.group, changes: r.changes }).await.map(|(index, _)| index),
-            ChangedNames(r) => self.news_of_consumers(r.since),
-            ReplicaContent(r) => self.content(r.group).await,
-            StreamSizes(_) => self.sizes(),
+            ChangedNames(r) => self.consumer_name_updates(r.since),
+            ReplicaContent(r) => self.replica_digest(r.group).await,
+            StreamSizes(_) => self.led_stream_sizes(),
             FetchAccount(r) => Arc::clone(&self.host).fetch_account(r.account).await,
             Accounts(_) => jetstream.enabled_accounts(),
         });
@@ -203,18 +203,18 @@ impl MetaGroup {
     }
 
     /// Waits until the local replica of `group`, which meta log entry `index` deleted, is closed.
-    async fn has_removed(&self, group: u64, index: u64) -> bool {
-        self.has_applied(index).await;
-        let gone = until(|| self.held.get(group).is_none().then_some(())).await;
-        gone.is_some()
+    async fn wait_for_removal(&self, group: u64, index: u64) -> bool {
+        self.wait_applied(index).await;
+        let removed = poll_until(|| self.local_replicas.get(group).is_none().then_some(())).await;
+        removed.is_some()
     }
 
-    async fn infos(&self, groups: Vec<u64>) -> Vec<(u64, String)> {
+    async fn stream_infos(&self, groups: Vec<u64>) -> Vec<(u64, String)> {
         let mut infos = Vec::new();
         for group in groups {
-            let speaks = |replica: &Replica| replica.leads() || replica.speaks_without_quorum();
-            if let Some(replica) = self.held.get(group).filter(speaks)
-                && let Some(info) = infos::listed(self, group, &replica.stream).await
+            let responds = |replica: &OpenReplica| replica.leads() || replica.responds_without_quorum();
+            if let Some(replica) = self.local_replicas.get(group).filter(responds)
+                && let Some(info) = cluster_info::stream_list_entry(self, group, &replica.stream).await
             {
                 infos.push((group, String::from_utf8_lossy(&info).into_owned()));
             }
@@ -222,39 +222,39 @@ impl MetaGroup {
         infos
     }
 
-    async fn content(&self, group: u64) -> Option<Content> {
-        self.held.get(group)?.content().await
+    async fn replica_digest(&self, group: u64) -> Option<ReplicaDigest> {
+        self.local_replicas.get(group)?.digest().await
     }
 
     /// Returns the stream's info once meta log entry `index` has taken effect, if this server leads the stream.
-    async fn served(&self, group: u64, index: u64, change: Changed) -> Option<String> {
-        let look = || match self.held.get(group)? {
-            replica if self.is_as_listed(group, &replica) => Some(Some(replica)),
+    async fn info_when_applied(&self, group: u64, index: u64, change: StreamChange) -> Option<String> {
+        let check = || match self.local_replicas.get(group)? {
+            replica if self.has_assigned_config(group, &replica) => Some(Some(replica)),
             replica if replica.is_led_elsewhere(self.peers.me()) => Some(None),
             _ => None,
         };
         let ready = async {
-            self.has_applied(index).await;
-            until(look).await
+            self.wait_applied(index).await;
+            poll_until(check).await
         };
         let replica = timeout(EFFECT_TIMEOUT, ready).await.ok()???;
-        let out = infos::answer(self, group, &replica.stream, change).await?;
+        let out = cluster_info::stream_response(self, group, &replica.stream, change).await?;
         String::from_utf8(out).ok()
     }
 
-    async fn check(&self, group: u64, config: &str) -> Option<String> {
-        let replica = self.held.get(group).filter(Replica::leads)?;
+    async fn validate_config(&self, group: u64, config: &str) -> Option<String> {
+        let replica = self.local_replicas.get(group).filter(OpenReplica::leads)?;
         let config: StreamConfig = json::from_slice(config.as_bytes()).ok()?;
         let checked = replica
             .stream
-            .ask(move |task| task.group.check_consumers(&config))
+            .execute(move |task| task.group.check_consumers(&config))
             .await?;
-        let told = |error: ApiError| {
+        let encode_error = |error: ApiError| {
             let mut out = Vec::new();
             error.encode(&mut out);
             String::from_utf8_lossy(&out).into_owned()
         };
-        Some(checked.err().map_or_else(String::new, told))
+        Some(checked.err().map_or_else(String::new, encode_error))
     }
 }
 
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_keep_the_wire_format_of_6d73180() {
+    fn requests_keep_their_wire_format() {
         round_trip::<SendInfo>(
             r#"{"Served":{"account":"A","reply":"r","group":1,"index":2,"change":"Created"}}"#,
         );

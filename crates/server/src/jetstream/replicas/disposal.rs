@@ -8,50 +8,50 @@ use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::meta::LocalEntry;
 use natterjack_jetstream::{Silent, StreamGroup};
 use natterjack_jsapi::GoTime;
-use natterjack_raft::member::Mark;
+use natterjack_raft::member::AppliedState;
 use natterjack_store::{Committed, GroupId, MemberLog, StreamOptions};
 use tokio::sync::oneshot;
 
 use crate::clock;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::stored_replicas::read_behind;
+use crate::jetstream::stored_replicas::read_entries_after;
 use crate::jetstream::stream_task::{Ended, Log};
-use crate::jetstream::{JetStream, services, strays, upstream};
-use crate::spawn::aside;
+use crate::jetstream::{JetStream, strays, subscriptions, upstream};
+use crate::spawn::run_blocking;
 
 impl JsAccount {
     /// Stops the local replica of stream `name`, and disposes of its files.
-    pub(in crate::jetstream) async fn unhost(&self, number: u64, name: &str, disposal: Disposal) {
+    pub(in crate::jetstream) async fn close_replica(&self, group_id: u64, name: &str, disposal: Disposal) {
         let Some(stream) = self.streams.write().remove(name) else {
             return;
         };
-        services::silence(&stream, &self.account);
-        if stream.serves() && disposal == Disposal::Delete {
-            upstream::forget(&stream, self);
+        subscriptions::unsubscribe_all(&stream, &self.account);
+        if stream.is_leader() && disposal == Disposal::Delete {
+            upstream::delete_origin_consumers(&stream, self);
         }
         let (sender, receiver) = oneshot::channel();
-        stream.call(move |task| {
+        stream.submit(move |task| {
             match disposal {
-                Disposal::Delete => task.group.end("409 Consumer Deleted", &mut task.wire),
+                Disposal::Delete => task.group.end("409 Consumer Deleted", &mut task.outbox),
                 Disposal::SetAside => drop(task.suspend(None)),
             }
             task.end(sender);
         });
         let Ok(Ended {
             group,
-            log: Log::Member(part),
+            log: Log::Member(replication),
         }) = receiver.await
         else {
             return;
         };
-        part.driver.member().stop().await;
+        replication.driver.member().stop().await;
         for member in stream.all_members() {
             member.stop().await;
         }
-        let log = part.driver.raft.log().log();
+        let log = replication.driver.raft.log().log();
         if let Err(why) = self
             .jetstream
-            .dispose(number, stream.group, group, log, disposal)
+            .dispose(group_id, stream.group, group, log, disposal)
             .await
         {
             tracing::warn!(
@@ -66,23 +66,23 @@ impl JetStream {
     /// Disposes of a stored replica that is not open. `decide` gets the stream's creation time, if that is known.
     pub(in crate::jetstream) async fn dispose_stored(
         &self,
-        number: u64,
+        group_id: u64,
         decide: impl FnOnce(Option<GoTime>) -> Disposal,
     ) -> Result<(), String> {
-        let Some(local) = self.meta.read(|local| local.replica(number)) else {
+        let Some(local) = self.catalog.read(|local| local.replica(group_id)) else {
             return Ok(());
         };
-        let opened = aside(true, || {
+        let opened = run_blocking(true, || {
             self.store.open_member_stream(local, &StreamOptions::default())
         });
         let (log, messages) = opened.map_err(|e| e.to_string())?;
         let checkpoint = log
             .checkpoint()
-            .and_then(|(at, state)| Some((*at, Mark::decode(state).ok()?.0)));
+            .and_then(|(at, state)| Some((*at, AppliedState::decode(state).ok()?.0)));
         let label = strays::read_label(messages.label()).map(|(_, stream)| stream);
         let saved = checkpoint
             .as_ref()
-            .and_then(|(_, state)| StreamGroup::kept_config(state));
+            .and_then(|(_, state)| StreamGroup::checkpoint_config(state));
         let known = saved.or_else(|| {
             label
                 .as_ref()
@@ -91,7 +91,7 @@ impl JetStream {
         let disposal = decide(known.as_ref().map(|(_, created)| *created));
         let (config, created) = known.unwrap_or_default();
         let name = label.map_or_else(
-            || format!("group {number}"),
+            || format!("group {group_id}"),
             |stream| format!("stream '{} > {}'", stream.account, stream.config.name),
         );
         let (count, from) = (
@@ -100,7 +100,7 @@ impl JetStream {
         );
         let group =
             StreamGroup::restore_replica(config, created, messages, Names::default(), from, clock::now());
-        self.dispose(number, local, group, &log, disposal).await?;
+        self.dispose(group_id, local, group, &log, disposal).await?;
         if disposal == Disposal::Delete {
             tracing::info!(
                 "Removed the replica of {name} with {count} messages at its last checkpoint: its stream was deleted"
@@ -111,29 +111,29 @@ impl JetStream {
 
     async fn dispose(
         &self,
-        number: u64,
+        group_id: u64,
         local: GroupId,
         mut group: StreamGroup,
         log: &MemberLog,
         disposal: Disposal,
     ) -> Result<(), String> {
-        for number in self.group_logs(number) {
-            self.remove_group_log(number).await;
+        for group_id in self.consumer_logs(group_id) {
+            self.remove_consumer_log(group_id).await;
         }
         // Both branches order their steps so that a restart in between never takes the remaining files for a standalone
         // stream.
         if disposal == Disposal::SetAside {
-            save_log(&mut group, log).await?;
+            checkpoint_log(&mut group, log).await?;
             drop(group);
-            aside(true, || {
+            run_blocking(true, || {
                 self.store.flush();
                 let stray = self.store.stray(local).map_err(|e| e.to_string())?;
-                self.leave_aside(&stray, "the cluster has continued without this copy")
+                self.quarantine(&stray, "the cluster has continued without this copy")
             })?;
-            return self.change(LocalEntry::Unhost(number)).await;
+            return self.update_catalog(LocalEntry::Unhost(group_id)).await;
         }
         let recorded = match self.disown(local).await {
-            Ok(()) => self.change(LocalEntry::Unhost(number)).await,
+            Ok(()) => self.update_catalog(LocalEntry::Unhost(group_id)).await,
             failed => failed,
         };
         // Delete the data even if recording failed, since the cause may be a full disk.
@@ -144,10 +144,10 @@ impl JetStream {
 }
 
 /// Applies the rest of `log` and writes a checkpoint, so that the stream's folder has all messages without the journal.
-async fn save_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), String> {
+async fn checkpoint_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), String> {
     let applied = group.applied();
     let mut replay = |index, body| group.replay(&Committed { index, body }, clock::now(), &mut Silent);
-    aside(true, || read_behind(log, applied, &mut replay)).map_err(|e| e.to_string())?;
+    run_blocking(true, || read_entries_after(log, applied, &mut replay)).map_err(|e| e.to_string())?;
     let (applied, state) = (group.applied(), bytes::Bytes::from(group.checkpoint()));
     await_saved::<TokioRuntime, _>(|| {
         let store = group.store();

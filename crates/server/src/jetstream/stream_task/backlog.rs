@@ -8,9 +8,9 @@ const UNSYNCED_BYTES_MAX: usize = 32 * 1024 * 1024;
 const STUCK_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 impl StreamTask {
-    pub(super) fn note_backlog(&mut self) {
+    pub(super) fn update_backpressure(&mut self) {
         let unsynced = match &self.log {
-            Log::Member(part) if !self.follows => part
+            Log::Member(replication) if !self.is_follower => replication
                 .driver
                 .raft
                 .log()
@@ -23,19 +23,19 @@ impl StreamTask {
             self.upkeep_soon();
         }
         let stuck = usize::try_from(self.group.store().stuck_bytes()).unwrap_or(usize::MAX);
-        let applied = stuck.saturating_sub(STUCK_BYTES_MAX).max(unsynced);
+        let excess = stuck.saturating_sub(STUCK_BYTES_MAX).max(unsynced);
         let backlog = &self.stream.backlog;
         backlog
             .unapplied
-            .set(self.group.unapplied_bytes().saturating_add(applied));
+            .set(self.group.unapplied_bytes().saturating_add(excess));
         backlog.unlogged.set(self.group.unlogged_bytes());
         // Only republishing streams pass on backpressure. A single advisory to a stalled stream should not throttle
         // publishers.
-        if let Some(gate) = self.wire.lane.gate.take()
-            && gate.is_full()
+        if let Some(backpressure) = self.outbox.dispatcher.backpressure.take()
+            && backpressure.is_full()
             && self.group.stream().config().republish.is_some()
         {
-            backlog.set_downstream(gate);
+            backlog.set_downstream(backpressure);
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use natterjack_raft::Solo;
 
-use super::part::Part;
+use super::replication::Replication;
 
 pub(in crate::jetstream) enum Log {
     /// The local log of a standalone stream.
     Solo(Solo),
     /// The raft log of a clustered stream.
-    Member(Box<Part>),
+    Member(Box<Replication>),
 }
 
 impl Log {
@@ -16,7 +16,7 @@ impl Log {
     pub(in crate::jetstream) fn release(&self) {
         match self {
             Self::Solo(log) => log.release(),
-            Self::Member(part) => part.driver.raft.log().log().release(),
+            Self::Member(replication) => replication.driver.raft.log().log().release(),
         }
     }
 }

@@ -7,26 +7,26 @@ use super::StreamTask;
 use crate::jetstream::inbox::{Inbox, Refused};
 
 /// Minimum interval between log lines for one stream.
-const SAY_EVERY_NS: u64 = 1_000_000_000;
+const LOG_INTERVAL_NS: u64 = 1_000_000_000;
 
 impl StreamTask {
     /// Sends a 429 response to the publisher of a rejected message.
-    pub(super) fn turn_away(&mut self, inbox: &Inbox, refused: &Refused, now: Now) {
-        if now.mono_ns >= self.say_at {
-            self.say_at = now.mono_ns.saturating_add(SAY_EVERY_NS);
+    pub(super) fn reject_overflow(&mut self, inbox: &Inbox, refused: &Refused, now: Now) {
+        if now.mono_ns >= self.next_overload_log_at {
+            self.next_overload_log_at = now.mono_ns.saturating_add(LOG_INTERVAL_NS);
             tracing::warn!(
                 "Dropping messages due to excessive stream ingest rate on '{}' > '{}': IPQ {} limit reached",
-                self.wire.lane.account.name,
+                self.outbox.dispatcher.account.name,
                 self.stream.name,
                 refused.limit
             );
         }
-        let Some(reply) = inbox.message(&refused.kept).reply else {
+        let Some(reply) = inbox.message(&refused.message).reply else {
             return;
         };
         let mut json = Vec::new();
         pub_ack::refused(&mut json, &self.stream.name, &errors::STREAM_TOO_MANY_REQUESTS);
         let status = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
-        self.wire.send(reply, None, status, &json);
+        self.outbox.send(reply, None, status, &json);
     }
 }

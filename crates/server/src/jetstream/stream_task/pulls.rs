@@ -15,7 +15,7 @@ use natterjack_raft::member::ServerId;
 
 use super::{Log, StreamTask};
 use crate::clock;
-use crate::jetstream::meta::{Encoded, MetaGroup, MissedRequest};
+use crate::jetstream::meta::{Base64Bytes, MetaGroup, MissedRequest};
 use crate::router::message::Routed;
 
 /// Minimum interval between two updates of the copies.
@@ -28,7 +28,7 @@ const REPEAT_DELAY: Duration = Duration::from_millis(100);
 /// How long a successor waits for its predecessor's offer before it falls back to the copies.
 const OFFER_DELAY: Duration = Duration::from_millis(150);
 /// Number of consumers with copies above which expired pulls are pruned.
-const PRUNE_MIN: usize = 64;
+const PRUNE_THRESHOLD: usize = 64;
 /// Maximum number of pulls and acks that are collected while a consumer moves.
 const MISSED_MAX: usize = 4096;
 /// Maximum body size of a collected pull or ack.
@@ -56,20 +56,23 @@ pub(super) struct Pulls {
 impl StreamTask {
     /// The meta group, and the stream's raft group id.
     fn meta_group(&self) -> Option<(Arc<MetaGroup>, u64)> {
-        let Log::Member(part) = &self.log else { return None };
-        let meta = Arc::clone(part.account.upgrade()?.jetstream.group()?);
-        Some((meta, part.network.group()?))
+        let Log::Member(replication) = &self.log else {
+            return None;
+        };
+        let meta = Arc::clone(replication.account.upgrade()?.jetstream.meta_group()?);
+        Some((meta, replication.network.group()?))
     }
 
     fn serves_consumer(&mut self, id: u32) -> bool {
         let consumers = self.group.consumers();
-        !self.is_off && consumers.get(id).is_some() && consumers.served_by(id).is_none()
+        !self.is_disabled && consumers.get(id).is_some() && consumers.served_by(id).is_none()
     }
 
     /// Passes a pull request to its consumer.
-    pub(super) fn take_pull(&mut self, id: u32, reply: &[u8], body: &[u8]) {
-        self.group.on_pull(id, clock::now(), reply, body, &mut self.wire);
-        if self.wire.moved_pulls.is_some() {
+    pub(super) fn dispatch_pull(&mut self, id: u32, reply: &[u8], body: &[u8]) {
+        self.group
+            .on_pull(id, clock::now(), reply, body, &mut self.outbox);
+        if self.outbox.moved_pulls.is_some() {
             self.pulls.unshared.insert(id);
         }
     }
@@ -95,14 +98,14 @@ impl StreamTask {
                 (false, true) => self.share_later(id, REPEAT_DELAY, |pulls| &mut pulls.to_repeat),
                 (false, false) => self.share_later(id, REFRESH_INTERVAL, |pulls| &mut pulls.to_refresh),
             }
-            copies.push((id, Encoded::new(&pulls)));
+            copies.push((id, Base64Bytes::new(&pulls)));
         }
         self.pulls.is_sharing = true;
         let stream = Arc::clone(&self.stream);
         tokio::spawn(async move {
             meta.share_pulls(group, copies).await;
             clock::pause(SHARE_INTERVAL).await;
-            stream.call(|task| task.pulls.is_sharing = false);
+            stream.submit(|task| task.pulls.is_sharing = false);
         });
     }
 
@@ -111,7 +114,7 @@ impl StreamTask {
             let stream = Arc::clone(&self.stream);
             tokio::spawn(async move {
                 clock::pause(delay).await;
-                stream.call(move |task| {
+                stream.submit(move |task| {
                     let ids = std::mem::take(waiting(&mut task.pulls));
                     task.pulls.due.extend(ids);
                 });
@@ -121,16 +124,17 @@ impl StreamTask {
     }
 
     /// Stores copies of the pulls that wait on server `from`.
-    pub(in crate::jetstream) fn keep_pull_copies(&mut self, from: ServerId, copies: &[(u32, Encoded)]) {
+    pub(in crate::jetstream) fn store_pull_copies(&mut self, from: ServerId, copies: &[(u32, Base64Bytes)]) {
         let now = clock::now();
-        let decode =
-            |(id, pulls): &(u32, Encoded)| Some((*id, (from, WaitingPulls::decode(&pulls.bytes(), now)?)));
+        let decode = |(id, pulls): &(u32, Base64Bytes)| {
+            Some((*id, (from, WaitingPulls::decode(&pulls.bytes(), now)?)))
+        };
         let pulls = &mut self.pulls;
         pulls.copies.extend(copies.iter().filter_map(decode));
-        if pulls.copies.len() > pulls.prune_at.max(PRUNE_MIN) {
+        if pulls.copies.len() > pulls.prune_at.max(PRUNE_THRESHOLD) {
             pulls
                 .copies
-                .retain(|_, (_, copies)| copies.retain_live(now, &self.wire));
+                .retain(|_, (_, copies)| copies.retain_live(now, &self.outbox));
             pulls.prune_at = 2 * pulls.copies.len();
         }
     }
@@ -144,14 +148,14 @@ impl StreamTask {
         let stream = Arc::clone(&self.stream);
         tokio::spawn(async move {
             clock::pause(OFFER_DELAY).await;
-            stream.call(move |task| {
+            stream.submit(move |task| {
                 if task.serves_consumer(id)
                     && let Some((_, mut pulls)) = task.pulls.copies.remove(&id)
-                    && pulls.retain_live(clock::now(), &task.wire)
+                    && pulls.retain_live(clock::now(), &task.outbox)
                 {
                     task.group
                         .consumers()
-                        .recover_pulls(id, pulls, clock::now(), &mut task.wire);
+                        .recover_pulls(id, pulls, clock::now(), &mut task.outbox);
                     task.pulls.unshared.insert(id);
                 }
             });
@@ -160,18 +164,18 @@ impl StreamTask {
 
     /// Offers the pulls of consumers that have left this server to their successors. Ends those that no peer adopts.
     pub(in crate::jetstream) fn offer_pulls(&mut self) {
-        let moved = self.wire.moved_pulls.as_mut().map(std::mem::take);
+        let moved = self.outbox.moved_pulls.as_mut().map(std::mem::take);
         for (id, pulls) in moved.into_iter().flatten() {
             let Some((meta, group)) = self.meta_group() else {
-                pulls.end(&mut self.wire);
+                pulls.end(&mut self.outbox);
                 continue;
             };
-            let (stream, mut wire) = (Arc::clone(&self.stream), self.wire.sibling());
+            let (stream, mut outbox) = (Arc::clone(&self.stream), self.outbox.sibling());
             stream.pull_offers.fetch_add(1, Ordering::AcqRel);
             tokio::spawn(async move {
                 if !meta.offer_pulls(group, id, &pulls).await {
-                    pulls.end(&mut wire);
-                    wire.lane.flush();
+                    pulls.end(&mut outbox);
+                    outbox.dispatcher.flush();
                 }
                 stream.pull_offers.fetch_sub(1, Ordering::AcqRel);
             });
@@ -181,7 +185,7 @@ impl StreamTask {
     /// From now on ends pulls with a status instead of offering them, because this replica is stopping.
     pub(super) fn stop_offering_pulls(&mut self) {
         self.offer_pulls();
-        self.wire.moved_pulls = None;
+        self.outbox.moved_pulls = None;
     }
 
     /// Adopts the pulls that server `from` offers. Returns `None` unless this server serves their consumer.
@@ -189,7 +193,7 @@ impl StreamTask {
         &mut self,
         from: ServerId,
         id: u32,
-        pulls: &Encoded,
+        pulls: &Base64Bytes,
     ) -> Option<bool> {
         // Drop only the sender's copies: those of the successor may have overtaken the offer.
         if self
@@ -227,7 +231,7 @@ impl StreamTask {
 
     /// Returns whether another server serves consumer `id`. If so, and the consumer is moving, collects the pull or
     /// ack.
-    pub(super) fn misses(&mut self, id: u32, message: &Routed<'_>, is_ack: bool) -> bool {
+    pub(super) fn divert_if_remote(&mut self, id: u32, message: &Routed<'_>, is_ack: bool) -> bool {
         if self.group.consumers().served_by(id).is_none() {
             return false;
         }
@@ -236,9 +240,9 @@ impl StreamTask {
             && message.payload().len() <= MISSED_BYTES_MAX
         {
             missed.push(MissedRequest {
-                ack_subject: is_ack.then(|| Encoded::new(message.subject)),
-                reply: message.reply.map(Encoded::new),
-                body: Encoded::new(message.payload()),
+                ack_subject: is_ack.then(|| Base64Bytes::new(message.subject)),
+                reply: message.reply.map(Base64Bytes::new),
+                body: Base64Bytes::new(message.payload()),
             });
         }
         true
@@ -249,13 +253,16 @@ impl StreamTask {
     pub(in crate::jetstream) fn replay_missed(&mut self, id: u32, missed: &[MissedRequest]) -> Option<bool> {
         self.serves_consumer(id).then_some(())?;
         for request in missed {
-            let (reply, body) = (request.reply.as_ref().map(Encoded::bytes), request.body.bytes());
-            let subject = request.ack_subject.as_ref().map(Encoded::bytes);
+            let (reply, body) = (
+                request.reply.as_ref().map(Base64Bytes::bytes),
+                request.body.bytes(),
+            );
+            let subject = request.ack_subject.as_ref().map(Base64Bytes::bytes);
             if let Some(ack) = subject.as_deref().and_then(AckSubject::parse) {
                 let body = (body.as_slice(), reply.as_deref());
-                self.group.on_ack(id, clock::now(), &ack, body, &mut self.wire);
+                self.group.on_ack(id, clock::now(), &ack, body, &mut self.outbox);
             } else if let Some(reply) = reply.filter(|reply| !self.group.consumers().has_pull(id, reply)) {
-                self.take_pull(id, &reply, &body);
+                self.dispatch_pull(id, &reply, &body);
             }
         }
         Some(true)

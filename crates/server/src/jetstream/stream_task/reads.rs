@@ -8,7 +8,7 @@ use natterjack_store::Seq;
 use super::StreamTask;
 use crate::jetstream::inbox::Call;
 
-pub(super) struct Read {
+pub(super) struct DeferredRead {
     /// The message that must be stored first.
     message: Option<Seq>,
     /// The removal of acknowledged messages that must complete first.
@@ -16,21 +16,21 @@ pub(super) struct Read {
     call: Call,
 }
 
-impl Read {
+impl DeferredRead {
     fn is_ready(&self, group: &StreamGroup) -> bool {
-        self.message.is_none_or(|seq| group.is_there(seq))
-            && self.removal.is_none_or(|mark| group.is_removed(mark))
+        self.message.is_none_or(|seq| group.is_applied_up_to(seq))
+            && self.removal.is_none_or(|removal_id| group.is_removed(removal_id))
     }
 }
 
 impl StreamTask {
     /// Runs `read` now, or once the in-flight changes that it may depend on are applied.
     pub(in crate::jetstream) fn read(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
-        let (message, removal) = (self.group.awaited(), self.group.awaited_removal());
+        let (message, removal) = (self.group.awaited_message(), self.group.awaited_removal());
         if message.is_none() && removal.is_none() {
             return read(self);
         }
-        self.reads.push_back(Read {
+        self.reads.push_back(DeferredRead {
             message,
             removal,
             call: Box::new(read),
@@ -38,14 +38,14 @@ impl StreamTask {
     }
 
     /// Runs the deferred reads that are ready, in order.
-    pub(super) fn read_on(&mut self) {
+    pub(super) fn run_ready_reads(&mut self) {
         while let Some(read) = self.reads.pop_front_if(|read| read.is_ready(&self.group)) {
             (read.call)(self);
         }
     }
 
     /// Runs all deferred reads, ready or not.
-    pub(super) fn read_all(&mut self) {
+    pub(super) fn run_all_reads(&mut self) {
         for read in std::mem::take(&mut self.reads) {
             (read.call)(self);
         }

@@ -13,28 +13,28 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use natterjack_raft::member::{Way, server_id};
+use natterjack_raft::member::{Channel, server_id};
 use prost::Message;
 use tokio::io::DuplexStream;
 
 use super::accept::{self, Caller};
 use super::{Identity, Path, Peers};
 use crate::clock;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Server;
-use stream::{Inlet, Packet};
+use crate::server::Broker;
+use stream::{Packet, PacketReceiver};
 
 /// All tunnel subjects. Links to other JetStream systems deny them, including links to nats-server.
 pub(crate) const SUBJECTS: &str = "$NRG.NJ.>";
-const ANNOUNCEMENTS: &[u8] = b"$NRG.NJ.announce";
+const ANNOUNCE_SUBJECT: &[u8] = b"$NRG.NJ.announce";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Two channels in each direction, for as many servers as the directory holds.
 const TUNNELS_MAX: usize = 4096;
 
 /// The open tunnels, by their random ids.
-pub(super) type Tunnels = HashMap<u64, Inlet>;
+pub(super) type Tunnels = HashMap<u64, PacketReceiver>;
 
 /// A server's identity, sent in announcements and when it opens a tunnel.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -50,49 +50,52 @@ struct Introduction {
 impl Introduction {
     fn of(peers: &Peers) -> Self {
         Self {
-            id: peers.own.server_id.clone(),
-            name: peers.own.name.clone(),
-            cluster: peers.own.cluster.clone(),
+            id: peers.local.server_id.clone(),
+            name: peers.local.name.clone(),
+            cluster: peers.local.cluster.clone(),
         }
     }
 
     /// Returns the identity, unless it is invalid or belongs to this cluster, whose servers connect directly.
-    fn outsider(self, peers: &Peers) -> Option<Identity> {
+    fn external_identity(self, peers: &Peers) -> Option<Identity> {
         let Self { id, name, cluster } = self;
         let is_valid = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        (is_valid && cluster != peers.own.cluster).then_some(Identity { id, name, cluster })
+        (is_valid && cluster != peers.local.cluster).then_some(Identity { id, name, cluster })
     }
 }
 
 /// Subject of the packets for the server with `id`. Ids are new at each start, so a restart ends all tunnels.
-fn inbox(id: &str) -> Vec<u8> {
+fn inbox_subject(id: &str) -> Vec<u8> {
     format!("$NRG.NJ.{id}").into_bytes()
 }
 
 /// Publishes `message` in the dispatcher's account. Returns whether `subject` has interest.
-fn publish(lane: &mut Lane, subject: &[u8], message: &impl Message) -> bool {
+fn publish(dispatcher: &mut Dispatcher, subject: &[u8], message: &impl Message) -> bool {
     let body = message.encode_to_vec();
-    let is_heard = lane.route(&Routed {
+    let has_interest = dispatcher.route(&Routed {
         subject,
         body: &body,
         ..Routed::default()
     });
-    lane.flush();
-    is_heard
+    dispatcher.flush();
+    has_interest
 }
 
-fn system_lane(server: &Arc<Server>) -> io::Result<Lane> {
+fn system_dispatcher(server: &Arc<Broker>) -> io::Result<Dispatcher> {
     let account = server.accounts.get(server.system_account());
-    Ok(Lane::new(server, &account.ok_or(ErrorKind::NotConnected)?))
+    Ok(Dispatcher::new(server, &account.ok_or(ErrorKind::NotConnected)?))
 }
 
 /// Subscribes to announcements and packets, and announces this server while it extends a hub.
-pub(super) fn start(server: &Arc<Server>, peers: &Arc<Peers>) {
-    let Ok(mut lane) = system_lane(server) else { return };
-    let listener = Arc::new(Listener(Arc::downgrade(peers)));
-    for subject in [ANNOUNCEMENTS, &inbox(&server.id)] {
-        lane.account
-            .subscribe(&Sub::service(subject, Arc::clone(&listener) as _));
+pub(super) fn start(server: &Arc<Broker>, peers: &Arc<Peers>) {
+    let Ok(mut dispatcher) = system_dispatcher(server) else {
+        return;
+    };
+    let service = Arc::new(TunnelService(Arc::downgrade(peers)));
+    for subject in [ANNOUNCE_SUBJECT, &inbox_subject(&server.id)] {
+        dispatcher
+            .account
+            .subscribe(&Sub::service(subject, Arc::clone(&service) as _));
     }
     let Some(leafs) = server
         .leafnodes
@@ -105,7 +108,7 @@ pub(super) fn start(server: &Arc<Server>, peers: &Arc<Peers>) {
     peers.spawn(async move {
         loop {
             if leafs.extension.is_extending() {
-                publish(&mut lane, ANNOUNCEMENTS, &introduction);
+                publish(&mut dispatcher, ANNOUNCE_SUBJECT, &introduction);
             }
             clock::pause(ANNOUNCE_INTERVAL).await;
         }
@@ -122,14 +125,14 @@ pub(super) fn open(peers: &Arc<Peers>, server: &Identity) -> io::Result<DuplexSt
 
 /// Receives announcements, and the packets for this server.
 #[derive(Debug)]
-struct Listener(Weak<Peers>);
+struct TunnelService(Weak<Peers>);
 
-impl Service for Listener {
-    fn on_message(&self, message: &Routed<'_>, _lane: &mut Lane) -> bool {
+impl Service for TunnelService {
+    fn on_message(&self, message: &Routed<'_>, _dispatcher: &mut Dispatcher) -> bool {
         let Some(peers) = self.0.upgrade().filter(|_| message.is_from_server()) else {
             return false;
         };
-        if message.subject == ANNOUNCEMENTS {
+        if message.subject == ANNOUNCE_SUBJECT {
             Introduction::decode(message.payload()).is_ok_and(|from| on_announcement(&peers, from))
         } else {
             Packet::decode(message.payload()).is_ok_and(|packet| on_packet(&peers, packet))
@@ -138,12 +141,12 @@ impl Service for Listener {
 }
 
 fn on_announcement(peers: &Arc<Peers>, from: Introduction) -> bool {
-    let Some(server) = from.outsider(peers) else {
+    let Some(server) = from.external_identity(peers) else {
         return false;
     };
     let id = server_id(&server.name);
-    if !(peers.is_connected(id, Way::Quick) && peers.is_connected(id, Way::Bulk)) {
-        peers.met(&server.name.clone(), vec![Path::Tunnel(server)]);
+    if !(peers.is_connected(id, Channel::Quick) && peers.is_connected(id, Channel::Bulk)) {
+        peers.on_discovered(&server.name.clone(), vec![Path::Tunnel(server)]);
     }
     true
 }
@@ -153,9 +156,9 @@ fn on_packet(peers: &Arc<Peers>, mut packet: Packet) -> bool {
         let tunnels = peers.tunnels.lock();
         return tunnels
             .get(&packet.tunnel)
-            .is_some_and(|inlet| inlet.push(packet));
+            .is_some_and(|receiver| receiver.push(packet));
     };
-    let Some(caller) = opener.outsider(peers) else {
+    let Some(caller) = opener.external_identity(peers) else {
         return false;
     };
     let Ok(stream) = stream::start(peers, packet.tunnel, &caller.id, None) else {

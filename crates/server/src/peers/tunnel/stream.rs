@@ -13,9 +13,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::{Introduction, TUNNELS_MAX, inbox, publish, system_lane};
+use super::{Introduction, TUNNELS_MAX, inbox_subject, publish, system_dispatcher};
 use crate::peers::Peers;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 
 /// Maximum data in one packet, far below any usual `max_payload`.
 const PACKET_BYTES: usize = 16 << 10;
@@ -24,7 +24,7 @@ const ENVELOPE_BYTES: usize = 64;
 /// Maximum unacknowledged bytes. Heartbeats and client messages share the link, and wait behind at most this much.
 const WINDOW_BYTES: u64 = 512 << 10;
 /// Maximum number of packets that wait for the tunnel's task.
-const QUEUE: usize = 4096;
+const QUEUE_PACKETS: usize = 4096;
 /// Timeout for the other side's first packet. HTTP/2 pings detect a later silence.
 const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -49,12 +49,12 @@ pub(super) struct Packet {
 
 /// Receives the packets of one tunnel.
 #[derive(Debug)]
-pub(in crate::peers) struct Inlet {
+pub(in crate::peers) struct PacketReceiver {
     packets: mpsc::Sender<Packet>,
     acknowledged: watch::Sender<u64>,
 }
 
-impl Inlet {
+impl PacketReceiver {
     /// Never blocks. If the queue is full the packet is dropped, which leaves a gap.
     pub(super) fn push(&self, packet: Packet) -> bool {
         if packet.acknowledged > 0 {
@@ -67,16 +67,16 @@ impl Inlet {
 }
 
 /// Publishes the packets of one tunnel.
-struct Outlet {
-    lane: Lane,
+struct PacketSender {
+    dispatcher: Dispatcher,
     subject: Vec<u8>,
     tunnel: u64,
 }
 
-impl Outlet {
+impl PacketSender {
     fn send(&mut self, packet: Packet) -> bool {
         let tunnel = self.tunnel;
-        publish(&mut self.lane, &self.subject, &Packet { tunnel, ..packet })
+        publish(&mut self.dispatcher, &self.subject, &Packet { tunnel, ..packet })
     }
 }
 
@@ -89,21 +89,21 @@ pub(super) fn start(
     introduction: Option<Introduction>,
 ) -> io::Result<DuplexStream> {
     let server = peers.server.upgrade().ok_or(ErrorKind::NotConnected)?;
-    let outlet = || {
-        system_lane(&server).map(|lane| Outlet {
-            lane,
-            subject: inbox(to),
+    let new_sender = || {
+        system_dispatcher(&server).map(|dispatcher| PacketSender {
+            dispatcher,
+            subject: inbox_subject(to),
             tunnel,
         })
     };
-    let (mut for_data, mut for_acks) = (outlet()?, outlet()?);
-    let (packets, inbound) = mpsc::channel(QUEUE);
+    let (mut data_sender, mut ack_sender) = (new_sender()?, new_sender()?);
+    let (packets, inbound) = mpsc::channel(QUEUE_PACKETS);
     let (acknowledged, window) = watch::channel(0);
     {
         let mut tunnels = peers.tunnels.lock();
         let has_room = tunnels.len() < TUNNELS_MAX;
         match tunnels.entry(tunnel) {
-            Entry::Vacant(entry) if has_room => entry.insert(Inlet {
+            Entry::Vacant(entry) if has_room => entry.insert(PacketReceiver {
                 packets,
                 acknowledged,
             }),
@@ -111,7 +111,7 @@ pub(super) fn start(
         };
     }
     if introduction.is_some()
-        && !for_data.send(Packet {
+        && !data_sender.send(Packet {
             opener: introduction,
             ..Packet::default()
         })
@@ -119,18 +119,18 @@ pub(super) fn start(
         peers.tunnels.lock().remove(&tunnel);
         return Err(ErrorKind::ConnectionRefused.into());
     }
-    let max_payload = server.live.load().options.limits.max_payload_bytes;
+    let max_payload = server.config.load().options.limits.max_payload_bytes;
     let packet_bytes = max_payload.saturating_sub(ENVELOPE_BYTES).clamp(1, PACKET_BYTES);
-    let (stream, own_end) = duplex(4 * PACKET_BYTES);
+    let (stream, local_end) = duplex(4 * PACKET_BYTES);
     let peers = Arc::clone(peers);
     tokio::spawn(async move {
-        let (reader, writer) = split(own_end);
+        let (reader, writer) = split(local_end);
         tokio::select! {
-            _ = send(reader, packet_bytes, window, |packet| for_data.send(packet)) => {}
-            _ = receive(inbound, writer, |packet| for_acks.send(packet)) => {}
+            _ = send(reader, packet_bytes, window, |packet| data_sender.send(packet)) => {}
+            _ = receive(inbound, writer, |packet| ack_sender.send(packet)) => {}
         }
         peers.tunnels.lock().remove(&tunnel);
-        for_data.send(Packet {
+        data_sender.send(Packet {
             closes: true,
             ..Packet::default()
         });

@@ -25,13 +25,13 @@ use tokio::sync::Notify;
 
 use self::message::OwnedMessage;
 use self::recent_pulls::{Pull, RecentPulls};
-use super::lane::Lane;
+use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use super::sub::{Sub, SubRef, Target};
 use crate::account::Account;
 use crate::clock;
 use crate::jetstream::leaderless;
-use crate::server::Server;
+use crate::server::Broker;
 
 /// Maximum time that a publish is deferred, nanoseconds. Official clients time out after 5 s.
 const PUBLISH_WAIT_NS: u64 = 3_000_000_000;
@@ -49,7 +49,7 @@ struct LeaderChange {
     /// Oldest first.
     messages: VecDeque<OwnedMessage>,
     /// Removed subscriptions of the old leader whose interest leaf nodes and gateways still see.
-    announced: Vec<Arc<Sub>>,
+    retained_subs: Vec<Arc<Sub>>,
     /// Wakes the task that releases the messages.
     elected: Arc<Notify>,
 }
@@ -58,10 +58,10 @@ impl LeaderChange {
     /// Whether to defer a publish with the subscribers `matched`. Only a publish that expects an ack may delay ordinary
     /// subscribers, and only early in the change. Subscriptions created during the change count as the new leader's, so
     /// that nothing overtakes the queue.
-    fn defers(&self, has_reply: bool, found: &MatchSet<SubRef>, now_ns: u64) -> bool {
+    fn should_defer(&self, has_reply: bool, matched: &MatchSet<SubRef>, now_ns: u64) -> bool {
         let is_new = |sub: &SubRef| sub.0.since_ns >= self.since_ns;
         (has_reply && now_ns < self.since_ns + PUBLISH_WAIT_NS)
-            || (found.queues.is_empty() && found.plain.iter().all(is_new))
+            || (matched.queues.is_empty() && matched.plain.iter().all(is_new))
     }
 }
 
@@ -108,10 +108,10 @@ impl State {
         if let Some(name) = leaderless::consumer_stream(subject) {
             return self.changes.get_mut(name);
         }
-        let mut found = MatchSet::default();
-        self.subjects.match_into(subject, &mut found);
+        let mut matched = MatchSet::default();
+        self.subjects.match_into(subject, &mut matched);
         self.changes
-            .get_mut(found.plain.first()?.0.config.name.as_bytes())
+            .get_mut(matched.plain.first()?.0.config.name.as_bytes())
     }
 }
 
@@ -119,7 +119,7 @@ impl State {
 #[derive(Debug, Default)]
 pub(crate) struct Deferrals {
     /// Set only where JetStream is clustered.
-    owner: OnceLock<(Weak<Server>, Weak<Account>)>,
+    owner: OnceLock<(Weak<Broker>, Weak<Account>)>,
     /// Whether there is any change; checked for each message.
     is_active: AtomicBool,
     state: Mutex<State>,
@@ -128,9 +128,12 @@ pub(crate) struct Deferrals {
 
 impl Deferrals {
     /// Enables deferring for the account of `dispatcher`.
-    pub(crate) fn enable(lane: &Lane) {
-        let owner = (Arc::downgrade(&lane.server), Arc::downgrade(&lane.account));
-        let _first = lane.account.deferrals.owner.set(owner);
+    pub(crate) fn enable(dispatcher: &Dispatcher) {
+        let owner = (
+            Arc::downgrade(&dispatcher.server),
+            Arc::downgrade(&dispatcher.account),
+        );
+        let _already_set = dispatcher.account.deferrals.owner.set(owner);
     }
 
     pub(super) fn is_enabled(&self) -> bool {
@@ -142,14 +145,14 @@ impl Deferrals {
         self.is_active.load(Ordering::Acquire)
     }
 
-    fn lane(&self) -> Option<Lane> {
+    fn dispatcher(&self) -> Option<Dispatcher> {
         let (server, account) = self.owner.get()?;
-        Some(Lane::new(&server.upgrade()?, &account.upgrade()?))
+        Some(Dispatcher::new(&server.upgrade()?, &account.upgrade()?))
     }
 
     /// Releases the messages of a stream if `sub` is the marker of its new leader.
-    pub(crate) fn joined(&self, sub: &Sub) {
-        if let Some(name) = leaderless::marked_stream(sub)
+    pub(crate) fn on_subscribe(&self, sub: &Sub) {
+        if let Some(name) = leaderless::leader_marker_stream(sub)
             && let Some(change) = self.state.lock().changes.get(name)
         {
             change.elected.notify_one();
@@ -157,27 +160,27 @@ impl Deferrals {
     }
 
     /// Starts a leader change if `sub`, which is closed or withdrawn, was the leader marker of a replicated stream.
-    pub(crate) fn leaving(&self, sub: &Sub) {
-        if let Some(name) = leaderless::marked_stream(sub)
-            && let Some(lane) = self.lane()
-            && let Some(stream) = leaderless::replicated_stream(&lane, name)
+    pub(crate) fn on_unsubscribe(&self, sub: &Sub) {
+        if let Some(name) = leaderless::leader_marker_stream(sub)
+            && let Some(dispatcher) = self.dispatcher()
+            && let Some(stream) = leaderless::replicated_stream(&dispatcher, name)
         {
             let has_crashed = match &sub.target {
                 Target::Route(remote) => remote.route.conn.is_closed(),
                 Target::Gateway(remote) => remote.gateway.conn.is_closed(),
                 _ => false,
             };
-            let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().of(name, clock::mono()));
+            let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().for_stream(name, clock::mono()));
             self.begin(
                 &mut self.state.lock(),
-                lane,
+                dispatcher,
                 stream,
                 lost_pulls.unwrap_or_default(),
             );
         }
     }
 
-    fn begin(&self, state: &mut State, lane: Lane, stream: Arc<Assigned>, lost_pulls: Vec<Pull>) {
+    fn begin(&self, state: &mut State, dispatcher: Dispatcher, stream: Arc<Assigned>, lost_pulls: Vec<Pull>) {
         let name = stream.config.name.as_bytes();
         if state.changes.contains_key(name) {
             return;
@@ -190,17 +193,17 @@ impl Deferrals {
             stream: Arc::clone(&stream),
             since_ns: clock::mono(),
             messages: VecDeque::new(),
-            announced: Vec::new(),
+            retained_subs: Vec::new(),
             elected: Arc::clone(&elected),
         };
         state.changes.insert(name.into(), change);
         self.is_active.store(true, Ordering::Release);
-        tokio::spawn(release::run(lane, stream, elected, lost_pulls));
+        tokio::spawn(release::run(dispatcher, stream, elected, lost_pulls));
     }
 
     /// If the removed `sub` belongs to a stream in a leader change, keeps its interest on leaf nodes and gateways until
     /// the change ends, and returns `true`.
-    pub(crate) fn keeps_announced(&self, sub: &Arc<Sub>) -> bool {
+    pub(crate) fn retain_interest(&self, sub: &Arc<Sub>) -> bool {
         if !self.is_active() || !leaderless::may_be_stream(sub) {
             return false;
         }
@@ -208,18 +211,18 @@ impl Deferrals {
         let change = state.change_for(&sub.subject);
         let change = change.filter(|change| sub.since_ns < change.since_ns);
         change
-            .map(|change| change.announced.push(Arc::clone(sub)))
+            .map(|change| change.retained_subs.push(Arc::clone(sub)))
             .is_some()
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Routes `message` on its own subject, or defers it. Returns whether it was delivered or deferred.
     pub(super) fn route_or_defer(&mut self, message: &Routed<'_>) -> bool {
-        let found = self.matches(message.subject);
+        let matched = self.matches(message.subject);
         // Checked after matching, because a change starts before the leader's subscriptions are removed.
         let deferrals = &self.account.deferrals;
-        if deferrals.is_active() && defer(&mut deferrals.state.lock(), message, &found) {
+        if deferrals.is_active() && defer(&mut deferrals.state.lock(), message, &matched) {
             return true;
         }
         if let Some(reply) = message.reply
@@ -230,12 +233,12 @@ impl Lane {
                 .lock()
                 .push(message.subject, reply, message.payload(), clock::mono());
         }
-        self.hand_out(message.subject, &found, None, message) || self.defer_unclaimed(message)
+        self.deliver_to_matches(message.subject, &matched, None, message) || self.defer_undelivered(message)
     }
 
     /// Defers a request without responders, for a stream whose leader change this server has not observed: the stream
     /// or the server is new, or the stream had no quorum.
-    fn defer_unclaimed(&self, message: &Routed<'_>) -> bool {
+    fn defer_undelivered(&self, message: &Routed<'_>) -> bool {
         let Some(stream) = leaderless::awaited_stream(self, message) else {
             return false;
         };
@@ -255,7 +258,7 @@ impl Lane {
 }
 
 /// Queues `message` if its stream is between two leaders and there is room. Returns whether it did.
-fn defer(state: &mut State, message: &Routed<'_>, found: &MatchSet<SubRef>) -> bool {
+fn defer(state: &mut State, message: &Routed<'_>, matched: &MatchSet<SubRef>) -> bool {
     let has_room = state.bytes < BYTES_MAX;
     let Some(change) = state.change_for(message.subject).filter(|_| has_room) else {
         return false;
@@ -263,7 +266,7 @@ fn defer(state: &mut State, message: &Routed<'_>, found: &MatchSet<SubRef>) -> b
     let now_ns = clock::mono();
     let wait_ns = if leaderless::consumer_stream(message.subject).is_some() {
         CONSUMER_WAIT_NS
-    } else if change.defers(message.reply.is_some(), found, now_ns) {
+    } else if change.should_defer(message.reply.is_some(), matched, now_ns) {
         PUBLISH_WAIT_NS
     } else {
         return false;

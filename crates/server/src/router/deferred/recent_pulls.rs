@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use natterjack_jsapi::ack::parse_pull;
 
 use crate::jetstream::leaderless::{REPEATED_PULL, pulled_stream};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 
 /// Age up to which a request may be unknown to the followers, nanoseconds.
@@ -25,7 +25,7 @@ pub(super) struct Pull {
     subject: Vec<u8>,
     reply: Vec<u8>,
     body: Vec<u8>,
-    until_ns: u64,
+    expires_ns: u64,
 }
 
 /// Oldest first.
@@ -39,18 +39,18 @@ impl RecentPulls {
         }
         let is_full = self.0.len() >= PULLS_MAX;
         // Reusing the oldest entry saves its allocations.
-        let oldest = self.0.pop_front_if(|pull| is_full || pull.until_ns < now_ns);
+        let oldest = self.0.pop_front_if(|pull| is_full || pull.expires_ns < now_ns);
         let mut pull = oldest.unwrap_or_default();
         subject.clone_into(&mut pull.subject);
         reply.clone_into(&mut pull.reply);
         body.clone_into(&mut pull.body);
-        pull.until_ns = now_ns + RECENT_NS;
+        pull.expires_ns = now_ns + RECENT_NS;
         self.0.push_back(pull);
     }
 
     /// The recent requests to `stream`: the last one of each reply subject.
-    pub(super) fn of(&self, stream: &[u8], now_ns: u64) -> Vec<Pull> {
-        let recent = self.0.iter().rev().take_while(|pull| pull.until_ns >= now_ns);
+    pub(super) fn for_stream(&self, stream: &[u8], now_ns: u64) -> Vec<Pull> {
+        let recent = self.0.iter().rev().take_while(|pull| pull.expires_ns >= now_ns);
         let mut pulls: Vec<_> = recent
             .filter(|pull| pulled_stream(&pull.subject) == Some(stream))
             .cloned()
@@ -63,13 +63,13 @@ impl RecentPulls {
 
 /// Terminates `pulls` with a 408. Pulls for a single message are also resent to the next leader, since nats-py's
 /// `fetch` ignores their status.
-pub(super) fn recover(lane: &mut Lane, pulls: &[Pull]) {
+pub(super) fn recover(dispatcher: &mut Dispatcher, pulls: &[Pull]) {
     for pull in pulls {
-        lane.send_status(&pull.reply, TIMEOUT);
+        dispatcher.send_status(&pull.reply, TIMEOUT);
         if parse_pull(&pull.body)
             .is_ok_and(|request| request.batch <= 1 && !request.no_wait && request.idle_heartbeat.0 == 0)
         {
-            lane.route(&Routed {
+            dispatcher.route(&Routed {
                 subject: &pull.subject,
                 reply: Some(&pull.reply),
                 headers_len: REPEATED_PULL.len(),
@@ -78,24 +78,24 @@ pub(super) fn recover(lane: &mut Lane, pulls: &[Pull]) {
             });
         }
     }
-    lane.flush();
+    dispatcher.flush();
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const OF_S: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.S.c";
+    const PULL_SUBJECT: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.S.c";
 
     #[test]
     fn only_the_last_recent_pull_of_each_client_of_the_stream_counts() {
         let mut pulls = RecentPulls::default();
-        pulls.push(OF_S, b"old", b"1", 0);
-        pulls.push(OF_S, b"a", b"2", 10);
-        pulls.push(OF_S, b"a", b"3", 10);
+        pulls.push(PULL_SUBJECT, b"old", b"1", 0);
+        pulls.push(PULL_SUBJECT, b"a", b"2", 10);
+        pulls.push(PULL_SUBJECT, b"a", b"3", 10);
         pulls.push(b"$JS.API.CONSUMER.MSG.NEXT.T.c", b"b", b"4", 10);
         let bodies: Vec<_> = pulls
-            .of(b"S", RECENT_NS + 1)
+            .for_stream(b"S", RECENT_NS + 1)
             .into_iter()
             .map(|pull| pull.body)
             .collect();
@@ -106,8 +106,8 @@ mod tests {
     fn the_number_of_pulls_is_bounded() {
         let mut pulls = RecentPulls::default();
         for n in 0..2 * PULLS_MAX {
-            pulls.push(OF_S, &n.to_be_bytes(), b"", 0);
+            pulls.push(PULL_SUBJECT, &n.to_be_bytes(), b"", 0);
         }
-        assert_eq!(pulls.of(b"S", 0).len(), PULLS_MAX);
+        assert_eq!(pulls.for_stream(b"S", 0).len(), PULLS_MAX);
     }
 }

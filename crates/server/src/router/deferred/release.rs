@@ -13,7 +13,7 @@ use super::message::OwnedMessage;
 use super::{CONSUMER_WAIT_NS, LeaderChange, State, StreamSubject, recent_pulls};
 use crate::clock;
 use crate::jetstream::leaderless;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 
 /// Interval of checks for a lost quorum, a deleted stream and expired messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,7 +29,7 @@ impl State {
             self.subjects.remove_batch(&subjects);
             return (VecDeque::new(), self.changes.remove(stream));
         }
-        let is_due = |message: &OwnedMessage| message.until_ns <= now_ns;
+        let is_due = |message: &OwnedMessage| message.deadline_ns <= now_ns;
         let mut due = VecDeque::new();
         if change.messages.iter().any(is_due) {
             (due, change.messages) = change.messages.drain(..).partition(is_due);
@@ -41,16 +41,16 @@ impl State {
 
 /// Runs until the change of `stream` is over. Messages that arrive while others are routed queue behind them.
 pub(super) async fn run(
-    mut lane: Lane,
+    mut dispatcher: Dispatcher,
     stream: Arc<Assigned>,
     elected: Arc<Notify>,
     lost_pulls: Vec<recent_pulls::Pull>,
 ) {
-    recent_pulls::recover(&mut lane, &lost_pulls);
-    let account = Arc::clone(&lane.account);
+    recent_pulls::recover(&mut dispatcher, &lost_pulls);
+    let account = Arc::clone(&dispatcher.account);
     let deferrals = &account.deferrals;
     loop {
-        let expects_leader = leaderless::expects_leader(&lane, &stream);
+        let expects_leader = leaderless::expects_leader(&dispatcher, &stream);
         let (has_leader, (due, ended)) = {
             let mut state = deferrals.state.lock();
             // Checked under the lock. Otherwise a leader that steps down right now would find this change and not start
@@ -65,18 +65,18 @@ pub(super) async fn run(
         };
         if let Some(change) = ended {
             return change
-                .announced
+                .retained_subs
                 .iter()
-                .for_each(|sub| account.end_announcement(sub));
+                .for_each(|sub| account.remove_leaf_and_gateway_interest(sub));
         }
         if due.is_empty() {
-            let _either = timeout(POLL_INTERVAL, elected.notified()).await;
+            let _timed_out = timeout(POLL_INTERVAL, elected.notified()).await;
             continue;
         }
         for message in due {
-            message.route(&mut lane, has_leader);
+            message.route(&mut dispatcher, has_leader);
         }
-        lane.flush();
+        dispatcher.flush();
         // Yields only rarely: publishers would refill the queue each time, and it has to run empty.
         tokio::task::consume_budget().await;
     }

@@ -12,11 +12,11 @@ use natterjack_auth::account::Responses;
 use super::request::{DEST, DISABLED, destinations, mentions_tracing};
 use super::{Rewritten, Trace};
 use crate::account::Account;
-use crate::account::answers::Expected;
 use crate::account::imports::Service;
+use crate::account::responses::PendingRequest;
 use crate::router::Encoded;
-use crate::router::across::ImportedSub;
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
+use crate::router::imports::ImportedSub;
 use crate::router::message::Routed;
 use crate::router::sub::{Sub, Target};
 
@@ -57,7 +57,7 @@ impl Crossing {
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Carries the trace of a request on `from` across the import of `service`, which receives it on `to`.
     #[inline]
     pub(in crate::router) fn enter_service(
@@ -83,14 +83,19 @@ impl Lane {
         match &mut self.trace {
             None => Crossing::Untraced,
             Some(trace) if allow_trace => {
-                let inner = account.expect(Expected::new(&self.account, &trace.dest, Responses::Stream, 0));
+                let inner = account.add_pending_request(PendingRequest::new(
+                    &self.account,
+                    &trace.dest,
+                    Responses::Stream,
+                    0,
+                ));
                 Crossing::Continued {
                     outer: std::mem::replace(&mut trace.dest, inner.clone()),
                     inner,
                     hops: trace.report.hops(),
                 }
             }
-            Some(trace) if trace.only => Crossing::Stopped,
+            Some(trace) if trace.is_dry_run => Crossing::Stopped,
             Some(_) => Crossing::Disabled(self.trace.take()),
         }
     }
@@ -109,10 +114,10 @@ impl Lane {
                 trace.dest = outer;
                 // The other account could publish through these subjects, so they stay open only if they are needed.
                 if trace.report.hops() == hops {
-                    account.answers.forget(&inner);
+                    account.responses.remove(&inner);
                 }
-                if let Some(reply) = reply.filter(|_| trace.only) {
-                    account.answers.forget(reply);
+                if let Some(reply) = reply.filter(|_| trace.is_dry_run) {
+                    account.responses.remove(reply);
                 }
             }
             _ => {}
@@ -121,23 +126,23 @@ impl Lane {
 
     /// Delivers a service's traced response. Its trace ends at the requester's account.
     #[cold]
-    pub(in crate::router) fn answer_traced(&mut self, message: &Routed<'_>, to: &[u8]) -> bool {
-        let (Some(trace), Some(request)) = (&self.trace, self.account.answers.expected(to)) else {
+    pub(in crate::router) fn forward_response_traced(&mut self, message: &Routed<'_>, to: &[u8]) -> bool {
+        let (Some(trace), Some(request)) = (&self.trace, self.account.responses.get(to)) else {
             return message.from.is_some();
         };
         trace
             .report
             .service_import(&request.account.name, to, &request.reply);
-        if trace.only {
+        if trace.is_dry_run {
             return true;
         }
         let untraced = Rewritten::untraced(message);
-        self.untraced(|lane| lane.answer(&untraced.apply(message), to))
+        self.untraced(|dispatcher| dispatcher.forward_response(&untraced.apply(message), to))
     }
 
     /// Delivers a traced message through a stream import.
     #[cold]
-    pub(in crate::router) fn hear_traced(
+    pub(in crate::router) fn deliver_imported_traced(
         &mut self,
         imported: &ImportedSub,
         shadow: &Sub,
@@ -146,32 +151,33 @@ impl Lane {
         encoded: &mut Encoded,
     ) -> bool {
         // A message that came through a service import is not exported again.
-        let (Some(trace), None) = (&self.trace, message.crossed) else {
+        let (Some(trace), None) = (&self.trace, message.import_path) else {
             return false;
         };
         let import = &imported.import.import;
         trace
             .report
             .stream_export(&imported.importer, &import.local_subject(to));
-        let mut hear =
-            |lane: &mut Self, message: &Routed<'_>| lane.hear(imported, shadow, message, to, encoded);
+        let mut deliver = |dispatcher: &mut Self, message: &Routed<'_>| {
+            dispatcher.deliver_imported(imported, shadow, message, to, encoded)
+        };
         match &imported.sub.target {
-            _ if trace.only && !import.allow_trace => true,
+            _ if trace.is_dry_run && !import.allow_trace => true,
             Target::Leaf(remote) => {
                 let account = Arc::clone(&remote.leaf.account);
                 let crossing = self.enter_account(&account, import.allow_trace);
                 let dest = crossing.dest().unwrap_or(DISABLED);
                 let changed = Rewritten::new(message.headers(), message.payload(), DEST, dest);
-                let taken = hear(self, &changed.apply(message));
+                let delivered = deliver(self, &changed.apply(message));
                 self.leave_account(crossing, &account, None);
-                taken
+                delivered
             }
-            _ if import.allow_trace => hear(self, message),
+            _ if import.allow_trace => deliver(self, message),
             // A stream would store the destination, and later send it to other servers in its own account.
             Target::Service(_) => {
-                self.untraced(|lane| hear(lane, &Rewritten::untraced(message).apply(message)))
+                self.untraced(|dispatcher| deliver(dispatcher, &Rewritten::untraced(message).apply(message)))
             }
-            _ => self.untraced(|lane| hear(lane, message)),
+            _ => self.untraced(|dispatcher| deliver(dispatcher, message)),
         }
     }
 }

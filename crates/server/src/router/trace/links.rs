@@ -13,11 +13,11 @@ use super::{Action, Ingress, Rewritten, Trace, Undelivered};
 use crate::conn::Conn;
 use crate::leaf::link::Leaf;
 use crate::route::link::Route;
-use crate::router::Peer;
-use crate::router::lane::Lane;
+use crate::router::NextHop;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::message::{Routed, Via};
 use crate::router::sub::{Sub, Target};
-use crate::server_link::say;
+use crate::server_link::send_protocol;
 
 /// First version of the protocol between servers that has tracing (nats-server 2.11).
 const PROTOCOL_MIN: u8 = 3;
@@ -63,24 +63,25 @@ impl<'a> Link<'a> {
 
 impl Trace {
     /// Records an egress to `next_hop`, and returns the hop number of that server.
-    fn add_hop(&self, peer: &Peer, error: Option<Undelivered>) -> String {
+    fn add_hop(&self, next_hop: &NextHop, error: Option<Undelivered>) -> String {
         let number = self.report.hops() + 1;
         let hop = if self.hop.is_empty() {
             number.to_string()
         } else {
             format!("{}.{number}", self.hop)
         };
-        let (name, account) = match peer {
-            Peer::Route(route) => (&route.remote_name, None),
-            Peer::Gateway(gateway) => (&gateway.remote_name, None),
-            Peer::Leaf(leaf) => (&leaf.remote_name, Some(&*leaf.account.name)),
+        let (name, account) = match next_hop {
+            NextHop::Route(route) => (&route.remote_name, None),
+            NextHop::Gateway(gateway) => (&gateway.remote_name, None),
+            NextHop::Leaf(leaf) => (&leaf.remote_name, Some(&*leaf.account.name)),
         };
-        self.report.server_egress(peer.conn(), name, &hop, account, error);
+        self.report
+            .server_egress(next_hop.conn(), name, &hop, account, error);
         hop
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Routes a message that another server sent on `subject` to the subscribers of `to`, which a mapping may have
     /// changed.
     #[inline]
@@ -97,7 +98,7 @@ impl Lane {
         let may_publish = |dest: &[u8]| match link {
             Link::Route(route) => route.allows(access::Action::Publish, dest, None),
             Link::Gateway { .. } => true,
-            Link::Leaf(leaf) => leaf.rules.takes(dest),
+            Link::Leaf(leaf) => leaf.rules.may_receive(dest),
         };
         let ingress = link.ingress(subject, message);
         let action = if !message.reply.is_some_and(|reply| reply.starts_with(ACK)) {
@@ -127,7 +128,7 @@ impl Lane {
                 let dest = quote(&dest);
                 tracing::error!("{} - Publish Violation - Subject {dest}", ingress.conn.label());
                 if let Link::Leaf(leaf) = link {
-                    say(
+                    send_protocol(
                         &leaf.conn,
                         format!("-ERR 'Permissions Violation for Publish to {dest}'\r\n").as_bytes(),
                     );
@@ -138,59 +139,62 @@ impl Lane {
 
     /// Sends the traced `message` to another server, with that server's hop number.
     #[cold]
-    pub(in crate::router) fn pass_on_traced(
+    pub(in crate::router) fn forward_traced(
         &mut self,
         to: &[u8],
-        peer: &Peer,
+        next_hop: &NextHop,
         queues: &[u8],
         message: &Routed<'_>,
     ) {
         let Some(trace) = &self.trace else {
             return;
         };
-        let error = match peer.conn() {
+        let error = match next_hop.conn() {
             conn if conn.is_closed() => Some(Undelivered::ClientClosed),
             conn if conn.supports_tracing.load(Ordering::Relaxed) => None,
-            _ if trace.only => Some(Undelivered::DryRunUnsupported),
+            _ if trace.is_dry_run => Some(Undelivered::DryRunUnsupported),
             _ => Some(Undelivered::TracingUnsupported),
         };
-        let hop = trace.add_hop(peer, error);
+        let hop = trace.add_hop(next_hop, error);
         if matches!(error, None | Some(Undelivered::TracingUnsupported)) {
             let numbered = Rewritten::new(message.headers(), message.payload(), HOP, hop.as_bytes());
-            self.untraced(|lane| lane.pass_on(to, peer, queues, &numbered.apply(message)));
+            self.untraced(|dispatcher| dispatcher.forward(to, next_hop, queues, &numbered.apply(message)));
         }
     }
 
     /// Adds an egress error to the trace if permissions keep `message` from `sub`, the interest of another server.
     #[cold]
     pub(in crate::router) fn trace_denied(&mut self, sub: &Sub, to: &[u8], message: &Routed<'_>) {
-        let (peer, error) = match &sub.target {
+        let (next_hop, error) = match &sub.target {
             // Another member of the group gets the message instead.
             _ if sub.queue.is_some() => return,
             Target::Route(remote)
                 if message.is_for_routes() && !remote.route.allows(access::Action::Deliver, to, None) =>
             {
                 (
-                    Peer::Route(Arc::clone(&remote.route)),
+                    NextHop::Route(Arc::clone(&remote.route)),
                     Undelivered::SubscriptionDenied,
                 )
             }
-            Target::Leaf(remote) if !remote.leaf.rules.sends(to, None) => match message.via {
+            Target::Leaf(remote) if !remote.leaf.rules.may_send(to, None) => match message.via {
                 Via::Leaf(from) if Arc::ptr_eq(from, &remote.leaf) => return,
                 Via::Route { .. } if remote.leaf.is_spoke => return,
                 _ if !remote.leaf.is_spoke && !remote.leaf.conn.may_receive(to, to, None) => (
-                    Peer::Leaf(Arc::clone(&remote.leaf)),
+                    NextHop::Leaf(Arc::clone(&remote.leaf)),
                     Undelivered::SubscriptionDenied,
                 ),
-                _ => (Peer::Leaf(Arc::clone(&remote.leaf)), Undelivered::PublishDenied),
+                _ => (
+                    NextHop::Leaf(Arc::clone(&remote.leaf)),
+                    Undelivered::PublishDenied,
+                ),
             },
             _ => return,
         };
         if let Some(trace) = &mut self.trace
-            && !trace.denied.contains(&peer.conn().id)
+            && !trace.denied.contains(&next_hop.conn().id)
         {
-            trace.denied.push(peer.conn().id);
-            trace.add_hop(&peer, Some(error));
+            trace.denied.push(next_hop.conn().id);
+            trace.add_hop(&next_hop, Some(error));
         }
     }
 }

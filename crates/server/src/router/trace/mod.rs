@@ -26,18 +26,18 @@ pub(super) use request::DEST;
 use request::{ORIGIN_ACCOUNT, Request, destinations, is_valid_dest, mentions_tracing};
 pub(crate) use request::{Rewritten, disabled_in_place};
 
-use super::lane::Lane;
+use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use super::sub::{Service, Sub};
 use crate::conn::{Conn, Kind};
-use crate::gateway::interest::asks_cluster;
+use crate::gateway::interest::is_meta_request;
 use crate::system;
 
 /// The trace of the message that is being routed.
 #[derive(Debug)]
 pub(crate) struct Trace {
     /// Whether this is a dry run.
-    pub(crate) only: bool,
+    pub(crate) is_dry_run: bool,
     pub(crate) report: Report,
     /// The subject that leads to the destination from the account in which the message is now.
     dest: Vec<u8>,
@@ -80,12 +80,12 @@ impl Trace {
     }
 
     /// Publishes the event, or leaves that to a stream that has yet to decide on the message.
-    pub(crate) fn send(self, lane: &mut Lane) {
-        self.report.finish(lane);
+    pub(crate) fn send(self, dispatcher: &mut Dispatcher) {
+        self.report.finish(dispatcher);
     }
 }
 
-impl Lane {
+impl Dispatcher {
     /// Whether a message with `headers` needs [`Self::begin_trace`].
     #[inline]
     pub(crate) fn may_be_traced(&self, headers: &[u8]) -> bool {
@@ -111,7 +111,7 @@ impl Lane {
         if let Some(account) = request.origin_account {
             let (label, account) = (ingress.conn.label(), quote(account));
             tracing::error!("{label} - Not tracing a message with the header {ORIGIN_ACCOUNT}: {account}");
-            return if request.only {
+            return if request.is_dry_run {
                 Action::Drop
             } else {
                 Action::Disable
@@ -131,14 +131,18 @@ impl Lane {
         if !is_valid_dest(dest) {
             let (label, dest) = (ingress.conn.label(), quote(dest));
             tracing::error!("{label} - Not tracing a message: destination {dest} is not valid");
-            return if request.only { Action::Drop } else { Action::Route };
+            return if request.is_dry_run {
+                Action::Drop
+            } else {
+                Action::Route
+            };
         }
         if !self.allows_dest(dest, may_publish) {
             return Action::Deny(dest.to_vec());
         }
         let hop = request.hop.filter(|_| !is_client).unwrap_or_default();
         self.trace = Some(Box::new(Trace {
-            only: request.only,
+            is_dry_run: request.is_dry_run,
             report: Report::new(ingress, &self.account, dest),
             dest: dest.to_vec(),
             hop: String::from_utf8_lossy(hop).into_owned(),
@@ -163,9 +167,9 @@ impl Lane {
 
     /// Delivers a traced message to an internal service. Only streams add to the trace; other services never see a dry
     /// run.
-    pub(super) fn hand_traced(&mut self, service: &Arc<dyn Service>, message: &Routed<'_>) -> bool {
-        if let Some(taken) = service.on_traced(message, self) {
-            return taken;
+    pub(super) fn deliver_traced(&mut self, service: &Arc<dyn Service>, message: &Routed<'_>) -> bool {
+        if let Some(delivered) = service.on_traced(message, self) {
+            return delivered;
         }
         let Some(trace) = &self.trace else {
             return false;
@@ -173,17 +177,18 @@ impl Lane {
         // nats-server imports its APIs from the system account, on the publisher's server. Pulls and direct gets go to
         // streams without that import.
         let (system, subject) = (self.server.system_account(), message.subject);
-        let is_for_stream = subject.starts_with(b"$JS.API.") && !asks_cluster(subject);
-        let is_imported = *self.account.name != *system && !message.is_from_peer() && !is_for_stream;
-        let imported = system::served_as(&self.account.name, subject).filter(|_| is_imported);
+        let is_for_stream = subject.starts_with(b"$JS.API.") && !is_meta_request(subject);
+        let is_imported =
+            *self.account.name != *system && !message.is_from_route_or_gateway() && !is_for_stream;
+        let imported = system::system_subject(&self.account.name, subject).filter(|_| is_imported);
         if let Some(to) = &imported {
             trace.report.service_import(system, subject, to.as_bytes());
         }
-        if trace.only {
+        if trace.is_dry_run {
             // A dry run that ends at an import has no responders.
             return imported.is_none();
         }
         let untraced = Rewritten::untraced(message);
-        self.untraced(|lane| service.on_message(&untraced.apply(message), lane))
+        self.untraced(|dispatcher| service.on_message(&untraced.apply(message), dispatcher))
     }
 }

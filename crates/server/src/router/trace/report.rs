@@ -10,7 +10,7 @@ use super::request::header_map;
 use crate::account::Account;
 use crate::clock;
 use crate::conn::{Conn, Kind};
-use crate::router::lane::Lane;
+use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::Sub;
 use crate::system::{self, encoding::Encoding};
 
@@ -79,7 +79,7 @@ fn kind(conn: &Conn) -> Value {
 /// The name of the server behind `conn`, or else the name in its `CONNECT`.
 fn name(conn: &Conn, server_name: &str) -> Value {
     if server_name.is_empty() {
-        conn.facts.lock().connect.name.clone().into()
+        conn.state.lock().connect.name.clone().into()
     } else {
         server_name.into()
     }
@@ -154,7 +154,7 @@ impl Report {
     }
 
     /// The name of `account`, unless the message arrived in it.
-    fn foreign(&self, account: &str) -> Value {
+    fn account_if_different(&self, account: &str) -> Value {
         (*account != *self.0.account.name).then_some(account).into()
     }
 
@@ -178,12 +178,12 @@ impl Report {
     }
 
     pub(super) fn client_egress(&self, conn: &Conn, sub: &Sub, error: Option<Undelivered>) {
-        let account = Arc::clone(&conn.facts.lock().account.name);
+        let account = Arc::clone(&conn.state.lock().account.name);
         let fields = [
             ("kind", kind(conn)),
             ("cid", conn.id.into()),
             ("name", name(conn, "")),
-            ("acc", self.foreign(&account)),
+            ("acc", self.account_if_different(&account)),
             ("sub", text(&sub.subject)),
             ("queue", sub.queue.as_deref().map(text).into()),
             ("error", error.map(Undelivered::text).into()),
@@ -205,7 +205,10 @@ impl Report {
             ("cid", conn.id.into()),
             ("name", name(conn, server_name)),
             ("hop", hop.into()),
-            ("acc", account.map(|account| self.foreign(account)).into()),
+            (
+                "acc",
+                account.map(|account| self.account_if_different(account)).into(),
+            ),
             ("error", error.map(Undelivered::text).into()),
         ];
         self.add("eg", &fields);
@@ -226,42 +229,44 @@ impl Report {
     }
 
     /// Publishes the event, unless another task still adds to it.
-    pub(super) fn finish(self, lane: &mut Lane) {
+    pub(super) fn finish(self, dispatcher: &mut Dispatcher) {
         let Some(shared) = Arc::into_inner(self.0) else {
             return;
         };
         let Progress { hops, events } = shared.progress.into_inner();
         let mut body = Map::new();
-        body.insert("server".into(), json!(system::server_info(&lane.server)));
+        body.insert("server".into(), json!(system::server_info(&dispatcher.server)));
         body.insert("request".into(), shared.request);
         if hops > 0 {
             body.insert("hops".into(), hops.into());
         }
         body.insert("events".into(), events.into());
         let body = body.into();
-        let publish = |lane: &mut Lane| system::say(lane, &shared.dest, Some(b""), &body, shared.encoding);
-        if Arc::ptr_eq(&lane.account, &shared.account) {
-            publish(lane);
+        let publish = |dispatcher: &mut Dispatcher| {
+            system::publish_json(dispatcher, &shared.dest, Some(b""), &body, shared.encoding)
+        };
+        if Arc::ptr_eq(&dispatcher.account, &shared.account) {
+            publish(dispatcher);
         } else {
             // The stream is behind an import, and its account must not see the event.
-            lane.in_account(&shared.account, publish);
+            dispatcher.in_account(&shared.account, publish);
         }
     }
 }
 
 impl StreamEntry {
     /// Records that the stream accepts the message under `subject`.
-    pub(crate) fn accepted(self, subject: &[u8], has_interest: bool, lane: &mut Lane) {
+    pub(crate) fn accepted(self, subject: &[u8], has_interest: bool, dispatcher: &mut Dispatcher) {
         let no_interest = (!has_interest).then_some(true);
         self.report.amend(
             self.index,
             &[("subject", text(subject)), ("nointerest", no_interest.into())],
         );
-        self.report.finish(lane);
+        self.report.finish(dispatcher);
     }
 
-    pub(crate) fn refused(self, error: &str, lane: &mut Lane) {
+    pub(crate) fn rejected(self, error: &str, dispatcher: &mut Dispatcher) {
         self.report.amend(self.index, &[("error", error.into())]);
-        self.report.finish(lane);
+        self.report.finish(dispatcher);
     }
 }

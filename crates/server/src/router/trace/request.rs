@@ -36,7 +36,7 @@ pub(super) fn mentions_tracing(block: &[u8]) -> bool {
 pub(super) struct Request<'a> {
     /// Unvalidated destination; `None` if a sampled `traceparent` asks for the account's.
     pub(super) dest: Option<&'a [u8]>,
-    pub(super) only: bool,
+    pub(super) is_dry_run: bool,
     pub(super) hop: Option<&'a [u8]>,
     pub(super) origin_account: Option<&'a [u8]>,
 }
@@ -44,8 +44,8 @@ pub(super) struct Request<'a> {
 impl<'a> Request<'a> {
     /// Returns `None` if `block` asks for no trace, or disables it.
     pub(super) fn parse(block: &'a [u8]) -> Option<Self> {
-        let first = |wanted: &str| {
-            fields(block).find_map(|(name, value)| (name == wanted.as_bytes()).then_some(value))
+        let first = |header: &str| {
+            fields(block).find_map(|(name, value)| (name == header.as_bytes()).then_some(value))
         };
         let dest = first(DEST);
         let is_requested = match dest {
@@ -54,7 +54,7 @@ impl<'a> Request<'a> {
         };
         is_requested.then(|| Self {
             dest,
-            only: dest.is_some() && first(ONLY).is_some_and(is_true),
+            is_dry_run: dest.is_some() && first(ONLY).is_some_and(is_true),
             hop: first(HOP),
             origin_account: first(ORIGIN_ACCOUNT),
         })
@@ -207,8 +207,8 @@ mod tests {
             ("traceparent: 00-a-b-01-c", None),
         ] {
             let block = block(lines);
-            let found = Request::parse(&block).map(|request| (request.dest, request.only));
-            assert_eq!(found, expected, "{lines}");
+            let parsed = Request::parse(&block).map(|request| (request.dest, request.is_dry_run));
+            assert_eq!(parsed, expected, "{lines}");
         }
     }
 
@@ -237,16 +237,16 @@ mod tests {
 
     #[test]
     fn truncated_blocks_do_not_panic() {
-        let whole = block("traceparent: 00-a-b-01|Nats-Trace-Dest: a|Nats-Trace-Only: 1");
-        for len in 0..whole.len() {
-            let part = &whole[..len];
+        let complete = block("traceparent: 00-a-b-01|Nats-Trace-Dest: a|Nats-Trace-Only: 1");
+        for len in 0..complete.len() {
+            let part = &complete[..len];
             assert!(header_map(part).len() <= 3);
             assert_eq!(destinations(&disabled_in_place(part)).count(), 0);
         }
     }
 
     #[test]
-    fn the_header_map_is_that_of_nats_server() {
+    fn the_header_map_matches_nats_server() {
         let map = header_map(&block(" A : b |none|C: d|C:e|Empty:|C: f"));
         let expected = r#"{" A ":["b"],"C":["e","f"],"none\r\nC":["d"]}"#;
         assert_eq!(serde_json::json!(map).to_string(), expected);

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
 
-use super::seen::{Live, Model};
+use super::reference::{Model, StoredMessages};
 use crate::consumer::Consumer;
 
 /// The state that a consumer reports, for comparison with the model.
-pub(super) struct Said<'a> {
+pub(super) struct Reported<'a> {
     pub(super) consumer: &'a Consumer,
     pub(super) info: ConsumerInfo,
 }
 
-impl Said<'_> {
+impl Reported<'_> {
     fn cursor(&self) -> u64 {
         self.consumer.cursor()
     }
@@ -32,8 +32,12 @@ fn equal<T: PartialEq + std::fmt::Debug>(what: &str, ours: &T, model: &T) -> Res
 }
 
 /// Compares an idle consumer with its model.
-pub(super) fn at_rest(model: &mut Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
-    let cursor = said.cursor();
+pub(super) fn at_rest(
+    model: &mut Model,
+    reported: &Reported<'_>,
+    live: &StoredMessages,
+) -> Result<(), String> {
+    let cursor = reported.cursor();
     if cursor < model.next {
         return Err(format!("went back from {} to {cursor}", model.next));
     }
@@ -43,26 +47,30 @@ pub(super) fn at_rest(model: &mut Model, said: &Said<'_>, live: &Live) -> Result
     model.next = cursor;
     model.pending.retain(|s| live.contains_key(s));
     model.exceeded.retain(|s| live.contains_key(s));
-    let info = &said.info;
-    equal("num_pending", &info.num_pending, &(model.to_come(live) as u64))?;
-    equal("waiting for acknowledgement", &said.pending(), &model.pending)?;
+    let info = &reported.info;
+    equal(
+        "num_pending",
+        &info.num_pending,
+        &(model.undelivered(live) as u64),
+    )?;
+    equal("waiting for acknowledgement", &reported.pending(), &model.pending)?;
     let known = |s: &&u64| model.pending.contains(*s) || model.exceeded.contains(*s);
-    let again = model.counts.iter().filter(|(_, n)| **n > 1).map(|(s, _)| s);
-    let again = if model.config.max_deliver == 1 {
+    let redelivered = model.counts.iter().filter(|(_, n)| **n > 1).map(|(s, _)| s);
+    let redelivered = if model.config.max_deliver == 1 {
         0
     } else {
-        again.filter(known).count()
+        redelivered.filter(known).count()
     };
     equal(
         "num_redelivered",
         &info.num_redelivered,
-        &i64::try_from(again).unwrap(),
+        &i64::try_from(redelivered).unwrap(),
     )?;
-    floor(model, said, live)
+    floor(model, reported, live)
 }
 
-fn floor(model: &Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
-    let (floor, delivered) = (&said.info.ack_floor, &said.info.delivered);
+fn floor(model: &Model, reported: &Reported<'_>, live: &StoredMessages) -> Result<(), String> {
+    let (floor, delivered) = (&reported.info.ack_floor, &reported.info.delivered);
     if floor.stream_seq > delivered.stream_seq || floor.consumer_seq > delivered.consumer_seq {
         return Err(format!("floor {floor:?} above {delivered:?}"));
     }
@@ -75,7 +83,9 @@ fn floor(model: &Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
             .filter(|(s, subject)| model.wants(subject) && **s >= model.next)
             .find(|(s, _)| !model.done.contains(s));
         if let Some((open, _)) = open {
-            return Err(format!("{open} is below the floor {floor:?} and not acknowledged"));
+            return Err(format!(
+                "{open} is below the floor {floor:?} and not acknowledged"
+            ));
         }
     }
     Ok(())
@@ -83,13 +93,17 @@ fn floor(model: &Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
 
 /// Checks that a crash undid no confirmed ack and lost no pending message, then updates the model to the recovered
 /// state.
-pub(super) fn after_crash(model: &mut Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
-    let (pending, cursor) = (said.pending(), said.cursor());
-    let listed: BTreeSet<u64> = said.consumer.last_list.seqs.iter().copied().collect();
-    if let Some(back) = pending.intersection(&model.answered).next() {
+pub(super) fn after_crash(
+    model: &mut Model,
+    reported: &Reported<'_>,
+    live: &StoredMessages,
+) -> Result<(), String> {
+    let (pending, cursor) = (reported.pending(), reported.cursor());
+    let listed: BTreeSet<u64> = reported.consumer.last_list.seqs.iter().copied().collect();
+    if let Some(back) = pending.intersection(&model.confirmed).next() {
         return Err(format!("{back} was acknowledged and is pending again"));
     }
-    if let Some(back) = model.answered.range(cursor..).next() {
+    if let Some(back) = model.confirmed.range(cursor..).next() {
         return Err(format!("{back} was acknowledged and will be delivered again"));
     }
     for sseq in live.keys().filter(|s| model.pending.contains(s)) {
@@ -98,7 +112,7 @@ pub(super) fn after_crash(model: &mut Model, said: &Said<'_>, live: &Live) -> Re
         if !pending.contains(sseq)
             && !coming
             && !listed.contains(sseq)
-            && !said.consumer.state.redelivered.contains_key(sseq)
+            && !reported.consumer.state.redelivered.contains_key(sseq)
         {
             return Err(format!("{sseq} was pending and is lost"));
         }
@@ -106,7 +120,7 @@ pub(super) fn after_crash(model: &mut Model, said: &Said<'_>, live: &Live) -> Re
     if let Some(gone) = pending.iter().find(|s| !live.contains_key(s)) {
         return Err(format!("{gone} is pending but was removed"));
     }
-    let state = &said.consumer.state;
+    let state = &reported.consumer.state;
     model.counts = live
         .keys()
         .map(|s| (*s, state.count(*s)))

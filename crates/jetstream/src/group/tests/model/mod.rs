@@ -2,10 +2,10 @@
 //! only externally visible output, and is compared with the consumers' reported state after each step.
 
 mod check;
-mod ears;
+mod recorder;
+mod reference;
 mod rig;
 mod schedule;
-mod seen;
 mod steps;
 
 use proptest::prelude::*;

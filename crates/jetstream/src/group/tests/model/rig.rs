@@ -13,11 +13,11 @@ use natterjack_store::{
 use natterjack_subject::FilterSet;
 use tempfile::TempDir;
 
-use super::ears::{Ears, Out, text};
+use super::recorder::{Output, Recorder, text};
+use super::reference::{Model, StoredMessages};
 use super::schedule::{SUBJECTS, Schedule};
-use super::seen::{Live, Model};
 use crate::clock::Now;
-use crate::consumer::{Limits, Names, Surroundings, config};
+use crate::consumer::{CheckContext, Limits, Names, config};
 use crate::stream::Incoming;
 use crate::{Command, StreamGroup};
 
@@ -25,17 +25,17 @@ pub(super) const MS: u64 = 1_000_000;
 
 pub(super) struct Rig {
     pub(super) group: StreamGroup,
-    pub(super) fx: Ears,
+    pub(super) fx: Recorder,
     pub(super) now: Now,
     pub(super) config: StreamConfig,
     pub(super) log: Log,
     pub(super) store: Store,
     pub(super) folder: TempDir,
-    pub(super) held: Option<VecDeque<(LogIndex, EntryBody)>>,
+    pub(super) deferred: Option<VecDeque<(LogIndex, EntryBody)>>,
     pub(super) models: Vec<Option<Model>>,
-    pub(super) live: Live,
+    pub(super) live: StoredMessages,
     /// The first violated invariant.
-    pub(super) wrong: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
 pub(super) fn open(folder: &TempDir) -> Store {
@@ -78,21 +78,21 @@ impl Rig {
         });
         let mut rig = Self {
             group: StreamGroup::new(config.clone(), GoTime(now.wall_ns), messages, names()),
-            fx: Ears::default(),
+            fx: Recorder::default(),
             now,
             config,
             log,
             store,
             folder,
-            held: None,
+            deferred: None,
             models: Vec::new(),
-            live: Live::new(),
-            wrong: None,
+            live: StoredMessages::new(),
+            failure: None,
         };
         for n in 0..plan.before {
             rig.publish(SUBJECTS[n % SUBJECTS.len()], "");
         }
-        rig.look();
+        rig.refresh_live();
         let work = rig.config.retention == Retention::WorkQueue;
         for mut config in plan.consumers.clone().into_iter().take(if work { 1 } else { 3 }) {
             if work {
@@ -113,13 +113,13 @@ impl Rig {
             config.deliver_subject = format!("push.{at}");
         }
         let limits = Limits::default();
-        let around = Surroundings {
+        let context = CheckContext {
             stream: self.group.stream().config(),
             limits: &limits,
             pedantic: false,
             durable: true,
         };
-        config::check(&mut config, &around).unwrap();
+        config::check(&mut config, &context).unwrap();
         let command = self
             .group
             .prepare_consumer(config.name.clone(), config.clone(), self.now);
@@ -127,7 +127,7 @@ impl Rig {
         self.settle();
         let id = self.group.consumers().lookup(&config.name).unwrap();
         let push = !config.deliver_subject.is_empty();
-        let model = self.starting(id, config);
+        let model = self.initial_model(id, config);
         self.models.push(Some(model));
         if push {
             self.group.consumers().on_interest(id, self.now, true);
@@ -136,14 +136,14 @@ impl Rig {
     }
 
     /// Builds the model of a new consumer, computing its start from the stream's content.
-    fn starting(&self, id: u32, config: ConsumerConfig) -> Model {
+    fn initial_model(&self, id: u32, config: ConsumerConfig) -> Model {
         let filters = crate::consumer::filter_set(&config);
         let matching = |(s, subject): (&u64, &String)| filters.matches(subject.as_bytes()).then_some(*s);
-        let behind = self.group.stream().store.state().last_seq.0 + 1;
+        let after_last = self.group.stream().store.state().last_seq.0 + 1;
         let mut listed = BTreeSet::new();
         let next = match config.deliver_policy {
             DeliverPolicy::All => 1,
-            DeliverPolicy::New => behind,
+            DeliverPolicy::New => after_last,
             DeliverPolicy::Last => self.live.iter().filter_map(matching).next_back().unwrap_or(1),
             DeliverPolicy::LastPerSubject if self.config.max_msgs_per_subject == 1 => 1,
             DeliverPolicy::LastPerSubject => {
@@ -152,7 +152,7 @@ impl Rig {
                     last.insert(subject, *s);
                 }
                 listed = last.into_values().collect();
-                behind
+                after_last
             }
             _ => config.opt_start_seq,
         };
@@ -163,7 +163,7 @@ impl Rig {
     pub(super) fn settle(&mut self) {
         loop {
             while self.group.run(self.now, &mut self.fx, 1000) {}
-            self.hear();
+            self.feed_models();
             let Some(proposal) = self.group.take_proposal(self.now) else {
                 break;
             };
@@ -173,8 +173,8 @@ impl Rig {
             let index = self.log.append(body.clone(), proposal.relaxed, done).unwrap();
             self.group.proposed(index, proposal);
             receiver.recv().unwrap().unwrap();
-            match &mut self.held {
-                Some(held) => held.push_back((index, body)),
+            match &mut self.deferred {
+                Some(deferred) => deferred.push_back((index, body)),
                 None => self.commit(index, &body),
             }
         }
@@ -183,8 +183,8 @@ impl Rig {
     fn commit(&mut self, index: LogIndex, body: &EntryBody) {
         self.group.committed(index, self.now, &mut self.fx);
         let before = self.live.clone();
-        self.look();
-        self.hear();
+        self.refresh_live();
+        self.feed_models();
         let EntryBody::Command(bytes) = body else { return };
         let Some(Command::Consumers { .. }) = Command::decode(bytes) else {
             return;
@@ -197,21 +197,21 @@ impl Rig {
                 .enumerate()
                 .filter_map(|(at, m)| Some((at, m.as_ref()?)));
             if let Some((at, _)) = models.into_iter().find(needed) {
-                self.wrong
+                self.failure
                     .get_or_insert_with(|| format!("{sseq} was removed although consumer {at} needs it"));
             }
         }
     }
 
     pub(super) fn release(&mut self) {
-        for (index, body) in self.held.take().into_iter().flatten() {
+        for (index, body) in self.deferred.take().into_iter().flatten() {
             self.commit(index, &body);
         }
         self.settle();
     }
 
     /// Reloads `live` from the store.
-    pub(super) fn look(&mut self) {
+    pub(super) fn refresh_live(&mut self) {
         self.live.clear();
         let (all, mut from) = (FilterSet::all(), Seq(1));
         while let Some(message) = self.group.stream().store.next(&all, from) {
@@ -221,54 +221,55 @@ impl Rig {
     }
 
     /// Feeds the recorded output to the models.
-    fn hear(&mut self) {
+    fn feed_models(&mut self) {
         while let Some(out) = self.fx.out.pop_front() {
-            let heard = match out {
-                Out::Delivered(at, seen) => {
+            let result = match out {
+                Output::Delivered(at, seen) => {
                     let Some(model) = self.models.get_mut(at).and_then(Option::as_mut) else {
                         continue;
                     };
                     let paused = model.config.pause_until.is_some_and(|t| t.0 > self.now.wall_ns);
-                    let heard = model.delivered(seen, &self.live);
+                    let result = model.delivered(seen, &self.live);
                     if paused {
                         Err(format!("consumer {at} delivers while paused"))
                     } else {
-                        heard
+                        result
                     }
                 }
-                Out::Exceeded(name, sseq) => {
+                Output::Exceeded(name, sseq) => {
                     let named = |m: &&mut Model| m.config.name == name;
                     let Some(model) = self.models.iter_mut().flatten().find(named) else {
                         continue;
                     };
-                    model.gave_up(sseq)
+                    model.max_deliver_reached(sseq)
                 }
-                Out::Answered(at, sseq) => {
+                Output::AckConfirmed(at, sseq) => {
                     if let Some(model) = self.models.get_mut(at).and_then(Option::as_mut) {
-                        model.told(sseq);
+                        model.confirm(sseq);
                     }
                     Ok(())
                 }
             };
-            if let Err(why) = heard {
-                self.wrong.get_or_insert(why);
+            if let Err(why) = result {
+                self.failure.get_or_insert(why);
             }
         }
     }
 
     /// Advances time until all changes are logged.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn quiesce(&mut self) {
         self.release();
         for _ in 0..9 {
-            self.pass(10);
+            self.advance(10);
             if !self.group.consumers().has_changes() {
                 return;
             }
         }
-        self.wrong.get_or_insert_with(|| "the group never becomes idle".into());
+        self.failure
+            .get_or_insert_with(|| "the group never becomes idle".into());
     }
 
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn advance(&mut self, ms: u64) {
         self.now = self.now.plus(ms * MS);
         self.group.on_tick(self.now, &mut self.fx);
         self.settle();

@@ -29,7 +29,7 @@ pub(super) enum Step {
         pick: usize,
         body: &'static str,
     },
-    Pass {
+    Advance {
         ms: u64,
     },
     Delete {
@@ -60,7 +60,7 @@ pub(super) enum Step {
         consumer: usize,
     },
     /// While on, entries are written but not reported as committed.
-    Hold {
+    DeferCommits {
         on: bool,
     },
     Checkpoint,
@@ -221,7 +221,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0usize..4, any::<bool>()).prop_map(|(subject, all)| Step::Rollup { subject, all }),
         8 => (0usize..3, body).prop_map(|(consumer, body)| Step::Pull { consumer, body }),
         10 => (0usize..3, 0usize..9, ack).prop_map(|(consumer, pick, body)| Step::Ack { consumer, pick, body }),
-        4 => (100u64..1500).prop_map(|ms| Step::Pass { ms }),
+        4 => (100u64..1500).prop_map(|ms| Step::Advance { ms }),
         2 => (0usize..9).prop_map(|pick| Step::Delete { pick }),
         1 => (0usize..5, 0u64..9, 0u64..3).prop_map(|(filter, up_to, keep)| Step::Purge { filter, up_to, keep }),
         2 => (0usize..3, 0..FILTERS.len()).prop_map(|(consumer, filter)| Step::Filter { consumer, filter }),
@@ -229,7 +229,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0usize..3, any::<bool>()).prop_map(|(consumer, has)| Step::Interest { consumer, has }),
         1 => (0usize..3, 0u64..9).prop_map(|(consumer, seq)| Step::Reset { consumer, seq }),
         1 => (0usize..3).prop_map(|consumer| Step::Remove { consumer }),
-        2 => any::<bool>().prop_map(|on| Step::Hold { on }),
+        2 => any::<bool>().prop_map(|on| Step::DeferCommits { on }),
         1 => Just(Step::Checkpoint),
         1 => Just(Step::Restart),
         1 => Just(Step::Crash),

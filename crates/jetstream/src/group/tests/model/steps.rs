@@ -6,11 +6,11 @@ use natterjack_jsapi::consumer::{AckPolicy, DeliverPolicy};
 use natterjack_jsapi::stream::Retention;
 use natterjack_store::{GroupId, StreamOptions};
 
-use super::check::{Said, after_crash, at_rest};
-use super::ears::Ears;
+use super::check::{Reported, after_crash, at_rest};
+use super::recorder::Recorder;
+use super::reference::{Model, ObservedDelivery};
 use super::rig::{MS, Rig, names, open};
 use super::schedule::{FILTERS, SUBJECTS, Step, set_filter};
-use super::seen::{Model, Seen};
 use crate::{Command, StreamGroup};
 
 impl Rig {
@@ -23,8 +23,8 @@ impl Rig {
             }
             Step::Rollup { subject, all } => self.publish(SUBJECTS[subject], if all { "all" } else { "sub" }),
             Step::Pull { consumer, ref body } => self.pull(consumer, body),
-            Step::Ack { consumer, pick, body } => self.answer(consumer, pick, body),
-            Step::Pass { ms } => self.pass(ms),
+            Step::Ack { consumer, pick, body } => self.ack_recent(consumer, pick, body),
+            Step::Advance { ms } => self.advance(ms),
             Step::Delete { pick } => {
                 if let Some(seq) = self.live.keys().nth(pick).copied() {
                     self.command(Command::Delete { seq, erase: false });
@@ -35,20 +35,20 @@ impl Rig {
                 let keep = if up_to > 0 { 0 } else { keep };
                 self.command(Command::Purge { filter, up_to, keep });
             }
-            Step::Hold { on: true } => drop(self.held.get_or_insert_default()),
-            Step::Hold { on: false } => self.release(),
+            Step::DeferCommits { on: true } => drop(self.deferred.get_or_insert_default()),
+            Step::DeferCommits { on: false } => self.release(),
             Step::Crash => self.crash()?,
             ref other => {
-                self.rest();
+                self.quiesce();
                 self.check()?;
                 self.administer(other);
             }
         }
-        if self.held.is_none() {
-            self.rest();
+        if self.deferred.is_none() {
+            self.quiesce();
             self.check()?;
         }
-        self.wrong.take().map_or(Ok(()), Err)
+        self.failure.take().map_or(Ok(()), Err)
     }
 
     fn command(&mut self, command: Command) {
@@ -114,9 +114,9 @@ impl Rig {
 
     fn interest(&mut self, consumer: usize, has: bool) {
         if has {
-            self.fx.deaf.remove(&consumer);
+            self.fx.without_interest.remove(&consumer);
         } else {
-            self.fx.deaf.insert(consumer);
+            self.fx.without_interest.insert(consumer);
         }
         if let Some(Some(model)) = self.models.get(consumer)
             && !model.config.deliver_subject.is_empty()
@@ -142,7 +142,7 @@ impl Rig {
     }
 
     /// Acknowledges one of the most recent deliveries.
-    fn answer(&mut self, consumer: usize, pick: usize, body: &str) {
+    fn ack_recent(&mut self, consumer: usize, pick: usize, body: &str) {
         let Some(Some(model)) = self.models.get_mut(consumer) else {
             return;
         };
@@ -152,7 +152,7 @@ impl Rig {
         self.ack(consumer, &seen, body);
     }
 
-    fn ack(&mut self, at: usize, seen: &Seen, body: &str) {
+    fn ack(&mut self, at: usize, seen: &ObservedDelivery, body: &str) {
         let Some(Some(model)) = self.models.get_mut(at) else {
             return;
         };
@@ -174,20 +174,20 @@ impl Rig {
         self.settle();
     }
 
-    fn said(&mut self, id: u32) -> Option<Said<'_>> {
+    fn reported(&mut self, id: u32) -> Option<Reported<'_>> {
         let info = self.group.consumer_info(id, self.now)?;
         let consumer = self.group.consumers().get(id)?;
-        Some(Said { consumer, info })
+        Some(Reported { consumer, info })
     }
 
     fn check(&mut self) -> Result<(), String> {
-        self.wrong.take().map_or(Ok(()), Err)?;
+        self.failure.take().map_or(Ok(()), Err)?;
         self.each(at_rest)
     }
 
     fn each(
         &mut self,
-        check: fn(&mut Model, &Said<'_>, &super::seen::Live) -> Result<(), String>,
+        check: fn(&mut Model, &Reported<'_>, &super::reference::StoredMessages) -> Result<(), String>,
     ) -> Result<(), String> {
         let live = self.live.clone();
         let mut models = std::mem::take(&mut self.models);
@@ -197,8 +197,8 @@ impl Rig {
             .enumerate()
             .filter_map(|(at, m)| Some((at, m.as_mut()?)))
         {
-            let one = match self.said(model.id) {
-                Some(said) => check(model, &said, &live),
+            let one = match self.reported(model.id) {
+                Some(reported) => check(model, &reported, &live),
                 None => Err("does not exist".into()),
             };
             checked = checked.and_then(|()| one.map_err(|why| format!("consumer {at}: {why}")));
@@ -214,20 +214,20 @@ impl Rig {
         let options = StreamOptions::default();
         let (log, messages) = self.store.open_stream(GroupId(5), &options).unwrap();
         self.log = log;
-        self.held = None;
-        let kept = self.log.checkpoint().cloned();
-        let checkpoint = kept.as_ref().map(|(at, state)| (*at, state.as_ref()));
-        let mut unheard = Ears::default();
+        self.deferred = None;
+        let stored = self.log.checkpoint().cloned();
+        let checkpoint = stored.as_ref().map(|(at, state)| (*at, state.as_ref()));
+        let mut discarded = Recorder::default();
         let (config, now) = (self.config.clone(), self.now);
         let mut group = StreamGroup::restore(config, GoTime(0), messages, names(), checkpoint, now);
         for entry in self.log.replay() {
-            group.replay(&entry, now, &mut unheard);
+            group.replay(&entry, now, &mut discarded);
         }
         group.restored(now);
         self.group = group;
-        self.look();
+        self.refresh_live();
         for at in 0..self.models.len() {
-            let has = !self.fx.deaf.contains(&at);
+            let has = !self.fx.without_interest.contains(&at);
             self.interest(at, has);
         }
     }
@@ -235,15 +235,15 @@ impl Rig {
     fn crash(&mut self) -> Result<(), String> {
         // Make deliveries that are never logged.
         while self.group.run(self.now, &mut self.fx, 1000) {}
-        let deaf = self.fx.deaf.clone();
+        let without_interest = self.fx.without_interest.clone();
         let all = 0..self.models.len();
-        self.fx.deaf.extend(all);
+        self.fx.without_interest.extend(all);
         self.restart();
-        self.fx.deaf = deaf;
+        self.fx.without_interest = without_interest;
         self.fx.out.clear();
         self.each(after_crash)?;
         for at in 0..self.models.len() {
-            let has = !self.fx.deaf.contains(&at);
+            let has = !self.fx.without_interest.contains(&at);
             self.interest(at, has);
         }
         Ok(())
@@ -251,7 +251,7 @@ impl Rig {
 
     /// Pulls and acknowledges everything, then checks that nothing is left.
     pub(super) fn drain(&mut self) -> Result<(), String> {
-        self.rest();
+        self.quiesce();
         self.check()?;
         for at in 0..self.models.len() {
             self.interest(at, true);
@@ -271,18 +271,18 @@ impl Rig {
                     self.ack(at, &seen, "+ACK");
                 }
             }
-            self.rest();
+            self.quiesce();
             self.check()?;
-            let busy = |m: &Model| m.to_come(&self.live) > 0 || !m.pending.is_empty();
+            let busy = |m: &Model| m.undelivered(&self.live) > 0 || !m.pending.is_empty();
             if !self.models.iter().flatten().any(busy) {
-                return self.nothing_left();
+                return self.check_all_removed();
             }
-            self.pass(600);
+            self.advance(600);
         }
         Err("the consumers stall".into())
     }
 
-    fn nothing_left(&self) -> Result<(), String> {
+    fn check_all_removed(&self) -> Result<(), String> {
         if self.config.retention == Retention::Limits {
             return Ok(());
         }
@@ -293,7 +293,7 @@ impl Rig {
                 .flatten()
                 .filter(|m| m.wants(subject))
                 .peekable();
-            if wanting.peek().is_some() && wanting.all(|m| m.answered.contains(sseq)) {
+            if wanting.peek().is_some() && wanting.all(|m| m.confirmed.contains(sseq)) {
                 return Err(format!("{sseq} stays, though all have acknowledged it"));
             }
         }

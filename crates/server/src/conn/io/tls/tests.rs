@@ -7,35 +7,35 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::super::Io;
 use super::*;
-use crate::tls::Loaded;
+use crate::tls::LoadedTls;
 
 /// Both ends after the handshake. One self-signed certificate serves all roles, as in a typical first setup.
 async fn pair() -> (Io, Io) {
     let folder = tempfile::tempdir().unwrap();
-    let own = generate_simple_self_signed(vec!["localhost".into()]).unwrap();
+    let generated = generate_simple_self_signed(vec!["localhost".into()]).unwrap();
     let file = |name: &str, text: String| {
         let path = folder.path().join(name);
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     };
     let (cert, key) = (
-        file("cert.pem", own.cert.pem()),
-        file("key.pem", own.signing_key.serialize_pem()),
+        file("cert.pem", generated.cert.pem()),
+        file("key.pem", generated.signing_key.serialize_pem()),
     );
     let text = format!("cluster {{ tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {cert:?} }} }}");
     let mut settings = Settings::default();
     settings
         .load(&text, "a.conf", &mut natterjack_conf::NoSource)
         .unwrap();
-    let endpoint = Loaded::new(&settings).unwrap().routes.unwrap();
+    let endpoint = LoadedTls::new(&settings).unwrap().routes.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
     let (client, server) = (Io::tcp(client.unwrap()), Io::tcp(server.unwrap().0));
     let (a, b) = (client.socket().unwrap(), server.socket().unwrap());
     let (one, other) = tokio::join!(endpoint.connect(&a, "localhost"), endpoint.accept(&b, &[]));
-    client.encrypt(one.unwrap(), false);
-    server.encrypt(other.unwrap(), false);
+    client.enable_tls(one.unwrap(), false);
+    server.enable_tls(other.unwrap(), false);
     (client, server)
 }
 
@@ -62,29 +62,29 @@ async fn all_bytes_arrive_in_buffers_of_any_size() {
         one.shutdown();
     };
     let read = async {
-        let (mut got, mut size) = (bytes::BytesMut::new(), 1);
+        let (mut received, mut size) = (bytes::BytesMut::new(), 1);
         loop {
             other.ready(Interest::READABLE).await.unwrap();
-            let before = got.len();
+            let before = received.len();
             let read = if size % 2 == 0 {
-                got.reserve(size);
-                other.try_read_buf(&mut got)
+                received.reserve(size);
+                other.try_read_buf(&mut received)
             } else {
                 let mut buffer = vec![0; size];
                 let read = other.try_read(&mut buffer);
-                got.extend_from_slice(&buffer[..read.as_ref().map_or(0, |n| *n)]);
+                received.extend_from_slice(&buffer[..read.as_ref().map_or(0, |n| *n)]);
                 read
             };
             match read {
-                Ok(0) => return got,
-                Ok(n) => assert_eq!(got.len(), before + n),
+                Ok(0) => return received,
+                Ok(n) => assert_eq!(received.len(), before + n),
                 Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
             }
             size = size * 7 % 70_001 + 1;
         }
     };
-    let ((), got) = tokio::join!(write, read);
-    assert!(got == sent, "{} of {}", got.len(), sent.len());
+    let ((), received) = tokio::join!(write, read);
+    assert!(received == sent, "{} of {}", received.len(), sent.len());
 }
 
 #[tokio::test]
@@ -92,14 +92,14 @@ async fn bytes_read_ahead_wake_the_reader() {
     let (one, other) = pair().await;
     write_all(&one, b"two words").await;
     let mut word = [0; 4];
-    let mut heard = Vec::new();
-    while heard.len() < 9 {
+    let mut received = Vec::new();
+    while received.len() < 9 {
         // After the first read the socket is empty, so only buffered input can wake the reader.
         other.ready(Interest::READABLE).await.unwrap();
         if let Ok(n) = other.try_read(&mut word) {
-            heard.extend_from_slice(&word[..n]);
+            received.extend_from_slice(&word[..n]);
         }
     }
-    assert_eq!(heard, b"two words");
+    assert_eq!(received, b"two words");
     assert!(other.tls().unwrap().peer.is_some());
 }

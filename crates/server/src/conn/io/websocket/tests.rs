@@ -7,29 +7,29 @@ use natterjack_proto::ws::Step;
 use super::*;
 
 fn websocket(is_compressed: bool) -> WebSocket {
-    WebSocket::new(Opening {
+    WebSocket::new(UpgradeParams {
         is_compressed,
         is_unmasked: true,
-        ..Opening::default()
+        ..UpgradeParams::default()
     })
 }
 
-fn message(payload: &[u8], is_packed: bool) -> Vec<u8> {
-    let (mut frame, mut packed) = (Vec::new(), payload.to_vec());
-    if is_packed {
-        packed.clear();
-        assert!(Deflater::default().pack(std::iter::once(payload), &mut packed));
+fn message(payload: &[u8], is_compressed: bool) -> Vec<u8> {
+    let (mut frame, mut compressed) = (Vec::new(), payload.to_vec());
+    if is_compressed {
+        compressed.clear();
+        assert!(Deflater::default().pack(std::iter::once(payload), &mut compressed));
     }
-    put_header(&mut frame, Opcode::Binary, packed.len(), is_packed);
-    [frame, packed].concat()
+    put_header(&mut frame, Opcode::Binary, compressed.len(), is_compressed);
+    [frame, compressed].concat()
 }
 
 /// Reads `input` through `websocket`, `capacity` bytes at a time, until it returns no more data.
-fn read(websocket: &WebSocket, input: &[u8], room: usize) -> (Vec<u8>, io::Result<usize>) {
+fn read(websocket: &WebSocket, input: &[u8], capacity: usize) -> (Vec<u8>, io::Result<usize>) {
     let left = RefCell::new(input);
     let mut all = Vec::new();
     loop {
-        let mut buffer = vec![0; room];
+        let mut buffer = vec![0; capacity];
         let raw = |into: &mut [u8]| {
             let mut left = left.borrow_mut();
             let n = left.len().min(into.len());
@@ -49,9 +49,9 @@ fn read(websocket: &WebSocket, input: &[u8], room: usize) -> (Vec<u8>, io::Resul
 }
 
 #[test]
-fn messages_are_read_into_any_room() {
+fn messages_are_read_into_buffers_of_any_size() {
     let text = b"PUB a 3\r\nabc\r\n".repeat(9000);
-    for room in [1000, 4096, 1 << 20] {
+    for capacity in [1000, 4096, 1 << 20] {
         let websocket = websocket(true);
         let input = [
             message(&text, true),
@@ -59,14 +59,14 @@ fn messages_are_read_into_any_room() {
             message(&text, true),
         ]
         .concat();
-        let (all, end) = read(&websocket, &input, room);
+        let (all, end) = read(&websocket, &input, capacity);
         assert!(
             all == [&text[..], b"PING\r\n", &text].concat(),
-            "{room}: {}",
+            "{capacity}: {}",
             all.len()
         );
         assert_eq!(end.unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert!(!websocket.has_more());
+        assert!(!websocket.has_buffered_input());
     }
 }
 
@@ -87,16 +87,16 @@ fn a_small_message_cannot_take_much_memory() {
         assert_eq!(websocket.read(raw, &mut &mut buffer[..]).unwrap(), buffer.len());
     }
     let reader = websocket.reader.lock();
-    let packed = reader.as_ref().unwrap().packed.as_ref().unwrap();
+    let compressed = reader.as_ref().unwrap().compressed_message.as_ref().unwrap();
     assert!(
-        packed.input.len() <= READ_BYTES_MAX,
+        compressed.input.len() <= READ_BYTES_MAX,
         "{} bytes held",
-        packed.input.len()
+        compressed.input.len()
     );
 }
 
 #[test]
-fn bytes_before_an_error_count() {
+fn bytes_before_an_error_are_returned() {
     let websocket = websocket(false);
     let input = [message(b"PING\r\n", false), message(b"", true)].concat();
     let (all, end) = read(&websocket, &input, 1000);
@@ -106,24 +106,24 @@ fn bytes_before_an_error_count() {
 }
 
 #[test]
-fn a_slow_socket_gets_whole_frames() {
+fn partial_writes_keep_frames_intact() {
     for is_compressed in [false, true] {
         let websocket = websocket(is_compressed);
         let out = RefCell::new(Vec::new());
-        let turn = RefCell::new(0);
+        let calls = RefCell::new(0);
         // Accepts up to seven bytes per call, and blocks on every third call.
         let raw = |slices: &[IoSlice<'_>]| {
-            *turn.borrow_mut() += 1;
-            if *turn.borrow() % 3 == 0 {
+            *calls.borrow_mut() += 1;
+            if *calls.borrow() % 3 == 0 {
                 return Err(ErrorKind::WouldBlock.into());
             }
-            let some: Vec<u8> = slices
+            let accepted: Vec<u8> = slices
                 .iter()
                 .flat_map(|slice| slice.iter().copied())
                 .take(7)
                 .collect();
-            out.borrow_mut().extend_from_slice(&some);
-            Ok(some.len())
+            out.borrow_mut().extend_from_slice(&accepted);
+            Ok(accepted.len())
         };
         let (first, second) = (b"MSG a 1 3\r\n".repeat(50), b"abc\r\n".repeat(60));
         let all = [&first[..], &second].concat();
@@ -135,13 +135,13 @@ fn a_slow_socket_gets_whole_frames() {
                 Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
             }
             if written % 5 == 1 {
-                websocket.writer.lock().say(b"\x8a\x00");
+                websocket.writer.lock().queue_control_frames(b"\x8a\x00");
             }
         }
-        websocket.say_goodbye(1000, "");
-        websocket.owes.store(true, Ordering::Relaxed);
-        while websocket.owes() {
-            websocket.push(raw);
+        websocket.queue_close_frame(1000, "");
+        websocket.has_pending_frames.store(true, Ordering::Relaxed);
+        while websocket.has_pending_frames() {
+            websocket.flush_control_frames(raw);
         }
         let mut sent = out.take();
         let (mut decoder, mut at, mut events) = (Decoder::new(false, is_compressed), 0, Vec::new());
@@ -157,10 +157,10 @@ fn a_slow_socket_gets_whole_frames() {
         }
         if is_compressed {
             data.extend_from_slice(&TAIL);
-            let mut unpacked = vec![0; 2 * all.len()];
-            let (_, made) = Inflater::default().unpack(&data, &mut unpacked).unwrap();
-            unpacked.truncate(made);
-            data = unpacked;
+            let mut inflated = vec![0; 2 * all.len()];
+            let (_, produced) = Inflater::default().unpack(&data, &mut inflated).unwrap();
+            inflated.truncate(produced);
+            data = inflated;
         }
         assert!(data == all, "{} of {} bytes", data.len(), all.len());
         assert!(matches!(events.last(), Some(Event::Close(_))), "{events:?}");

@@ -1,0 +1,118 @@
+//! Rolls back entries that the log rejected, and sends errors to their publishers. Later messages are rolled back too,
+//! so that the next message gets the sequence of the first rejected one.
+//!
+//! The log rejects all later messages until the driver resumes it, which it does once nothing is in flight. Nothing is
+//! proposed until then.
+
+use natterjack_jsapi::{errors, headers};
+use natterjack_store::{EntryBody, LogIndex};
+
+use super::{Outcome, Proposal, StreamGroup, Ticket, Waiters};
+use crate::command::Command;
+use crate::effect::Effects;
+use crate::stream::header;
+
+impl StreamGroup {
+    /// Handles a proposal that the log rejected, and answers its waiting clients.
+    pub fn refused(
+        &mut self,
+        proposal: Proposal,
+        why: &str,
+        fx: &mut dyn Effects,
+    ) -> Option<(Ticket, Outcome)> {
+        let Proposal { body, waiters, .. } = proposal;
+        let outcome = self.fail(&body, waiters, why, fx);
+        self.roll_back(fx);
+        outcome
+    }
+
+    /// Handles entry `index`, which the log could not write.
+    pub fn failed(&mut self, index: LogIndex, why: &str, fx: &mut dyn Effects) -> Option<(Ticket, Outcome)> {
+        let at = self.in_flight.iter().position(|(i, ..)| *i == index)?;
+        let (_, body, waiters) = self.in_flight.remove(at)?;
+        let outcome = self.fail(&body, waiters, why, fx);
+        self.roll_back(fx);
+        outcome
+    }
+
+    fn fail(
+        &mut self,
+        body: &EntryBody,
+        waiters: Waiters,
+        why: &str,
+        fx: &mut dyn Effects,
+    ) -> Option<(Ticket, Outcome)> {
+        self.removals_done = self.removals_done.max(waiters.removals);
+        for (ticket, outcome) in waiters.deferred {
+            // A reset that is not durable has failed. Other commands have already taken effect and only waited for
+            // removals.
+            let is_lost = outcome == Outcome::Done;
+            let outcome = if is_lost {
+                Outcome::Failed(why.to_owned())
+            } else {
+                outcome
+            };
+            self.completed.push((ticket, outcome));
+        }
+        match body {
+            EntryBody::Messages(batch) => {
+                for (_, record) in batch.records() {
+                    if let Some(id) = header(record.headers(), headers::MSG_ID) {
+                        self.stream.dedup.remove(id, record.seq());
+                    }
+                }
+                self.refusal.get_or_insert_with(|| why.to_owned());
+            }
+            EntryBody::Command(bytes) => match Command::decode(bytes) {
+                // The expiry stays due.
+                Some(Command::Expire { .. }) => self.stream.expiring = false,
+                // Later decisions rely on the skipped sequences.
+                Some(Command::Skip { .. } | Command::Purge { .. }) => {
+                    self.refusal.get_or_insert_with(|| why.to_owned());
+                }
+                // Clients do not repeat these acks, so retry the removals.
+                Some(Command::Consumers { changes, remove }) => {
+                    self.retry_removals.extend(remove);
+                    if let Some(replica) = self.replica.as_mut().filter(|_| waiters.reset.is_none()) {
+                        replica.retry_changes.extend(changes);
+                    }
+                }
+                _ => {}
+            },
+        }
+        let error = errors::stream_store_failed(why);
+        let mut start = 0;
+        for ack in &waiters.acks {
+            self.refuse_publish(&waiters.replies[start..ack.reply_end], &error, fx);
+            start = ack.reply_end;
+        }
+        waiters.ticket.map(|t| (t, Outcome::Failed(why.to_owned())))
+    }
+
+    /// Once nothing is in flight, rejects the messages accepted after a rejected one and restores the applied state.
+    /// Queued commands are proposed again.
+    pub(super) fn roll_back(&mut self, fx: &mut dyn Effects) {
+        if !self.in_flight.is_empty() {
+            return;
+        }
+        let Some(why) = self.refusal.take() else { return };
+        self.close_batch();
+        let mut commands = Vec::new();
+        for (body, waiters) in std::mem::take(&mut self.closed) {
+            match &body {
+                EntryBody::Messages(_) => drop(self.fail(&body, waiters, &why, fx)),
+                EntryBody::Command(bytes) => {
+                    commands.extend(Command::decode(bytes).map(|c| (c, waiters.ticket)))
+                }
+            }
+        }
+        self.refusal = None;
+        self.stream.rewind();
+        for (command, ticket) in commands {
+            // A mirror skips its gaps again when it copies the messages again.
+            if ticket.is_some() || !matches!(command, Command::Skip { .. }) {
+                self.propose(command, ticket);
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Tests of divergence detection: the majority rule, and an in-process cluster in which one replica silently loses a
+//! message.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use natterjack_config::Flags;
+use natterjack_store::{IgnoreRemoved, Seq};
+use tokio::net::TcpSocket;
+
+use super::*;
+use crate::configuration::settings;
+use crate::host::start_jetstream;
+use crate::jetstream::replicas::tests::{request, wait_until};
+use crate::jetstream::stream_task::StreamTask;
+use crate::server::Broker;
+use crate::{peers, route};
+
+#[test]
+fn a_replica_that_differs_from_a_majority_has_diverged() {
+    let content = |applied, digest| ReplicaDigest { applied, digest };
+    let (a, b, c) = (content(7, 1), content(7, 2), content(7, 3));
+    assert!(!is_diverged(a, &[a, a], 3));
+    assert!(!is_diverged(a, &[a, b], 3), "the peer has diverged");
+    assert!(is_diverged(a, &[b, b], 3));
+    assert!(!is_diverged(a, &[b, c], 3), "no majority");
+    assert!(!is_diverged(a, &[b], 3), "a peer is offline");
+    assert!(
+        !is_diverged(content(6, 1), &[b, b], 3),
+        "the peers are at a later index"
+    );
+    assert!(!is_diverged(a, &[b], 2), "no majority");
+}
+
+/// Starts a cluster of `count` servers.
+pub(in crate::jetstream) async fn start_cluster(folder: &Path, count: usize) -> Vec<Arc<Broker>> {
+    // Linux does not hand out a bound port again, but lets a server listen on it, since this socket does not listen.
+    let reserve = |_| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    };
+    let reserved: Vec<TcpSocket> = (0..count).map(reserve).collect();
+    let ports: Vec<u16> = reserved.iter().map(|s| s.local_addr().unwrap().port()).collect();
+    let mut servers = Vec::new();
+    for n in 0..count {
+        servers.push(start(folder, n, &ports).await);
+    }
+    servers
+}
+
+/// Starts server `n` of a cluster, without a client port.
+async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Broker> {
+    let file = folder.join(format!("{n}.conf"));
+    let routes: Vec<String> = ports
+        .iter()
+        .map(|port| format!("\"nats://127.0.0.1:{port}\""))
+        .collect();
+    let text = format!(
+        "server_name: n{n}\njetstream {{ store_dir: {:?} }}\n\
+         cluster {{ name: C, listen: \"127.0.0.1:{}\", routes: [{}] }}",
+        folder.join(n.to_string()),
+        ports[n],
+        routes.join(", ")
+    );
+    std::fs::write(&file, text).unwrap();
+    let flags = Flags::with_config(Some(file.to_string_lossy().into_owned()));
+    let mut settings = settings(&flags, false).unwrap();
+    let server = Broker::new(settings.options).unwrap();
+    let mut cluster = settings.cluster.take().unwrap();
+    cluster.raft_port = -1;
+    route::init(&server, cluster, None);
+    peers::start(&server).unwrap();
+    let starting = Arc::clone(&server);
+    let started = tokio::task::spawn_blocking(move || start_jetstream(&starting)).await;
+    started.unwrap().unwrap();
+    route::start(&server).unwrap();
+    server
+}
+
+/// A server's only replica, with its group id.
+fn replica(server: &Broker) -> Option<(u64, OpenReplica)> {
+    server.jetstream()?.meta_group()?.local_replicas.all().pop()
+}
+
+async fn digests(servers: &[Arc<Broker>]) -> Option<Vec<ReplicaDigest>> {
+    let mut all = Vec::new();
+    for server in servers {
+        all.push(replica(server)?.1.digest().await?);
+    }
+    Some(all)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_replica_is_replaced_by_a_snapshot() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_cluster(folder.path(), 3).await;
+    // Send the request through the meta leader, which may not know the other servers' subscriptions yet.
+    let meta_leader = wait_until("a leader of the cluster", || async {
+        let leads = |server: &&Arc<Broker>| {
+            let jetstream = server.jetstream();
+            jetstream.is_some_and(|jetstream| jetstream.meta_group().is_some_and(|meta| meta.is_leader()))
+        };
+        servers.iter().find(leads)
+    })
+    .await;
+    let create = r#"{"name":"S","subjects":["s"],"num_replicas":3}"#;
+    let created = request(meta_leader, "$JS.API.STREAM.CREATE.S", create, 1).await;
+    assert!(created[0].1.contains(r#""created""#), "{created:?}");
+    let leader = wait_until("a leader of the stream", || async {
+        let leads = |server: &&Arc<Broker>| replica(server).is_some_and(|(_, replica)| replica.leads());
+        servers.iter().find(leads)
+    })
+    .await;
+    for n in 0..5 {
+        request(leader, "s", &n.to_string(), 1).await;
+    }
+    let all_equal = || async {
+        let all = digests(&servers).await?;
+        all.iter().all(|one| *one == all[0]).then_some(())
+    };
+    wait_until("digests match", all_equal).await;
+
+    let diverged = servers
+        .iter()
+        .find(|server| !Arc::ptr_eq(server, leader))
+        .unwrap();
+    let (group_id, replica) = replica(diverged).unwrap();
+    let remove_message = |task: &mut StreamTask| task.group.store().remove(Seq(3), false, &mut IgnoreRemoved);
+    assert_eq!(replica.stream.execute(remove_message).await, Some(true));
+    for server in &servers {
+        let meta = Arc::clone(server.jetstream().unwrap().meta_group().unwrap());
+        let (group_id, replica) = self::replica(server).unwrap();
+        compare(&meta, group_id, &replica).await;
+        if Arc::ptr_eq(server, diverged) {
+            assert!(
+                !meta.local_replicas.mark_diverged(group_id),
+                "it is marked already"
+            );
+        } else {
+            assert!(!meta.local_replicas.get(group_id).unwrap().is_diverged());
+        }
+    }
+    wait_until("digests match again", all_equal).await;
+    let meta = Arc::clone(diverged.jetstream().unwrap().meta_group().unwrap());
+    wait_until("the replica counts as repaired", || async {
+        (!meta.local_replicas.get(group_id)?.is_diverged()).then_some(())
+    })
+    .await;
+}

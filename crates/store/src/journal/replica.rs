@@ -1,0 +1,223 @@
+//! Journal support for raft logs: entries with their terms, and each replica's hard state (its vote and the start of
+//! its log), which is always synced. A replica's latest hard state is copied forward before its file is freed. Knows
+//! nothing of elections.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::frame::{Frame, Kind};
+use super::layout::Layout;
+use super::writer::{Entry, Writer};
+use crate::batch::EntryBody;
+use crate::ids::{GroupId, LogIndex, Seq};
+use crate::member::{EntryLocation, Log};
+use crate::seeded;
+
+/// Kind of a frame in a replica's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplicaKind {
+    /// An entry for the group's owner.
+    Entry,
+    /// An entry of raft itself.
+    Raft,
+    /// The vote and the start of the log.
+    HardState {
+        /// The group's frames up to this LSN are void.
+        void_through: u64,
+        /// Whether all earlier frames are void.
+        restarts: bool,
+    },
+}
+
+/// Fields that only entries of a replica's log have.
+#[derive(Debug, Clone)]
+pub(crate) struct ReplicaFields {
+    pub(crate) term: u64,
+    pub(crate) kind: ReplicaKind,
+    /// The log to notify of where the entry was written.
+    pub(crate) log: Option<Arc<Log>>,
+}
+
+impl ReplicaFields {
+    pub(super) const fn is_hard_state(&self) -> bool {
+        matches!(self.kind, ReplicaKind::HardState { .. })
+    }
+
+    /// Returns the frame's kind and `base_seq`. The group's frames up to LSN `released` are no longer needed.
+    pub(super) fn fields(&self, kind: Kind, base_seq: Seq, released: u64) -> (Kind, Seq) {
+        match self.kind {
+            ReplicaKind::Entry => (kind, base_seq),
+            ReplicaKind::Raft => (Kind::Raft, Seq::ZERO),
+            // Files up to `released` may already be freed.
+            ReplicaKind::HardState {
+                void_through,
+                restarts,
+            } => (
+                Kind::HardState,
+                Frame::hard_state_field(void_through.max(released), restarts),
+            ),
+        }
+    }
+}
+
+impl Entry {
+    /// Whether the entry stays in its round when a full disk makes the journal refuse messages.
+    pub(super) const fn survives_full_disk(&self) -> bool {
+        self.replica.is_some() || matches!(self.body, EntryBody::Command(_))
+    }
+}
+
+/// Latest hard state of a replica: its vote and the last purged entry.
+#[derive(Debug, Clone)]
+pub(crate) struct HardState {
+    /// Id of the file that contains the frame.
+    pub(crate) file: u64,
+    pub(crate) lsn: u64,
+    pub(crate) void_through: u64,
+    pub(crate) term: u64,
+    pub(crate) index: LogIndex,
+    pub(crate) vote: Bytes,
+}
+
+/// Latest hard states of all replicas.
+#[derive(Debug, Default)]
+pub(crate) struct HardStates {
+    by_group: HashMap<GroupId, HardState>,
+    /// Groups whose latest hard state may not be durable yet. The previous one applies until it is.
+    unsynced: Vec<GroupId>,
+    /// Whether files may have become freeable.
+    pub(super) needs_release: bool,
+}
+
+impl HardStates {
+    pub(crate) const fn new(by_group: HashMap<GroupId, HardState>) -> Self {
+        Self {
+            by_group,
+            unsynced: Vec::new(),
+            needs_release: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_group.is_empty()
+    }
+
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.by_group.contains_key(&group)
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId) {
+        self.by_group.remove(&group);
+    }
+
+    /// Whether `file` contains the latest hard state of any replica.
+    pub(super) fn any_in_file(&self, file: u64) -> bool {
+        self.by_group.values().any(|state| state.file == file)
+    }
+}
+
+impl Writer {
+    /// Records written frames of replicas, and notifies their logs of the locations.
+    pub(super) fn record_replica_frames(&mut self, entries: &[Entry], layout: &Layout) {
+        let Some(current) = &mut self.current else { return };
+        for (n, at, len) in &layout.replica_frames {
+            let (entry, frame) = (&entries[*n], &layout.entries[*n]);
+            let Some(replica) = &entry.replica else { continue };
+            if replica.is_hard_state() {
+                if !self.hard_states.contains(entry.group) {
+                    // The group becomes a replica: its earlier entries were tracked by index, and are by LSN from now
+                    // on.
+                    self.files.convert_to_replica(entry.group, frame.lsn);
+                    current.contents.convert_to_replica(entry.group, frame.lsn);
+                    self.released.remove(&entry.group);
+                }
+                let EntryBody::Command(vote) = &entry.body else {
+                    continue;
+                };
+                let state = hard_state_of(frame, current.id, vote.clone());
+                self.hard_states.by_group.insert(entry.group, state);
+                self.hard_states.unsynced.push(entry.group);
+            }
+            current.contents.record_replica(frame);
+            if let (Some(log), Some(source)) = (&replica.log, &current.reader) {
+                let location = EntryLocation {
+                    reader: Arc::clone(source),
+                    lsn: frame.lsn,
+                    at: *at,
+                    len: *len,
+                };
+                log.written(frame, location);
+            }
+        }
+    }
+
+    /// Releases the frames voided by hard states that have become durable.
+    pub(super) fn commit_hard_states(&mut self) {
+        if self.hard_states.unsynced.is_empty() {
+            return;
+        }
+        for group in std::mem::take(&mut self.hard_states.unsynced) {
+            let Some(state) = self.hard_states.by_group.get(&group) else {
+                continue;
+            };
+            if state.lsn > self.synced {
+                self.hard_states.unsynced.push(group);
+                continue;
+            }
+            let released = self.released.entry(group).or_default();
+            if released.0 < state.void_through {
+                *released = LogIndex(state.void_through);
+                self.hard_states.needs_release = true;
+            }
+        }
+    }
+
+    /// Copies a hard state to the current file when it is the only needed frame of an old file, so that the file can be
+    /// freed.
+    pub(super) fn relocate_hard_states(&mut self) {
+        if self.hard_states.is_empty() || seeded::has("heads-let-go") {
+            return;
+        }
+        let free = self.files.freeable(&self.released);
+        // Do not copy a hard state from before a loss: the new LSN would hide the loss from its replica.
+        let lost = self.files.lost_lsn();
+        let needs_copy = |(_, state): &(&GroupId, &HardState)| state.lsn > lost && free.contains(&state.file);
+        let to_copy = self.hard_states.by_group.iter().filter(needs_copy);
+        let copy = |(group, state): (&GroupId, &HardState)| Entry {
+            group: *group,
+            index: state.index,
+            body: EntryBody::Command(state.vote.clone()),
+            replica: Some(Arc::new(ReplicaFields {
+                term: state.term,
+                kind: ReplicaKind::HardState {
+                    void_through: state.void_through,
+                    restarts: false,
+                },
+                log: None,
+            })),
+        };
+        let copy: Vec<Entry> = to_copy.map(copy).collect();
+        if !copy.is_empty() {
+            // After a failure the files stay, and the next release retries.
+            let _ignored = self.write_round(&copy, true);
+        }
+    }
+}
+
+/// Builds the hard state that `frame` in `file` records.
+pub(super) fn hard_state_of(frame: &Frame, file: u64, vote: Bytes) -> HardState {
+    HardState {
+        file,
+        lsn: frame.lsn,
+        void_through: if frame.restarts() {
+            frame.lsn
+        } else {
+            frame.void_through()
+        },
+        term: frame.term,
+        index: frame.index,
+        vote,
+    }
+}

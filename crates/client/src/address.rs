@@ -1,11 +1,11 @@
-//! Addresses of servers as people and clusters write them. Reads text; resolves nothing.
+//! Parses server addresses from URLs and from a cluster's `connect_urls`. Does no DNS resolution.
 
 use std::fmt;
 
 use crate::error::ConnectError;
 use crate::limits;
 
-/// User, password and token, as an address or the options give them.
+/// User, password and token, from a URL or the connect options.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) user: Option<String>,
@@ -24,10 +24,10 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// How a server is spoken to.
+/// The transport selected by a URL's scheme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scheme {
-    /// TCP; TLS if the server or the options ask for it.
+    /// TCP, upgraded to TLS if the server or the options require it.
     Nats,
     /// TCP with TLS.
     Tls,
@@ -46,7 +46,6 @@ impl Scheme {
         }
     }
 
-    /// Whether it is a WebSocket.
     pub(crate) const fn is_websocket(self) -> bool {
         matches!(self, Self::Ws | Self::Wss)
     }
@@ -58,16 +57,16 @@ pub(crate) struct Server {
     pub(crate) address: String,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) scheme: Scheme,
-    /// Path behind the address of a WebSocket, with its slash.
+    /// Path of a WebSocket URL, including its leading slash.
     pub(crate) path: String,
-    /// Name its certificate is checked against, if not that of the address.
+    /// Name to verify the certificate against, if different from the host.
     pub(crate) tls_name: Option<String>,
 }
 
 impl Server {
-    /// Reads `[nats|tls|ws|wss://][user:password@|token@]host[:port]`.
+    /// Parses `[nats|tls|ws|wss://][user:password@|token@]host[:port]`.
     pub(crate) fn parse(text: &str) -> Result<Self, ConnectError> {
-        // An address that cannot be read may hold a password: the error names what follows it.
+        // An invalid address may contain a password, so the error shows only the part after `@`.
         let bad = || ConnectError::Address(text.rsplit('@').next().unwrap_or(text).to_owned());
         let (scheme, rest) = match text.trim().split_once("://") {
             None | Some(("nats", _)) => (Scheme::Nats, text.trim().trim_start_matches("nats://")),
@@ -101,7 +100,7 @@ impl Server {
         })
     }
 
-    /// Reads a list, separated by commas.
+    /// Parses a comma-separated list of addresses.
     pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, ConnectError> {
         text.split(',')
             .take(limits::SERVERS_MAX)
@@ -109,8 +108,8 @@ impl Server {
             .collect()
     }
 
-    /// Reads an address that this server told about: it is spoken to in the same way, and an IP address has the certificate
-    /// of this server's name.
+    /// Parses an address advertised by this server. It inherits the scheme, path and credentials. If it is an IP
+    /// address, its certificate is verified against this server's name.
     pub(crate) fn neighbour(&self, text: &str) -> Result<Self, ConnectError> {
         let mut server = Self::parse(text)?;
         server.scheme = self.scheme;
@@ -122,13 +121,13 @@ impl Server {
         Ok(server)
     }
 
-    /// The address without its port and brackets.
+    /// The host, without port and IPv6 brackets.
     pub(crate) fn host(&self) -> &str {
         let host = self.address.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// The name its certificate must have.
+    /// The name to verify the server's certificate against.
     pub(crate) fn tls_name(&self) -> &str {
         self.tls_name.as_deref().unwrap_or_else(|| self.host())
     }

@@ -1,5 +1,5 @@
-//! The client's login: password, token, nkey, credentials file, or a function's answer. Reads credential files anew for
-//! each connection, so that renewed ones count.
+//! Client authentication: password, token, nkey, credentials file or callback. Credentials files are reread on every
+//! connect, so that rotated credentials take effect.
 
 use std::fmt;
 use std::future::Future;
@@ -14,19 +14,19 @@ use natterjack_proto::Connect;
 
 use crate::address::Credentials;
 
-/// Reason why a client has no credentials to log in with.
+/// The client's credentials could not be loaded or used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AuthError(String);
 
 impl AuthError {
-    /// With an error text.
+    /// Creates an error with the given message.
     pub fn new(text: impl fmt::Display) -> Self {
         Self(text.to_string())
     }
 }
 
-/// The client's credentials, and how it signs with them.
+/// Credentials returned by an authentication callback.
 #[derive(Clone, Default)]
 pub struct Auth {
     /// User name.
@@ -44,7 +44,7 @@ pub struct Auth {
 }
 
 impl Auth {
-    /// No credentials.
+    /// Creates empty credentials.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -62,19 +62,19 @@ impl fmt::Debug for Auth {
 
 type Answer = Pin<Box<dyn Future<Output = Result<Auth, AuthError>> + Send>>;
 
-/// How the client signs, beside user, password and token.
+/// How the client signs the server's nonce. Independent of user, password and token.
 #[derive(Clone, Default)]
 pub(crate) enum Signer {
-    /// Not at all.
+    /// No signature.
     #[default]
     None,
     /// With the seed of an nkey.
     Seed(String),
-    /// With a JWT and the seed of its user.
+    /// With a user JWT and that user's seed.
     Jwt { jwt: String, seed: String },
-    /// With a credentials file, read at each login.
+    /// With a credentials file, reread on every connect.
     File(PathBuf),
-    /// As a function answers.
+    /// With credentials from a callback.
     Callback(Arc<dyn Fn(Vec<u8>) -> Answer + Send + Sync>),
 }
 
@@ -99,7 +99,7 @@ impl Signer {
         Self::Callback(Arc::new(move |nonce| Box::pin(callback(nonce))))
     }
 
-    /// Completes `connect` for a server that sent `nonce`.
+    /// Signs `nonce` and fills in the authentication fields of `connect`.
     pub(crate) async fn sign(&self, nonce: &str, connect: &mut Connect) -> Result<(), AuthError> {
         match self {
             Self::None => Ok(()),
@@ -134,7 +134,7 @@ fn with_jwt(jwt: &str, seed: &str, nonce: &str, connect: &mut Connect) -> Result
     Ok(())
 }
 
-/// Public key of `seed`, and its signature of `nonce`.
+/// Returns the public key of `seed` and its signature of `nonce`.
 fn signed(seed: &str, nonce: &str) -> Result<(String, String), AuthError> {
     creds::sign(seed, nonce).map_err(AuthError::new)
 }
@@ -145,13 +145,13 @@ fn read_file(path: &Path) -> Result<(String, String), AuthError> {
     parse(&text).map_err(|error| AuthError(format!("{}: {error}", path.display())))
 }
 
-/// Takes JWT and seed out of the text of a credentials file.
+/// Extracts the JWT and seed from the contents of a credentials file.
 pub(crate) fn parse(text: &str) -> Result<(String, String), AuthError> {
     let (jwt, seed) = creds::parse(text).map_err(AuthError::new)?;
     Ok((jwt.to_owned(), seed.to_owned()))
 }
 
-/// The `CONNECT` fields of user, password and token.
+/// Sets the user, password and token fields of `connect`.
 pub(crate) fn put(credentials: &Credentials, connect: &mut Connect) {
     connect.user.clone_from(&credentials.user);
     connect.pass.clone_from(&credentials.password);

@@ -1,4 +1,5 @@
-//! The handle of a connection. Clones share the connection; when the last one and all subscriptions are gone, it closes.
+//! The connection handle. Clones share the connection, which closes when the last clone and all subscriptions are
+//! dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +31,7 @@ pub struct Client {
     handle: Arc<Handle>,
 }
 
-/// Closes the connection with the last clone.
+/// Closes the connection when the last clone is dropped.
 #[derive(Debug)]
 struct Handle {
     shared: Arc<Shared>,
@@ -39,20 +40,20 @@ struct Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.close();
-        // `main` may end now, and the connection's task with it.
+        // `main` may return now and take the connection task with it, so write from this thread.
         self.shared.write_now();
     }
 }
 
-/// Whether a client has a connection.
+/// The connection state of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum State {
-    /// There was no connection yet.
+    /// The first connection has not been established yet.
     Pending,
-    /// There is one.
+    /// The client is connected.
     Connected,
-    /// It was lost, or the client is closed.
+    /// The connection was lost, or the client is closed.
     Disconnected,
 }
 
@@ -87,13 +88,13 @@ async fn observe(mut events: Events, observer: Observer) {
 }
 
 impl ConnectOptions {
-    /// Connects to `servers`: one address, or several separated by commas of which the first that answers is taken. An
-    /// address is `[nats|tls|ws|wss://][user:password@|token@]host[:port]`.
+    /// Connects to `servers`: one address, or several separated by commas, which are tried in order. An address is
+    /// `[nats|tls|ws|wss://][user:password@|token@]host[:port]`.
     ///
     /// # Errors
     /// [`ConnectError`] of the last address tried.
     pub async fn connect(mut self, servers: impl AsRef<str>) -> Result<Client, ConnectError> {
-        // Options that were copied belong to several clients.
+        // Cloned options share this `Arc`, but each client needs its own peer certificates.
         self.tls.peer = Arc::default();
         let servers = Server::parse_list(servers.as_ref())?;
         let (phase, ready) = match first_of(&servers, &self).await {
@@ -112,7 +113,7 @@ impl ConnectOptions {
             shared.report(Event::Connected);
         }
         let first = ready.map(|ready| conn::attach(&shared, ready));
-        // The task lives until the handle closes it.
+        // The task runs until the client is closed.
         drop(tokio::spawn(conn::run(Arc::clone(&shared), servers, first)));
         let handle = Arc::new(Handle { shared });
         Ok(Client { handle })
@@ -132,19 +133,19 @@ impl Client {
         &self.handle.shared
     }
 
-    /// The server's latest description of itself.
+    /// The latest `INFO` received from the server.
     #[must_use]
     pub fn server_info(&self) -> Arc<Info> {
         Arc::clone(&self.shared().state.lock().info)
     }
 
-    /// Events of the connection from now on.
+    /// Subscribes to connection events from now on.
     #[must_use]
     pub fn events(&self) -> Events {
         Events(self.shared().events.subscribe())
     }
 
-    /// Longest a request waits.
+    /// The default timeout for requests.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         self.shared().options.request_timeout
@@ -156,7 +157,7 @@ impl Client {
         self.request_timeout()
     }
 
-    /// Whether the server's version is this one or a later one; `false` if it does not say.
+    /// Whether the server's version is at least the given one; `false` if the version is unknown.
     #[must_use]
     pub fn is_server_compatible(&self, major: u64, minor: u64, patch: u64) -> bool {
         let info = self.server_info();
@@ -168,26 +169,26 @@ impl Client {
         (first, parts.next().unwrap_or(0), parts.next().unwrap_or(0)) >= (major, minor, patch)
     }
 
-    /// Counters of all connections so far.
+    /// Traffic counters, accumulated across reconnects.
     #[must_use]
     pub fn statistics(&self) -> Arc<Statistics> {
         Arc::clone(&self.shared().statistics)
     }
 
-    /// Largest headers and payload the server takes together, bytes.
+    /// The server's maximum size of headers plus payload, in bytes.
     #[must_use]
     pub fn max_payload(&self) -> usize {
         usize::try_from(self.shared().state.lock().info.max_payload).unwrap_or(0)
     }
 
-    /// Certificates of the server in DER, its own first; none without TLS.
+    /// The server's certificate chain in DER, leaf first; empty without TLS.
     #[must_use]
     pub fn server_certificates(&self) -> Vec<Vec<u8>> {
         let peer = self.shared().options.tls.peer.lock();
         peer.iter().map(|certificate| certificate.to_vec()).collect()
     }
 
-    /// Whether there is a connection, and whether there ever was one.
+    /// The current connection state.
     #[must_use]
     pub fn connection_state(&self) -> State {
         match self.is_connected() {
@@ -197,14 +198,14 @@ impl Client {
         }
     }
 
-    /// Gives the connection up and makes another, e.g. to use new credentials or to spread clients over new servers.
+    /// Drops the connection and reconnects, e.g. to use new credentials or to rebalance clients across servers.
     pub fn force_reconnect(&self) {
         if self.is_connected() {
             self.shared().renew.notify_one();
         }
     }
 
-    /// A fresh subject for answers.
+    /// Returns a new, unique inbox subject for replies.
     #[must_use]
     pub fn new_inbox(&self) -> String {
         format!(
@@ -226,7 +227,7 @@ impl Client {
         )
     }
 
-    /// Subscribes as a member of a queue group, of which each message reaches one member.
+    /// Subscribes as a member of a queue group. Each message is delivered to one member of the group.
     ///
     /// # Errors
     /// [`SubscribeError`].
@@ -246,7 +247,7 @@ impl Client {
         )
     }
 
-    /// Subscribes with a queue of at most `messages`.
+    /// Subscribes with a buffer of at most `messages`.
     pub(crate) fn subscribe_bounded(
         &self,
         subject: &str,
@@ -275,10 +276,10 @@ impl Client {
         })
     }
 
-    /// Sends a request and waits for the first answer.
+    /// Sends a request and waits for the first reply.
     ///
     /// # Errors
-    /// [`RequestError`]; [`RequestError::NoResponders`] if nobody listens.
+    /// [`RequestError`]; [`RequestError::NoResponders`] if the subject has no subscribers.
     pub async fn request(
         &self,
         subject: impl AsRef<str>,
@@ -288,7 +289,7 @@ impl Client {
             .await
     }
 
-    /// Sends a request with headers and waits for the first answer.
+    /// Sends a request with headers and waits for the first reply.
     ///
     /// # Errors
     /// As [`Client::request`].
@@ -303,7 +304,8 @@ impl Client {
         self.ask(message, None).await?.wait(self.request_timeout()).await
     }
 
-    /// Sends a request. Releases the permit, if any, when the answer arrives or the caller stops waiting.
+    /// Sends a request without waiting for the reply. Releases the permit, if any, when the reply arrives or the caller
+    /// stops waiting.
     pub(crate) async fn ask(
         &self,
         message: Outgoing<'_>,
@@ -336,7 +338,7 @@ impl Client {
         Ok(pending)
     }
 
-    /// The subject under which all answers come; subscribed to with the first request.
+    /// The prefix of the multiplexed reply inbox. The first request subscribes to it.
     fn replies(&self) -> Option<Arc<str>> {
         if let Some(prefix) = &self.shared().state.lock().replies {
             return Some(Arc::clone(prefix));
@@ -354,7 +356,7 @@ impl Client {
         };
         let sid = self.shared().subscribe(entry)?;
         let mut state = self.shared().state.lock();
-        // Two first requests may come at once: the second finds the first's subject and gives its own up.
+        // Two first requests can race. The loser uses the winner's inbox and unsubscribes from its own.
         if let Some(first) = &state.replies {
             let first = Arc::clone(first);
             drop(state);
@@ -366,7 +368,7 @@ impl Client {
         Some(prefix)
     }
 
-    /// Waits until the server has seen all that was written so far.
+    /// Waits until the server has processed everything sent so far.
     ///
     /// # Errors
     /// [`FlushError`].
@@ -388,11 +390,12 @@ impl Client {
         }
     }
 
-    /// Unsubscribes from everything, receives the messages already sent by the server, flushes, and closes. Subscriptions
-    /// yield their queued messages and then end. To answer those messages first, call [`Subscription::drain`] before this.
+    /// Unsubscribes from everything, receives the messages already sent by the server, flushes, and closes.
+    /// Subscriptions yield their queued messages and then end. To reply to those messages first, call
+    /// [`Subscription::drain`] before this.
     ///
     /// # Errors
-    /// [`FlushError`] when the server does not confirm; the client is closed all the same.
+    /// [`FlushError`] if the server does not confirm; the client is closed anyway.
     pub async fn drain(&self) -> Result<(), FlushError> {
         let sids: Vec<u64> = self.shared().state.lock().entries.keys().copied().collect();
         for sid in sids {
@@ -405,14 +408,14 @@ impl Client {
 
     /// Flushes and closes the connection. Subscriptions end; later calls fail.
     pub async fn close(&self) {
-        // A connection that is lost has nothing to confirm.
+        // A disconnected client cannot flush.
         if self.is_connected() {
             drop(self.flush().await);
         }
         self.shared().close();
     }
 
-    /// Whether there is a connection at the moment.
+    /// Whether the client is currently connected.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.shared().state.lock().phase == Phase::Connected

@@ -1,5 +1,16 @@
-//! The task that owns the socket: writes pending bytes, dispatches incoming messages, and reconnects. Keeps no message of
-//! its own.
+//! The connection task. It owns the socket: it writes buffered output, dispatches incoming messages, and reconnects.
+//!
+//! The client is in one of three [`Phase`]s:
+//!
+//! - `Connected`: the read, write and ping loops run until one of them ends. Publishers wait when the write buffer is
+//!   full.
+//! - `Reconnecting`: publishes are buffered up to `reconnect_buffer_bytes`, and fail beyond that. The servers are tried
+//!   in rounds, with a delay between rounds.
+//! - `Closed`: final. If there is a connection, buffered output is still written, for at most `CLOSE_TIMEOUT`.
+//!
+//! When a connection is lost, pending requests and flushes whose `PING` was handed to the writer fail. Publishes that
+//! were not completely written are sent on the next connection, after all subscriptions have been restored. Completely
+//! written publishes are never resent, so delivery is at most once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,15 +29,15 @@ use crate::limits;
 use crate::shared::{Phase, Shared, State};
 use crate::transport::Io;
 
-/// How a connection ended.
+/// Why a connection ended.
 enum End {
-    /// The client was closed and everything is written.
+    /// The client was closed, and the final write has finished or timed out.
     Closed,
-    /// The connection is gone.
+    /// The connection was lost, with the reason.
     Lost(String),
 }
 
-/// A connection whose writing half is where [`Shared`] writes.
+/// The read half of a connection whose write half is installed in [`Shared`].
 pub(crate) struct Attached {
     reader: ReadHalf<Io>,
     rest: BytesMut,
@@ -34,7 +45,7 @@ pub(crate) struct Attached {
     server: Server,
 }
 
-/// Lets `shared` write to a new connection.
+/// Installs the write half of a new connection in `shared`.
 pub(crate) fn attach(shared: &Shared, ready: Ready) -> Attached {
     let (reader, writer) = tokio::io::split(ready.io);
     shared.outlet.lock().open(writer);
@@ -46,7 +57,7 @@ pub(crate) fn attach(shared: &Shared, ready: Ready) -> Attached {
     }
 }
 
-/// Serves connections, one after another, until the client is closed. Without a `first` one it begins by connecting.
+/// Serves one connection after another until the client is closed. Starts by connecting if `first` is `None`.
 pub(crate) async fn run(shared: Arc<Shared>, mut servers: Vec<Server>, first: Option<Attached>) {
     let mut ready = first;
     let mut restored = Event::Connected;
@@ -75,7 +86,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut servers: Vec<Server>, first: Op
     }
 }
 
-/// Adds servers the cluster told about.
+/// Adds the servers advertised in `connect_urls` to the server pool.
 fn learn(servers: &mut Vec<Server>, current: &Attached) {
     for url in &current.info.connect_urls {
         if let Ok(server) = current.server.neighbour(url)
@@ -87,7 +98,7 @@ fn learn(servers: &mut Vec<Server>, current: &Attached) {
     }
 }
 
-/// Serves one connection to its end.
+/// Serves one connection until it ends, then requeues the publishes that it did not write.
 async fn serve(shared: &Shared, current: Attached) -> End {
     let end = tokio::select! {
         end = read(shared, current.reader, current.rest) => end,
@@ -104,7 +115,7 @@ async fn serve(shared: &Shared, current: Attached) -> End {
     end
 }
 
-/// Pings the server at intervals, and ends when it stops answering.
+/// Pings the server periodically. Returns when too many pings are unanswered.
 async fn keep_alive(shared: &Shared) -> End {
     let mut ticks = tokio::time::interval(shared.options.ping_interval);
     ticks.tick().await;
@@ -123,7 +134,7 @@ async fn keep_alive(shared: &Shared) -> End {
 
 async fn write(shared: &Shared) -> End {
     loop {
-        // Bytes put down before the client was closed are seen by the write below.
+        // Read the phase first, so that the write below includes everything queued before the close.
         let closed = shared.state.lock().phase == Phase::Closed;
         let written = if closed {
             timeout(limits::CLOSE_TIMEOUT, finish(shared)).await
@@ -142,7 +153,8 @@ async fn write(shared: &Shared) -> End {
     }
 }
 
-/// Writes the last bytes of a closed client. The thread that dropped it may be writing too, and says so when it stops.
+/// Writes the remaining output of a closed client and shuts the socket down. The thread that dropped the client may be
+/// writing too; it notifies `write_ready` when it stops.
 async fn finish(shared: &Shared) -> std::io::Result<()> {
     loop {
         tokio::select! {
@@ -154,7 +166,7 @@ async fn finish(shared: &Shared) -> std::io::Result<()> {
             () = shared.work.notified() => {}
         }
     }
-    // The server may be gone already; there is nobody left to tell.
+    // The server may already have closed the connection, and nobody is left to handle an error.
     drop(shared.shutdown().await);
     Ok(())
 }
@@ -172,7 +184,8 @@ async fn read(shared: &Shared, mut reader: ReadHalf<Io>, mut buffer: BytesMut) -
                 }
                 Err(reason) => return End::Lost(reason),
             }
-            // A fast server always has more: without this, readers on the same thread would find their queues overflown.
+            // Yield, because a fast server keeps the socket readable and would overflow the queues of subscribers on
+            // this thread.
             let crowded = shared.crowded.swap(false, Ordering::Relaxed);
             for _ in 0..if crowded { limits::YIELDS_WHEN_CROWDED } else { 1 } {
                 tokio::task::yield_now().await;
@@ -187,7 +200,8 @@ async fn read(shared: &Shared, mut reader: ReadHalf<Io>, mut buffer: BytesMut) -
     }
 }
 
-/// Acts on all whole operations in `chunk`. Returns how much of it they are, and the length that completes the next one.
+/// Handles all complete operations in `chunk`. Returns the bytes consumed, and the length needed to complete the next
+/// operation (0 if unknown).
 fn hand_out(shared: &Shared, chunk: &Bytes, said: &mut Option<String>) -> Result<(usize, usize), String> {
     let parser = ServerParser::default();
     let mut at = 0;
@@ -213,7 +227,7 @@ fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, said: &mut Option<St
         ServerOp::Pong => {
             let waiting = shared.state.lock().pongs.pop_front().flatten();
             if let Some(waiting) = waiting {
-                // Whoever flushed may have stopped waiting.
+                // The caller of `flush` may have stopped waiting.
                 let _ = waiting.send(());
             }
         }
@@ -235,7 +249,7 @@ fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, said: &mut Option<St
     }
 }
 
-/// Records a lost connection. Written bytes may not have arrived, so callers that wait for an answer get an error.
+/// Handles a lost connection. Written bytes may not have arrived, so pending requests and flushes fail.
 fn lost(shared: &Shared, reason: String) {
     let mut state = shared.state.lock();
     if state.phase == Phase::Closed {
@@ -252,11 +266,12 @@ fn lost(shared: &Shared, reason: String) {
     shared.report(Event::Disconnected { reason });
 }
 
-/// Tries all servers in turn, with waits between the rounds. `None` when the client is closed or gives up.
+/// Tries all servers in rounds, with a delay between rounds. Returns `None` if the client is closed or the attempts run
+/// out.
 async fn again(shared: &Shared, servers: &[Server]) -> Option<Ready> {
     let options = &shared.options;
     let mut wait = limits::RECONNECT_WAIT_MIN;
-    // A client that was never connected keeps trying even when lost connections are not replaced.
+    // A client that has never connected keeps trying, even if reconnects are disabled.
     let is_first = shared.statistics.connects.load(Ordering::Relaxed) == 0;
     let most = if is_first {
         usize::MAX
@@ -274,7 +289,7 @@ async fn again(shared: &Shared, servers: &[Server]) -> Option<Ready> {
             },
             () = shared.closed.notified() => return None,
         };
-        // That a server is away while it starts again goes without saying.
+        // An unreachable server is expected during a restart, so that is not reported on reconnects.
         let is_away = matches!(error, ConnectError::Io(_) | ConnectError::Timeout(_));
         if !is_away || is_first {
             let reason = error.to_string();
@@ -292,12 +307,12 @@ async fn again(shared: &Shared, servers: &[Server]) -> Option<Ready> {
     None
 }
 
-/// Between half and all of `wait`, so that the clients of a restarted server do not come at once.
+/// A random delay between half and all of `wait`, so that the clients of a restarted server do not reconnect at once.
 fn jittered(wait: Duration) -> Duration {
     wait.mul_f64(rand::random_range(0.5..=1.0))
 }
 
-/// Puts all subscriptions before what waits to be written, and opens for publishers again.
+/// Queues a `SUB` for every subscription ahead of the buffered output, and marks the client as connected.
 fn restore(shared: &Shared, info: &Info) {
     let mut state = shared.state.lock();
     state.info = Arc::new(info.clone());

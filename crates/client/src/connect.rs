@@ -1,4 +1,12 @@
-//! The hello of a connection: INFO, TLS, CONNECT, PING, PONG. Leaves the socket ready; reads no message.
+//! The connection handshake.
+//!
+//! 1. Open the transport. TLS starts here for `wss://` and with `tls_first`.
+//! 2. Read the server's `INFO`.
+//! 3. Upgrade a plain TCP connection to TLS if either side requires it.
+//! 4. Send `CONNECT` and `PING`, and wait for the `PONG` that confirms the login.
+//!
+//! An `-ERR` fails the attempt, and `connect_timeout` covers all steps. Bytes read after the `PONG` are passed on to
+//! the connection task.
 
 use bytes::BytesMut;
 use natterjack_proto::{Info, ServerOp, ServerParser, Step, encode};
@@ -10,16 +18,16 @@ use crate::limits;
 use crate::options::ConnectOptions;
 use crate::transport::{self, Io};
 
-/// A connection that is ready.
+/// A connection that has completed the handshake.
 pub(crate) struct Ready {
     pub(crate) io: Io,
-    /// Bytes behind the hello.
+    /// Bytes already read beyond the end of the handshake.
     pub(crate) rest: BytesMut,
     pub(crate) info: Box<Info>,
     pub(crate) server: Server,
 }
 
-/// Connects to the first of `servers` that lets us in.
+/// Tries `servers` in order and returns the first connection that succeeds.
 pub(crate) async fn first_of(servers: &[Server], options: &ConnectOptions) -> Result<Ready, ConnectError> {
     let mut last = ConnectError::Address(String::new());
     for server in servers {
@@ -31,7 +39,7 @@ pub(crate) async fn first_of(servers: &[Server], options: &ConnectOptions) -> Re
     Err(last)
 }
 
-/// Connects to `server`, within the time the options give.
+/// Connects to `server` within the connect timeout.
 async fn one(server: &Server, options: &ConnectOptions) -> Result<Ready, ConnectError> {
     match tokio::time::timeout(options.connect_timeout, hello(server, options)).await {
         Ok(done) => done,
@@ -39,7 +47,7 @@ async fn one(server: &Server, options: &ConnectOptions) -> Result<Ready, Connect
     }
 }
 
-/// A server that is being greeted.
+/// A connection during its handshake.
 struct Greeting {
     io: Io,
     buffer: BytesMut,
@@ -80,7 +88,7 @@ async fn hello(server: &Server, options: &ConnectOptions) -> Result<Ready, Conne
     })
 }
 
-/// Messages that may come before the connection is ready.
+/// Server operations that can arrive during the handshake.
 enum Hello {
     Info(Box<Info>),
     Refused(String),
@@ -90,7 +98,7 @@ enum Hello {
 }
 
 impl Greeting {
-    /// Begins with TLS if either side wants it and it has not begun yet.
+    /// Upgrades to TLS if either side requires it, unless the transport has already decided.
     async fn secured(
         mut self,
         server: &Server,

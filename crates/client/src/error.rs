@@ -1,62 +1,62 @@
-//! Errors of a connection, one enum per operation. Holds no logic.
+//! Connection errors, one enum per operation.
 
 use std::io;
 use std::time::Duration;
 
 use natterjack_subject::SubjectError;
 
-/// Why no connection could be made.
+/// An error while connecting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The address cannot be read.
+    /// The address is invalid.
     #[error("invalid server address {0:?}")]
     Address(String),
-    /// The socket failed.
+    /// A socket operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The server did not finish its hello in time.
+    /// The handshake did not complete in time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    /// The server sent something a client cannot understand.
+    /// The server violated the protocol.
     #[error("unexpected bytes from the server: {0}")]
     Protocol(String),
-    /// The server wants TLS. Kept for matches on it: the client speaks TLS and fails with [`Tls`](Self::Tls).
+    /// The server requires TLS. Never returned, and kept only for compatibility: TLS failures are [`Tls`](Self::Tls).
     #[error("the server requires TLS")]
     TlsRequired,
     /// TLS failed, e.g. because a certificate cannot be read or is not trusted.
     #[error("TLS: {0}")]
     Tls(String),
-    /// The server did not become a WebSocket.
+    /// The WebSocket handshake failed.
     #[error("WebSocket: {0}")]
     WebSocket(String),
     /// The client's credentials cannot be used.
     #[error(transparent)]
     Auth(#[from] crate::auth::AuthError),
-    /// The server refused the connection, e.g. by `Authorization Violation`.
+    /// The server refused the connection, e.g. with `Authorization Violation`.
     #[error("the server refused: {0}")]
     Refused(String),
 }
 
-/// Why a message was not handed to the connection.
+/// An error while publishing. The message was not sent.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The subject or the reply is not a literal subject.
+    /// The subject or the reply subject is not a valid literal subject.
     #[error(transparent)]
     Subject(#[from] SubjectError),
-    /// More than the server takes.
+    /// The message exceeds the server's `max_payload`.
     #[error("message of {size} bytes is over the server's limit of {limit}")]
     TooLarge {
-        /// Headers and payload, bytes.
+        /// Size of headers and payload, in bytes.
         size: usize,
-        /// The limit, bytes.
+        /// The limit, in bytes.
         limit: usize,
     },
-    /// There is no connection and the buffer for the next one is full.
+    /// The client is disconnected and the reconnect buffer is full.
     #[error("not connected, and {limit} bytes are waiting already")]
     BufferFull {
-        /// Size of that buffer, bytes.
+        /// Size of the reconnect buffer, in bytes.
         limit: usize,
     },
     /// The client is closed.
@@ -64,14 +64,14 @@ pub enum PublishError {
     Closed,
 }
 
-/// Why a subscription was not made.
+/// An error while subscribing.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
     /// The subject is not valid.
     #[error(transparent)]
     Subject(#[from] SubjectError),
-    /// The queue group is empty or has white space.
+    /// The queue group name is empty or contains whitespace.
     #[error("invalid queue group")]
     Queue,
     /// The client is closed.
@@ -79,32 +79,32 @@ pub enum SubscribeError {
     Closed,
 }
 
-/// Why a request has no answer.
+/// An error from a request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// It was not sent.
+    /// The request was not sent.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// Nobody listens on the subject.
+    /// The subject has no subscribers.
     #[error("no responders")]
     NoResponders,
-    /// Nobody answered in time.
+    /// No reply arrived in time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    /// The connection was lost before the answer came; whether the request arrived is unknown.
+    /// The connection was lost before the reply arrived. The request may or may not have been delivered.
     #[error("the connection was lost before the answer came")]
     Disconnected,
 }
 
-/// Why a flush failed.
+/// An error from a flush.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlushError {
-    /// The connection was lost on the way; what was written before it may be lost.
+    /// The connection was lost. Messages sent before the flush may be lost.
     #[error("the connection was lost before the server answered")]
     Disconnected,
-    /// The server did not answer in time.
+    /// The server did not respond in time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
     /// The client is closed.

@@ -1,54 +1,53 @@
-//! Events of a connection beside its messages, for observers. Never blocks the connection: an observer that is too slow is
-//! told how much it missed.
+//! Connection events. A slow observer never blocks the connection; it is told how many events it missed.
 
 use std::fmt;
 
 use tokio::sync::broadcast;
 
-/// Something that happened to the connection.
+/// A connection event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// The first connection is there.
+    /// The first connection was established.
     Connected,
-    /// The connection was lost, and why.
+    /// The connection was lost.
     Disconnected {
         /// Reason from the server or the socket.
         reason: String,
     },
-    /// A server refused the client, or the first connection did not come about; it goes on trying.
+    /// A server refused the client, or the initial connect failed. The client keeps trying.
     ConnectFailed {
         /// Attempts so far.
         attempt: usize,
-        /// Why the last server did not.
+        /// The error from the last server tried.
         reason: String,
     },
-    /// There is a connection again; subscriptions are restored.
+    /// The client has reconnected and restored its subscriptions.
     Reconnected,
     /// The server sent an error, e.g. a permissions violation.
     ServerError(String),
-    /// A subscription began to lose messages because its queue is full.
+    /// A subscription started dropping messages because its queue is full.
     SlowConsumer {
-        /// Its subject.
+        /// The subscription's subject.
         subject: String,
-        /// Messages it lost so far.
+        /// Messages dropped so far.
         dropped: u64,
     },
-    /// A message for a stream, whose acknowledgement nobody waited for, is not known to be stored.
+    /// A JetStream publish whose ack nobody awaited failed or was not acknowledged.
     PublishFailed {
-        /// Reason from the server, or another one.
+        /// The error message.
         reason: String,
     },
-    /// The server is about to stop.
+    /// The server entered lame duck mode and will shut down.
     LameDuck,
-    /// The client was closed without a connection, and these bytes of messages were not sent.
+    /// The client was closed while disconnected, and discarded buffered messages.
     Unsent {
-        /// Number of bytes.
+        /// Number of bytes discarded.
         bytes: usize,
     },
-    /// The client is closed and stays so.
+    /// The client is permanently closed.
     Closed,
-    /// This observer missed this many events.
+    /// The observer fell behind and missed this many events.
     Missed(u64),
 }
 
@@ -74,12 +73,12 @@ impl fmt::Display for Event {
     }
 }
 
-/// An observer of a connection.
+/// A receiver of connection events.
 #[derive(Debug)]
 pub struct Events(pub(crate) broadcast::Receiver<Event>);
 
 impl Events {
-    /// The next event; `None` once the client is gone.
+    /// Returns the next event, or `None` once the client is gone.
     pub async fn next(&mut self) -> Option<Event> {
         match self.0.recv().await {
             Ok(event) => Some(event),

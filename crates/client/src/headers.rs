@@ -1,28 +1,28 @@
-//! Headers of a message to be sent. Keeps them as the bytes of the wire; never lets a line end in.
+//! Headers for outgoing messages, stored in wire format. Line breaks in names and values are rejected.
 
 use natterjack_proto::headers;
 
-/// Why a header is refused.
+/// An invalid header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeaderError {
-    /// The name is empty or has a colon, white space or a control character.
+    /// The name is empty, or contains a colon, whitespace, or a control or non-ASCII character.
     #[error("invalid header name {0:?}")]
     Name(String),
-    /// The value of this header has a line end.
+    /// The value of the named header contains a line break.
     #[error("the value of header {0:?} has a line end")]
     Value(String),
 }
 
-/// A header block under construction.
+/// The headers of an outgoing message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HeaderBlock {
-    /// Version line and fields, without the empty line at the end; empty while there is no field.
+    /// Version line and fields, without the final empty line. Empty if there are no fields.
     lines: Vec<u8>,
 }
 
 impl HeaderBlock {
-    /// No headers.
+    /// Creates an empty header block.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -31,7 +31,7 @@ impl HeaderBlock {
     /// Adds a field.
     ///
     /// # Errors
-    /// [`HeaderError`] if the name or the value cannot stand in a header block.
+    /// [`HeaderError`] if the name or the value is invalid.
     pub fn push(&mut self, name: &str, value: &str) -> Result<(), HeaderError> {
         if name.is_empty() || name.bytes().any(|b| !b.is_ascii_graphic() || b == b':') {
             return Err(HeaderError::Name(name.to_owned()));
@@ -46,13 +46,13 @@ impl HeaderBlock {
         Ok(())
     }
 
-    /// Adds a field that is known to be good.
+    /// Adds a field that is known to be valid.
     pub(crate) fn push_valid(&mut self, name: &str, value: &str) {
         let pushed = self.push(name, value);
         debug_assert!(pushed.is_ok(), "{pushed:?}");
     }
 
-    /// The same with one field more, for building in one expression.
+    /// Adds a field and returns the block, for chaining.
     ///
     /// # Errors
     /// As [`HeaderBlock::push`].
@@ -61,13 +61,13 @@ impl HeaderBlock {
         Ok(self)
     }
 
-    /// Whether there is no field.
+    /// Whether there are no fields.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
-    /// The block as it goes over the wire; empty if there is no field.
+    /// Returns the block in wire format; empty if there are no fields.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = self.lines.clone();

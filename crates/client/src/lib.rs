@@ -1,5 +1,5 @@
-//! An async NATS client with JetStream: one connection, many subscriptions, requests over one muxed inbox. Never opens a
-//! queue without a bound and never drops a message without counting it.
+//! An async NATS client with JetStream: one connection, many subscriptions, and requests over one multiplexed inbox.
+//! All queues are bounded, and every dropped message is counted.
 //!
 //! ```no_run
 //! use natterjack_client::jetstream::stream::StreamConfig;
@@ -60,7 +60,7 @@ pub use server::Server;
 pub use statistics::Statistics;
 pub use subscription::Subscription;
 
-/// Subscriptions under the name async-nats gives them.
+/// Alias of `Subscription`, for compatibility with async-nats.
 pub use subscription::Subscription as Subscriber;
 
 pub use bytes::Bytes;

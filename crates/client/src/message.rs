@@ -1,11 +1,11 @@
-//! A message as it was delivered. Shares the bytes that were read; never copies them.
+//! Received messages. A message shares the read buffer instead of copying from it.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use natterjack_proto::{Delivered, Headers};
 
-/// A delivered message.
+/// A received message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     subject: Bytes,
@@ -15,7 +15,7 @@ pub struct Message {
 }
 
 impl Message {
-    /// Takes the parts of `delivered` out of `chunk`, from which it was parsed.
+    /// Creates a message from slices of `chunk`, the buffer that `delivered` was parsed from.
     pub(crate) fn new(chunk: &Bytes, delivered: &Delivered<'_>) -> Self {
         let body = chunk.slice_ref(delivered.body);
         let split = delivered.headers_len.unwrap_or(0);
@@ -27,13 +27,13 @@ impl Message {
         }
     }
 
-    /// The subject it was published on.
+    /// The subject the message was published on.
     #[must_use]
     pub fn subject(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.subject)
     }
 
-    /// Where an answer is expected.
+    /// The reply subject, if any.
     #[must_use]
     pub fn reply(&self) -> Option<Cow<'_, str>> {
         self.reply.as_deref().map(String::from_utf8_lossy)
@@ -47,25 +47,25 @@ impl Message {
         self.reply.as_deref()
     }
 
-    /// Its headers; without any the view is empty.
+    /// The headers; empty if there are none.
     #[must_use]
     pub fn headers(&self) -> Headers<'_> {
         Headers::new(&self.headers)
     }
 
-    /// The first header called `name`, if it is text.
+    /// The first value of header `name`, if it is valid UTF-8.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         std::str::from_utf8(self.headers().get(name)?).ok()
     }
 
-    /// Its payload.
+    /// The payload.
     #[must_use]
     pub const fn payload(&self) -> &Bytes {
         &self.payload
     }
 
-    /// Its size in bytes as limits of a pull count it: subject, reply, headers and payload.
+    /// The size in bytes that counts against pull limits: subject, reply subject, headers and payload.
     #[must_use]
     pub fn size(&self) -> usize {
         self.subject.len()
@@ -74,7 +74,7 @@ impl Message {
             + self.payload.len()
     }
 
-    /// Status code and description, which servers put on messages of their own.
+    /// The status code and description of a status message from the server.
     #[must_use]
     pub fn status(&self) -> Option<(u16, Cow<'_, str>)> {
         let (code, text) = self.headers().status()?;
@@ -82,7 +82,7 @@ impl Message {
         Some((code, String::from_utf8_lossy(text)))
     }
 
-    /// Whether it says that nobody listens on the subject of a request.
+    /// Whether this is the server's "no responders" status (503).
     pub(crate) fn is_no_responders(&self) -> bool {
         self.payload.is_empty() && matches!(self.status(), Some((503, _)))
     }
@@ -90,7 +90,7 @@ impl Message {
 
 #[cfg(test)]
 impl Message {
-    /// A message for tests, from the text of a server's operation.
+    /// Parses a `MSG` or `HMSG` operation, for tests.
     pub(crate) fn parsed(text: &[u8]) -> Self {
         use natterjack_proto::{ServerOp, ServerParser, Step};
         let chunk = Bytes::copy_from_slice(text);

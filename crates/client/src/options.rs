@@ -1,4 +1,4 @@
-//! Options of a connection. Opens nothing.
+//! Connection options.
 
 use std::fmt;
 use std::future::Future;
@@ -17,7 +17,7 @@ use crate::limits;
 use crate::socks::Proxy;
 use crate::tls::TlsOptions;
 
-/// Longest to wait before the next attempt to connect, by the number of attempts so far.
+/// Computes the reconnect delay from the number of attempts so far.
 #[derive(Clone)]
 pub(crate) struct Delay(pub(crate) Arc<dyn Fn(usize) -> Duration + Send + Sync>);
 
@@ -27,11 +27,11 @@ impl fmt::Debug for Delay {
     }
 }
 
-/// A function that starts a task for each event.
+/// The event callback.
 #[derive(Clone)]
 pub(crate) struct Observer(pub(crate) Arc<dyn Fn(Event) -> Observed + Send + Sync>);
 
-/// Reaction of an observer to an event.
+/// The future returned by the event callback.
 pub(crate) type Observed = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl fmt::Debug for Observer {
@@ -40,7 +40,7 @@ impl fmt::Debug for Observer {
     }
 }
 
-/// Options of a connection. Each method returns the options, so that they can be chained.
+/// Connection options, set with chained builder methods.
 #[derive(Debug, Clone)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a choice of its own")]
 pub struct ConnectOptions {
@@ -48,7 +48,7 @@ pub struct ConnectOptions {
     pub(crate) credentials: Credentials,
     pub(crate) signer: Signer,
     pub(crate) tls: TlsOptions,
-    /// A proxy on the way to every server.
+    /// SOCKS5 proxy for all server connections.
     pub(crate) socks: Option<Proxy>,
     pub(crate) verbose: bool,
     pub(crate) pedantic: bool,
@@ -57,11 +57,11 @@ pub struct ConnectOptions {
     pub(crate) connect_timeout: Duration,
     pub(crate) request_timeout: Duration,
     pub(crate) ping_interval: Duration,
-    /// Whether the first connection may come later.
+    /// Whether a failed initial connect is retried in the background.
     pub(crate) retry_first: bool,
-    /// Whether servers the cluster tells about are left out.
+    /// Whether servers advertised by the cluster are ignored.
     pub(crate) only_given: bool,
-    /// Attempts to connect again; 0 means that a lost connection closes the client.
+    /// Maximum reconnect attempts; with 0, a lost connection closes the client.
     pub(crate) reconnect_attempts: usize,
     pub(crate) reconnect_delay: Option<Delay>,
     pub(crate) reconnect_buffer_bytes: usize,
@@ -69,7 +69,7 @@ pub struct ConnectOptions {
     pub(crate) observer: Option<Observer>,
 }
 
-// Options went over a caught panic before they could hold functions, and still do.
+// The callbacks would remove these auto traits, which are part of the released API.
 impl UnwindSafe for ConnectOptions {}
 impl RefUnwindSafe for ConnectOptions {}
 
@@ -100,47 +100,48 @@ impl Default for ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// The defaults.
+    /// Creates the default options.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Name of the connection, shown by the server's monitoring.
+    /// Sets the connection name, which appears in the server's monitoring.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// Let the server confirm each operation. Off by default; the client does not wait for these confirmations.
+    /// Asks the server to confirm each operation with `+OK`. Off by default; the client does not wait for the
+    /// confirmations.
     #[must_use]
     pub const fn verbose(mut self, verbose: bool) -> Self {
         self.verbose = verbose;
         self
     }
 
-    /// Let the server check subjects more strictly. Off by default.
+    /// Asks the server to validate subjects more strictly. Off by default.
     #[must_use]
     pub const fn pedantic(mut self, pedantic: bool) -> Self {
         self.pedantic = pedantic;
         self
     }
 
-    /// Whether the client gets its own messages. On by default.
+    /// Sets whether the client receives its own messages. On by default.
     #[must_use]
     pub const fn echo(mut self, echo: bool) -> Self {
         self.echo = echo;
         self
     }
 
-    /// Keeps the client from getting its own messages.
+    /// Stops the client from receiving its own messages.
     #[must_use]
     pub const fn no_echo(self) -> Self {
         self.echo(false)
     }
 
-    /// Prefix of inboxes; `_INBOX` by default.
+    /// Sets the inbox prefix; `_INBOX` by default.
     #[must_use]
     pub fn inbox_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.inbox_prefix = prefix.into();
@@ -153,7 +154,7 @@ impl ConnectOptions {
         self.inbox_prefix(prefix)
     }
 
-    /// Longest one attempt to connect may take.
+    /// Sets the timeout for each connection attempt.
     #[must_use]
     pub const fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
@@ -166,36 +167,36 @@ impl ConnectOptions {
         self.connect_timeout(timeout)
     }
 
-    /// Longest a request waits for its answer.
+    /// Sets the default timeout for requests.
     #[must_use]
     pub const fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// How often the client asks whether the server is still there.
+    /// Sets the interval between pings to the server.
     #[must_use]
     pub fn ping_interval(mut self, interval: Duration) -> Self {
         self.ping_interval = interval.max(Duration::from_millis(1));
         self
     }
 
-    /// Attempts to connect again after a connection was lost; endless by default, 0 turns reconnecting off.
+    /// Sets the maximum number of reconnect attempts. Unlimited by default; 0 disables reconnecting.
     #[must_use]
     pub const fn reconnect_attempts(mut self, attempts: usize) -> Self {
         self.reconnect_attempts = attempts;
         self
     }
 
-    /// Attempts to connect again, counted as async-nats does: `None` and 0 are endless.
+    /// Sets the maximum number of reconnect attempts as async-nats does: `None` and 0 mean unlimited.
     #[must_use]
     pub fn max_reconnects(self, attempts: impl Into<Option<usize>>) -> Self {
         let attempts = attempts.into().filter(|attempts| *attempts > 0);
         self.reconnect_attempts(attempts.unwrap_or(usize::MAX))
     }
 
-    /// How long to wait after an attempt to connect again has failed at all servers. `delay` gets the number of attempts so
-    /// far. Without it the wait doubles from 20 ms to 2 s, less a random part.
+    /// Sets a function that computes the delay after all servers have failed, from the number of attempts so far. By
+    /// default the delay doubles from 20 ms to 2 s, minus random jitter.
     #[must_use]
     pub fn reconnect_delay_callback<F>(mut self, delay: F) -> Self
     where
@@ -205,29 +206,29 @@ impl ConnectOptions {
         self
     }
 
-    /// Lets [`connect`](Self::connect) return a client at once when no server answers. It goes on trying, and until then
-    /// keeps what is published as it does after a lost connection.
+    /// Makes [`connect`](Self::connect) return a client even if no server is reachable. The client keeps trying in the
+    /// background, and buffers publishes as it does during a reconnect.
     #[must_use]
     pub const fn retry_on_initial_connect(mut self) -> Self {
         self.retry_first = true;
         self
     }
 
-    /// Connects only to the servers given, not to others of their cluster.
+    /// Connects only to the given servers, ignoring those that the cluster advertises.
     #[must_use]
     pub const fn ignore_discovered_servers(mut self) -> Self {
         self.only_given = true;
         self
     }
 
-    /// Bytes of messages kept while there is no connection. A publish beyond that fails.
+    /// Sets how many bytes are buffered while disconnected. Publishing fails once the buffer is full.
     #[must_use]
     pub const fn reconnect_buffer_bytes(mut self, bytes: usize) -> Self {
         self.reconnect_buffer_bytes = bytes;
         self
     }
 
-    /// Messages a subscription keeps for its reader. More are dropped, counted and reported.
+    /// Sets how many messages each subscription buffers. Further messages are dropped, counted and reported.
     #[must_use]
     pub fn subscription_messages(mut self, messages: usize) -> Self {
         self.subscription_messages = messages.max(1);
@@ -252,9 +253,9 @@ impl ConnectOptions {
     }
 }
 
-/// The client's login.
+/// Authentication.
 impl ConnectOptions {
-    /// User and password.
+    /// Authenticates with a user name and password.
     #[must_use]
     pub fn user_password(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         self.credentials.user = Some(user.into());
@@ -268,26 +269,26 @@ impl ConnectOptions {
         self.user_password(user, password)
     }
 
-    /// Default options with user and password.
+    /// Creates default options with a user name and password.
     #[must_use]
     pub fn with_user_and_password(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self::new().user_password(user, password)
     }
 
-    /// A token.
+    /// Authenticates with a token.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.credentials.token = Some(token.into());
         self
     }
 
-    /// Default options with a token.
+    /// Creates default options with a token.
     #[must_use]
     pub fn with_token(token: impl Into<String>) -> Self {
         Self::new().token(token)
     }
 
-    /// The seed of an nkey, `SU…`.
+    /// Authenticates with an nkey seed (`SU…`).
     #[must_use]
     pub fn nkey(mut self, seed: impl Into<String>) -> Self {
         let seed: String = seed.into();
@@ -295,13 +296,13 @@ impl ConnectOptions {
         self
     }
 
-    /// Default options with the seed of an nkey.
+    /// Creates default options with an nkey seed.
     #[must_use]
     pub fn with_nkey(seed: impl Into<String>) -> Self {
         Self::new().nkey(seed)
     }
 
-    /// A user JWT and the seed of that user.
+    /// Authenticates with a user JWT and that user's seed.
     #[must_use]
     pub fn jwt_and_seed(mut self, jwt: impl Into<String>, seed: impl Into<String>) -> Self {
         let (jwt, seed) = (jwt.into(), seed.into());
@@ -309,7 +310,8 @@ impl ConnectOptions {
         self
     }
 
-    /// A user JWT and a function that signs the server's nonce with the key of that user, which may be kept elsewhere.
+    /// Authenticates with a user JWT and a callback that signs the server's nonce, so that the key can be kept
+    /// elsewhere.
     #[must_use]
     pub fn jwt<F, Fut>(self, jwt: impl Into<String>, sign: F) -> Self
     where
@@ -329,7 +331,7 @@ impl ConnectOptions {
         })
     }
 
-    /// Default options with a user JWT and such a function.
+    /// Creates default options with a user JWT and a signing callback.
     #[must_use]
     pub fn with_jwt<F, Fut>(jwt: impl Into<String>, sign: F) -> Self
     where
@@ -339,10 +341,11 @@ impl ConnectOptions {
         Self::new().jwt(jwt, sign)
     }
 
-    /// A file of credentials, as `nsc` writes them. It is read again for each connection, so a renewed one counts.
+    /// Authenticates with a credentials file, as written by `nsc`. The file is reread on every connect, so that rotated
+    /// credentials take effect.
     ///
     /// # Errors
-    /// The file cannot be read, or has no JWT or no seed.
+    /// Fails if the file cannot be read, or lacks a JWT or a seed.
     pub async fn credentials_file(mut self, path: impl AsRef<Path>) -> io::Result<Self> {
         let path = path.as_ref().to_owned();
         let text = std::fs::read_to_string(&path)?;
@@ -351,7 +354,7 @@ impl ConnectOptions {
         Ok(self)
     }
 
-    /// Default options with a file of credentials.
+    /// Creates default options with a credentials file.
     ///
     /// # Errors
     /// As [`credentials_file`](Self::credentials_file).
@@ -359,16 +362,16 @@ impl ConnectOptions {
         Self::new().credentials_file(path).await
     }
 
-    /// The text of a credentials file.
+    /// Authenticates with the contents of a credentials file.
     ///
     /// # Errors
-    /// It has no JWT or no seed.
+    /// Fails if `text` lacks a JWT or a seed.
     pub fn credentials(self, text: &str) -> io::Result<Self> {
         let (jwt, seed) = auth::parse(text).map_err(io::Error::other)?;
         Ok(self.jwt_and_seed(jwt, seed))
     }
 
-    /// Default options with the text of a credentials file.
+    /// Creates default options with the contents of a credentials file.
     ///
     /// # Errors
     /// As [`credentials`](Self::credentials).
@@ -376,7 +379,7 @@ impl ConnectOptions {
         Self::new().credentials(text)
     }
 
-    /// A function that says who the client is, asked for each connection with the server's nonce.
+    /// Authenticates with a callback, which receives the server's nonce on every connect and returns the credentials.
     #[must_use]
     pub fn auth_callback<F, Fut>(mut self, callback: F) -> Self
     where
@@ -387,7 +390,7 @@ impl ConnectOptions {
         self
     }
 
-    /// Default options with such a function.
+    /// Creates default options with an authentication callback.
     #[must_use]
     pub fn with_auth_callback<F, Fut>(callback: F) -> Self
     where
@@ -398,25 +401,25 @@ impl ConnectOptions {
     }
 }
 
-/// TLS. It is used when the server asks for it, the address begins with `tls://`, or it is required here.
+/// TLS. It is used if the server requires it, the address starts with `tls://`, or these options require it.
 impl ConnectOptions {
-    /// Whether to refuse servers without TLS.
+    /// Sets whether to refuse servers without TLS.
     #[must_use]
     pub const fn require_tls(mut self, required: bool) -> Self {
         self.tls.required = required;
         self
     }
 
-    /// Connects to every server through a SOCKS5 proxy, `socks5://[user:password@]host[:port]`, which resolves their names.
+    /// Connects through a SOCKS5 proxy, `socks5://[user:password@]host[:port]`, which also resolves the server names.
     ///
     /// # Errors
-    /// [`ConnectError::Address`](crate::error::ConnectError::Address) for a URL that is none.
+    /// [`ConnectError::Address`](crate::error::ConnectError::Address) if the URL is invalid.
     pub fn socks_proxy(mut self, url: &str) -> Result<Self, crate::error::ConnectError> {
         self.socks = Some(Proxy::parse(url)?);
         Ok(self)
     }
 
-    /// Begins with TLS before the server has said anything; the server must be set to `handshake_first`.
+    /// Performs the TLS handshake before the server's `INFO`. The server must be configured with `handshake_first`.
     #[must_use]
     pub const fn tls_first(mut self) -> Self {
         self.tls.first = true;
@@ -424,14 +427,14 @@ impl ConnectOptions {
         self
     }
 
-    /// A PEM file of certificates trusted beside those of the system.
+    /// Trusts the certificates in a PEM file, in addition to the system's.
     #[must_use]
     pub fn add_root_certificates(mut self, path: impl Into<PathBuf>) -> Self {
         self.tls.roots.push(path.into());
         self
     }
 
-    /// PEM files of the client's certificate and its key.
+    /// Sets the client certificate and key from PEM files.
     #[must_use]
     pub fn add_client_certificate(
         mut self,
@@ -442,7 +445,7 @@ impl ConnectOptions {
         self
     }
 
-    /// A configuration of rustls, in place of all certificate files.
+    /// Uses a custom rustls configuration instead of any certificate files.
     #[must_use]
     pub fn tls_client_config(mut self, config: rustls::ClientConfig) -> Self {
         self.tls.config = Some(Arc::new(config));
@@ -451,7 +454,7 @@ impl ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// The `CONNECT` for `server`, which has sent `nonce`. Credentials in its address take precedence.
+    /// Builds the `CONNECT` for `server`, signing its `nonce`. Credentials in the server's URL take precedence.
     pub(crate) async fn connect_for(&self, server: &Server, nonce: &str) -> Result<Connect, AuthError> {
         let mut connect = Connect {
             verbose: self.verbose,

@@ -1,5 +1,5 @@
-//! Where bytes leave the client. Normally the connection's task writes; when the last handle is dropped, its thread writes
-//! what is left, because the runtime may end with it.
+//! The write side of the connection. Normally the connection task writes. When the last handle is dropped, the dropping
+//! thread writes the remaining output, because the runtime may be about to shut down.
 
 use std::future::poll_fn;
 use std::io;
@@ -15,7 +15,7 @@ use crate::limits;
 use crate::shared::Shared;
 use crate::transport::Io;
 
-/// The writing half of a connection, if there is one, and the bytes it has begun to write.
+/// The write half of the current connection, if any, and the chunk being written.
 #[derive(Default)]
 pub(crate) struct Outlet {
     io: Option<WriteHalf<Io>>,
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Outlet {
 }
 
 impl Outlet {
-    /// Writes to a new connection.
+    /// Switches to a new connection.
     pub(crate) fn open(&mut self, io: WriteHalf<Io>) {
         *self = Self {
             io: Some(io),
@@ -40,8 +40,8 @@ impl Outlet {
         };
     }
 
-    /// Forgets the connection. Returns the publishes that it cannot have carried whole, but for requests, whose answers come
-    /// under `replies`: who asked hears that the connection was lost, and may ask again.
+    /// Drops the connection, and returns the publishes that were not completely written, to be resent. Requests (with a
+    /// reply subject under `replies`) are left out: their callers get an error and may retry.
     pub(crate) fn close(&mut self, replies: Option<&str>) -> Vec<u8> {
         let Self { chunk, written, .. } = std::mem::take(self);
         let parser = ClientParser {
@@ -71,7 +71,7 @@ impl Outlet {
 }
 
 impl Shared {
-    /// Writes what waits; ready when nothing is left.
+    /// Writes and flushes buffered output. Ready when none is left.
     fn poll_write(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut outlet = self.outlet.lock();
         let Outlet { io, chunk, written } = &mut *outlet;
@@ -82,7 +82,7 @@ impl Shared {
             if *written == chunk.len() {
                 *written = 0;
                 chunk.clear();
-                // One large burst must not keep its memory for ever.
+                // Release the memory of a large burst.
                 chunk.shrink_to(limits::OUTBOUND_BYTES_MAX);
                 {
                     let mut state = self.state.lock();
@@ -101,12 +101,12 @@ impl Shared {
         }
     }
 
-    /// Writes what waits.
+    /// Writes all buffered output.
     pub(crate) async fn write_all(&self) -> io::Result<()> {
         poll_fn(|cx| self.poll_write(cx)).await
     }
 
-    /// Tells the server that nothing more comes.
+    /// Shuts down the write half of the socket.
     pub(crate) async fn shutdown(&self) -> io::Result<()> {
         poll_fn(|cx| match self.outlet.lock().io.as_mut() {
             Some(io) => Pin::new(io).poll_shutdown(cx),
@@ -115,9 +115,9 @@ impl Shared {
         .await
     }
 
-    /// Writes what waits on this thread, for a moment at most.
+    /// Writes buffered output on the calling thread, blocking for at most `DROP_TIMEOUT`.
     pub(crate) fn write_now(&self) {
-        // Only where other threads drive the sockets does a full one get room again while this thread waits.
+        // Waiting for a full socket helps only on a multi-threaded runtime, where other threads drive I/O meanwhile.
         let driven =
             Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
         let end = Instant::now() + limits::DROP_TIMEOUT;
@@ -126,7 +126,7 @@ impl Shared {
         while writing.as_mut().poll(&mut cx).is_pending() && driven && Instant::now() < end {
             std::thread::park_timeout(Duration::from_millis(1));
         }
-        // The connection's task may have waited for the same socket, which remembers one waiter.
+        // The socket stores only one waker, which may have been the connection task's, so wake that task.
         self.work.notify_one();
     }
 }

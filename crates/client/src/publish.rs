@@ -1,5 +1,5 @@
-//! Publishing: checks a message and puts it behind what is to be written, waiting for room where there is a connection.
-//! Never splits a message, and never says that one arrived.
+//! Core NATS publishing: validates a message and appends it to the write buffer, waiting for space while connected.
+//! Messages are never split, and delivery is not confirmed.
 
 use natterjack_proto::encode;
 use natterjack_subject::{Filter, Subject, is_valid_literal};
@@ -34,7 +34,7 @@ pub(crate) const fn outgoing<'a>(
 }
 
 impl Client {
-    /// Publishes `payload`. Returns when it is handed to the connection, not when it has arrived.
+    /// Publishes `payload`. Returns once the message is buffered, not when the server has received it.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -66,7 +66,7 @@ impl Client {
         .await
     }
 
-    /// Publishes with a subject for answers.
+    /// Publishes with a reply subject.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -98,7 +98,7 @@ impl Client {
         self.publish_request(subject, reply, payload).await
     }
 
-    /// Publishes with headers and a subject for answers.
+    /// Publishes with headers and a reply subject.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -136,13 +136,13 @@ impl Client {
 
     pub(crate) async fn send(&self, message: &Outgoing<'_>) -> Result<(), PublishError> {
         if !is_valid_literal(message.subject.as_bytes()) {
-            // Parsed again only to say what is wrong.
+            // Parse only to get a detailed error.
             Subject::parse(message.subject.as_bytes())?;
         }
         self.put(message).await
     }
 
-    /// Sends a request. Its subject may have wildcards: `CONSUMER.CREATE` ends with the filter of the consumer.
+    /// Sends a request. Its subject may contain wildcards, because `CONSUMER.CREATE` ends with the consumer's filter.
     pub(crate) async fn put_request(&self, message: &Outgoing<'_>) -> Result<(), PublishError> {
         if !is_valid_literal(message.subject.as_bytes()) {
             Filter::parse(message.subject.as_bytes())?;
@@ -166,7 +166,7 @@ impl Client {
         }
     }
 
-    /// Puts a message behind what is to be written; `false` if there is no room at the moment.
+    /// Appends a message to the write buffer. Returns `false` if the buffer is full.
     fn try_send(&self, message: &Outgoing<'_>) -> Result<bool, PublishError> {
         let mut state = self.shared().state.lock();
         let size = message.headers.len() + message.payload.len();

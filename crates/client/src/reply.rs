@@ -1,4 +1,4 @@
-//! An answer that is outstanding. Dropping it gives the wait up.
+//! The pending reply to a request. Dropping it cancels the wait.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::error::RequestError;
 use crate::message::Message;
 
-/// The answer to a request that is on its way.
+/// The reply to a request in flight.
 #[derive(Debug)]
 pub struct PendingReply {
     pub(crate) client: Client,
@@ -17,10 +17,10 @@ pub struct PendingReply {
 }
 
 impl PendingReply {
-    /// Waits for the answer.
+    /// Waits for the reply.
     ///
     /// # Errors
-    /// [`RequestError`]: nobody listens, nobody answers in time, or the connection was lost.
+    /// [`RequestError`] if there are no responders, the wait times out, or the connection is lost.
     pub async fn wait(mut self, longest: Duration) -> Result<Message, RequestError> {
         match tokio::time::timeout(longest, &mut self.answer).await {
             Err(_) => Err(RequestError::Timeout(longest)),

@@ -1,4 +1,4 @@
-//! A server for tests: a child process on a free port of loopback, with files of its own that are gone with it.
+//! A test server: a child process on a free loopback port, with a temporary directory that is removed on drop.
 //!
 //! ```no_run
 //! # async fn test() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,40 +19,40 @@ use std::time::{Duration, Instant};
 use natterjack_subject::names::nuid;
 use serde_json::Value;
 
-/// Longest a server may take to start.
+/// Maximum time for the server to start.
 const START: Duration = Duration::from_secs(20);
-/// Most bytes of its log that an error repeats.
+/// Maximum bytes of the server log included in an error.
 const LOG_BYTES: usize = 2000;
-/// Programs looked for, the first one first.
+/// Server binaries to search for, in order of preference.
 const PROGRAMS: [&str; 2] = ["natterjack-server", "nats-server"];
 
-/// Why no server runs.
+/// An error while starting a test server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// There is no program to start.
+    /// No server binary was found.
     #[error("no natterjack-server beside this program or in PATH; name one in NATTERJACK_SERVER")]
     NoProgram,
-    /// A file could not be made, or the program not be started.
+    /// Creating a file or spawning the process failed.
     #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
-    /// It ended at once.
+    /// The server exited during startup.
     #[error("the server ended at once, {status}\n{log}")]
     Ended {
-        /// How.
+        /// The exit status.
         status: ExitStatus,
-        /// End of its log.
+        /// The tail of the server log.
         log: String,
     },
-    /// It did not open its port in time.
+    /// The server did not start listening in time.
     #[error("the server did not start within {START:?}\n{log}")]
     Timeout {
-        /// End of its log.
+        /// The tail of the server log.
         log: String,
     },
 }
 
-/// Settings of a server to run.
+/// A builder for a test server.
 #[derive(Debug, Clone)]
 pub struct ServerBuilder {
     program: Option<PathBuf>,
@@ -62,36 +62,36 @@ pub struct ServerBuilder {
 }
 
 impl ServerBuilder {
-    /// The program to start. Without, the one that the variable `NATTERJACK_SERVER` names, then `natterjack-server` as Cargo
-    /// builds it beside the running test, then `natterjack-server` or `nats-server` in `PATH`.
+    /// Sets the server binary. The default is `$NATTERJACK_SERVER`, then a `natterjack-server` built by Cargo next to
+    /// the running test, then `natterjack-server` or `nats-server` in `PATH`.
     #[must_use]
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
         self.program = Some(path.into());
         self
     }
 
-    /// A flag, or the value of one.
+    /// Adds a command-line argument.
     #[must_use]
     pub fn arg(mut self, argument: impl Into<OsString>) -> Self {
         self.arguments.push(argument.into());
         self
     }
 
-    /// Text of a configuration file.
+    /// Sets the contents of the configuration file.
     #[must_use]
     pub fn config(mut self, text: impl Into<String>) -> Self {
         self.config = Some(text.into());
         self
     }
 
-    /// Whether JetStream is on; it is by default.
+    /// Enables or disables JetStream. It is enabled by default.
     #[must_use]
     pub const fn jetstream(mut self, on: bool) -> Self {
         self.jetstream = on;
         self
     }
 
-    /// Starts it and waits until it takes connections.
+    /// Starts the server and waits until it accepts connections.
     ///
     /// # Errors
     /// [`StartError`].
@@ -113,7 +113,7 @@ impl ServerBuilder {
     }
 }
 
-/// The program the environment names, or the first one found.
+/// Finds the default server binary.
 fn find() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("NATTERJACK_SERVER") {
         return Some(named.into());
@@ -127,37 +127,37 @@ fn find() -> Option<PathBuf> {
     built.chain(installed).find(|candidate| candidate.is_file())
 }
 
-/// A folder that is removed with its owner.
+/// A temporary directory, removed on drop.
 #[derive(Debug)]
 struct Directory(PathBuf);
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Nothing is left to be done for a folder that cannot be removed.
+        // A failure cannot be reported from `drop`.
         drop(std::fs::remove_dir_all(&self.0));
     }
 }
 
-/// A running server. Dropping it ends it and removes its files.
+/// A running test server. Dropping it kills the process and removes its files.
 #[derive(Debug)]
 pub struct Server {
     builder: ServerBuilder,
     program: PathBuf,
     process: Option<Child>,
     ports: Value,
-    /// Port of the first start, which later ones keep.
+    /// The port from the first start, which restarts reuse.
     port: Option<u16>,
     dir: Directory,
 }
 
 impl Server {
-    /// The program that is started when none is named.
+    /// The default server binary, if one is found.
     #[must_use]
     pub fn program() -> Option<PathBuf> {
         find()
     }
 
-    /// A server with JetStream and nothing else set.
+    /// Returns a builder with JetStream enabled and no other settings.
     #[must_use]
     pub const fn builder() -> ServerBuilder {
         ServerBuilder {
@@ -168,40 +168,40 @@ impl Server {
         }
     }
 
-    /// Where clients connect.
+    /// The URL for client connections.
     #[must_use]
     pub fn url(&self) -> String {
         self.url_of("nats").unwrap_or_default()
     }
 
-    /// Where another of its listeners is, by its name in a ports file: `websocket`, `monitoring`, `cluster`, `leafnodes`.
+    /// The URL of another listener, by its name in the ports file: `websocket`, `monitoring`, `cluster` or `leafnodes`.
     #[must_use]
     pub fn url_of(&self, listener: &str) -> Option<String> {
         Some(self.ports.get(listener)?.get(0)?.as_str()?.to_owned())
     }
 
-    /// Its folder.
+    /// The server's temporary directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir.0
     }
 
-    /// Its process id, while it runs.
+    /// The process ID, unless the server is stopped.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Ends it at once, as a crash would. Its files stay.
+    /// Kills the server, like a crash. Its files are kept.
     pub fn stop(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // It may have ended by itself; then there is nothing to end.
+            // The process may already have exited.
             drop(process.kill());
             drop(process.wait());
         }
     }
 
-    /// Starts it again on the same port with the same files.
+    /// Restarts the server on the same port with the same files.
     ///
     /// # Errors
     /// [`StartError`].
@@ -267,7 +267,7 @@ impl Server {
         self.dir.0.join("server.log")
     }
 
-    /// The end of its log.
+    /// The tail of the server log.
     #[must_use]
     pub fn log(&self) -> String {
         let text = std::fs::read(self.log_file()).unwrap_or_default();
@@ -281,7 +281,7 @@ impl Drop for Server {
     }
 }
 
-/// The ports file, once it is written completely.
+/// Reads the ports file; `None` until it is completely written.
 fn read_ports(file: &Path) -> Option<Value> {
     let ports: Value = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
     ports["nats"][0].is_string().then_some(ports)

@@ -1,5 +1,5 @@
-//! State shared by the client's handles and its connection task: subscriptions, waiting requests and bytes to be written,
-//! under one lock that is never held across an await. Opens no socket.
+//! State shared by the client handles and the connection task: subscriptions, pending requests and the write buffer.
+//! One lock protects it, and is never held across an await.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::options::ConnectOptions;
 use crate::outlet::Outlet;
 use crate::statistics::Statistics;
 
-/// Where the connection stands.
+/// The state of the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     Connected,
@@ -28,29 +28,29 @@ pub(crate) enum Phase {
 /// Where the messages of a subscription go.
 #[derive(Debug)]
 pub(crate) enum Sink {
-    /// To the queue of its reader.
+    /// To the subscriber's queue.
     Queue(mpsc::Sender<Message>),
-    /// To the request whose token ends the subject.
+    /// To the pending request whose token is the last subject token.
     Replies,
 }
 
-/// One subscription as the connection knows it.
+/// The connection's record of one subscription.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) subject: Box<str>,
     pub(crate) queue: Option<Box<str>>,
     pub(crate) sink: Sink,
-    /// Ends after so many messages.
+    /// Auto-unsubscribe after this many messages.
     pub(crate) max: Option<u64>,
     pub(crate) delivered: u64,
-    /// Delivered by connections before this one, of which this one's server knows nothing.
+    /// Messages delivered on earlier connections, which the current server does not count.
     pub(crate) before: u64,
     pub(crate) dropped: Arc<AtomicU64>,
-    /// Whether the message before was dropped, so that a streak is reported once.
+    /// Whether the previous message was dropped, so that a run of drops is reported once.
     pub(crate) dropping: bool,
 }
 
-/// A request that waits for its answer. The permit, if any, is given back with it.
+/// A request awaiting its reply. Dropping it releases the permit, if any.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     pub(crate) answer: oneshot::Sender<Message>,
@@ -62,37 +62,37 @@ pub(crate) struct Waiter {
 pub(crate) struct State {
     pub(crate) phase: Phase,
     pub(crate) info: Arc<Info>,
-    /// Bytes the writer has not taken yet.
+    /// The write buffer: bytes that the writer has not taken yet.
     pub(crate) out: Vec<u8>,
-    /// Pings among those bytes.
+    /// Number of pings in `out`.
     pub(crate) out_pings: usize,
-    /// Waiters for the pongs to come, oldest first; `None` is the client's own ping.
+    /// One entry per outstanding ping, oldest first: the waiting flush, or `None` for a keep-alive ping.
     pub(crate) pongs: VecDeque<Option<oneshot::Sender<()>>>,
     pub(crate) entries: HashMap<u64, Entry>,
     pub(crate) waiters: HashMap<u64, Waiter>,
     pub(crate) sid: u64,
     pub(crate) token: u64,
-    /// The subscription all answers come to, once there was a request.
+    /// Prefix of the multiplexed reply inbox, set by the first request.
     pub(crate) replies: Option<Arc<str>>,
 }
 
-/// State, and the bells around it.
+/// The locked state, and the notifications for changes to it.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) options: ConnectOptions,
     pub(crate) state: Mutex<State>,
-    /// The outgoing side of the connection. Lock it before `state` when both are needed.
+    /// The write side of the connection. Lock it before `state` when both are needed.
     pub(crate) outlet: Mutex<Outlet>,
     pub(crate) statistics: Arc<Statistics>,
-    /// There is something to write, or the client was closed.
+    /// Notified when there is output to write, or the client is closed.
     pub(crate) work: Notify,
-    /// There is room again, or the phase changed.
+    /// Notified when the write buffer has space again, or the phase changes.
     pub(crate) room: Notify,
-    /// The client was closed.
+    /// Notified when the client is closed.
     pub(crate) closed: Notify,
-    /// The present connection is to be replaced by another.
+    /// Notified to force a reconnect.
     pub(crate) renew: Notify,
-    /// A queue was more than half full when the last message came.
+    /// Set when a delivery leaves a subscription queue more than half full; cleared by the read loop.
     pub(crate) crowded: AtomicBool,
     pub(crate) events: broadcast::Sender<Event>,
 }
@@ -108,7 +108,7 @@ impl State {
         }
     }
 
-    /// Appends a ping; `answer` hears of its pong.
+    /// Queues a ping. `waiter`, if any, is notified when its pong arrives.
     pub(crate) fn put_ping(&mut self, answer: Option<oneshot::Sender<()>>) {
         self.out.extend_from_slice(encode::PING);
         self.out_pings += 1;
@@ -149,7 +149,8 @@ impl Shared {
         drop(self.events.send(event));
     }
 
-    /// Registers a subscription and, if connected, asks the server for it. `None` once the client is closed.
+    /// Registers a subscription and, if connected, queues its `SUB`. Returns the sid, or `None` if the client is
+    /// closed.
     pub(crate) fn subscribe(&self, entry: Entry) -> Option<u64> {
         let mut state = self.state.lock();
         let sid = match state.phase {
@@ -157,7 +158,7 @@ impl Shared {
             Phase::Connected | Phase::Reconnecting => state.sid + 1,
         };
         state.sid = sid;
-        // Without a connection the new one begins with all subscriptions, this one included.
+        // While disconnected, the reconnect sends the `SUB` along with all others.
         if state.phase == Phase::Connected {
             State::put_sub(&mut state.out, sid, &entry);
         }
@@ -167,7 +168,7 @@ impl Shared {
         Some(sid)
     }
 
-    /// Tells the server that no more messages are wanted; those on the way still arrive until [`Shared::forget`].
+    /// Queues an `UNSUB`. Messages in flight are still delivered until [`Shared::remove_subscription`].
     pub(crate) fn stop(&self, sid: u64) {
         let mut state = self.state.lock();
         if state.phase == Phase::Connected && state.entries.contains_key(&sid) {
@@ -177,13 +178,13 @@ impl Shared {
         }
     }
 
-    /// Forgets a subscription: its reader gets what is queued, then the end.
+    /// Removes a subscription locally. The subscriber gets the queued messages, then `None`.
     pub(crate) fn forget(&self, sid: u64) {
         let entry = self.state.lock().entries.remove(&sid);
         drop(entry);
     }
 
-    /// Ends a subscription `max` messages after it began.
+    /// Auto-unsubscribes after `max` messages in total.
     pub(crate) fn stop_after(&self, sid: u64, max: u64) {
         let mut state = self.state.lock();
         let Some(entry) = state.entries.get_mut(&sid) else {
@@ -201,7 +202,7 @@ impl Shared {
         self.work.notify_one();
     }
 
-    /// Hands a message to its subscription.
+    /// Routes a message to its subscription or pending request.
     pub(crate) fn deliver(&self, chunk: &Bytes, delivered: &Delivered<'_>) {
         let Some(sid) = number(delivered.sid) else {
             return;
@@ -233,7 +234,7 @@ impl Shared {
                     .and_then(number);
                 if let Some(waiter) = token.and_then(|token| state.waiters.remove(&token)) {
                     drop(state);
-                    // The asker may have stopped waiting in this moment.
+                    // The requester may have just stopped waiting.
                     drop(waiter.answer.send(message));
                 }
                 return;
@@ -248,7 +249,8 @@ impl Shared {
         }
     }
 
-    /// Closes for good, after writing the bytes that are already queued.
+    /// Closes the client permanently. Buffered output is still written if connected, and otherwise discarded and
+    /// reported.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
@@ -275,7 +277,7 @@ impl Shared {
     }
 }
 
-/// Counts a message that found its queue full, and says so at the beginning of a streak.
+/// Counts a dropped message. Returns a slow consumer event for the first of a run of drops.
 fn overflow(entry: &mut Entry) -> Option<Event> {
     let dropped = entry.dropped.fetch_add(1, Ordering::Relaxed) + 1;
     let first = !std::mem::replace(&mut entry.dropping, true);
@@ -285,7 +287,7 @@ fn overflow(entry: &mut Entry) -> Option<Event> {
     })
 }
 
-/// A decimal number as the client itself writes it.
+/// Parses a decimal sid or request token.
 fn number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! The way to a server through a SOCKS5 proxy: RFC 1928, with the login of RFC 1929. Resolves no name: the proxy does.
+//! SOCKS5 client (RFC 1928) with password authentication (RFC 1929). The proxy resolves host names.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ const BY_PASSWORD: u8 = 2;
 const CONNECT: u8 = 1;
 const DEFAULT_PORT: &str = "1080";
 
-/// A proxy, and the login for it.
+/// A proxy address and its credentials.
 #[derive(Clone)]
 pub(crate) struct Proxy {
     address: String,
@@ -33,7 +33,7 @@ fn refused(why: impl Into<String>) -> io::Error {
     io::Error::other(format!("SOCKS proxy: {}", why.into()))
 }
 
-/// `text` behind its length.
+/// Appends `text` with a one-byte length prefix.
 fn counted(out: &mut Vec<u8>, text: &str) -> io::Result<()> {
     let length = u8::try_from(text.len()).map_err(|_| refused("a name is longer than 255 bytes"))?;
     out.push(length);
@@ -41,7 +41,7 @@ fn counted(out: &mut Vec<u8>, text: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The request to connect to `target`, a host and a port.
+/// Encodes a CONNECT request for `target` (`host:port`).
 fn request(target: &str) -> io::Result<Vec<u8>> {
     let (host, port) = target.rsplit_once(':').unwrap_or((target, ""));
     let port: u16 = port.parse().map_err(|_| refused("the server has no port"))?;
@@ -79,7 +79,7 @@ const fn reason(code: u8) -> &'static str {
 }
 
 impl Proxy {
-    /// Reads `socks5://[user:password@]host[:port]`.
+    /// Parses `socks5://[user:password@]host[:port]`.
     pub(crate) fn parse(text: &str) -> Result<Self, ConnectError> {
         let bad = || ConnectError::Address(text.rsplit('@').next().unwrap_or(text).to_owned());
         let (scheme, rest) = text.trim().split_once("://").ok_or_else(bad)?;
@@ -105,7 +105,7 @@ impl Proxy {
         Ok(Self { address, login })
     }
 
-    /// Has the proxy connect to `target`, a host and a port.
+    /// Opens a connection to `target` (`host:port`) through the proxy.
     pub(crate) async fn connect(&self, target: &str) -> io::Result<TcpStream> {
         let mut stream = TcpStream::connect(&self.address).await?;
         let methods: &[u8] = match self.login {
@@ -136,7 +136,7 @@ impl Proxy {
         if head[1] != 0 {
             return Err(refused(reason(head[1])));
         }
-        // The address that the proxy connects from, and its port.
+        // Skip the proxy's bound address and port.
         let length = match head[3] {
             1 => 4,
             4 => 16,

@@ -1,8 +1,8 @@
-//! Counters of a connection. Bytes count headers and payloads.
+//! Traffic counters. Byte counts include headers and payloads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Messages and bytes over all connections of a client so far. Counters only grow.
+/// A client's message and byte counts, accumulated across reconnects. The counters never decrease.
 #[derive(Debug, Default)]
 pub struct Statistics {
     /// Bytes received.
@@ -13,7 +13,7 @@ pub struct Statistics {
     pub in_messages: AtomicU64,
     /// Messages published.
     pub out_messages: AtomicU64,
-    /// Connections made, the first one included.
+    /// Connections established, including the first.
     pub connects: AtomicU64,
 }
 

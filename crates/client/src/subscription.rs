@@ -1,4 +1,4 @@
-//! A subscription as its reader sees it: a bounded queue of messages. Dropping it ends it.
+//! Subscriptions: a bounded queue of received messages. Dropping a subscription unsubscribes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The next message; `None` once the subscription has ended and all that was queued is read.
+    /// Returns the next message, or `None` once the subscription has ended and its queue is empty.
     ///
     /// Cancel safe: no message is lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Message> {
         self.queue.recv().await
     }
 
-    /// A message that is queued already.
+    /// Returns a queued message without waiting.
     pub fn try_next(&mut self) -> Option<Message> {
         self.queue.try_recv().ok()
     }
@@ -40,21 +40,21 @@ impl Subscription {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Ends the subscription at once; what is queued can still be read.
+    /// Unsubscribes immediately. Queued messages can still be read.
     pub fn unsubscribe(&self) {
         self.client.shared().stop(self.sid);
         self.client.shared().forget(self.sid);
     }
 
-    /// Ends the subscription when `messages` were delivered since it began.
+    /// Unsubscribes automatically after `messages` messages in total.
     pub fn unsubscribe_after(&self, messages: u64) {
         self.client.shared().stop_after(self.sid, messages);
     }
 
-    /// Ends the subscription after what the server has sent already. Read on until `None`.
+    /// Unsubscribes, but still receives the messages that the server has already sent. Keep reading until `None`.
     ///
     /// # Errors
-    /// [`FlushError`] when the server does not confirm; the subscription is ended all the same.
+    /// [`FlushError`] if the server does not confirm; the subscription ends anyway.
     pub async fn drain(&self) -> Result<(), FlushError> {
         self.client.shared().stop(self.sid);
         let flushed = self.client.flush().await;

@@ -1,5 +1,5 @@
-//! TLS by rustls. The provider of its cryptography is chosen here and nowhere else. Reads certificate files anew for each
-//! connection, so that renewed ones count.
+//! TLS with rustls. This is the only place that selects the crypto provider. Certificate files are reread on every
+//! connect, so that rotated certificates take effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use tokio_rustls::TlsConnector;
 use crate::error::ConnectError;
 use crate::transport::Io;
 
-/// How to speak TLS.
+/// TLS settings.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TlsOptions {
-    /// Refuse servers without it.
+    /// Refuse servers without TLS.
     pub(crate) required: bool,
-    /// Begin with it, before the server has said anything.
+    /// Perform the TLS handshake before the server's `INFO`.
     pub(crate) first: bool,
-    /// Files of certificates trusted beside those of the system.
+    /// Files with root certificates, trusted in addition to the system's.
     pub(crate) roots: Vec<PathBuf>,
-    /// Files of the client's own certificate and key.
+    /// Files with the client certificate and key.
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
-    /// Takes the place of all that is read from files.
+    /// A custom configuration, used instead of the files.
     pub(crate) config: Option<Arc<ClientConfig>>,
-    /// Certificates of the server of the last connection.
+    /// The server's certificate chain from the latest connection.
     pub(crate) peer: Arc<Mutex<Vec<CertificateDer<'static>>>>,
 }
 
@@ -51,7 +51,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConnectErro
     Ok(all)
 }
 
-/// The text of a failed handshake. rustls prints the verifier's own reasons in debug form only.
+/// Describes a handshake failure. rustls prints custom verifier errors only in debug form.
 fn cause(error: &std::io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) => {
@@ -69,7 +69,7 @@ impl TlsOptions {
         let provider = Arc::new(default_provider());
         let mut verifier = Verifier::new(&provider);
         for certificate in rustls_native_certs::load_native_certs().certs {
-            // A broken certificate of the system does not keep the others from being used.
+            // Skip invalid system certificates, so that the others can still be used.
             drop(verifier.trust(certificate));
         }
         for path in &self.roots {
@@ -89,7 +89,7 @@ impl TlsOptions {
                 let chain = certificates(certificate)?;
                 let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, error))?;
                 let secret = provider.key_provider.load_private_key(secret).map_err(tls)?;
-                // rustls's own comparison refuses certificates of X.509 version 1.
+                // rustls's own key check rejects X.509 version 1 certificates.
                 if !natterjack_tls::is_key_of(&*secret, &chain[0]).map_err(|error| tls(error.into()))? {
                     return Err(tls(rustls::InconsistentKeys::KeyMismatch.into()));
                 }
@@ -100,7 +100,7 @@ impl TlsOptions {
         Ok(Arc::new(config))
     }
 
-    /// Speaks TLS over `io` with a server whose certificate must be for `name`.
+    /// Performs the TLS handshake over `io`, verifying the server's certificate for `name`.
     pub(crate) async fn wrap(&self, io: Io, name: &str) -> Result<Io, ConnectError> {
         let options = self.clone();
         let config = tokio::task::spawn_blocking(move || options.config())

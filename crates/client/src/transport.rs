@@ -1,4 +1,4 @@
-//! The stream of a connection: TCP, TLS or a WebSocket, behind one type. Knows no operation of NATS.
+//! Byte transports behind one type: TCP, TLS and WebSocket.
 
 use std::io;
 use std::pin::Pin;
@@ -16,18 +16,18 @@ use crate::address::{Scheme, Server};
 use crate::error::ConnectError;
 use crate::options::ConnectOptions;
 
-/// Largest frame sent.
+/// Maximum size of an outgoing WebSocket frame.
 const FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// A socket of any kind.
+/// A bidirectional byte stream.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// An open socket of any kind.
+/// An open transport of any kind.
 pub(crate) type Io = Box<dyn Duplex>;
 
-/// Opens a socket to `server`. TLS that begins after INFO is left to the caller.
+/// Opens a transport to `server`. The caller handles a TLS upgrade after `INFO`.
 pub(crate) async fn open(server: &Server, options: &ConnectOptions) -> Result<Io, ConnectError> {
     let stream = match &options.socks {
         Some(proxy) => proxy.connect(&server.address).await?,
@@ -57,10 +57,10 @@ pub(crate) async fn open(server: &Server, options: &ConnectOptions) -> Result<Io
     Ok(Box::new(Frames { socket, rest }))
 }
 
-/// A WebSocket as a stream of bytes.
+/// Adapts a WebSocket to a byte stream.
 struct Frames {
     socket: WebSocketStream<Io>,
-    /// Rest of the last frame.
+    /// The unread remainder of the last frame.
     rest: Bytes,
 }
 

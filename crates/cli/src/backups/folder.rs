@@ -191,7 +191,7 @@ impl Target {
             folder,
             staging,
             body: BufWriter::new(body),
-            packer: Packer::behind(),
+            packer: Packer::resume(),
         })
     }
 

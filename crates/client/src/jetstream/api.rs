@@ -1,4 +1,4 @@
-//! One call of the JetStream API: request, answer, and the error an answer may be. Knows no call in particular.
+//! Generic JetStream API plumbing: sends requests, parses responses and errors, and follows paging.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -11,7 +11,7 @@ use super::JetStream;
 use super::error::{ApiRequestError, CallError};
 use crate::publish::outgoing;
 
-/// An answer: the error, or a `T` in the same object.
+/// An API response: an error, or the fields of `T` in the same JSON object.
 #[derive(Debug, Default)]
 struct Answer<T> {
     error: Option<ApiErrorJson>,
@@ -33,7 +33,7 @@ impl<T: GoFields> GoFields for Answer<T> {
     }
 }
 
-/// An answer of which only success matters.
+/// A response whose fields are ignored.
 #[derive(Debug, Default)]
 pub(super) struct Done;
 
@@ -45,7 +45,7 @@ impl GoFields for Done {
     }
 }
 
-/// A page of names, under whatever field the call uses.
+/// A page of stream or consumer names.
 #[derive(Debug, Default)]
 pub(super) struct NamePage {
     pub(super) total: u64,
@@ -68,7 +68,7 @@ impl GoFields for NamePage {
     }
 }
 
-/// A page of records, under whatever field the call uses.
+/// A page of stream or consumer infos.
 #[derive(Debug)]
 struct RecordPage<T> {
     total: u64,
@@ -98,7 +98,7 @@ impl<T: GoJson + Default> GoFields for RecordPage<T> {
     }
 }
 
-/// Answer to a purge.
+/// Response to a purge request.
 #[derive(Debug, Default)]
 pub(super) struct Purged {
     pub(super) purged: u64,
@@ -118,7 +118,7 @@ impl GoFields for Purged {
     }
 }
 
-/// The server's error as the type all tables use.
+/// Converts the JSON form of an API error to `ApiError`.
 pub(super) fn api_error(error: ApiErrorJson) -> ApiError {
     ApiError {
         code: u16::try_from(error.code).unwrap_or(0),
@@ -127,7 +127,7 @@ pub(super) fn api_error(error: ApiErrorJson) -> ApiError {
     }
 }
 
-/// Reads an answer.
+/// Parses an API response, turning an error response into `CallError::Api`.
 pub(super) fn read<T: GoFields + Default>(body: &[u8]) -> Result<T, CallError> {
     let answer: Answer<T> = json::from_slice(body).map_err(|error| CallError::Answer(error.to_string()))?;
     match answer.error {
@@ -136,7 +136,7 @@ pub(super) fn read<T: GoFields + Default>(body: &[u8]) -> Result<T, CallError> {
     }
 }
 
-/// Checks a name that becomes a token of a subject.
+/// Validates a name that will be used as a subject token.
 pub(super) fn check(name: &str) -> Result<&str, CallError> {
     match subjects::check_name(name) {
         Ok(()) => Ok(name),
@@ -145,18 +145,18 @@ pub(super) fn check(name: &str) -> Result<&str, CallError> {
 }
 
 impl JetStream {
-    /// Sends `body` to a call of the API that has no method here, e.g. `STREAM.CANCEL_MOVE.ORDERS`, and returns the body of
-    /// the answer.
+    /// Sends `body` to an API endpoint that has no method here, e.g. `STREAM.CANCEL_MOVE.ORDERS`, and returns the
+    /// response body.
     ///
     /// # Errors
-    /// [`ApiRequestError`], also when the answer is an error.
+    /// [`ApiRequestError`], including when the server responds with an error.
     pub async fn request(&self, call: &str, body: &[u8]) -> Result<bytes::Bytes, ApiRequestError> {
         let answer = self.call_raw(call, body).await?;
         let _: Done = read(&answer)?;
         Ok(answer)
     }
 
-    /// Asks `call`, e.g. `STREAM.INFO.ORDERS`, and returns the body of the answer.
+    /// Sends a request to `call`, e.g. `STREAM.INFO.ORDERS`, and returns the response body.
     pub(super) async fn call_raw(&self, call: &str, body: &[u8]) -> Result<bytes::Bytes, CallError> {
         let subject = format!("{}{call}", self.prefix);
         let asked = self.client.ask(outgoing(&subject, None, &[], body), None).await;
@@ -165,12 +165,12 @@ impl JetStream {
         Ok(answer.payload().clone())
     }
 
-    /// Asks `call` and reads the answer.
+    /// Sends a request to `call` and parses the response.
     pub(super) async fn call<T: GoFields + Default>(&self, call: &str, body: &[u8]) -> Result<T, CallError> {
         read(&self.call_raw(call, body).await?)
     }
 
-    /// Asks `call`, which answers in pages, until all names are there.
+    /// Fetches all pages of names from `call`.
     pub(super) async fn names(&self, call: &str, subject: Option<&str>) -> Result<Vec<String>, CallError> {
         let mut names: Vec<String> = Vec::new();
         loop {
@@ -190,8 +190,8 @@ impl JetStream {
         }
     }
 
-    /// Asks `call`, which answers in pages of records, until all are there. Pages of a list that changes may overlap: each
-    /// name is kept once.
+    /// Fetches all pages of records from `call`. Pages can overlap if the list changes meanwhile, so records are
+    /// deduplicated by name.
     pub(super) async fn pages<T: GoJson + Default>(
         &self,
         call: &str,

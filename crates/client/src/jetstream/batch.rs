@@ -1,4 +1,4 @@
-//! Atomic batches: messages that a stream stores together or not at all. It must have `allow_atomic`.
+//! Atomic batches: a stream stores all messages of a batch or none. The stream must have `allow_atomic`.
 
 use natterjack_jsapi::headers::{BATCH_COMMIT, BATCH_ID, BATCH_SEQ};
 use natterjack_subject::names::nuid;
@@ -7,10 +7,10 @@ use super::error::PublishError;
 use super::message::PublishMessage;
 use super::{JetStream, PubAck};
 
-/// Every so many messages the batch waits for the stream, which keeps it from running ahead of what fails.
+/// The batch waits for a response once per this many messages, so that it notices a failure early.
 const CHECK_EVERY: u64 = 100;
 
-/// A batch that is on its way. Dropping it without a commit leaves nothing in the stream.
+/// An open atomic batch. If it is dropped without a commit, nothing is stored.
 #[derive(Debug)]
 pub struct Batch {
     js: JetStream,
@@ -34,7 +34,7 @@ impl Batch {
     /// Adds a message.
     ///
     /// # Errors
-    /// [`PublishError`]; the batch cannot be committed then.
+    /// [`PublishError`]; the batch can then no longer be committed.
     pub async fn add(
         &mut self,
         subject: impl AsRef<str>,
@@ -53,10 +53,10 @@ impl Batch {
             .await?)
     }
 
-    /// Adds the last message and stores all of them. The acknowledgement has the last sequence and how many they are.
+    /// Adds the last message and commits the batch. The ack contains the last sequence and the message count.
     ///
     /// # Errors
-    /// [`PublishError`]; none of the messages is stored then, unless the error says that it is not known.
+    /// [`PublishError`]; nothing is stored, unless the error says that the outcome is unknown.
     pub async fn commit(
         mut self,
         subject: impl AsRef<str>,
@@ -66,13 +66,13 @@ impl Batch {
         self.js.send_publish(subject, message).await?.wait().await
     }
 
-    /// How many messages were added.
+    /// The number of messages added.
     #[must_use]
     pub const fn len(&self) -> u64 {
         self.sent
     }
 
-    /// Whether none was added yet.
+    /// Whether no message has been added yet.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.sent == 0

@@ -1,4 +1,4 @@
-//! Consumers: the types of the API, and all that is done to a consumer beside making and reading it.
+//! Consumer API types, and consumer management: list, pause, unpin, reset and step-down.
 
 use natterjack_jsapi::json::{Decoding, GoFields, GoJson, Json, write::ObjectWriter};
 use natterjack_jsapi::request::{ConsumerList, Pause, Reset, StepDown, Unpin};
@@ -17,14 +17,14 @@ pub use natterjack_jsapi::consumer::{
     PriorityPolicy, ReplayPolicy, SequenceInfo,
 };
 
-/// Whether a consumer is paused, and until when.
+/// The pause state of a consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Paused {
-    /// Whether it is.
+    /// Whether the consumer is paused.
     pub paused: bool,
-    /// Until then.
+    /// When the pause ends.
     pub pause_until: GoTime,
-    /// For how long still.
+    /// Time left until the pause ends.
     pub pause_remaining: Nanos,
 }
 
@@ -47,7 +47,7 @@ impl GoFields for Paused {
 }
 
 impl JetStream {
-    /// Makes a consumer, or changes the one of this name.
+    /// Creates a consumer, or updates the existing one with this name.
     ///
     /// # Errors
     /// [`CreateConsumerError`].
@@ -61,7 +61,7 @@ impl JetStream {
             .await?)
     }
 
-    /// A pull consumer that exists; asks the server for it.
+    /// Returns a handle to an existing pull consumer, after checking with the server that it exists.
     ///
     /// # Errors
     /// [`ConsumerInfoError`].
@@ -75,7 +75,7 @@ impl JetStream {
             .map_err(|_| ConsumerInfoError::Name(info.name))
     }
 
-    /// Information about all consumers of a stream.
+    /// Returns the info of all consumers of a stream.
     ///
     /// # Errors
     /// [`ListConsumersError`].
@@ -87,7 +87,7 @@ impl JetStream {
             .await?)
     }
 
-    /// Lets a consumer rest until a point in time.
+    /// Pauses a consumer until `until`.
     ///
     /// # Errors
     /// [`PauseConsumerError`].
@@ -100,7 +100,7 @@ impl JetStream {
         self.put_pause(stream, consumer, Some(until)).await
     }
 
-    /// Lets a paused consumer go on.
+    /// Resumes a paused consumer.
     ///
     /// # Errors
     /// [`PauseConsumerError`].
@@ -118,7 +118,7 @@ impl JetStream {
         Ok(self.call(&call, &json::to_vec(&Pause { pause_until })).await?)
     }
 
-    /// Frees a priority group of a consumer from the client it is pinned to.
+    /// Unpins the current client of a consumer's priority group.
     ///
     /// # Errors
     /// [`UnpinConsumerError`].
@@ -134,7 +134,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Lets a consumer deliver again from message `seq`, or from behind its ack floor.
+    /// Resets a consumer to deliver from stream sequence `seq`, or from after its ack floor.
     ///
     /// # Errors
     /// [`ResetConsumerError`].
@@ -149,7 +149,7 @@ impl JetStream {
         Ok(self.call(&call, &body).await?)
     }
 
-    /// Lets another server lead a consumer.
+    /// Asks a consumer's leader to step down.
     ///
     /// # Errors
     /// [`StepDownError`].
@@ -164,7 +164,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Makes a pull consumer, or finds the one that is there with the same configuration.
+    /// Creates a pull consumer. Succeeds if it already exists with the same configuration.
     ///
     /// # Errors
     /// [`CreateConsumerError`].
@@ -179,7 +179,7 @@ impl JetStream {
     }
 }
 
-/// Body of a step-down; empty where any server may follow, which older servers insist on.
+/// Body of a step-down request. Empty if there is no placement, as older servers require.
 pub(super) fn step_down_body(to: &StepDown) -> Vec<u8> {
     match to.placement {
         None => Vec::new(),

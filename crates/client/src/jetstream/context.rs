@@ -1,4 +1,4 @@
-//! Streams and consumers: make, change, look at, delete. One method a call of the API; decides nothing.
+//! Creates, updates, inspects and deletes streams and consumers, with one method per API endpoint.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -19,29 +19,29 @@ use super::error::{
     PurgeStreamError, StreamInfoError, StreamNamesError, UpdateConsumerError, UpdateStreamError,
 };
 
-/// A message as a stream keeps it.
+/// A message stored in a stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredMessage {
-    /// Its subject.
+    /// The subject.
     pub subject: String,
-    /// Its sequence in the stream.
+    /// The stream sequence.
     pub seq: u64,
-    /// Its payload.
+    /// The payload.
     pub payload: Bytes,
-    /// When it was stored.
+    /// When the message was stored.
     pub time: GoTime,
     pub(super) headers: Vec<u8>,
 }
 
 impl StoredMessage {
-    /// Its headers; without any the view is empty.
+    /// The headers; empty if there are none.
     #[must_use]
     pub fn headers(&self) -> Headers<'_> {
         Headers::new(&self.headers)
     }
 
-    /// Reads the answer to STREAM.MSG.GET. The payload is taken out first, because it may be longer than the JSON reader
-    /// takes. Its name cannot occur inside a JSON string, where quotes are escaped.
+    /// Parses a `STREAM.MSG.GET` response. The payload is cut out first, because it may exceed the JSON reader's size
+    /// limit. The `"data":"` pattern cannot occur inside a JSON string, where quotes are escaped.
     fn read(body: &[u8]) -> Result<Self, CallError> {
         const NAME: &[u8] = b"\"data\":\"";
         let unreadable = || CallError::Answer("damaged payload".into());
@@ -85,7 +85,7 @@ impl GoFields for StoredMessage {
     }
 }
 
-/// The answer around a stored message.
+/// The response envelope of a stored message.
 #[derive(Debug, Default)]
 struct Stored {
     message: StoredMessage,
@@ -104,7 +104,7 @@ impl GoFields for Stored {
 }
 
 impl JetStream {
-    /// Use and limits of the account.
+    /// Returns the account's JetStream usage and limits.
     ///
     /// # Errors
     /// [`AccountInfoError`].
@@ -112,7 +112,7 @@ impl JetStream {
         Ok(self.call("INFO", b"").await?)
     }
 
-    /// Makes a stream, or finds the one that is there with the same configuration.
+    /// Creates a stream. Succeeds if it already exists with the same configuration.
     ///
     /// # Errors
     /// [`CreateStreamError`].
@@ -121,7 +121,7 @@ impl JetStream {
         Ok(self.call(&call, &json::to_vec(config)).await?)
     }
 
-    /// Changes a stream.
+    /// Updates a stream.
     ///
     /// # Errors
     /// [`UpdateStreamError`].
@@ -130,7 +130,7 @@ impl JetStream {
         Ok(self.call(&call, &json::to_vec(config)).await?)
     }
 
-    /// Information about a stream.
+    /// Returns the configuration and state of a stream.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -149,7 +149,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Removes messages of a stream: all, or those `which` describes. Returns how many.
+    /// Purges all messages of a stream, or those that `which` selects. Returns the number purged.
     ///
     /// # Errors
     /// [`PurgeStreamError`].
@@ -159,7 +159,7 @@ impl JetStream {
         Ok(done.purged)
     }
 
-    /// Names of all streams, or of streams that keep `subject`.
+    /// Returns the names of all streams, or of the streams that match `subject`.
     ///
     /// # Errors
     /// [`StreamNamesError`].
@@ -167,7 +167,7 @@ impl JetStream {
         Ok(self.names("STREAM.NAMES", subject).await?)
     }
 
-    /// A stored message, by sequence or as the last of a subject.
+    /// Gets a stored message, by sequence or as the last one on a subject.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -188,7 +188,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Makes a consumer; one of the same name with another configuration is an error.
+    /// Creates a consumer. Fails if it already exists with a different configuration.
     ///
     /// # Errors
     /// [`CreateConsumerError`].
@@ -200,7 +200,7 @@ impl JetStream {
         Ok(self.put_consumer(stream, config, ConsumerAction::Create).await?)
     }
 
-    /// Changes a consumer.
+    /// Updates a consumer.
     ///
     /// # Errors
     /// [`UpdateConsumerError`].
@@ -239,7 +239,7 @@ impl JetStream {
         self.call(&call, &json::to_vec(&request)).await
     }
 
-    /// Information about a consumer.
+    /// Returns the configuration and state of a consumer.
     ///
     /// # Errors
     /// [`ConsumerInfoError`].
@@ -262,7 +262,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Names of a stream's consumers.
+    /// Returns the names of a stream's consumers.
     ///
     /// # Errors
     /// [`ConsumerNamesError`].

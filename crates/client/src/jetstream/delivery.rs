@@ -1,4 +1,5 @@
-//! A message delivered by a consumer, and the answers to it. Answers once; never acknowledges by itself.
+//! Messages delivered by a consumer, and their acknowledgements. Each is acknowledged at most once, and never
+//! automatically.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,22 +13,22 @@ use crate::client::Client;
 use crate::message::Message;
 use crate::publish::outgoing;
 
-/// Facts in the ack subject of a delivery.
+/// The metadata in the ack subject of a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeliveryInfo {
     /// Stream name.
     pub stream: String,
     /// Consumer name.
     pub consumer: String,
-    /// How many times the message was delivered, this time included.
+    /// Delivery count of the message, including this delivery.
     pub delivered: u64,
     /// Sequence in the stream.
     pub stream_seq: u64,
-    /// Sequence of the delivery.
+    /// Sequence in the consumer.
     pub consumer_seq: u64,
-    /// When the message was stored, nanoseconds since the epoch.
+    /// When the message was stored, in nanoseconds since the Unix epoch.
     pub timestamp_ns: i64,
-    /// Messages waiting behind it.
+    /// Messages still pending for the consumer after this one.
     pub pending: u64,
     /// JetStream domain.
     pub domain: Option<String>,
@@ -52,34 +53,34 @@ impl Delivery {
         }
     }
 
-    /// The message itself.
+    /// The underlying message.
     #[must_use]
     pub const fn message(&self) -> &Message {
         &self.message
     }
 
-    /// The subject it was published on.
+    /// The subject the message was published on.
     #[must_use]
     pub fn subject(&self) -> std::borrow::Cow<'_, str> {
         self.message.subject()
     }
 
-    /// Its payload.
+    /// The payload.
     #[must_use]
     pub const fn payload(&self) -> &bytes::Bytes {
         self.message.payload()
     }
 
-    /// Its headers.
+    /// The headers.
     #[must_use]
     pub fn headers(&self) -> Headers<'_> {
         self.message.headers()
     }
 
-    /// Where it stands in stream and consumer.
+    /// Returns the message's stream and consumer metadata.
     ///
     /// # Errors
-    /// [`AckError::NotADelivery`] if the reply subject is no ack subject.
+    /// [`AckError::NotADelivery`] if the reply subject is not an ack subject.
     pub fn info(&self) -> Result<DeliveryInfo, AckError> {
         let reply = self.message.reply_bytes().ok_or(AckError::NotADelivery)?;
         let ack = AckSubject::parse(reply).ok_or(AckError::NotADelivery)?;
@@ -96,7 +97,7 @@ impl Delivery {
         })
     }
 
-    /// Done.
+    /// Acknowledges the message.
     ///
     /// # Errors
     /// [`AckError`].
@@ -104,10 +105,10 @@ impl Delivery {
         self.answer(b"+ACK").await
     }
 
-    /// Acknowledges the message, and waits until the server confirms that.
+    /// Acknowledges the message and waits for the server's confirmation.
     ///
     /// # Errors
-    /// [`AckError`]; after a failure it can be tried again.
+    /// [`AckError`]; the call can be retried after a failure.
     pub async fn ack_sync(&self) -> Result<(), AckError> {
         let reply = self.take()?;
         let asked = self.client.ask(outgoing(&reply, None, &[], b"+ACK"), None).await;
@@ -129,7 +130,7 @@ impl Delivery {
         self.ack_sync().await
     }
 
-    /// Asks for another delivery of the message, now or after `delay`.
+    /// Negatively acknowledges the message, so that it is redelivered immediately or after `delay`.
     ///
     /// # Errors
     /// [`AckError`].
@@ -144,7 +145,7 @@ impl Delivery {
         self.answer(&body).await
     }
 
-    /// Ends the deliveries of the message, which was not processed; `reason` is for the advisory.
+    /// Stops redelivery of the message without marking it as processed. `reason` appears in the advisory.
     ///
     /// # Errors
     /// [`AckError`].
@@ -155,7 +156,7 @@ impl Delivery {
         }
     }
 
-    /// Says that work on the message goes on: the time to acknowledge it begins anew. Can be called any number of times.
+    /// Reports that the message is still being processed, which resets its ack wait. Can be called repeatedly.
     ///
     /// # Errors
     /// [`AckError`].
@@ -176,7 +177,7 @@ impl Delivery {
         Ok(sent?)
     }
 
-    /// Takes the right to answer.
+    /// Marks the message as acknowledged and returns its ack subject. Fails if it was already marked.
     fn take(&self) -> Result<std::borrow::Cow<'_, str>, AckError> {
         let reply = self.message.reply().ok_or(AckError::NotADelivery)?;
         if self.answered.swap(true, Ordering::AcqRel) {

@@ -1,4 +1,4 @@
-//! Direct gets: messages read from any replica without the stream's leader, one or many. Needs `allow_direct`, or
+//! Direct gets: reads single messages or batches from any replica, not only the leader. Requires `allow_direct`, or
 //! `mirror_direct` on a mirror.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::message::Message;
 use crate::publish::outgoing;
 use crate::subscription::Subscription;
 
-/// Headers the server adds to what it reads.
+/// Headers that the server adds to direct get replies.
 const ADDED: [&str; 7] = [
     STREAM,
     SUBJECT,
@@ -30,10 +30,10 @@ const ADDED: [&str; 7] = [
     LAST_SEQUENCE,
     UP_TO_SEQUENCE,
 ];
-/// Messages of a batch that does not say how many it may have.
+/// Buffer size for a batch request without a message limit.
 const BATCH: usize = 1024;
 
-/// A batch of stored messages that is on its way. Dropping it gives the rest up.
+/// The replies to a batched direct get. Dropping it discards the remaining messages.
 #[derive(Debug)]
 pub struct DirectBatch {
     subscription: Subscription,
@@ -44,7 +44,7 @@ pub struct DirectBatch {
 }
 
 impl JetStream {
-    /// A stored message, read from any replica. A replica that lags may not have the newest.
+    /// Gets a stored message from any replica. A lagging replica may not have the newest messages.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -53,7 +53,7 @@ impl JetStream {
         Ok(self.direct(&call, &json::to_vec(which)).await?)
     }
 
-    /// The last message of a subject, read from any replica.
+    /// Gets the last message on a subject from any replica.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -62,7 +62,7 @@ impl JetStream {
         stream: &str,
         subject: &str,
     ) -> Result<StoredMessage, GetMessageError> {
-        // The subject stands in that of the request, so that permissions can be by subject.
+        // The subject is part of the request subject, so that permissions can restrict it.
         let call = format!("DIRECT.GET.{}.{subject}", check(stream)?);
         Ok(self.direct(&call, b"").await?)
     }
@@ -78,7 +78,8 @@ impl JetStream {
         }
     }
 
-    /// Many stored messages from any replica: the next `batch` of a subject, or with `multi_last` the last of each of many.
+    /// Gets several messages from any replica: the next `batch` on a subject, or with `multi_last` the last message on
+    /// each of several subjects.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -112,7 +113,7 @@ impl JetStream {
 }
 
 impl DirectBatch {
-    /// The next message; `None` at the end of the batch or after an error.
+    /// Returns the next message, or `None` at the end of the batch or after an error.
     pub async fn next(&mut self) -> Option<Result<StoredMessage, GetMessageError>> {
         if self.ended {
             return None;
@@ -147,22 +148,22 @@ impl DirectBatch {
         }
     }
 
-    /// At its end: how many messages follow behind the batch.
+    /// The number of matching messages after this batch. Available once the batch has ended.
     #[must_use]
     pub const fn pending(&self) -> Option<u64> {
         self.pending
     }
 
-    /// At its end, for `multi_last`: the sequence as of which the answers are.
+    /// For `multi_last`: the stream sequence at which the results were taken. Available once the batch has ended.
     #[must_use]
     pub const fn up_to_seq(&self) -> Option<u64> {
         self.up_to_seq
     }
 
-    /// All that is left of it.
+    /// Collects the remaining messages.
     ///
     /// # Errors
-    /// [`GetMessageError`]; none of the messages is returned then.
+    /// [`GetMessageError`]; messages received before the error are discarded.
     pub async fn collect(mut self) -> Result<Vec<StoredMessage>, GetMessageError> {
         let mut messages = Vec::new();
         while let Some(message) = self.next().await {
@@ -172,7 +173,7 @@ impl DirectBatch {
     }
 }
 
-/// A status line as the error the API has for it.
+/// Converts an error status to the equivalent API error.
 fn refused(code: u16, text: &str) -> CallError {
     let description = text.to_owned().into();
     match code {
@@ -190,7 +191,7 @@ fn refused(code: u16, text: &str) -> CallError {
     }
 }
 
-/// A message that was read back, without what the server added to it.
+/// Converts a direct get reply to a stored message, removing the headers that the server added.
 fn stored(message: &Message) -> Result<StoredMessage, CallError> {
     let field = |name: &str| {
         let missing = || CallError::Answer(format!("no {name} header"));

@@ -1,4 +1,4 @@
-//! Errors of JetStream, one enum per operation. An error of the API keeps its code, its `err_code` and the server's text.
+//! JetStream errors, one enum per operation. API errors keep the server's code, `err_code` and description.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use natterjack_jsapi::ApiError;
 
 use crate::error::{PublishError as SendError, RequestError, SubscribeError};
 
-/// Why a call of the API failed; each operation's own enum is made from it.
+/// A failed API call. Converts to and from the error enum of each operation.
 #[derive(Debug)]
 pub(crate) enum CallError {
     Name(String),
@@ -25,19 +25,19 @@ macro_rules! call_errors {
                 /// An invalid stream or consumer name.
                 #[error("invalid name {0:?}")]
                 Name(String),
-                /// The request was not answered.
+                /// The request failed or received no response.
                 #[error(transparent)]
                 Request(#[from] RequestError),
-                /// The server said no.
+                /// The server returned an error.
                 #[error(transparent)]
                 Api(#[from] ApiError),
-                /// The answer cannot be read.
+                /// The response could not be parsed.
                 #[error("unreadable answer: {0}")]
                 Answer(String),
             }
 
             impl $name {
-                /// The server's error, if it is one.
+                /// Returns the server's error, if this is an API error.
                 #[must_use]
                 pub const fn api(&self) -> Option<&ApiError> {
                     match self {
@@ -73,78 +73,78 @@ macro_rules! call_errors {
 }
 
 call_errors! {
-    /// Why an account's use is not known.
+    /// An error while getting account information.
     AccountInfoError
-    /// Why a stream was not made.
+    /// An error while creating a stream.
     CreateStreamError
-    /// Why a stream was not changed.
+    /// An error while updating a stream.
     UpdateStreamError
-    /// Why a stream's information is not known.
+    /// An error while getting stream information.
     StreamInfoError
-    /// Why a stream was not deleted.
+    /// An error while deleting a stream.
     DeleteStreamError
-    /// Why a stream was not purged.
+    /// An error while purging a stream.
     PurgeStreamError
-    /// Why the names of streams are not known.
+    /// An error while listing stream names.
     StreamNamesError
-    /// Why a stored message was not read.
+    /// An error while getting a stored message.
     GetMessageError
-    /// Why a stored message was not deleted.
+    /// An error while deleting a stored message.
     DeleteMessageError
-    /// Why a consumer was not made.
+    /// An error while creating a consumer.
     CreateConsumerError
-    /// Why a consumer was not changed.
+    /// An error while updating a consumer.
     UpdateConsumerError
-    /// Why a consumer's information is not known.
+    /// An error while getting consumer information.
     ConsumerInfoError
-    /// Why a consumer was not deleted.
+    /// An error while deleting a consumer.
     DeleteConsumerError
-    /// Why the names of consumers are not known.
+    /// An error while listing consumer names.
     ConsumerNamesError
-    /// Why streams are not listed.
+    /// An error while listing streams.
     ListStreamsError
-    /// Why consumers are not listed.
+    /// An error while listing consumers.
     ListConsumersError
-    /// Why a consumer was not paused or resumed.
+    /// An error while pausing or resuming a consumer.
     PauseConsumerError
-    /// Why a consumer is still pinned.
+    /// An error while unpinning a consumer's priority group.
     UnpinConsumerError
-    /// Why a consumer was not reset.
+    /// An error while resetting a consumer.
     ResetConsumerError
-    /// Why a leader did not step down.
+    /// An error from a leader step-down request.
     StepDownError
-    /// Why a copy was not moved away from a server.
+    /// An error while removing a peer from a stream.
     RemovePeerError
-    /// Why a call of the API has no answer.
+    /// An error from a raw API request.
     ApiRequestError
 }
 
-/// Why a message is not known to be stored.
+/// An error while publishing to a stream. With some variants, the message may still have been stored.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// A header's value cannot be sent.
+    /// A header is invalid.
     #[error(transparent)]
     Header(#[from] crate::headers::HeaderError),
-    /// It was not sent.
+    /// The message was not sent.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// No stream keeps the subject.
+    /// No stream listens on the subject.
     #[error("no stream keeps this subject")]
     NoStream,
-    /// No acknowledgement came in time; whether the message is stored is unknown.
+    /// No ack arrived in time. The message may or may not be stored.
     #[error("no acknowledgement within {0:?}")]
     Timeout(Duration),
-    /// The connection was lost before the acknowledgement; whether the message is stored is unknown.
+    /// The connection was lost before the ack arrived. The message may or may not be stored.
     #[error("the connection was lost before the acknowledgement")]
     Disconnected,
-    /// Too many publishes wait for their acknowledgement, and none came in time.
+    /// The limit of outstanding acks was reached, and none arrived in time.
     #[error("too many publishes wait for their acknowledgement")]
     TooManyInFlight,
-    /// The server said no.
+    /// The server rejected the message.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The acknowledgement cannot be read, e.g. because it is not a stream that answers.
+    /// The ack could not be parsed, e.g. because the responder is not a stream.
     #[error("unreadable acknowledgement: {0}")]
     Answer(String),
 }
@@ -160,58 +160,58 @@ impl From<RequestError> for PublishError {
     }
 }
 
-/// Why a delivery was not acknowledged.
+/// An error while acknowledging a message.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AckError {
-    /// It has an answer already.
+    /// The message was already acknowledged.
     #[error("answered before")]
     Answered,
-    /// It is not a delivery of a consumer.
+    /// The message was not delivered by a consumer.
     #[error("not a delivery of a consumer")]
     NotADelivery,
-    /// It was not sent.
+    /// The ack was not sent.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// The server did not confirm it.
+    /// The server did not confirm the ack.
     #[error(transparent)]
     Request(#[from] RequestError),
 }
 
-/// Why pulling messages ended or stuttered.
+/// An error while pulling messages. See [`is_final`](Self::is_final) for which ones are recoverable.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PullError {
-    /// An invalid stream or consumer name, or a batch of none.
+    /// The stream name, the consumer name or the pull options are invalid.
     #[error("invalid pull: {0}")]
     Invalid(String),
-    /// The inbox was not subscribed to.
+    /// Subscribing to the inbox failed.
     #[error(transparent)]
     Subscribe(#[from] SubscribeError),
-    /// The pull was not sent.
+    /// The pull request was not sent.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// There is no such consumer, or nobody leads it at the moment.
+    /// The consumer does not exist or currently has no leader.
     #[error("no responders")]
     NoResponders,
-    /// The server answered with an error status, e.g. `Consumer Deleted`.
+    /// The server sent an error status, e.g. `Consumer Deleted`.
     #[error("{code} {description}")]
     Status {
         /// HTTP-like code.
         code: u16,
-        /// The server's text.
+        /// The server's description.
         description: String,
     },
-    /// The server stayed silent longer than it may: no message, no heartbeat, no end.
+    /// No message, heartbeat or end of the pull arrived in time.
     #[error("the server stayed silent")]
     HeartbeatMissed,
-    /// The reader was too slow, so many messages were dropped and will be delivered again.
+    /// This many messages were dropped because the reader was too slow. They will be redelivered.
     #[error("{0} messages dropped by a slow reader")]
     Dropped(u64),
 }
 
 impl PullError {
-    /// Whether pulling on makes no sense.
+    /// Whether the error is permanent, so that pulling cannot continue.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         match self {
@@ -221,46 +221,46 @@ impl PullError {
     }
 }
 
-/// Why an ordered consumer has no message.
+/// An error from an ordered consumer.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OrderedError {
-    /// No consumer was made.
+    /// Creating the consumer failed.
     #[error(transparent)]
     Create(#[from] CreateConsumerError),
-    /// Pulling cannot go on.
+    /// Pulling failed permanently.
     #[error(transparent)]
     Pull(#[from] PullError),
-    /// Its consumer was not removed.
+    /// Deleting the consumer failed.
     #[error(transparent)]
     Delete(#[from] DeleteConsumerError),
 }
 
-/// Why a push consumer is not read.
+/// An error while reading a push consumer.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PushError {
-    /// The consumer is not known.
+    /// Getting the consumer's info failed.
     #[error(transparent)]
     Info(#[from] ConsumerInfoError),
-    /// It is a pull consumer.
+    /// The consumer is a pull consumer.
     #[error("consumer {0:?} is not a push consumer")]
     NotPush(String),
-    /// Its subject was not subscribed to.
+    /// Subscribing to the deliver subject failed.
     #[error(transparent)]
     Subscribe(#[from] SubscribeError),
-    /// Flow control was not answered.
+    /// Responding to flow control failed.
     #[error(transparent)]
     Send(#[from] SendError),
-    /// The server said something other than a message.
+    /// The server sent an error status.
     #[error("{code} {description}")]
     Status {
         /// HTTP-like code.
         code: u16,
-        /// The server's text.
+        /// The server's description.
         description: String,
     },
-    /// Heartbeats stayed away.
+    /// No message or heartbeat arrived in time.
     #[error("heartbeats stayed away")]
     HeartbeatMissed,
 }

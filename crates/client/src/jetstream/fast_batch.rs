@@ -1,5 +1,5 @@
-//! Fast batches: many messages on their way at once, with an acknowledgement now and then instead of one for each. The stream
-//! must have `allow_batched`.
+//! Fast batches: pipelined publishing with periodic acks instead of one per message. The stream must have
+//! `allow_batched`.
 
 use natterjack_jsapi::ApiError;
 use natterjack_subject::names::nuid;
@@ -14,10 +14,10 @@ use crate::error::SubscribeError;
 use crate::publish::outgoing;
 use crate::subscription::Subscription;
 
-/// Messages between two acknowledgements that the client asks for; the server may choose others.
+/// The requested number of messages per ack. The server may choose a different one.
 const ACK_EVERY: u64 = 100;
 
-/// Place of a message in the batch, as its reply subject says.
+/// The operation code in a batch message's reply subject.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Start = 0,
@@ -25,18 +25,18 @@ enum Step {
     Commit = 2,
 }
 
-/// Message of the stream to a batch.
+/// A response from the stream to a batch.
 enum Answer {
     Flow,
     Committed(PubAck),
 }
 
-/// A fast batch that is on its way. Each message is stored as it comes; a missing one ends the batch.
+/// An open fast batch. Each message is stored as it arrives; a gap ends the batch.
 #[derive(Debug)]
 pub struct FastBatch {
     js: JetStream,
     answers: Subscription,
-    /// Prefix of all its reply subjects.
+    /// Prefix of the batch's reply subjects.
     prefix: String,
     sent: u64,
     acked: u64,
@@ -63,10 +63,10 @@ impl JetStream {
 }
 
 impl FastBatch {
-    /// Adds a message. Waits only when two acknowledgements are outstanding.
+    /// Adds a message. Waits only for the first message, and when two acks are outstanding.
     ///
     /// # Errors
-    /// [`PublishError`]; the batch has ended then, and earlier messages of it may be stored.
+    /// [`PublishError`]; the batch has then ended, and its earlier messages may be stored.
     pub async fn add(
         &mut self,
         subject: impl AsRef<str>,
@@ -74,7 +74,7 @@ impl FastBatch {
     ) -> Result<(), PublishError> {
         let step = if self.sent == 0 { Step::Start } else { Step::Append };
         self.send(subject.as_ref(), message, step).await?;
-        // The first answer tells whether the stream takes such batches.
+        // The first response shows whether the stream allows fast batches.
         if self.sent == 1 {
             self.flow().await?;
         }
@@ -84,7 +84,7 @@ impl FastBatch {
         Ok(())
     }
 
-    /// Adds the last message and waits until all are stored. The acknowledgement has the last sequence and how many they are.
+    /// Adds the last message and waits until all are stored. The ack contains the last sequence and the message count.
     ///
     /// # Errors
     /// [`PublishError`].

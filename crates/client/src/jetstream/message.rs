@@ -1,4 +1,4 @@
-//! Messages for streams under construction: payload, headers, and all that a stream can be asked to do with one.
+//! A builder for JetStream messages: payload, headers, expectations, TTLs, rollups, counters and schedules.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ use super::publish::PendingAck;
 use super::{JetStream, timestamp};
 use crate::headers::{HeaderBlock, HeaderError};
 
-/// A message for a stream. [`JetStream::send_publish`] refuses one that cannot be sent.
+/// A message to publish to a stream. An invalid header is reported by [`JetStream::send_publish`].
 #[derive(Debug, Clone, Default)]
 pub struct PublishMessage {
     payload: Bytes,
@@ -18,33 +18,33 @@ pub struct PublishMessage {
     refused: Option<HeaderError>,
 }
 
-/// A time to live as its header says it: whole seconds, one at least.
+/// Formats a TTL header value: whole seconds, at least one.
 pub(super) fn ttl_text(ttl: Duration) -> String {
     format!("{}s", ttl.as_secs().max(1))
 }
 
 impl PublishMessage {
-    /// An empty message.
+    /// Creates an empty message.
     #[must_use]
     pub fn build() -> Self {
         Self::default()
     }
 
-    /// Its payload.
+    /// Sets the payload.
     #[must_use]
     pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
         self.payload = payload.into();
         self
     }
 
-    /// Its headers, in place of all set before.
+    /// Replaces all headers.
     #[must_use]
     pub fn headers(mut self, headers: HeaderBlock) -> Self {
         self.headers = headers;
         self
     }
 
-    /// One header more.
+    /// Adds a header.
     #[must_use]
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         if let Err(error) = self.headers.push(name.as_ref(), value.as_ref()) {
@@ -53,92 +53,93 @@ impl PublishMessage {
         self
     }
 
-    /// Id by which the stream knows the message again, so that it is stored once however often it is sent.
+    /// Sets the message ID, by which the stream detects duplicates.
     #[must_use]
     pub fn message_id(self, id: impl AsRef<str>) -> Self {
         self.header(names::MSG_ID, id)
     }
 
-    /// Name the stream must have.
+    /// Requires the stream to have this name.
     #[must_use]
     pub fn expected_stream(self, stream: impl AsRef<str>) -> Self {
         self.header(names::EXPECTED_STREAM, stream)
     }
 
-    /// Id the last message must have.
+    /// Requires the stream's last message to have this ID.
     #[must_use]
     pub fn expected_last_message_id(self, id: impl AsRef<str>) -> Self {
         self.header(names::EXPECTED_LAST_MSG_ID, id)
     }
 
-    /// Last sequence the stream must have.
+    /// Requires the stream to have this last sequence.
     #[must_use]
     pub fn expected_last_sequence(self, seq: u64) -> Self {
         self.header(names::EXPECTED_LAST_SEQ, seq.to_string())
     }
 
-    /// Last sequence the subject must have.
+    /// Requires the subject to have this last sequence.
     #[must_use]
     pub fn expected_last_subject_sequence(self, seq: u64) -> Self {
         self.header(names::EXPECTED_LAST_SUBJECT_SEQ, seq.to_string())
     }
 
-    /// How long the stream keeps it; the stream must have `allow_msg_ttl`. Counted in whole seconds.
+    /// Sets the message's TTL, in whole seconds. The stream must have `allow_msg_ttl`.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         self.header(names::TTL, ttl_text(ttl))
     }
 
-    /// Removes all older messages of its subject; the stream must have `allow_rollup_hdrs`.
+    /// Replaces all earlier messages on the subject. The stream must have `allow_rollup_hdrs`.
     #[must_use]
     pub fn rollup_subject(self) -> Self {
         self.header(names::ROLLUP, "sub")
     }
 
-    /// Removes all older messages of the stream.
+    /// Replaces all earlier messages in the stream.
     #[must_use]
     pub fn rollup_all(self) -> Self {
         self.header(names::ROLLUP, "all")
     }
 
-    /// Adds to the counter its subject is; the stream must have `allow_msg_counter`.
+    /// Adds `by` to the counter on the subject. The stream must have `allow_msg_counter`.
     #[must_use]
     pub fn increment(self, by: i64) -> Self {
         self.header(names::INCREMENT, format!("{by:+}"))
     }
 
-    /// Lets the stream publish it on `target` at a point in time; the stream must have `allow_msg_schedules`.
+    /// Schedules the message for publication on `target` at `time`. The stream must have `allow_msg_schedules`.
     #[must_use]
     pub fn schedule_at(self, time: SystemTime, target: impl AsRef<str>) -> Self {
         self.schedule(format!("@at {}", timestamp(time)), target)
     }
 
-    /// Lets the stream publish it on `target` again and again.
+    /// Schedules the message for publication on `target` every `interval`.
     #[must_use]
     pub fn schedule_every(self, interval: Duration, target: impl AsRef<str>) -> Self {
         self.schedule(format!("@every {}", super::nanos(interval)), target)
     }
 
-    /// Lets the stream publish it on `target` as a schedule says: `@at …`, `@every …`, `@daily`, or the six fields of cron.
+    /// Schedules the message for publication on `target`. `schedule` is `@at …`, `@every …`, `@daily`, or a six-field
+    /// cron expression.
     #[must_use]
     pub fn schedule(self, schedule: impl AsRef<str>, target: impl AsRef<str>) -> Self {
         self.header(names::SCHEDULE, schedule)
             .header(names::SCHEDULE_TARGET, target)
     }
 
-    /// Time zone of a schedule in the fields of cron, e.g. `Europe/Vienna`.
+    /// Sets the time zone of a cron schedule, e.g. `Europe/Vienna`.
     #[must_use]
     pub fn schedule_time_zone(self, zone: impl AsRef<str>) -> Self {
         self.header(names::SCHEDULE_TIME_ZONE, zone)
     }
 
-    /// Time to live of the messages that the schedule publishes.
+    /// Sets the TTL of the messages that the schedule publishes.
     #[must_use]
     pub fn schedule_ttl(self, ttl: Duration) -> Self {
         self.header(names::SCHEDULE_TTL, ttl_text(ttl))
     }
 
-    /// Payload, and the headers as they go over the wire.
+    /// Returns the payload and headers, or the first header error.
     pub(super) fn into_parts(self) -> Result<(Bytes, HeaderBlock), HeaderError> {
         match self.refused {
             Some(error) => Err(error),
@@ -148,8 +149,8 @@ impl PublishMessage {
 }
 
 impl JetStream {
-    /// Publishes a message without waiting for the acknowledgement, unless too many are outstanding already. Await what it
-    /// returns to know that the message is stored.
+    /// Publishes a message without waiting for its ack, unless too many acks are outstanding. Await the returned
+    /// [`PendingAck`] to confirm that the message is stored.
     ///
     /// # Errors
     /// [`PublishError`].

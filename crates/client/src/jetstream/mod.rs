@@ -1,5 +1,5 @@
-//! JetStream over a connection: streams, consumers, acknowledged publishes, pull and push deliveries. Keeps no state of the
-//! server's; what it returns is what the server said.
+//! The JetStream client: streams, consumers, acknowledged publishing, and pull and push delivery. Results come from the
+//! server, not from a cache.
 
 mod api;
 mod batch;
@@ -41,31 +41,31 @@ pub use pull::{ConsumeOptions, Consuming, FetchOptions, Messages, PriorityGroup,
 pub use push::PushSubscription;
 pub use time::{nanos, system_time, timestamp};
 
-/// JetStream under the name async-nats gives it.
+/// Alias of `JetStream`, for compatibility with async-nats.
 pub use JetStream as Context;
 
-/// Most publishes whose acknowledgement may be outstanding.
+/// Upper bound for the configurable limit of outstanding publish acks.
 const IN_FLIGHT_MAX: usize = 1 << 28;
 
-/// JetStream over `client`.
+/// Creates a JetStream context on `client`.
 #[must_use]
 pub fn new(client: Client) -> JetStream {
     JetStream::new(client)
 }
 
-/// JetStream of another domain over `client`.
+/// Creates a JetStream context for another domain.
 #[must_use]
 pub fn with_domain(client: Client, domain: impl AsRef<str>) -> JetStream {
     JetStream::new(client).with_domain(domain.as_ref())
 }
 
-/// JetStream over `client` whose API begins with `prefix`, e.g. because it is imported from another account.
+/// Creates a JetStream context with a custom API prefix, e.g. for an API imported from another account.
 #[must_use]
 pub fn with_prefix(client: Client, prefix: impl AsRef<str>) -> JetStream {
     JetStream::new(client).with_api_prefix(prefix.as_ref())
 }
 
-/// JetStream of the account a client is connected to. Cheap to clone.
+/// A JetStream context for the client's account. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct JetStream {
     client: Client,
@@ -73,12 +73,12 @@ pub struct JetStream {
     timeout: Duration,
     in_flight: Arc<Semaphore>,
     most_in_flight: usize,
-    /// Retries of a publish that no stream received, and the pause before each.
+    /// Number of retries for a publish that had no responders, and the delay before each.
     retries: (u32, Duration),
 }
 
 impl JetStream {
-    /// JetStream over `client`.
+    /// Creates a JetStream context on `client`.
     #[must_use]
     pub fn new(client: Client) -> Self {
         Self {
@@ -91,28 +91,28 @@ impl JetStream {
         }
     }
 
-    /// The same for another JetStream domain.
+    /// Uses another JetStream domain.
     #[must_use]
     pub fn with_domain(mut self, domain: &str) -> Self {
         self.prefix = format!("$JS.{domain}.API.").into();
         self
     }
 
-    /// The same with another beginning of all API subjects than `$JS.API`, e.g. that of an import from another account.
+    /// Uses an API prefix other than `$JS.API`, e.g. for an API imported from another account.
     #[must_use]
     pub fn with_api_prefix(mut self, prefix: &str) -> Self {
         self.prefix = format!("{}.", prefix.trim_end_matches('.')).into();
         self
     }
 
-    /// The same with another time to wait for answers.
+    /// Sets the timeout for API requests and publish acks.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The same with another bound for publishes whose acknowledgement is outstanding.
+    /// Sets the maximum number of publishes with an outstanding ack.
     #[must_use]
     pub fn with_publishes_in_flight(mut self, most: usize) -> Self {
         self.most_in_flight = most.clamp(1, IN_FLIGHT_MAX);
@@ -120,14 +120,14 @@ impl JetStream {
         self
     }
 
-    /// The same with another number of times to send a message again that no stream took, and the wait before each.
+    /// Sets how many times a publish with no responders is retried, and the delay before each retry.
     #[must_use]
     pub const fn with_publish_retries(mut self, times: u32, wait: Duration) -> Self {
         self.retries = (times, wait);
         self
     }
 
-    /// The connection.
+    /// The underlying client.
     #[must_use]
     pub const fn client(&self) -> &Client {
         &self.client

@@ -1,5 +1,8 @@
-//! Ordered consumers: every message of a stream once and in order, from an ephemeral consumer that is made anew behind the
-//! last message seen whenever something is missing. Acknowledges nothing, because nothing is redelivered.
+//! Ordered consumers: deliver every message of a stream once and in order.
+//!
+//! Messages come from an ephemeral pull consumer without acks or redelivery. Its consumer sequences must be
+//! consecutive. On a gap, a missed heartbeat or a lost consumer, it is deleted in the background and replaced by a new
+//! consumer that starts after the last stream sequence returned.
 
 use std::time::Duration;
 
@@ -13,17 +16,17 @@ use super::delivery::Delivery;
 use super::error::{CreateConsumerError, OrderedError, PullError};
 use super::pull::{ConsumeOptions, Messages};
 
-/// How long the server keeps a consumer of a reader that went away without a word, as the official clients ask for.
+/// Default inactive threshold, after which the server deletes an abandoned consumer. Matches the official clients.
 const INACTIVE: Duration = Duration::from_secs(5 * 60);
-/// Silence after which a reader of stored messages asks whether there are any left.
+/// Minimum idle time after which `next_stored` asks the server whether any messages remain.
 const QUIET: Duration = Duration::from_secs(3);
-/// Longest wait before the next consumer is made after one could not be.
+/// Maximum delay before retrying a failed consumer creation.
 const RETRY: Duration = Duration::from_secs(1);
-/// Consumers in a row that may fail before a reader of stored messages hears of it.
+/// Consecutive creation failures after which `next_stored` returns the error.
 const FAILURES_MAX: u32 = 10;
 
-/// Messages of a stream in order. Dropping it leaves its consumer to the server, which removes it when nobody has asked it
-/// for five minutes; [`close`](Self::close) removes it at once.
+/// An ordered consumer. If it is dropped, the server deletes its consumer after five minutes of inactivity;
+/// [`close`](Self::close) deletes it immediately.
 #[derive(Debug)]
 pub struct Ordered {
     js: JetStream,
@@ -31,31 +34,31 @@ pub struct Ordered {
     config: ConsumerConfig,
     options: ConsumeOptions,
     current: Option<Current>,
-    /// Sequence in the stream behind which the next consumer begins, once that is known.
+    /// The stream sequence after which a replacement consumer starts, once known.
     seen: Option<u64>,
-    /// Whether all that was there at the beginning was given out.
+    /// Whether all messages that existed at the start have been returned.
     is_current: bool,
-    /// Consumers in a row that could not be made.
+    /// Consecutive failures to create a consumer.
     failures: u32,
-    /// No new consumer before that.
+    /// Earliest time for the next attempt to create a consumer.
     hold: Option<Instant>,
 }
 
-/// The consumer of the moment.
+/// The current ephemeral consumer.
 #[derive(Debug)]
 struct Current {
     name: String,
     messages: Messages,
-    /// Sequence of its last delivery.
+    /// Consumer sequence of the last delivery.
     delivered: u64,
 }
 
 impl JetStream {
-    /// Reads a stream in order. Takes from `config` the filters, deliver policy, start, replay policy, headers only,
-    /// metadata and inactive threshold; the other fields get the values that an ordered consumer needs.
+    /// Creates an ordered consumer. From `config` it uses the filters, deliver policy, start position, replay policy,
+    /// `headers_only`, metadata and inactive threshold; all other fields are overridden.
     ///
     /// # Errors
-    /// [`OrderedError`]: the first consumer could not be made.
+    /// [`OrderedError`] if the first consumer could not be created.
     pub async fn ordered(
         &self,
         stream: &str,
@@ -75,7 +78,7 @@ impl JetStream {
         };
         let info = ordered.renew().await?;
         ordered.is_current = info.num_pending == 0;
-        // A later consumer must not begin with messages that are new then.
+        // Fix the start position: a replacement with `DeliverPolicy::New` would skip messages published in between.
         if config.deliver_policy == DeliverPolicy::New {
             ordered.seen = Some(info.delivered.stream_seq);
         }
@@ -83,7 +86,7 @@ impl JetStream {
     }
 }
 
-/// The configuration of an ordered consumer that delivers what `config` says.
+/// Builds the ordered consumer's configuration from the delivery options in `config`.
 fn wanted(config: &ConsumerConfig) -> ConsumerConfig {
     let inactive_threshold = match config.inactive_threshold.as_u64() {
         0 => Nanos::from_secs(INACTIVE.as_secs().cast_signed()),
@@ -107,7 +110,7 @@ fn wanted(config: &ConsumerConfig) -> ConsumerConfig {
     }
 }
 
-/// The same behind message `seen`.
+/// A copy of `config` that starts after stream sequence `seen`.
 fn behind(config: &ConsumerConfig, seen: u64) -> ConsumerConfig {
     ConsumerConfig {
         deliver_policy: DeliverPolicy::ByStartSequence,
@@ -118,8 +121,8 @@ fn behind(config: &ConsumerConfig, seen: u64) -> ConsumerConfig {
 }
 
 impl Ordered {
-    /// The next message; `None` once the client is closed. After an error go on reading: a consumer is made anew, after a
-    /// heartbeat's time if that was what failed.
+    /// Returns the next message, or `None` once the client is closed. Keep reading after an error: the consumer is
+    /// recreated, after a delay of at most one heartbeat interval if creating it failed.
     pub async fn next(&mut self) -> Option<Result<Delivery, OrderedError>> {
         loop {
             if let Some(until) = self.hold {
@@ -148,19 +151,20 @@ impl Ordered {
                     return Some(Ok(delivery));
                 }
                 Err(PullError::Send(error)) => return Some(Err(PullError::Send(error).into())),
-                // Deleted, lost with a server, silent, or with a gap: the next one begins where this one ended.
+                // The consumer was deleted or lost, missed heartbeats, or dropped messages. Its replacement resumes at
+                // the same position.
                 Err(_) => self.abandon(),
             }
         }
     }
 
-    /// The next of the messages that were there when it was made; `None` when all were given out. It rides out a short
-    /// absence of the server.
+    /// Returns the next message that existed when the consumer was created, or `None` after the last one. Tolerates
+    /// short server outages.
     pub async fn next_stored(&mut self) -> Option<Result<Delivery, OrderedError>> {
         let quiet = QUIET.max(self.js.timeout * 2);
         while !self.is_current {
             match timeout(quiet, self.next()).await {
-                // Messages that were there may have been removed meanwhile.
+                // The remaining messages may have been removed meanwhile.
                 Err(_) => self.is_current = self.is_drained().await,
                 Ok(Some(Err(OrderedError::Create(CreateConsumerError::Request(_)))))
                     if self.failures < FAILURES_MAX => {}
@@ -170,7 +174,7 @@ impl Ordered {
         None
     }
 
-    /// Whether the consumer of the moment has nothing left to deliver.
+    /// Whether the current consumer has nothing left to deliver.
     async fn is_drained(&self) -> bool {
         let Some(current) = &self.current else {
             return false;
@@ -185,17 +189,17 @@ impl Ordered {
         self.is_current
     }
 
-    /// The same as a [`Stream`].
+    /// Converts the consumer into a [`Stream`].
     pub fn into_stream(self) -> impl Stream<Item = Result<Delivery, OrderedError>> + Send {
         stream::unfold(self, |mut ordered| async {
             Some((ordered.next().await?, ordered))
         })
     }
 
-    /// Ends it and removes its consumer.
+    /// Stops reading and deletes the consumer.
     ///
     /// # Errors
-    /// [`OrderedError::Delete`]; the server removes the consumer later then.
+    /// [`OrderedError::Delete`]; the server then deletes the consumer after its inactive threshold.
     pub async fn close(mut self) -> Result<(), OrderedError> {
         match self.current.take() {
             Some(current) => Ok(self.js.delete_consumer(&self.stream, &current.name).await?),
@@ -203,7 +207,7 @@ impl Ordered {
         }
     }
 
-    /// Name of the consumer of the moment.
+    /// Name of the current ephemeral consumer.
     #[must_use]
     pub fn consumer(&self) -> Option<&str> {
         self.current.as_ref().map(|current| current.name.as_str())
@@ -229,8 +233,8 @@ impl Ordered {
         Ok(info)
     }
 
-    /// Leaves the consumer of the moment. It is removed beside the reading, because it may be gone already and the answer
-    /// matters to nobody.
+    /// Discards the current consumer. It is deleted in the background, because it may already be gone and the result
+    /// does not matter.
     fn abandon(&mut self) {
         let Some(current) = self.current.take() else {
             return;

@@ -1,5 +1,5 @@
-//! Publishing into streams: acknowledged one by one, or many in flight up to a bound. Repeats only what nobody took: whether
-//! a message that may be stored can be sent again depends on its id, which only the publisher knows.
+//! Publishes to streams, synchronously or with a bounded number of outstanding acks. Only publishes with no responders
+//! are retried: resending a message that may be stored is safe only with a message ID, which is the publisher's choice.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,25 +18,25 @@ use crate::headers::{HeaderBlock, HeaderError};
 use crate::publish::outgoing;
 use crate::reply::PendingReply;
 
-/// A publisher's conditions for the stream.
+/// Deduplication ID, expectations and headers for a publish.
 #[derive(Debug, Clone, Default)]
 pub struct PublishOptions {
-    /// Id by which the stream knows the message again.
+    /// Message ID, by which the stream detects duplicates.
     pub msg_id: Option<String>,
-    /// Name the stream must have.
+    /// Required name of the stream.
     pub expected_stream: Option<String>,
-    /// Last sequence the stream must have.
+    /// Required last sequence of the stream.
     pub expected_last_seq: Option<u64>,
-    /// Last sequence the subject must have.
+    /// Required last sequence of the subject.
     pub expected_last_subject_seq: Option<u64>,
-    /// Id the last message must have.
+    /// Required ID of the stream's last message.
     pub expected_last_msg_id: Option<String>,
-    /// Further headers.
+    /// Additional headers.
     pub headers: HeaderBlock,
 }
 
 impl PublishOptions {
-    /// With a message id.
+    /// Creates options with a message ID.
     #[must_use]
     pub fn msg_id(id: impl Into<String>) -> Self {
         Self {
@@ -67,11 +67,11 @@ impl PublishOptions {
     }
 }
 
-/// An acknowledgement that is outstanding. When it is dropped, the client still waits for it, and reports a message that is not
-/// stored as [`Event::PublishFailed`].
+/// An outstanding publish ack. If it is dropped, the client still waits for the ack and reports a failure as
+/// [`Event::PublishFailed`].
 #[derive(Debug)]
 pub struct PendingAck {
-    /// Gone once somebody waits for it.
+    /// Taken by whoever waits for the ack.
     reply: Option<PendingReply>,
     timeout: Duration,
 }
@@ -96,7 +96,7 @@ async fn answer(reply: PendingReply, longest: Duration) -> Result<PubAck, Publis
 }
 
 impl PendingAck {
-    /// Waits for it.
+    /// Waits for the ack.
     ///
     /// # Errors
     /// [`PublishError`].
@@ -107,7 +107,7 @@ impl PendingAck {
         }
     }
 
-    /// Waits until the stream has taken a part of a batch, which it answers with nothing or an error.
+    /// Waits for the response to an uncommitted batch message, which is empty on success.
     pub(super) async fn accepted(mut self) -> Result<(), PublishError> {
         let Some(reply) = self.reply.take() else {
             return Err(PublishError::Disconnected);
@@ -152,9 +152,8 @@ impl JetStream {
             .await
     }
 
-    /// Publishes with conditions or headers and waits for the stream's acknowledgement. While no stream takes the message,
-    /// e.g. because it has no leader for the moment, it is sent again as
-    /// [`with_publish_retries`](Self::with_publish_retries) says.
+    /// Publishes with options and waits for the stream's acknowledgement. If there are no responders, e.g. during a
+    /// leader election, retries as set by [`with_publish_retries`](Self::with_publish_retries).
     ///
     /// # Errors
     /// [`PublishError`].
@@ -180,7 +179,7 @@ impl JetStream {
         }
     }
 
-    /// Publishes without waiting for the acknowledgement, unless too many are outstanding already. Never sends again.
+    /// Publishes without waiting for the ack, unless too many acks are outstanding. Never retries.
     ///
     /// # Errors
     /// [`PublishError`].

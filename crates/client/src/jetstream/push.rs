@@ -1,4 +1,4 @@
-//! Push consumers: reads their subject, answers flow control and watches heartbeats. Makes and changes no consumer.
+//! Reads existing push consumers: subscribes to the deliver subject, responds to flow control and monitors heartbeats.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use crate::error::PublishError;
 use crate::message::Message;
 use crate::subscription::Subscription;
 
-/// The deliveries of a push consumer. Dropping it leaves the consumer as it is; a durable one keeps its place.
+/// A subscription to a push consumer. Dropping it does not delete the consumer; a durable one keeps its position.
 #[derive(Debug)]
 pub struct PushSubscription {
     js: JetStream,
     subscription: Subscription,
-    /// Silence after which something is wrong, if the consumer sends heartbeats.
+    /// Twice the heartbeat interval, if the consumer sends heartbeats.
     silence: Option<Duration>,
 }
 
 impl JetStream {
-    /// Listens where the push consumer delivers, as a member of its deliver group if it has one.
+    /// Subscribes to a push consumer's deliver subject, in its deliver group if it has one.
     ///
     /// # Errors
     /// [`PushError`].
@@ -49,7 +49,7 @@ impl JetStream {
 }
 
 impl PushSubscription {
-    /// The next message; `None` once the subscription has ended.
+    /// Returns the next message, or `None` once the subscription has ended.
     pub async fn next(&mut self) -> Option<Result<Delivery, PushError>> {
         loop {
             let next = self.subscription.next();
@@ -81,8 +81,8 @@ impl PushSubscription {
         }
     }
 
-    /// Flow control asks on its reply, a heartbeat of a stalled consumer in a header. Both are answered only now, when all
-    /// messages before them were read, which is what keeps the queue from overflowing.
+    /// Responds to flow control. The subject is the reply subject, or a header in the heartbeat of a stalled consumer.
+    /// Responding only after all earlier messages were read keeps the queue from overflowing.
     async fn on_idle(&self, message: &Message) -> Result<(), PublishError> {
         let reply = message.reply();
         match reply.as_deref().or_else(|| message.header(CONSUMER_STALLED)) {

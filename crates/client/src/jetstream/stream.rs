@@ -1,4 +1,4 @@
-//! Streams: the types of the API, all that is done to a stream beside making it, and a handle that knows its name.
+//! Stream API types, further stream management calls, and the [`Stream`] handle.
 
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json, write::ObjectWriter};
 use natterjack_jsapi::request::{MsgDelete, MsgGet, Peer, Purge, StepDown, StreamInfoRequest, StreamList};
@@ -23,12 +23,12 @@ pub use natterjack_jsapi::stream::{
     StreamState, SubjectTransform,
 };
 
-/// Whether an answer is about a stream that is not there.
+/// Whether `error` is "stream not found".
 fn is_missing(error: &ApiError) -> bool {
     error.err_code == errors::STREAM_NOT_FOUND.err_code
 }
 
-/// A page of STREAM.INFO, whose subjects come in several.
+/// One page of a `STREAM.INFO` response, whose subject counts are paged.
 #[derive(Debug, Default)]
 struct InfoPage {
     total: u64,
@@ -51,7 +51,7 @@ impl GoFields for InfoPage {
 }
 
 impl JetStream {
-    /// Infos of all streams, or of streams that keep `subject`, which may have wildcards.
+    /// Returns the info of all streams, or of the streams that match `subject`, which may contain wildcards.
     ///
     /// # Errors
     /// [`ListStreamsError`].
@@ -64,8 +64,8 @@ impl JetStream {
         Ok(self.pages("STREAM.LIST", ask, name).await?)
     }
 
-    /// Information about a stream with the `details` asked for: deleted sequences, and messages by subject. All pages of
-    /// subjects are put together.
+    /// Returns stream info with the requested `details`: deleted sequences and per-subject counts. Fetches all pages of
+    /// subjects.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -88,7 +88,7 @@ impl JetStream {
         Ok(info)
     }
 
-    /// A handle of a stream that exists.
+    /// Returns a handle to an existing stream.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -114,7 +114,7 @@ impl JetStream {
         Ok(Stream { js, info })
     }
 
-    /// Changes a stream, or makes it if it is not there.
+    /// Updates a stream, or creates it if it does not exist.
     ///
     /// # Errors
     /// [`CreateStreamError`].
@@ -129,7 +129,7 @@ impl JetStream {
         }
     }
 
-    /// The name of the stream that keeps `subject`, if there is one.
+    /// Returns the name of the stream that stores `subject`, if any.
     ///
     /// # Errors
     /// [`StreamNamesError`](super::error::StreamNamesError).
@@ -158,7 +158,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Lets another server lead a stream.
+    /// Asks a stream's leader to step down.
     ///
     /// # Errors
     /// [`StepDownError`].
@@ -168,7 +168,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Moves the copy of a stream that a server holds to another one.
+    /// Removes `peer` from a stream, which moves that replica to another server.
     ///
     /// # Errors
     /// [`RemovePeerError`].
@@ -180,7 +180,7 @@ impl JetStream {
     }
 }
 
-/// Asks for the first message of a subject from a sequence on.
+/// Request for the first message on `subject` at or after `seq`.
 fn next(subject: &str, seq: u64) -> MsgGet {
     MsgGet {
         seq: seq.max(1),
@@ -189,7 +189,7 @@ fn next(subject: &str, seq: u64) -> MsgGet {
     }
 }
 
-/// A stream by its handle: what [`JetStream`] does to a named stream, without the name. Cheap to clone.
+/// A handle to one stream, with the stream operations of [`JetStream`]. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Stream {
     js: JetStream,
@@ -197,25 +197,25 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Its name.
+    /// The stream name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.info.config.name
     }
 
-    /// The JetStream it is in.
+    /// The JetStream context of this handle.
     #[must_use]
     pub const fn jetstream(&self) -> &JetStream {
         &self.js
     }
 
-    /// Info from when the handle was made or [`info`](Self::info) was last called.
+    /// The info from when the handle was created or [`info`](Self::info) was last called.
     #[must_use]
     pub const fn cached_info(&self) -> &StreamInfo {
         &self.info
     }
 
-    /// Requests its info, and keeps it.
+    /// Fetches the stream info and caches it.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -224,7 +224,7 @@ impl Stream {
         Ok(&self.info)
     }
 
-    /// Requests its info.
+    /// Fetches the stream info without caching it.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -232,7 +232,7 @@ impl Stream {
         self.js.stream_info(self.name()).await
     }
 
-    /// Removes messages: all, or those `which` describes. Returns how many.
+    /// Purges all messages, or those that `which` selects. Returns the number purged.
     ///
     /// # Errors
     /// [`PurgeStreamError`].
@@ -240,7 +240,7 @@ impl Stream {
         self.js.purge_stream(self.name(), which).await
     }
 
-    /// The message at a sequence, from the leader.
+    /// Gets the message at `seq` from the leader.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -252,7 +252,7 @@ impl Stream {
         self.js.get_message(self.name(), &which).await
     }
 
-    /// The last message of a subject, from the leader.
+    /// Gets the last message on a subject from the leader.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -267,7 +267,7 @@ impl Stream {
         self.js.get_message(self.name(), &which).await
     }
 
-    /// The message at a sequence, from any replica.
+    /// Gets the message at `seq` from any replica.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -279,7 +279,7 @@ impl Stream {
         self.js.direct_get(self.name(), &which).await
     }
 
-    /// The last message of a subject, from any replica.
+    /// Gets the last message on a subject from any replica.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -290,7 +290,7 @@ impl Stream {
         self.js.direct_get_last(self.name(), subject.as_ref()).await
     }
 
-    /// The first message of a subject, which may have wildcards, from the leader.
+    /// Gets the first message on a subject from the leader. The subject may contain wildcards.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -301,8 +301,8 @@ impl Stream {
         self.get_next_raw_message_by_subject(subject, 1).await
     }
 
-    /// The first message of a subject at a sequence or behind it, from the leader. Reads on when called with the sequence
-    /// behind that of the message before.
+    /// Gets the first message on a subject at or after `seq` from the leader. To iterate, pass the previous message's
+    /// sequence plus one.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -316,7 +316,7 @@ impl Stream {
             .await
     }
 
-    /// The first message of a subject, which may have wildcards, from any replica.
+    /// Gets the first message on a subject from any replica. The subject may contain wildcards.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -327,7 +327,7 @@ impl Stream {
         self.direct_get_next_for_subject(subject, None).await
     }
 
-    /// The first message of a subject at a sequence or behind it, from any replica.
+    /// Gets the first message on a subject at or after `seq` from any replica.
     ///
     /// # Errors
     /// [`GetMessageError`].
@@ -348,7 +348,7 @@ impl Stream {
         self.js.delete_message(self.name(), seq).await
     }
 
-    /// Makes a pull consumer, or finds the one that is there with the same configuration.
+    /// Creates a pull consumer. Succeeds if it already exists with the same configuration.
     ///
     /// # Errors
     /// [`CreateConsumerError`].
@@ -380,7 +380,7 @@ impl Stream {
         }
     }
 
-    /// Changes a consumer.
+    /// Updates a consumer.
     ///
     /// # Errors
     /// [`UpdateConsumerError`].
@@ -391,7 +391,7 @@ impl Stream {
         self.js.update_consumer(self.name(), config).await
     }
 
-    /// A consumer that exists.
+    /// Returns a handle to an existing consumer.
     ///
     /// # Errors
     /// [`ConsumerInfoError`].
@@ -399,7 +399,7 @@ impl Stream {
         self.js.get_consumer(self.name(), name).await
     }
 
-    /// Information about a consumer.
+    /// Returns the info of a consumer.
     ///
     /// # Errors
     /// [`ConsumerInfoError`].
@@ -407,7 +407,7 @@ impl Stream {
         self.js.consumer_info(self.name(), name.as_ref()).await
     }
 
-    /// Information about all its consumers.
+    /// Returns the info of all consumers of the stream.
     ///
     /// # Errors
     /// [`ListConsumersError`].
@@ -415,7 +415,7 @@ impl Stream {
         self.js.consumers(self.name()).await
     }
 
-    /// Names of its consumers.
+    /// Returns the names of the stream's consumers.
     ///
     /// # Errors
     /// [`ConsumerNamesError`].
@@ -423,7 +423,7 @@ impl Stream {
         self.js.consumer_names(self.name()).await
     }
 
-    /// Stops the deliveries of a consumer until a time.
+    /// Pauses a consumer until `until`.
     ///
     /// # Errors
     /// [`PauseConsumerError`].
@@ -431,7 +431,7 @@ impl Stream {
         self.js.pause_consumer(self.name(), name, until).await
     }
 
-    /// Lets a paused consumer deliver again.
+    /// Resumes a paused consumer.
     ///
     /// # Errors
     /// [`PauseConsumerError`].

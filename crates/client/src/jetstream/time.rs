@@ -1,16 +1,16 @@
-//! Times and durations of the standard library as the API carries them.
+//! Conversions between the time types of the standard library and of the API.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use natterjack_jsapi::{GoTime, Nanos};
 
-/// Nanoseconds as JSON carries them; what does not fit counts as the longest there is.
+/// Converts a duration to API nanoseconds, saturating at `i64::MAX`.
 #[must_use]
 pub fn nanos(duration: Duration) -> Nanos {
     Nanos(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// A point in time as JSON carries it.
+/// Converts a `SystemTime` to an API timestamp.
 #[must_use]
 pub fn timestamp(time: SystemTime) -> GoTime {
     match time.duration_since(UNIX_EPOCH) {
@@ -19,7 +19,7 @@ pub fn timestamp(time: SystemTime) -> GoTime {
     }
 }
 
-/// A point in time as the standard library has it; Go's zero time is the epoch.
+/// Converts an API timestamp to a `SystemTime`. Go's zero time becomes the Unix epoch.
 #[must_use]
 pub fn system_time(time: GoTime) -> SystemTime {
     if time.is_zero() {

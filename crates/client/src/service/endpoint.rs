@@ -1,4 +1,4 @@
-//! Endpoints of services and the requests they get.
+//! Service endpoints and their requests.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,28 +19,28 @@ use crate::headers::{HeaderBlock, HeaderError};
 use crate::message::Message;
 use crate::subscription::Subscription;
 
-/// Header with the text of an error.
+/// Header for the error description.
 const ERROR: &str = "Nats-Service-Error";
-/// Header with its code.
+/// Header for the error code.
 const ERROR_CODE: &str = "Nats-Service-Error-Code";
 
-/// An error that a service answers with.
+/// An error response from a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceError {
-    /// Its code, e.g. 400.
+    /// The error code, e.g. 400.
     pub code: usize,
-    /// Its text.
+    /// The error description.
     pub status: String,
 }
 
 impl ServiceError {
-    /// With code and text.
+    /// Creates an error with a code and a description.
     pub fn new(code: usize, status: impl Into<String>) -> Self {
         let status = status.into();
         Self { code, status }
     }
 
-    /// Reads the error that a service answered with, if `answer` is one. For requesters.
+    /// Extracts the service error from a reply, if it has one. For use by requesters.
     #[must_use]
     pub fn of(answer: &Message) -> Option<Self> {
         let code = answer.header(ERROR_CODE)?.parse().ok()?;
@@ -56,22 +56,22 @@ impl fmt::Display for ServiceError {
 
 impl std::error::Error for ServiceError {}
 
-/// Why a request was not answered.
+/// An error while responding to a request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RespondError {
-    /// It expects no answer.
+    /// The request has no reply subject.
     #[error("the request expects no answer")]
     NoReply,
-    /// The text of the error cannot stand in a header.
+    /// The error description is not a valid header value.
     #[error(transparent)]
     Header(#[from] HeaderError),
-    /// It was not sent.
+    /// The response was not sent.
     #[error(transparent)]
     Publish(#[from] PublishError),
 }
 
-/// An endpoint as its service knows it.
+/// An endpoint's subscription ID, info and statistics, shared with its service.
 #[derive(Debug)]
 pub(super) struct Served {
     pub(super) sid: u64,
@@ -121,7 +121,7 @@ impl Served {
     }
 }
 
-/// Endpoints whose subjects begin alike.
+/// A group of endpoints with a common subject prefix.
 #[derive(Debug, Clone)]
 pub struct Group {
     pub(super) client: Client,
@@ -140,7 +140,7 @@ impl Group {
         }
     }
 
-    /// Endpoints whose subjects begin with this group's prefix and `prefix`.
+    /// Creates a nested group by appending `prefix` to this group's prefix.
     #[must_use]
     pub fn group(&self, prefix: impl AsRef<str>) -> Self {
         Self {
@@ -149,14 +149,14 @@ impl Group {
         }
     }
 
-    /// The same with another queue group.
+    /// Sets the queue group of the group's endpoints.
     #[must_use]
     pub fn queue_group(mut self, queue: impl Into<String>) -> Self {
         self.queue = queue.into();
         self
     }
 
-    /// Listens on `subject` behind the prefix, under a name made of it.
+    /// Adds an endpoint on `subject` under the group's prefix, with a name derived from the subject.
     ///
     /// # Errors
     /// [`StartError`].
@@ -164,7 +164,7 @@ impl Group {
         self.endpoint_builder().add(subject).await
     }
 
-    /// An endpoint to be.
+    /// Returns a builder for an endpoint in this group.
     #[must_use]
     pub fn endpoint_builder(&self) -> EndpointBuilder {
         EndpointBuilder {
@@ -175,7 +175,7 @@ impl Group {
     }
 }
 
-/// An endpoint to be.
+/// A builder for an endpoint.
 #[derive(Debug, Clone)]
 pub struct EndpointBuilder {
     group: Group,
@@ -184,28 +184,28 @@ pub struct EndpointBuilder {
 }
 
 impl EndpointBuilder {
-    /// Its name; made of the subject without.
+    /// Sets the endpoint name. By default it is derived from the subject.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Free key-value pairs.
+    /// Sets user-defined metadata.
     #[must_use]
     pub fn metadata(mut self, metadata: BTreeMap<String, String>) -> Self {
         self.metadata = metadata;
         self
     }
 
-    /// Its queue group.
+    /// Sets the queue group.
     #[must_use]
     pub fn queue_group(mut self, queue: impl Into<String>) -> Self {
         self.group.queue = queue.into();
         self
     }
 
-    /// Starts it on `subject`, behind the prefix of its group.
+    /// Starts the endpoint on `subject`, under its group's prefix.
     ///
     /// # Errors
     /// [`StartError`].
@@ -245,7 +245,7 @@ impl EndpointBuilder {
     }
 }
 
-/// The requests an endpoint gets: read them with [`next`](Self::next), or as a [`Stream`]. Dropping it ends it.
+/// An endpoint's requests: read them with [`next`](Self::next), or as a [`Stream`]. Dropping it stops the endpoint.
 #[derive(Debug)]
 pub struct Endpoint {
     requests: Subscription,
@@ -254,7 +254,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// The next request; `None` once the service is stopped and all that came before is read.
+    /// Returns the next request, or `None` once the service is stopped and all received requests have been read.
     pub async fn next(&mut self) -> Option<Request> {
         let message = self.requests.next().await?;
         Some(self.request(message))
@@ -269,7 +269,7 @@ impl Endpoint {
         }
     }
 
-    /// Ends it at once.
+    /// Stops the endpoint immediately.
     pub fn stop(self) {
         drop(self);
     }
@@ -291,7 +291,7 @@ impl Drop for Endpoint {
     }
 }
 
-/// A request to be answered.
+/// A request received by an endpoint.
 #[derive(Debug)]
 pub struct Request {
     message: Message,
@@ -301,25 +301,25 @@ pub struct Request {
 }
 
 impl Request {
-    /// The message itself.
+    /// The underlying message.
     #[must_use]
     pub const fn message(&self) -> &Message {
         &self.message
     }
 
-    /// The subject it was sent to.
+    /// The subject the request was sent to.
     #[must_use]
     pub fn subject(&self) -> std::borrow::Cow<'_, str> {
         self.message.subject()
     }
 
-    /// Its payload.
+    /// The payload.
     #[must_use]
     pub const fn payload(&self) -> &Bytes {
         self.message.payload()
     }
 
-    /// Answers with a payload or an error, and counts the request.
+    /// Responds with a payload or an error, and updates the endpoint's statistics.
     ///
     /// # Errors
     /// [`RespondError`].
@@ -327,7 +327,7 @@ impl Request {
         self.respond_with_headers(answer, HeaderBlock::new()).await
     }
 
-    /// The same with headers.
+    /// Like [`respond`](Self::respond), with headers.
     ///
     /// # Errors
     /// [`RespondError`].

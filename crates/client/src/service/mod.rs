@@ -1,5 +1,5 @@
-//! Services: endpoints that share requests among instances, and answer who they are, how they do and what they have done.
-//! Seen by every other NATS client and by `nats service`.
+//! The NATS service API (micro): endpoints that load-balance requests across instances, with `PING`, `INFO` and `STATS`
+//! discovery. Compatible with all other NATS clients and with `nats service`.
 //!
 //! ```no_run
 //! # async fn walk(client: natterjack_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -33,22 +33,22 @@ use crate::message::Message;
 pub use endpoint::{Endpoint, EndpointBuilder, Group, Request, RespondError, ServiceError};
 pub use report::{EndpointInfo, EndpointStats, Info, Ping, Stats};
 
-/// Begins the subjects that ask services about themselves.
+/// Prefix of the discovery subjects.
 const PREFIX: &str = "$SRV";
-/// Queue group of endpoints that name none.
+/// Default queue group of endpoints.
 const QUEUE: &str = "q";
 
-/// Why a service or endpoint did not start.
+/// An error while starting a service or an endpoint.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A name with something other than letters, digits, `-` and `_`.
+    /// The name is empty or contains characters other than letters, digits, `-` and `_`.
     #[error("invalid name {0:?}")]
     Name(String),
-    /// A version that is not like `1.2.3`.
+    /// The version is not a semantic version such as `1.2.3`.
     #[error("invalid version {0:?}")]
     Version(String),
-    /// Its subjects were not subscribed to.
+    /// Subscribing failed.
     #[error(transparent)]
     Subscribe(#[from] SubscribeError),
     /// The service was stopped.
@@ -56,9 +56,9 @@ pub enum StartError {
     Stopped,
 }
 
-/// Starts services.
+/// Extends the client with a service builder.
 pub trait ServiceExt {
-    /// A service to be.
+    /// Returns a builder for a service.
     fn service_builder(&self) -> ServiceBuilder;
 }
 
@@ -73,7 +73,7 @@ impl ServiceExt for Client {
     }
 }
 
-/// A service to be.
+/// A builder for a service.
 #[derive(Debug, Clone)]
 pub struct ServiceBuilder {
     client: Client,
@@ -83,28 +83,28 @@ pub struct ServiceBuilder {
 }
 
 impl ServiceBuilder {
-    /// Free text.
+    /// Sets the description.
     #[must_use]
     pub fn description(mut self, text: impl Into<String>) -> Self {
         self.description = text.into();
         self
     }
 
-    /// Free key-value pairs.
+    /// Sets user-defined metadata.
     #[must_use]
     pub fn metadata(mut self, metadata: BTreeMap<String, String>) -> Self {
         self.metadata = metadata;
         self
     }
 
-    /// Queue group of its endpoints; `q` without.
+    /// Sets the queue group of the service's endpoints; `q` by default.
     #[must_use]
     pub fn queue_group(mut self, queue: impl Into<String>) -> Self {
         self.queue = queue.into();
         self
     }
 
-    /// Starts it; it answers for itself from now on.
+    /// Starts the service, which then responds to discovery requests.
     ///
     /// # Errors
     /// [`StartError`].
@@ -147,7 +147,7 @@ pub(crate) fn is_name(name: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
 }
 
-/// Whether it begins with three numbers as semantic versions do.
+/// Whether `version` is `MAJOR.MINOR.PATCH`, optionally followed by a `-` or `+` suffix.
 fn is_version(version: &str) -> bool {
     let core = version.split(['-', '+']).next().unwrap_or_default();
     let parts: Vec<&str> = core.split('.').collect();
@@ -170,7 +170,7 @@ struct Endpoints {
     all: Vec<Arc<endpoint::Served>>,
 }
 
-/// Answers for the service in a task of its own.
+/// Subscribes to the discovery subjects and spawns a task that responds to them.
 async fn answer(client: Client, shared: Arc<Shared>) -> Result<AbortHandle, StartError> {
     let mut asked = futures_util::stream::SelectAll::new();
     let report::Identity { name, id, .. } = &shared.identity;
@@ -186,7 +186,7 @@ async fn answer(client: Client, shared: Arc<Shared>) -> Result<AbortHandle, Star
     let task = tokio::spawn(async move {
         while let Some(message) = asked.next().await {
             if let Some(reply) = message.reply() {
-                // The requester may be gone, and a client that is closed ends the subscriptions.
+                // Ignore errors: the requester may be gone, and closing the client ends this loop anyway.
                 drop(client.publish(reply, shared.report(&message)).await);
             }
         }
@@ -218,7 +218,7 @@ impl Shared {
     }
 }
 
-/// A running service. Dropping it ends its answers about itself; endpoints go on until they are dropped.
+/// A running service. Dropping it stops the discovery responses; endpoints keep running until they are dropped.
 #[derive(Debug)]
 pub struct Service {
     group: Group,
@@ -226,32 +226,32 @@ pub struct Service {
 }
 
 impl Service {
-    /// Its id, which no other instance has.
+    /// The unique ID of this instance.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.group.shared.identity.id
     }
 
-    /// Its description.
+    /// The service's `INFO` response.
     #[must_use]
     pub fn info(&self) -> Info {
         self.group.shared.info()
     }
 
-    /// Statistics of its endpoints.
+    /// The statistics of the service's endpoints.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.group.shared.stats()
     }
 
-    /// Begins counting anew.
+    /// Resets the statistics.
     pub fn reset(&self) {
         for endpoint in &self.group.shared.endpoints.lock().all {
             endpoint.reset();
         }
     }
 
-    /// Listens on `subject`, which may have wildcards, under a name made of it.
+    /// Adds an endpoint on `subject`, which may contain wildcards, with a name derived from the subject.
     ///
     /// # Errors
     /// [`StartError`].
@@ -259,22 +259,22 @@ impl Service {
         self.group.endpoint(subject).await
     }
 
-    /// An endpoint to be.
+    /// Returns a builder for an endpoint.
     #[must_use]
     pub fn endpoint_builder(&self) -> EndpointBuilder {
         self.group.endpoint_builder()
     }
 
-    /// Endpoints whose subjects begin with `prefix`.
+    /// Creates a group of endpoints whose subjects start with `prefix`.
     #[must_use]
     pub fn group(&self, prefix: impl AsRef<str>) -> Group {
         self.group.group(prefix)
     }
 
-    /// Ends all endpoints after the requests that have come already: their readers get those, then the end.
+    /// Drains all endpoints: each yields the requests already received, then ends.
     ///
     /// # Errors
-    /// [`FlushError`] when the server does not confirm; the service is stopped all the same.
+    /// [`FlushError`] if the server does not confirm; the service is stopped anyway.
     pub async fn stop(self) -> Result<(), FlushError> {
         let endpoints = {
             let mut endpoints = self.group.shared.endpoints.lock();

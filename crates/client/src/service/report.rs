@@ -1,10 +1,10 @@
-//! Services' descriptions of themselves, as all clients write it.
+//! Service discovery responses, in the JSON format shared by all NATS clients.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Which service and which instance of it.
+/// Identifies a service instance.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Identity {
     pub(super) name: String,
@@ -23,14 +23,14 @@ macro_rules! answers {
             pub struct $name {
                 /// Name of the service.
                 pub name: String,
-                /// Which instance of it.
+                /// ID of the instance.
                 pub id: String,
-                /// Its version.
+                /// Version of the service.
                 pub version: String,
-                /// Free key-value pairs.
+                /// User-defined metadata.
                 #[serde(deserialize_with = "or_default")]
                 pub metadata: BTreeMap<String, String>,
-                /// Name of this answer's form.
+                /// The response's schema type.
                 #[serde(rename = "type")]
                 pub kind: String,
                 $( $(#[$fmeta])* pub $field: $ty, )*
@@ -53,23 +53,23 @@ macro_rules! answers {
 }
 
 answers! {
-    /// The answer to a ping.
+    /// The response to a ping.
     Ping, "ping", {}
 
     /// Description of a service.
     Info, "info", {
-        /// Free text.
+        /// Free-form description.
         description: String,
-        /// Its endpoints.
+        /// The service's endpoints.
         #[serde(deserialize_with = "or_default")]
         endpoints: Vec<EndpointInfo>,
     }
 
     /// Statistics of a service.
     Stats, "stats", {
-        /// When it started.
+        /// When the service started.
         started: String,
-        /// Its endpoints.
+        /// Statistics per endpoint.
         #[serde(deserialize_with = "or_default")]
         endpoints: Vec<EndpointStats>,
     }
@@ -79,13 +79,13 @@ answers! {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EndpointInfo {
-    /// Its name.
+    /// Endpoint name.
     pub name: String,
-    /// Where it listens.
+    /// The subject that the endpoint listens on.
     pub subject: String,
-    /// Its queue group.
+    /// The endpoint's queue group.
     pub queue_group: String,
-    /// Free key-value pairs.
+    /// User-defined metadata.
     #[serde(deserialize_with = "or_default")]
     pub metadata: BTreeMap<String, String>,
 }
@@ -94,25 +94,25 @@ pub struct EndpointInfo {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EndpointStats {
-    /// Its name.
+    /// Endpoint name.
     pub name: String,
-    /// Where it listens.
+    /// The subject that the endpoint listens on.
     pub subject: String,
-    /// Its queue group.
+    /// The endpoint's queue group.
     pub queue_group: String,
     /// Requests answered.
     pub num_requests: u64,
     /// Requests answered with an error.
     pub num_errors: u64,
-    /// The last of these errors.
+    /// The most recent error.
     pub last_error: String,
-    /// Time from a request to its answer in all, nanoseconds.
+    /// Total processing time in nanoseconds.
     pub processing_time: u64,
-    /// The same for one request.
+    /// Average processing time per request in nanoseconds.
     pub average_processing_time: u64,
 }
 
-/// Some clients write `null` where there is nothing.
+/// Deserializes `null` as the default, because some clients write it for empty values.
 fn or_default<'de, D: serde::Deserializer<'de>, T: Default + Deserialize<'de>>(
     json: D,
 ) -> Result<T, D::Error> {

@@ -1,4 +1,4 @@
-//! Buckets as streams: converts their configuration, and creates, finds, lists and deletes them.
+//! Bucket management: converts a bucket configuration to a stream's, and creates, gets, lists and deletes buckets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,54 +13,54 @@ use super::Store;
 use super::error::BucketError;
 use crate::jetstream::{JetStream, nanos};
 
-/// Most values of a key that a bucket keeps.
+/// Maximum history per key.
 const HISTORY_MAX: i64 = 64;
-/// How long message ids are remembered, unless values live shorter.
+/// Duplicate window of a bucket, unless `max_age` is shorter.
 const DUPLICATES: Duration = Duration::from_secs(120);
 
-/// How a bucket is set up.
+/// Configuration of a bucket.
 #[derive(Debug, Clone, Default)]
 pub struct Config {
-    /// Its name: letters, digits, `-` and `_`.
+    /// Bucket name: letters, digits, `-` and `_`.
     pub bucket: String,
-    /// Free text.
+    /// Free-form description.
     pub description: String,
-    /// Largest value, bytes; 0 is unlimited.
+    /// Maximum value size in bytes; 0 is unlimited.
     pub max_value_size: i32,
-    /// Values kept of each key, up to 64; 0 counts as 1.
+    /// Revisions kept per key, up to 64; 0 means 1.
     pub history: i64,
-    /// How long values live; zero is for ever.
+    /// Maximum age of a value; zero is unlimited.
     pub max_age: Duration,
-    /// Most bytes of the bucket; 0 is unlimited.
+    /// Maximum bucket size in bytes; 0 is unlimited.
     pub max_bytes: i64,
-    /// File or memory.
+    /// File or memory storage.
     pub storage: Storage,
-    /// Copies; 0 counts as 1.
+    /// Number of replicas; 0 means 1.
     pub num_replicas: i64,
     /// Whether values are compressed.
     pub compression: bool,
-    /// Where it may live.
+    /// Placement constraints in a cluster.
     pub placement: Option<Placement>,
-    /// Publishes changes again.
+    /// Republishes changes to another subject.
     pub republish: Option<Republish>,
-    /// Bucket it mirrors, by its own name or that of its stream.
+    /// The bucket to mirror, by bucket name or stream name.
     pub mirror: Option<StreamSource>,
-    /// Whether it answers gets of the bucket it mirrors.
+    /// Whether this bucket serves direct gets for the bucket it mirrors.
     pub mirror_direct: bool,
-    /// Buckets it copies from.
+    /// Buckets to source from.
     pub sources: Vec<StreamSource>,
-    /// Lets single values expire, and leaves a note of expired ones for so long.
+    /// Enables per-key TTLs, and sets how long the markers of expired keys are kept.
     pub limit_markers: Option<Duration>,
-    /// Free key-value pairs.
+    /// User-defined metadata.
     pub metadata: BTreeMap<String, String>,
 }
 
 /// Configuration and state of a bucket.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Its name.
+    /// Bucket name.
     pub bucket: String,
-    /// All about its stream.
+    /// Info of the backing stream.
     pub info: StreamInfo,
 }
 
@@ -69,25 +69,25 @@ impl Status {
         Self { bucket, info }
     }
 
-    /// Values it holds, older ones and notes of deletions included.
+    /// Number of entries, including older revisions and delete markers.
     #[must_use]
     pub const fn values(&self) -> u64 {
         self.info.state.messages
     }
 
-    /// Bytes it holds.
+    /// Size of the bucket in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.info.state.bytes
     }
 
-    /// Values kept of each key.
+    /// Revisions kept per key.
     #[must_use]
     pub const fn history(&self) -> i64 {
         self.info.config.max_msgs_per_subject
     }
 
-    /// How long values live; zero is for ever.
+    /// Maximum age of a value; zero is unlimited.
     #[must_use]
     pub fn max_age(&self) -> Duration {
         Duration::from_nanos(self.info.config.max_age.as_u64())
@@ -100,7 +100,7 @@ impl Status {
     }
 }
 
-/// Whether a bucket can be called that.
+/// Whether `name` is a valid bucket name.
 pub(crate) fn is_bucket(name: &str) -> bool {
     !name.is_empty()
         && name
@@ -120,7 +120,8 @@ const fn unlimited(n: i64) -> i64 {
     if n == 0 { -1 } else { n }
 }
 
-/// A source given as a bucket or as the stream of one; the keys of a bucket with another name move to this one's subjects.
+/// Normalizes a source named by bucket or stream. For a local bucket with a different name and no transforms, adds a
+/// transform to this bucket's subjects.
 fn source(source: &StreamSource, bucket: &str) -> StreamSource {
     let mut source = source.clone();
     let origin = source.name.strip_prefix("KV_").unwrap_or(&source.name).to_owned();
@@ -135,10 +136,10 @@ fn source(source: &StreamSource, bucket: &str) -> StreamSource {
 }
 
 impl Config {
-    /// The stream that keeps such a bucket.
+    /// Returns the configuration of the backing stream.
     ///
     /// # Errors
-    /// [`BucketError`]: the name or the history cannot be.
+    /// [`BucketError`] if the name or the history is invalid.
     pub fn to_stream(&self) -> Result<StreamConfig, BucketError> {
         let name = stream_name(&self.bucket)?;
         if !(0..=HISTORY_MAX).contains(&self.history) {
@@ -199,7 +200,7 @@ impl Config {
 }
 
 impl JetStream {
-    /// Makes a bucket, or finds the one that is there with the same configuration.
+    /// Creates a bucket. Succeeds if it already exists with the same configuration.
     ///
     /// # Errors
     /// [`BucketError`].
@@ -208,7 +209,7 @@ impl JetStream {
         Ok(self.key_value(&config.bucket, &info))
     }
 
-    /// Changes a bucket.
+    /// Updates a bucket.
     ///
     /// # Errors
     /// [`BucketError`].
@@ -217,7 +218,7 @@ impl JetStream {
         Ok(self.key_value(&config.bucket, &info))
     }
 
-    /// Changes a bucket, or makes it if it is not there.
+    /// Updates a bucket, or creates it if it does not exist.
     ///
     /// # Errors
     /// [`BucketError`].
@@ -226,7 +227,7 @@ impl JetStream {
         Ok(self.key_value(&config.bucket, &info))
     }
 
-    /// A bucket that exists.
+    /// Returns a handle to an existing bucket.
     ///
     /// # Errors
     /// [`BucketError`].
@@ -244,7 +245,7 @@ impl JetStream {
         Ok(self.delete_stream(&stream_name(bucket.as_ref())?).await?)
     }
 
-    /// Configuration and state of all buckets.
+    /// Returns the configuration and state of all buckets.
     ///
     /// # Errors
     /// [`BucketError`].

@@ -1,4 +1,4 @@
-//! Errors of a bucket, one enum per operation.
+//! Key-value errors, one enum per operation.
 
 use super::InvalidKey;
 use crate::jetstream::error::{
@@ -6,110 +6,110 @@ use crate::jetstream::error::{
     PurgeStreamError, StreamInfoError, UpdateStreamError,
 };
 
-/// Why there is no such bucket, or it was not made, changed or deleted.
+/// An error while creating, updating, getting, listing or deleting buckets.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BucketError {
-    /// A name with something other than letters, digits, `-` and `_`.
+    /// The name is empty or contains characters other than letters, digits, `-` and `_`.
     #[error("invalid bucket name {0:?}")]
     InvalidName(String),
-    /// More values of a key than a bucket can keep.
+    /// The history is out of range.
     #[error("history must be between 1 and 64, not {0}")]
     History(i64),
-    /// Its stream was not made.
+    /// Creating the backing stream failed.
     #[error(transparent)]
     Create(#[from] CreateStreamError),
-    /// Its stream was not changed.
+    /// Updating the backing stream failed.
     #[error(transparent)]
     Update(#[from] UpdateStreamError),
-    /// Its stream is not known.
+    /// Getting the backing stream failed.
     #[error(transparent)]
     Get(#[from] StreamInfoError),
-    /// Its stream was not deleted.
+    /// Deleting the backing stream failed.
     #[error(transparent)]
     Delete(#[from] DeleteStreamError),
-    /// Streams are not listed.
+    /// Listing streams failed.
     #[error(transparent)]
     List(#[from] ListStreamsError),
 }
 
-/// Why a value was not put.
+/// An error while putting a value.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutError {
-    /// The key cannot be.
+    /// The key is invalid.
     #[error(transparent)]
     InvalidKey(#[from] InvalidKey),
-    /// It is not known to be stored.
+    /// The publish failed or was not acknowledged.
     #[error(transparent)]
     Publish(#[from] PublishError),
 }
 
-/// Why a key was not created.
+/// An error while creating a key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CreateError {
-    /// The key cannot be.
+    /// The key is invalid.
     #[error(transparent)]
     InvalidKey(#[from] InvalidKey),
-    /// It has a value.
+    /// The key already has a value.
     #[error("the key exists")]
     AlreadyExists,
-    /// It is not known to be stored.
+    /// The publish failed or was not acknowledged.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// Whether it was deleted is not known.
+    /// Reading the key, to check whether it was deleted, failed.
     #[error(transparent)]
     Entry(#[from] EntryError),
 }
 
-/// Why a key was not changed or deleted.
+/// An error while updating or deleting a key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateError {
-    /// The key cannot be.
+    /// The key is invalid.
     #[error(transparent)]
     InvalidKey(#[from] InvalidKey),
-    /// It has changed since that revision.
+    /// The key has changed since the expected revision.
     #[error("the key has changed since")]
     WrongRevision,
-    /// It is not known to be stored.
+    /// The publish failed or was not acknowledged.
     #[error(transparent)]
     Publish(#[from] PublishError),
 }
 
-/// Why an entry was not read.
+/// An error while reading an entry.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntryError {
-    /// The key cannot be.
+    /// The key is invalid.
     #[error(transparent)]
     InvalidKey(#[from] InvalidKey),
-    /// The message was not read.
+    /// Getting the message failed.
     #[error(transparent)]
     Get(#[from] GetMessageError),
 }
 
-/// Why changes are not seen.
+/// An error while watching keys.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
-    /// The key cannot be.
+    /// The key is invalid.
     #[error(transparent)]
     InvalidKey(#[from] InvalidKey),
-    /// Its consumer failed.
+    /// The watcher's consumer failed.
     #[error(transparent)]
     Consumer(#[from] OrderedError),
 }
 
-/// Why notes of deleted keys are still there.
+/// An error while purging delete markers.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PurgeDeletesError {
-    /// They were not found.
+    /// Listing the markers failed.
     #[error(transparent)]
     Watch(#[from] WatchError),
-    /// They were not removed.
+    /// Purging the markers failed.
     #[error(transparent)]
     Purge(#[from] PurgeStreamError),
 }

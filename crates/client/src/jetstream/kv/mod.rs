@@ -1,4 +1,4 @@
-//! Key-value buckets: the last values of keys, kept by a stream. Exchanges buckets with every other NATS client.
+//! Key-value buckets, each backed by a stream with one subject per key. Compatible with all other NATS clients.
 //!
 //! ```no_run
 //! # async fn walk(js: natterjack_client::JetStream) -> Result<(), Box<dyn std::error::Error>> {
@@ -37,14 +37,14 @@ pub use bucket::{Config, Status};
 pub use error::{BucketError, CreateError, EntryError, PurgeDeletesError, PutError, UpdateError, WatchError};
 pub use watch::{Keys, Watch};
 
-/// Change of a key that an entry stands for.
+/// The operation that an entry records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// It has this value.
+    /// The key was set to a value.
     Put,
-    /// It was deleted; older values are kept.
+    /// The key was deleted; its history is kept.
     Delete,
-    /// It was deleted with all older values, or expired.
+    /// The key was purged with its history, or expired.
     Purge,
 }
 
@@ -58,7 +58,7 @@ impl Operation {
     }
 }
 
-/// A value of a key, or the note that it was deleted.
+/// One revision of a key: a value or a delete marker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Name of the bucket.
@@ -67,15 +67,15 @@ pub struct Entry {
     pub key: String,
     /// The value.
     pub value: Bytes,
-    /// Number of the change, which grows over all keys of the bucket.
+    /// The revision, which increases across all keys of the bucket.
     pub revision: u64,
-    /// Changes that follow, as far as the server knew when it sent this one.
+    /// The number of entries pending after this one when the server sent it.
     pub delta: u64,
-    /// When it was stored.
+    /// When the entry was stored.
     pub created: GoTime,
-    /// The change.
+    /// The operation that created the entry.
     pub operation: Operation,
-    /// Whether it is as new as what a watcher found when it began, or newer.
+    /// Whether the watcher has caught up with the entries that existed when it started.
     pub seen_current: bool,
 }
 
@@ -85,9 +85,9 @@ pub struct Store {
     pub(super) js: JetStream,
     bucket: String,
     stream: String,
-    /// Prefix of the subjects of stored values.
+    /// Subject prefix for reading keys.
     prefix: String,
-    /// Prefix of the subjects of new values, where that differs: in another domain, or for a mirror.
+    /// Subject prefix for writing keys. Differs from `prefix` in another domain or for a mirror.
     put_prefix: String,
     allow_direct: bool,
 }
@@ -102,26 +102,26 @@ fn is_key(key: &str, wildcards: bool) -> bool {
         && !key.contains("..")
 }
 
-/// Whether a publish failed because the key has changed since.
+/// Whether a publish failed because the key's revision was not the expected one.
 fn is_conflict(error: &PublishError) -> bool {
     matches!(error, PublishError::Api(error)
         if error.err_code == errors::stream_wrong_last_sequence(0).err_code)
 }
 
 impl Store {
-    /// Its name.
+    /// The bucket name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.bucket
     }
 
-    /// Name of the stream that keeps it.
+    /// Name of the backing stream.
     #[must_use]
     pub fn stream_name(&self) -> &str {
         &self.stream
     }
 
-    /// Configuration and state of the bucket.
+    /// Returns the configuration and state of the bucket.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -154,16 +154,16 @@ impl Store {
             .await?)
     }
 
-    /// Sets the value of a key that has none. Returns the revision.
+    /// Sets the value of a key that does not exist or is deleted. Returns the revision.
     ///
     /// # Errors
-    /// [`CreateError::AlreadyExists`] if it has one.
+    /// [`CreateError::AlreadyExists`] if the key has a value.
     pub async fn create(&self, key: impl AsRef<str>, value: impl AsRef<[u8]>) -> Result<u64, CreateError> {
         self.create_as(key.as_ref(), value.as_ref(), PublishOptions::default())
             .await
     }
 
-    /// The same for a value that expires; the bucket must have `limit_markers`.
+    /// Like [`create`](Self::create), but the value expires after `ttl`. The bucket must have `limit_markers`.
     ///
     /// # Errors
     /// As [`create`](Self::create).
@@ -190,7 +190,7 @@ impl Store {
             Err(error) if is_conflict(&error) => {}
             other => return Ok(other?),
         }
-        // A deleted key has a last message too: the new value goes behind exactly that one.
+        // A deleted key still has its delete marker, so retry with the marker's revision as the expected one.
         match self.entry(key).await? {
             Some(entry) if entry.operation != Operation::Put => {
                 options.expected_last_subject_seq = Some(entry.revision);
@@ -203,10 +203,10 @@ impl Store {
         }
     }
 
-    /// Sets the value of a key whose last revision is `revision`. Returns the new one.
+    /// Sets the value of a key if its latest revision is `revision`. Returns the new revision.
     ///
     /// # Errors
-    /// [`UpdateError::WrongRevision`] if it has changed since.
+    /// [`UpdateError::WrongRevision`] if the key has changed since.
     pub async fn update(
         &self,
         key: impl AsRef<str>,
@@ -260,10 +260,10 @@ impl Store {
         self.mark(key.as_ref(), Operation::Delete, None, None).await
     }
 
-    /// Deletes a key whose last revision is `revision`.
+    /// Deletes a key if its latest revision is `revision`.
     ///
     /// # Errors
-    /// [`UpdateError::WrongRevision`] if it has changed since.
+    /// [`UpdateError::WrongRevision`] if the key has changed since.
     pub async fn delete_expect_revision(
         &self,
         key: impl AsRef<str>,
@@ -272,7 +272,7 @@ impl Store {
         self.mark(key.as_ref(), Operation::Delete, revision, None).await
     }
 
-    /// Deletes a key with all its older values.
+    /// Deletes a key and its history.
     ///
     /// # Errors
     /// [`UpdateError`].
@@ -280,7 +280,7 @@ impl Store {
         self.mark(key.as_ref(), Operation::Purge, None, None).await
     }
 
-    /// The same, and the note that it was deleted expires.
+    /// Like [`purge`](Self::purge), but the purge marker expires after `ttl`.
     ///
     /// # Errors
     /// [`UpdateError`].
@@ -288,10 +288,10 @@ impl Store {
         self.mark(key.as_ref(), Operation::Purge, None, Some(ttl)).await
     }
 
-    /// Deletes a key whose last revision is `revision`, with all its older values.
+    /// Deletes a key and its history if its latest revision is `revision`.
     ///
     /// # Errors
-    /// [`UpdateError::WrongRevision`] if it has changed since.
+    /// [`UpdateError::WrongRevision`] if the key has changed since.
     pub async fn purge_expect_revision(
         &self,
         key: impl AsRef<str>,
@@ -300,7 +300,7 @@ impl Store {
         self.mark(key.as_ref(), Operation::Purge, revision, None).await
     }
 
-    /// The value of a key; `None` if it has none or was deleted.
+    /// Returns the value of a key, or `None` if it does not exist or was deleted.
     ///
     /// # Errors
     /// [`EntryError`].
@@ -310,7 +310,7 @@ impl Store {
         Ok(value.map(|entry| entry.value))
     }
 
-    /// The last entry of a key, also if that is its deletion.
+    /// Returns the latest entry of a key, even if it is a delete marker.
     ///
     /// # Errors
     /// [`EntryError`].
@@ -329,7 +329,7 @@ impl Store {
         self.found(key, found)
     }
 
-    /// The entry of a key at a revision; `None` if that revision is of another key or gone.
+    /// Returns the entry of a key at `revision`, or `None` if that revision belongs to another key or no longer exists.
     ///
     /// # Errors
     /// [`EntryError`].
@@ -373,8 +373,8 @@ impl Store {
         }))
     }
 
-    /// Removes the notes of deleted keys that are older than `older_than`, and what is left behind newer ones. Returns how
-    /// many keys that were.
+    /// Purges the history of deleted keys, and their delete markers if those are older than `older_than`. Returns the
+    /// number of deleted keys found.
     ///
     /// # Errors
     /// [`PurgeDeletesError`].
@@ -400,7 +400,7 @@ impl Store {
     }
 }
 
-/// A key that cannot be.
+/// An invalid key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key {0:?}")]
 pub struct InvalidKey(pub String);
@@ -412,7 +412,7 @@ impl JetStream {
         if self.prefix.as_ref() != natterjack_jsapi::subjects::API_PREFIX {
             put_prefix = format!("{}{own}", self.prefix);
         }
-        // Values of a mirror are written to its origin, and keep the subjects they have there.
+        // Writes to a mirror go to its origin bucket, and mirrored messages keep the origin's subjects.
         if let Some(mirror) = &info.config.mirror {
             let origin = mirror.name.strip_prefix("KV_").unwrap_or(&mirror.name);
             let origin = format!("$KV.{origin}.");

@@ -1,4 +1,4 @@
-//! Changes of keys as they come, and lists of keys, from an ordered consumer.
+//! Watchers and key listings, built on an ordered consumer.
 
 use futures_util::{Stream, stream};
 use natterjack_jsapi::GoTime;
@@ -10,7 +10,7 @@ use crate::jetstream::ConsumeOptions;
 use crate::jetstream::delivery::Delivery;
 use crate::jetstream::ordered::Ordered;
 
-/// Changes of keys, in order, over lost connections and restarts of servers. Dropping it ends it.
+/// Yields changes to keys in order, across reconnects and server restarts. Dropping it stops the watch.
 #[derive(Debug)]
 pub struct Watch {
     store: Store,
@@ -18,12 +18,12 @@ pub struct Watch {
     seen_current: bool,
 }
 
-/// Keys of a bucket that have a value.
+/// Yields the keys of a bucket that have a value.
 #[derive(Debug)]
 pub struct Keys(Watch);
 
 impl Store {
-    /// Changes of a key from now on; it may have wildcards.
+    /// Watches a key for new changes. The key may contain wildcards.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -31,7 +31,7 @@ impl Store {
         self.watch_from([key], DeliverPolicy::New, 0, false).await
     }
 
-    /// Changes of several keys from now on; they may have wildcards.
+    /// Watches several keys for new changes. The keys may contain wildcards.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -42,7 +42,7 @@ impl Store {
         self.watch_from(keys, DeliverPolicy::New, 0, false).await
     }
 
-    /// The last value of each key that matches, then all changes.
+    /// Yields the latest entry of each matching key, then all changes.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -51,7 +51,7 @@ impl Store {
             .await
     }
 
-    /// The last value of each key that matches one of several, then all changes.
+    /// Yields the latest entry of each key that matches any of `keys`, then all changes.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -63,7 +63,7 @@ impl Store {
             .await
     }
 
-    /// Changes of all keys from a revision on.
+    /// Watches all keys, starting at `revision`.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -71,7 +71,7 @@ impl Store {
         self.watch_from_revision(">", revision).await
     }
 
-    /// Changes of a key from a revision on.
+    /// Watches a key, starting at `revision`.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -84,7 +84,7 @@ impl Store {
             .await
     }
 
-    /// The last value of each key, then all changes.
+    /// Yields the latest entry of every key, then all changes.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -92,7 +92,7 @@ impl Store {
         self.watch_with_history(">").await
     }
 
-    /// All values that are kept of a key, the oldest first.
+    /// Returns all stored revisions of a key, oldest first.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -105,7 +105,7 @@ impl Store {
         Ok(entries)
     }
 
-    /// Keys that have a value, without reading the values.
+    /// Lists the keys that have a value, without fetching the values.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -113,7 +113,7 @@ impl Store {
         self.keys_with_filters([">"]).await
     }
 
-    /// The same for keys that match one of several, which may have wildcards.
+    /// Like [`keys`](Self::keys), but only for keys that match one of `filters`, which may contain wildcards.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -166,7 +166,7 @@ impl Store {
 }
 
 impl Watch {
-    /// The next change; `None` once the client is closed. It goes on by itself after an error.
+    /// Returns the next change, or `None` once the client is closed. The watcher recovers from errors automatically.
     ///
     /// Cancel safe: no change is lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Result<Entry, WatchError>> {
@@ -182,7 +182,7 @@ impl Watch {
         }
     }
 
-    /// The next of the entries that were there when the watcher began; `None` when all were returned.
+    /// Returns the next entry that existed when the watcher started, or `None` after the last one.
     pub async fn next_stored(&mut self) -> Option<Result<Entry, WatchError>> {
         loop {
             match self.ordered.next_stored().await? {
@@ -196,12 +196,12 @@ impl Watch {
         }
     }
 
-    /// The same as a [`Stream`].
+    /// Converts the watcher into a [`Stream`].
     pub fn into_stream(self) -> impl Stream<Item = Result<Entry, WatchError>> + Send {
         stream::unfold(self, |mut watch| async { Some((watch.next().await?, watch)) })
     }
 
-    /// Whether all that was there when the watcher began was returned.
+    /// Whether all entries that existed when the watcher started have been returned.
     #[must_use]
     pub const fn is_current(&self) -> bool {
         self.seen_current
@@ -225,7 +225,7 @@ impl Watch {
 }
 
 impl Keys {
-    /// The next key; `None` when all were returned.
+    /// Returns the next key, or `None` after the last one.
     pub async fn next(&mut self) -> Option<Result<String, WatchError>> {
         loop {
             match self.0.next_stored().await? {
@@ -236,12 +236,12 @@ impl Keys {
         }
     }
 
-    /// The same as a [`Stream`].
+    /// Converts the listing into a [`Stream`].
     pub fn into_stream(self) -> impl Stream<Item = Result<String, WatchError>> + Send {
         stream::unfold(self, |mut keys| async { Some((keys.next().await?, keys)) })
     }
 
-    /// All keys that are left.
+    /// Collects the remaining keys.
     ///
     /// # Errors
     /// [`WatchError`].

@@ -1,4 +1,4 @@
-//! Errors of objects, one enum per operation.
+//! Object store errors, one enum per operation.
 
 use super::info::Unreadable;
 use crate::jetstream::error::{
@@ -6,125 +6,125 @@ use crate::jetstream::error::{
     PurgeStreamError, StreamInfoError, UpdateStreamError,
 };
 
-/// Why there is no such object store, or it was not made, sealed or deleted.
+/// An error while creating, getting, listing, sealing or deleting object stores.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ObjectStoreError {
-    /// A name with something other than letters, digits, `-` and `_`.
+    /// The name is empty or contains characters other than letters, digits, `-` and `_`.
     #[error("invalid bucket name {0:?}")]
     InvalidName(String),
-    /// Its stream was not made.
+    /// Creating the backing stream failed.
     #[error(transparent)]
     Create(#[from] CreateStreamError),
-    /// Its stream was not changed.
+    /// Updating the backing stream failed.
     #[error(transparent)]
     Update(#[from] UpdateStreamError),
-    /// Its stream is not known.
+    /// Getting the backing stream failed.
     #[error(transparent)]
     Get(#[from] StreamInfoError),
-    /// Its stream was not deleted.
+    /// Deleting the backing stream failed.
     #[error(transparent)]
     Delete(#[from] DeleteStreamError),
-    /// Streams are not listed.
+    /// Listing streams failed.
     #[error(transparent)]
     List(#[from] ListStreamsError),
 }
 
-/// Why nothing is known about an object.
+/// An error while getting an object's info.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ObjectInfoError {
-    /// Objects have names.
+    /// The object name is empty.
     #[error("an object must have a name")]
     InvalidName,
-    /// There is none, or it was deleted.
+    /// The object does not exist or was deleted.
     #[error("object not found")]
     NotFound,
-    /// The message was not read.
+    /// Getting the metadata message failed.
     #[error(transparent)]
     Get(#[from] GetMessageError),
-    /// The message says something else.
+    /// The metadata could not be parsed.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
 }
 
-/// Why an object was not stored or changed.
+/// An error while storing or updating an object.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PutObjectError {
-    /// The object under its name is not known.
+    /// Looking up the existing object failed.
     #[error(transparent)]
     Info(#[from] ObjectInfoError),
-    /// Its bytes could not be read.
+    /// Reading the input failed.
     #[error(transparent)]
     Read(#[from] std::io::Error),
-    /// A part of it is not known to be stored.
+    /// Publishing a chunk or the metadata failed or was not acknowledged.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// It is stored, and the chunks of the one before were not removed.
+    /// The object is stored, but purging the previous version failed.
     #[error("stored, but the old chunks remain: {0}")]
     Purge(#[from] PurgeStreamError),
-    /// There is another object of this name.
+    /// Another object already has this name.
     #[error("object {0:?} exists")]
     NameTaken(String),
-    /// A link stands for an object that is there and no link itself.
+    /// The link target is deleted or is itself a link.
     #[error("cannot link to a deleted object or to a link")]
     LinkTarget,
 }
 
-/// Why an object was not read.
+/// An error while reading an object.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GetObjectError {
-    /// There is none, or nothing is known about it.
+    /// The object does not exist, or getting its info failed.
     #[error(transparent)]
     Info(#[from] ObjectInfoError),
-    /// The store a link leads to is not there.
+    /// Getting the store that a link points to failed.
     #[error(transparent)]
     Store(#[from] ObjectStoreError),
-    /// It stands for a whole store.
+    /// The object is a link to a bucket.
     #[error("a link to the whole store {0:?}")]
     BucketLink(String),
-    /// A link may stand for an object only.
+    /// The link points to another link.
     #[error("a link to a link")]
     LinkToLink,
-    /// Its chunks were not read.
+    /// Reading the chunks failed.
     #[error(transparent)]
     Consumer(#[from] OrderedError),
-    /// Chunks are missing, e.g. because it was replaced meanwhile.
+    /// Chunks are missing, e.g. because the object was replaced during the read.
     #[error("{missing} bytes of the object are missing")]
     Incomplete {
         /// Number of missing bytes.
         missing: u64,
     },
-    /// Its digest does not match its bytes.
+    /// The contents do not match the digest.
     #[error("the digest does not match")]
     Digest,
 }
 
-/// Why an object was not deleted.
+/// An error while deleting an object.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeleteObjectError {
-    /// There is none, or nothing is known about it.
+    /// The object does not exist, or getting its info failed.
     #[error(transparent)]
     Info(ObjectInfoError),
-    /// It is not known to be marked as deleted.
+    /// Publishing the delete marker failed or was not acknowledged.
     #[error(transparent)]
     Publish(#[from] PublishError),
-    /// It is deleted, and its chunks were not removed.
+    /// The object is deleted, but purging its chunks failed.
     #[error("deleted, but its chunks remain: {0}")]
     Purge(#[from] PurgeStreamError),
 }
 
-/// Why changes of objects are not seen.
+/// An error while watching or listing objects.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchObjectsError {
-    /// Its consumer failed.
+    /// The watcher's consumer failed.
     #[error(transparent)]
     Consumer(#[from] OrderedError),
-    /// The message says something else.
+    /// An object's metadata could not be parsed.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
 }

@@ -1,4 +1,4 @@
-//! Description of an object, as all clients write it.
+//! Object metadata, in the JSON format shared by all NATS clients.
 
 use std::collections::BTreeMap;
 
@@ -7,47 +7,47 @@ use base64::engine::general_purpose::URL_SAFE;
 use natterjack_jsapi::GoTime;
 use serde::{Deserialize, Serialize};
 
-/// Begins a digest.
+/// Prefix of a digest string.
 const DIGEST: &str = "SHA-256=";
 
-/// Another object, or a whole store.
+/// A link to another object or to a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// Name of its store.
+    /// Name of the target bucket.
     pub bucket: String,
-    /// Name of the object; `None` links to the whole store.
+    /// Name of the target object; `None` links to the bucket itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
 
-/// How an object is kept.
+/// Storage options of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectOptions {
-    /// Target of a link, which has no bytes of its own.
+    /// The target if the object is a link, which has no data of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
-    /// Largest chunk, bytes.
+    /// Maximum chunk size in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_chunk_size: Option<usize>,
 }
 
-/// A user's description of an object.
+/// The user-supplied metadata of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectMeta {
-    /// Its name.
+    /// Object name.
     pub name: String,
-    /// Free text.
+    /// Free-form description.
     pub description: Option<String>,
-    /// Free key-value pairs.
+    /// User-defined metadata.
     pub metadata: BTreeMap<String, String>,
     /// Headers, each with its values.
     pub headers: BTreeMap<String, Vec<String>>,
-    /// Largest chunk, bytes; 128 KiB without.
+    /// Maximum chunk size in bytes; 128 KiB by default.
     pub chunk_size: Option<usize>,
 }
 
 impl ObjectMeta {
-    /// Only a name.
+    /// Creates metadata with only a name.
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {
         let name = name.into();
@@ -70,12 +70,12 @@ impl From<String> for ObjectMeta {
     }
 }
 
-/// Description of an object.
+/// The stored metadata of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectInfo {
-    /// Its name.
+    /// Object name.
     pub name: String,
-    /// Free text.
+    /// Free-form description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
     /// Headers, each with its values.
@@ -85,39 +85,39 @@ pub struct ObjectInfo {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub headers: BTreeMap<String, Vec<String>>,
-    /// Free key-value pairs.
+    /// User-defined metadata.
     #[serde(
         default,
         deserialize_with = "or_default",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub metadata: BTreeMap<String, String>,
-    /// How it is kept.
+    /// Storage options.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<ObjectOptions>,
-    /// Its store.
+    /// Name of the bucket.
     pub bucket: String,
-    /// Which life of its name it is; its chunks are called after it.
+    /// Unique ID of this version of the object, used in the subject of its chunks.
     #[serde(default)]
     pub nuid: String,
-    /// Bytes.
+    /// Size in bytes.
     #[serde(default)]
     pub size: u64,
-    /// When it was last changed.
+    /// Time of the last modification.
     #[serde(default, rename = "mtime", with = "time")]
     pub modified: GoTime,
-    /// Chunks.
+    /// Number of chunks.
     #[serde(default)]
     pub chunks: u64,
-    /// Digest of its bytes.
+    /// SHA-256 digest of the contents.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub digest: String,
-    /// Whether it was deleted.
+    /// Whether the object was deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
 }
 
-/// Some clients write `null` where there is nothing.
+/// Deserializes `null` as the default, because some clients write it for empty values.
 fn or_default<'de, D: serde::Deserializer<'de>, T: Default + Deserialize<'de>>(
     json: D,
 ) -> Result<T, D::Error> {
@@ -134,19 +134,19 @@ mod time {
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<GoTime, D::Error> {
-        // The time of the message counts; this field is for older clients.
+        // Parse leniently: the message timestamp is authoritative, and this field is only for older clients.
         let text = Option::<String>::deserialize(from)?.unwrap_or_default();
         Ok(GoTime::parse(&text).unwrap_or(GoTime::ZERO))
     }
 }
 
-/// The stored description of an object is not one that clients write.
+/// An object's stored metadata could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unreadable object information: {0}")]
 pub struct Unreadable(String);
 
 impl ObjectInfo {
-    /// Reads a message that was stored at `time`.
+    /// Parses a metadata message that was stored at `time`.
     pub(super) fn read(json: &[u8], time: GoTime) -> Result<Self, Unreadable> {
         let mut info: Self = serde_json::from_slice(json).map_err(|error| Unreadable(error.to_string()))?;
         info.modified = time;
@@ -160,17 +160,17 @@ impl ObjectInfo {
     }
 }
 
-/// Bytes as they stand in subjects and digests.
+/// URL-safe base64, as used in subjects and digests.
 pub(super) fn encoded(bytes: &[u8]) -> String {
     URL_SAFE.encode(bytes)
 }
 
-/// A digest as it is written.
+/// Formats a hash as a digest string.
 pub(super) fn digest_text(hash: &[u8]) -> String {
     format!("{DIGEST}{}", encoded(hash))
 }
 
-/// Whether `written` is the digest of something with this hash; clients write it with and without padding.
+/// Whether the digest string `written` matches `hash`. Padding is ignored, because clients differ.
 pub(super) fn is_digest(written: &str, hash: &[u8]) -> bool {
     let (written, own) = (written.trim_end_matches('='), digest_text(hash));
     written == own.trim_end_matches('=')

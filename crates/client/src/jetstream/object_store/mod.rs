@@ -1,5 +1,5 @@
-//! Object stores: files of any size, kept by a stream in chunks. Exchanges objects with every other NATS client, holds a few
-//! chunks in memory at a time, and checks the digest of all it reads.
+//! Object stores: objects of any size, stored as chunks in a stream. Compatible with all other NATS clients. Only a few
+//! chunks are held in memory at a time, and every read verifies the digest.
 //!
 //! ```no_run
 //! # async fn walk(js: natterjack_client::JetStream) -> Result<(), Box<dyn std::error::Error>> {
@@ -35,26 +35,26 @@ pub use error::{
 pub use info::{Link, ObjectInfo, ObjectMeta, ObjectOptions, Unreadable};
 pub use read::Object;
 
-/// How an object store is set up.
+/// Configuration of an object store.
 #[derive(Debug, Clone, Default)]
 pub struct Config {
-    /// Its name: letters, digits, `-` and `_`.
+    /// Bucket name: letters, digits, `-` and `_`.
     pub bucket: String,
-    /// Free text.
+    /// Free-form description.
     pub description: String,
-    /// How long objects live; zero is for ever.
+    /// Maximum age of an object; zero is unlimited.
     pub max_age: Duration,
-    /// Most bytes of the store; 0 is unlimited.
+    /// Maximum store size in bytes; 0 is unlimited.
     pub max_bytes: i64,
-    /// File or memory.
+    /// File or memory storage.
     pub storage: Storage,
-    /// Copies; 0 counts as 1.
+    /// Number of replicas; 0 means 1.
     pub num_replicas: i64,
     /// Whether chunks are compressed.
     pub compression: bool,
-    /// Where it may live.
+    /// Placement constraints in a cluster.
     pub placement: Option<Placement>,
-    /// Free key-value pairs.
+    /// User-defined metadata.
     pub metadata: BTreeMap<String, String>,
 }
 
@@ -67,7 +67,7 @@ pub struct ObjectStore {
     allow_direct: bool,
 }
 
-/// Changes of objects, in order, over lost connections and restarts of servers. Dropping it ends it.
+/// Yields changes to objects in order, across reconnects and server restarts. Dropping it stops the watch.
 #[derive(Debug)]
 pub struct Watch(Ordered);
 
@@ -80,7 +80,7 @@ fn stream_name(bucket: &str) -> Result<String, ObjectStoreError> {
 }
 
 impl Config {
-    /// The stream that keeps such a store.
+    /// Returns the configuration of the backing stream.
     ///
     /// # Errors
     /// [`ObjectStoreError::InvalidName`].
@@ -125,7 +125,7 @@ impl JetStream {
         }
     }
 
-    /// Makes an object store, or finds the one that is there with the same configuration.
+    /// Creates an object store. Succeeds if it already exists with the same configuration.
     ///
     /// # Errors
     /// [`ObjectStoreError`].
@@ -134,7 +134,7 @@ impl JetStream {
         Ok(self.object_store(&config.bucket, &info))
     }
 
-    /// An object store that exists.
+    /// Returns a handle to an existing object store.
     ///
     /// # Errors
     /// [`ObjectStoreError`].
@@ -152,7 +152,7 @@ impl JetStream {
         Ok(self.delete_stream(&stream_name(bucket.as_ref())?).await?)
     }
 
-    /// All about the streams of all object stores, whose names are `OBJ_` and the bucket's.
+    /// Returns the stream info of all object stores. Their streams are named `OBJ_<bucket>`.
     ///
     /// # Errors
     /// [`ObjectStoreError`].
@@ -164,19 +164,19 @@ impl JetStream {
 }
 
 impl ObjectStore {
-    /// Its name.
+    /// The bucket name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.bucket
     }
 
-    /// Name of the stream that keeps it.
+    /// Name of the backing stream.
     #[must_use]
     pub fn stream_name(&self) -> &str {
         &self.stream
     }
 
-    /// Configuration and state of the object store.
+    /// Returns the configuration and state of the object store.
     ///
     /// # Errors
     /// [`StreamInfoError`].
@@ -194,10 +194,10 @@ impl ObjectStore {
         format!("$O.{}.C.{nuid}", self.bucket)
     }
 
-    /// Describes an object.
+    /// Returns the metadata of an object.
     ///
     /// # Errors
-    /// [`ObjectInfoError::NotFound`], also if it was deleted.
+    /// [`ObjectInfoError::NotFound`] if it does not exist or was deleted.
     pub async fn info(&self, name: impl AsRef<str>) -> Result<ObjectInfo, ObjectInfoError> {
         match self.any_info(name.as_ref()).await? {
             Some(info) if !info.deleted => Ok(info),
@@ -205,7 +205,7 @@ impl ObjectStore {
         }
     }
 
-    /// The same for deleted ones too.
+    /// Like `info`, but also returns deleted objects.
     async fn any_info(&self, name: &str) -> Result<Option<ObjectInfo>, ObjectInfoError> {
         if name.is_empty() {
             return Err(ObjectInfoError::InvalidName);
@@ -248,7 +248,7 @@ impl ObjectStore {
         self.js.purge_stream(&self.stream, &which).await.map(drop)
     }
 
-    /// Lets nothing in the store change any more.
+    /// Seals the store, making it permanently read-only.
     ///
     /// # Errors
     /// [`ObjectStoreError`].
@@ -259,7 +259,7 @@ impl ObjectStore {
         Ok(())
     }
 
-    /// Descriptions of all objects, then all changes. Deleted ones are marked.
+    /// Yields the info of every object, including deleted ones, then all changes.
     ///
     /// # Errors
     /// [`WatchObjectsError`].
@@ -267,7 +267,7 @@ impl ObjectStore {
         self.watch_from(DeliverPolicy::LastPerSubject).await
     }
 
-    /// Changes of objects from now on.
+    /// Watches for new changes to objects.
     ///
     /// # Errors
     /// [`WatchObjectsError`].
@@ -285,7 +285,7 @@ impl ObjectStore {
         Ok(Watch(self.js.ordered(&self.stream, &config, options).await?))
     }
 
-    /// Descriptions of all objects that are there.
+    /// Returns the info of all objects that are not deleted.
     ///
     /// # Errors
     /// [`WatchObjectsError`].
@@ -303,7 +303,7 @@ impl ObjectStore {
 }
 
 impl Watch {
-    /// The next change; `None` once the client is closed. It goes on by itself after an error.
+    /// Returns the next change, or `None` once the client is closed. The watcher recovers from errors automatically.
     pub async fn next(&mut self) -> Option<Result<ObjectInfo, WatchObjectsError>> {
         match self.0.next().await? {
             Ok(delivery) => Some(Self::read(&delivery).map_err(Into::into)),

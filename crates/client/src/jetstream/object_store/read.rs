@@ -1,4 +1,4 @@
-//! Getting objects: a task reads chunks ahead of their reader, a few at a time, and checks size and digest at the end.
+//! Reads objects. A background task prefetches a few chunks, and verifies the size and digest at the end.
 
 use std::io;
 use std::pin::Pin;
@@ -16,13 +16,13 @@ use super::{ObjectInfo, ObjectStore};
 use crate::jetstream::ConsumeOptions;
 use crate::jetstream::ordered::Ordered;
 
-/// Chunks read ahead of the reader.
+/// Capacity of the channel from the background task to the reader, in chunks.
 const AHEAD: usize = 4;
-/// Chunks on their way from the server.
+/// Maximum chunks requested from the server at a time.
 const ON_THE_WAY: usize = 16;
 
-/// An object that is being read: chunk by chunk, or as [`AsyncRead`]. The end comes only after size and digest were found
-/// right; otherwise there is an error in its place.
+/// An object being read, chunk by chunk or as [`AsyncRead`]. The end is reported only after the size and digest have
+/// been verified; a mismatch is an error.
 #[derive(Debug)]
 pub struct Object {
     info: ObjectInfo,
@@ -31,7 +31,7 @@ pub struct Object {
 }
 
 impl ObjectStore {
-    /// Reads an object, or the one that a link stands for.
+    /// Opens an object for reading, following a link if it is one.
     ///
     /// # Errors
     /// [`GetObjectError`].
@@ -77,7 +77,7 @@ impl ObjectStore {
     }
 }
 
-/// Hands out all chunks, or the error that ends them.
+/// Forwards all chunks to `to`, followed by an error if the read or the digest check fails.
 async fn read(mut ordered: Ordered, info: ObjectInfo, to: mpsc::Sender<Result<Bytes, GetObjectError>>) {
     let (mut left, mut hash) = (info.size, Sha256::new());
     while left > 0 {
@@ -103,18 +103,18 @@ async fn read(mut ordered: Ordered, info: ObjectInfo, to: mpsc::Sender<Result<By
             break;
         }
     }
-    // The server removes the consumer by itself when this fails.
+    // If this fails, the server deletes the consumer after its inactive threshold.
     drop(ordered.close().await);
 }
 
 impl Object {
-    /// Description of the object.
+    /// The object's metadata.
     #[must_use]
     pub const fn info(&self) -> &ObjectInfo {
         &self.info
     }
 
-    /// The next chunk; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Option<Result<Bytes, GetObjectError>> {
         if !self.rest.is_empty() {
             return Some(Ok(std::mem::take(&mut self.rest)));
@@ -122,7 +122,7 @@ impl Object {
         self.chunks.recv().await
     }
 
-    /// All its bytes. For objects that fit into memory.
+    /// Reads the whole object into memory.
     ///
     /// # Errors
     /// [`GetObjectError`].

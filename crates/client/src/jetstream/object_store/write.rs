@@ -1,5 +1,5 @@
-//! Putting objects: chunks with a bounded number on their way, then what is known about the object, which makes it visible
-//! in one step.
+//! Writes objects: publishes the chunks with a bounded window, then the metadata, which makes the object visible
+//! atomically.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -15,14 +15,14 @@ use super::{Link, ObjectInfo, ObjectMeta, ObjectOptions, ObjectStore};
 use crate::jetstream::error::PublishError;
 use crate::jetstream::{PublishMessage, timestamp};
 
-/// Bytes of a chunk, unless told otherwise.
+/// Default chunk size in bytes.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// Bytes on their way before the next acknowledgement is waited for.
+/// Maximum unacknowledged bytes in flight.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 impl ObjectStore {
-    /// Stores all that `data` gives under a name, in place of what was there. Readers see the old object until the new one
-    /// is complete; if this fails, the old one stays.
+    /// Stores the contents of `data` as an object, replacing any object with the same name. Readers see the old object
+    /// until the new one is complete. If the upload fails, the old object remains.
     ///
     /// # Errors
     /// [`PutObjectError`].
@@ -38,7 +38,7 @@ impl ObjectStore {
         let written = match self.put_chunks(&id, chunk_size, data).await {
             Ok(written) => written,
             Err(error) => {
-                // The store also drops chunks that belong to nothing when they expire; this is for those that do not.
+                // Best-effort cleanup: orphaned chunks are otherwise removed only if the store has a `max_age`.
                 drop(self.purge_chunks(&id).await);
                 return Err(error);
             }
@@ -67,7 +67,7 @@ impl ObjectStore {
         Ok(info)
     }
 
-    /// Size, chunks and digest of the stored object.
+    /// Publishes the chunks. Returns an info with only the size, chunk count and digest set.
     async fn put_chunks(
         &self,
         id: &str,
@@ -113,7 +113,7 @@ impl ObjectStore {
         pending.wait().await.map(drop)
     }
 
-    /// Changes the metadata of an object, its name included.
+    /// Updates an object's metadata, which may include renaming it.
     ///
     /// # Errors
     /// [`PutObjectError`].
@@ -148,7 +148,7 @@ impl ObjectStore {
         Ok(info)
     }
 
-    /// Lets `name` stand for another object.
+    /// Creates `name` as a link to another object.
     ///
     /// # Errors
     /// [`PutObjectError`].
@@ -164,7 +164,7 @@ impl ObjectStore {
         self.put_link(name.into(), Link { bucket, name: target }).await
     }
 
-    /// Lets `name` stand for a whole store.
+    /// Creates `name` as a link to a bucket.
     ///
     /// # Errors
     /// [`PutObjectError`].
@@ -178,7 +178,7 @@ impl ObjectStore {
     }
 
     async fn put_link(&self, name: String, link: Link) -> Result<ObjectInfo, PutObjectError> {
-        // An object is not lost to a link of the same name.
+        // A link may replace another link, but not a regular object.
         if self
             .any_info(&name)
             .await?

@@ -1,4 +1,4 @@
-//! A function called for each message of a continuous pull, in a task of its own. Calls it for one message at a time.
+//! Continuous pull with a callback, which runs in its own task for one message at a time.
 
 use std::future::Future;
 
@@ -9,16 +9,16 @@ use super::{ConsumeOptions, Messages, PullConsumer};
 use crate::jetstream::delivery::Delivery;
 use crate::jetstream::error::PullError;
 
-/// How a continuous pull is to end.
+/// How to stop a continuous pull.
 #[derive(Debug)]
 enum End {
-    /// At once.
+    /// Stop immediately.
     Stop,
-    /// After what has come.
+    /// Stop after the messages already received.
     Drain,
 }
 
-/// A continuous pull in a task of its own. Dropping it ends it as [`stop`](Self::stop) does.
+/// Handle to a continuous pull in a background task. Dropping it stops the pull, like [`stop`](Self::stop).
 #[derive(Debug)]
 pub struct Consuming {
     end: mpsc::Sender<End>,
@@ -26,8 +26,8 @@ pub struct Consuming {
 }
 
 impl PullConsumer {
-    /// Pulls continuously and calls `take` for each message and each error, one at a time. It ends by itself after an
-    /// error that [is final](PullError::is_final) and when the client is closed.
+    /// Pulls continuously and calls `handler` for each message and each error, one at a time. Stops after an error that
+    /// [is final](PullError::is_final), or when the client is closed.
     ///
     /// # Errors
     /// As [`messages`](Self::messages).
@@ -70,24 +70,24 @@ where
 }
 
 impl Consuming {
-    /// Ends it and waits until the call under way has returned. Messages that came and were not given to the function come
-    /// again to others, when the time to acknowledge them is over.
+    /// Stops pulling and waits for the running callback to return. Messages received but not yet handled are
+    /// redelivered after their ack wait.
     pub async fn stop(self) {
         self.finish(End::Stop).await;
     }
 
-    /// Asks for no more, and waits until the function was called for all that has come.
+    /// Stops pulling, and waits until all received messages have been handled.
     pub async fn drain(self) {
         self.finish(End::Drain).await;
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits until the pull ends on its own.
     pub async fn closed(self) {
         self.join().await;
     }
 
     async fn finish(self, how: End) {
-        // A task that has ended needs no signal.
+        // Sending fails only if the task has already ended.
         drop(self.end.send(how).await);
         self.join().await;
     }

@@ -1,17 +1,17 @@
-//! Counts messages that were requested and have not come, and decides when to request more. Sends nothing.
+//! Flow control for continuous pulls: tracks outstanding messages and bytes, and decides when to request more.
 
 use super::ConsumeOptions;
 use super::signal::Over;
 use crate::jetstream::error::PullError;
 
-/// So many messages of so many bytes together. Without a limit in bytes the bytes are zero.
+/// A number of messages and their total size. `bytes` is zero if there is no byte limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Amount {
     pub(super) messages: usize,
     pub(super) bytes: usize,
 }
 
-/// Messages that a continuous pull wants and has asked for.
+/// The limits, refill thresholds and outstanding amount of a continuous pull.
 #[derive(Debug)]
 pub(super) struct Demand {
     most: Amount,
@@ -21,7 +21,7 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    /// Demand for the options; nothing is asked for yet.
+    /// Validates `options` and starts with nothing outstanding.
     pub(super) fn new(options: &ConsumeOptions) -> Result<Self, PullError> {
         let most = Amount {
             messages: options.max_messages,
@@ -46,7 +46,7 @@ impl Demand {
         })
     }
 
-    /// The next request, if there is enough to ask for.
+    /// The size of the next pull request, if the outstanding amount has fallen to a threshold.
     pub(super) fn more(&self) -> Option<Amount> {
         let low =
             self.out.messages <= self.low.messages || (self.weighed && self.out.bytes <= self.low.bytes);
@@ -54,7 +54,7 @@ impl Demand {
             messages: self.most.messages.saturating_sub(self.out.messages),
             bytes: self.most.bytes.saturating_sub(self.out.bytes),
         };
-        // A pull without a byte left would count as one without a limit.
+        // A request for 0 bytes would mean no byte limit.
         (low && more.messages > 0 && (more.bytes > 0 || !self.weighed)).then_some(more)
     }
 
@@ -64,31 +64,31 @@ impl Demand {
         self.out.bytes = self.out.bytes.saturating_add(more.bytes);
     }
 
-    /// A message of so many bytes came.
+    /// Records the arrival of a message of size `bytes`.
     pub(super) const fn came(&mut self, bytes: usize) {
         self.out.messages = self.out.messages.saturating_sub(1);
         self.out.bytes = self.out.bytes.saturating_sub(bytes);
     }
 
-    /// Notes that so many messages will not come. Their size is unknown.
+    /// Records dropped messages. Their size is unknown, so the outstanding bytes are reset.
     pub(super) const fn lost(&mut self, messages: usize) {
         self.out.messages = self.out.messages.saturating_sub(messages);
         self.out.bytes = 0;
     }
 
-    /// A pull ended.
+    /// Subtracts what an ended pull did not deliver.
     pub(super) fn over(&mut self, over: &Over) {
         let left = |out: usize, undelivered: Option<usize>| out.saturating_sub(undelivered.unwrap_or(out));
         self.out.messages = left(self.out.messages, over.messages);
         self.out.bytes = left(self.out.bytes, over.bytes);
     }
 
-    /// Whether a pull that ended like this would end so again, because it asked for the maximum.
+    /// Whether the next message exceeds even the full byte limit, so that retrying cannot succeed.
     pub(super) fn is_hopeless(&self, over: &Over) -> bool {
         over.too_large && over.bytes.is_none_or(|bytes| bytes >= self.most.bytes)
     }
 
-    /// Notes that no outstanding request will be answered.
+    /// Resets the outstanding amount, when no earlier request will be answered.
     pub(super) fn forget(&mut self) {
         self.out = Amount::default();
     }

@@ -1,4 +1,4 @@
-//! A batch of messages from one pull request. Asks once and never again.
+//! Fetches one batch of messages with a single pull request.
 
 use std::time::Duration;
 
@@ -10,26 +10,26 @@ use crate::error::PublishError;
 use crate::jetstream::delivery::Delivery;
 use crate::jetstream::error::PullError;
 
-/// How long after its end a pull may still be answered.
+/// How long after a pull's expiry the client still waits for the server.
 const GRACE: Duration = Duration::from_secs(2);
-/// Pulls shorter than this are not worth a heartbeat.
+/// Pulls shorter than this have no heartbeat by default.
 const HEARTBEAT_WORTH: Duration = Duration::from_secs(10);
-/// Most messages of a batch that is limited by its bytes.
+/// Message limit of a batch that is limited by bytes.
 const BATCH_BY_BYTES: usize = 65_536;
 
-/// How to take one batch.
+/// Options for fetching one batch.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchOptions {
-    /// Most messages.
+    /// Maximum number of messages.
     pub max_messages: usize,
-    /// Most bytes, as the server counts them: [`Message::size`](crate::Message::size) of each message.
+    /// Maximum total size in bytes, as the server counts it: the sum of [`Message::size`](crate::Message::size).
     pub max_bytes: Option<usize>,
     /// How long to wait for a full batch.
     pub expires: Duration,
-    /// Take stored messages only, without a wait; `expires` does not count then.
+    /// Returns only messages that are available now, ignoring `expires`.
     pub no_wait: bool,
-    /// How often the server says that the pull is alive, half of `expires` at most. Without, a quarter of an `expires` of
-    /// ten seconds and more.
+    /// Idle heartbeat interval, at most half of `expires`. Defaults to a quarter of `expires` if that is ten seconds or
+    /// more, and otherwise to none.
     pub heartbeat: Option<Duration>,
 }
 
@@ -74,8 +74,8 @@ impl FetchOptions {
 }
 
 impl PullConsumer {
-    /// Waits for up to `batch` messages until `expires` is over; without `expires`, takes what is there. Messages that
-    /// came before a failure are returned, and the next call reports it.
+    /// Fetches up to `batch` messages, waiting at most `expires`. With a zero `expires`, returns the messages available
+    /// now. If an error follows some messages, those are returned; a persistent error is reported by the next call.
     ///
     /// # Errors
     /// [`PullError`].
@@ -88,10 +88,11 @@ impl PullConsumer {
         self.fetch_with(&options).await
     }
 
-    /// Waits for messages of up to `max_bytes` together, until the next one does not fit or `expires` is over.
+    /// Fetches messages of up to `max_bytes` in total, until the next one does not fit or `expires` has passed.
     ///
     /// # Errors
-    /// As [`fetch`](Self::fetch), and [`PullError::Status`] `409 Message Size Exceeds MaxBytes` if the first message alone
+    /// As [`fetch`](Self::fetch), and [`PullError::Status`] `409 Message Size Exceeds MaxBytes` if the first message
+    /// alone
     /// is larger.
     pub async fn fetch_bytes(&self, max_bytes: usize, expires: Duration) -> Result<Vec<Delivery>, PullError> {
         let options = FetchOptions {
@@ -103,7 +104,7 @@ impl PullConsumer {
         self.fetch_with(&options).await
     }
 
-    /// Takes up to `batch` messages that are there.
+    /// Fetches up to `batch` messages that are available now.
     ///
     /// # Errors
     /// As [`fetch`](Self::fetch).
@@ -111,7 +112,7 @@ impl PullConsumer {
         self.fetch(batch, Duration::ZERO).await
     }
 
-    /// Waits for one message; none if `expires` is over before.
+    /// Fetches one message, or returns `None` after `expires`.
     ///
     /// # Errors
     /// As [`fetch`](Self::fetch).
@@ -119,7 +120,7 @@ impl PullConsumer {
         Ok(self.fetch(1, expires).await?.pop())
     }
 
-    /// Takes a batch as the options say.
+    /// Fetches a batch with the given options.
     ///
     /// # Errors
     /// As [`fetch_bytes`](Self::fetch_bytes).

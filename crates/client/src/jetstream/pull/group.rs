@@ -1,4 +1,4 @@
-//! Pulls of a consumer with priority groups, and the pin by which a server knows the one client it serves.
+//! Pulls from consumers with priority groups, and tracks the pin ID that identifies the pinned client.
 
 use std::sync::Arc;
 
@@ -8,23 +8,23 @@ use parking_lot::Mutex;
 use super::PullConsumer;
 use crate::message::Message;
 
-/// Header with the pin of the client that is served.
+/// Header that carries the pinned client's ID.
 const PIN_ID: &str = "Nats-Pin-Id";
 
-/// How a client pulls as a member of a priority group.
+/// Options for pulling as a member of a priority group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PriorityGroup {
     /// Name of the group, one of the consumer's `priority_groups`.
     pub group: String,
-    /// With policy `overflow`: be served only when at least so many messages wait.
+    /// With policy `overflow`: receive messages only when at least this many are pending.
     pub min_pending: i64,
-    /// With policy `overflow`: be served only when at least so many are not acknowledged.
+    /// With policy `overflow`: receive messages only when at least this many are unacknowledged.
     pub min_ack_pending: i64,
     /// With policy `prioritized`: 0 is served first, 9 last.
     pub priority: i64,
 }
 
-/// A member, and the pin it has at the moment.
+/// A client's group options and current pin ID.
 #[derive(Debug)]
 pub(super) struct Member {
     group: PriorityGroup,
@@ -40,7 +40,7 @@ impl Member {
         pull.id.clone_from(&self.pin.lock());
     }
 
-    /// Remembers the pin a message came with.
+    /// Stores the pin ID from a delivered message.
     pub(super) fn delivered(&self, message: &Message) {
         if let Some(pin) = message.header(PIN_ID) {
             let mut known = self.pin.lock();
@@ -52,7 +52,7 @@ impl Member {
 }
 
 impl PullConsumer {
-    /// The same consumer, pulled from as a member of a priority group.
+    /// Returns a handle to the same consumer that pulls as a member of a priority group.
     #[must_use]
     pub fn with_group(&self, group: PriorityGroup) -> Self {
         let pin = Mutex::default();
@@ -62,7 +62,7 @@ impl PullConsumer {
         }
     }
 
-    /// Forgets a pin that another client has got meanwhile.
+    /// Clears the pin ID after another client has been pinned.
     pub(super) fn unpin(&self) {
         if let Some(member) = &self.group {
             member.pin.lock().clear();

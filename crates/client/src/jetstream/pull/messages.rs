@@ -1,5 +1,5 @@
-//! Messages that come continuously: pulls again at a threshold, watches heartbeats, and pulls anew when the connection is
-//! back. Counts in `demand`; what a status line means is in `signal`.
+//! Continuous pull: requests more messages at a threshold, monitors heartbeats, and pulls again after a reconnect.
+//! `demand` tracks the outstanding amount and `signal` parses status messages.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::jetstream::error::PullError;
 use crate::message::Message;
 use crate::subscription::Subscription;
 
-/// How to pull continuously.
+/// Options for a continuous pull.
 #[derive(Debug, Clone, Copy)]
 pub struct ConsumeOptions {
-    /// Most messages on their way.
+    /// Maximum outstanding messages.
     pub max_messages: usize,
-    /// Most bytes on their way, as the server counts them: [`Message::size`] of each message. Both limits hold.
+    /// Maximum outstanding bytes, as the server counts them: the sum of [`Message::size`]. Both limits apply.
     pub max_bytes: Option<usize>,
-    /// More is asked for when no more messages than this are on their way. Without, half of `max_messages`.
+    /// Requests more when at most this many messages are outstanding. Defaults to half of `max_messages`.
     pub threshold_messages: Option<usize>,
-    /// More is asked for when no more bytes than this are on their way. Without, half of `max_bytes`.
+    /// Requests more when at most this many bytes are outstanding. Defaults to half of `max_bytes`.
     pub threshold_bytes: Option<usize>,
-    /// Longest life of one pull.
+    /// Expiry of each pull request.
     pub expires: Duration,
-    /// How often the server says that a pull is alive; half of `expires` at most.
+    /// Idle heartbeat interval, at most half of `expires`.
     pub heartbeat: Duration,
 }
 
@@ -45,7 +45,7 @@ impl Default for ConsumeOptions {
     }
 }
 
-/// Messages that come continuously. Dropping it ends the pull.
+/// The messages of a continuous pull. Dropping it stops the pull.
 #[derive(Debug)]
 pub struct Messages {
     consumer: PullConsumer,
@@ -54,19 +54,19 @@ pub struct Messages {
     events: Events,
     options: ConsumeOptions,
     demand: Demand,
-    /// Messages dropped that were reported.
+    /// Number of dropped messages already reported.
     dropped: u64,
-    /// No pull before that: nobody answered the last one.
+    /// Earliest time for the next pull, after one that had no responders.
     hold: Option<Instant>,
     draining: bool,
     ended: bool,
 }
 
 impl PullConsumer {
-    /// Pulls continuously; the messages are read one by one.
+    /// Starts a continuous pull, whose messages are read one at a time.
     ///
     /// # Errors
-    /// [`PullError`] if the options cannot be or the inbox cannot be opened.
+    /// [`PullError`] if the options are invalid or subscribing to the inbox fails.
     pub fn messages(&self, options: ConsumeOptions) -> Result<Messages, PullError> {
         if options.heartbeat.is_zero() || options.heartbeat > options.expires / 2 {
             return Err(PullError::Invalid(
@@ -74,7 +74,7 @@ impl PullConsumer {
             ));
         }
         let demand = Demand::new(&options)?;
-        // After missed heartbeats an old pull may still be answered beside the new one.
+        // Double the buffer: after missed heartbeats, an old pull may still deliver alongside the new one.
         let (inbox, subscription) = self.open(options.max_messages.saturating_mul(2))?;
         Ok(Messages {
             events: self.js.client.events(),
@@ -92,8 +92,8 @@ impl PullConsumer {
 }
 
 impl Messages {
-    /// The next message; `None` once the client is closed, all was drained, or after an error that
-    /// [is final](PullError::is_final). After other errors go on reading.
+    /// Returns the next message, or `None` once the client is closed, the pull is drained, or an error that [is
+    /// final](PullError::is_final) was returned. Keep reading after other errors.
     pub async fn next(&mut self) -> Option<Result<Delivery, PullError>> {
         while !self.ended {
             let dropped = self.subscription.dropped();
@@ -113,7 +113,7 @@ impl Messages {
         None
     }
 
-    /// The same as a [`Stream`].
+    /// Converts the pull into a [`Stream`].
     pub fn into_stream(self) -> impl Stream<Item = Result<Delivery, PullError>> + Send {
         stream::unfold(self, |mut messages| async {
             Some((messages.next().await?, messages))
@@ -160,7 +160,7 @@ impl Messages {
                 }
             },
             event = self.events.next() => {
-                // Pulls die with the connection they were asked over.
+                // Pull requests do not survive a reconnect.
                 if matches!(event, Some(Event::Reconnected | Event::Missed(_))) {
                     self.demand.forget();
                     self.hold = None;

@@ -1,5 +1,5 @@
-//! Pull consumers: a batch at a time ([`PullConsumer::fetch`]), an iterator ([`PullConsumer::messages`]), or a function
-//! called for each message ([`PullConsumer::consume`]). Never asks for more than its queue can hold.
+//! Pull consumers, read by batch ([`PullConsumer::fetch`]), as an iterator ([`PullConsumer::messages`]), or with a
+//! callback ([`PullConsumer::consume`]). The client never requests more than its queue can hold.
 
 mod consume;
 mod demand;
@@ -28,7 +28,7 @@ pub use fetch::FetchOptions;
 pub use group::PriorityGroup;
 pub use messages::{ConsumeOptions, Messages};
 
-/// Room in the queue beside the messages asked for, for what the server says in between.
+/// Extra queue capacity for status messages.
 const STATUS_ROOM: usize = 64;
 
 /// A pull consumer. Cheap to clone.
@@ -41,10 +41,10 @@ pub struct PullConsumer {
 }
 
 impl JetStream {
-    /// A pull consumer that exists. Asks the server nothing.
+    /// Returns a handle to an existing pull consumer, without contacting the server.
     ///
     /// # Errors
-    /// [`PullError::Invalid`] if a name cannot be.
+    /// [`PullError::Invalid`] if a name is invalid.
     pub fn pull_consumer(&self, stream: &str, consumer: &str) -> Result<PullConsumer, PullError> {
         for name in [stream, consumer] {
             check(name).map_err(|_| PullError::Invalid(format!("name {name:?}")))?;
@@ -58,11 +58,11 @@ impl JetStream {
     }
 }
 
-/// Request of one pull.
+/// Parameters of one pull request.
 #[derive(Debug, Clone, Copy)]
 struct Ask {
     batch: usize,
-    /// None at zero.
+    /// Byte limit; 0 is unlimited.
     bytes: usize,
     expires: Duration,
     no_wait: bool,
@@ -70,19 +70,19 @@ struct Ask {
 }
 
 impl PullConsumer {
-    /// Its name.
+    /// The consumer name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The stream it is of.
+    /// The name of the consumer's stream.
     #[must_use]
     pub fn stream(&self) -> &str {
         &self.stream
     }
 
-    /// Requests its info.
+    /// Fetches the consumer's info.
     ///
     /// # Errors
     /// [`ConsumerInfoError`].
@@ -90,7 +90,7 @@ impl PullConsumer {
         self.js.consumer_info(&self.stream, &self.name).await
     }
 
-    /// An inbox with room for so many messages.
+    /// Subscribes to a new inbox with capacity for `batch` messages.
     fn open(&self, batch: usize) -> Result<(String, Subscription), PullError> {
         let inbox = self.js.client.new_inbox();
         let room = batch

@@ -1,32 +1,32 @@
-//! Reads messages in the inbox of a pull: a delivery, or one of the server's status lines. Decides nothing.
+//! Classifies the messages in a pull's inbox as deliveries or status messages.
 
 use natterjack_jsapi::headers::{PENDING_BYTES, PENDING_MESSAGES};
 
 use crate::message::Message;
 
-/// The end of a pull that has no room for the next message.
+/// Status description for a pull whose remaining bytes are too few for the next message.
 pub(super) const TOO_LARGE: &str = "Message Size Exceeds MaxBytes";
 
-/// Meaning of a message in the inbox of a pull.
+/// The meaning of a message in a pull's inbox.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Signal {
-    /// A delivery.
+    /// A stream message.
     Delivery,
-    /// The pull is alive.
+    /// An idle heartbeat.
     Heartbeat,
-    /// The pull is over.
+    /// The pull expired, completed, or found no messages.
     Over(Over),
-    /// The answering server is gone; the pull has to be asked again.
+    /// The leader changed or its server shut down; the pull must be sent again.
     Gone,
-    /// Another client is pinned; the pull has to be asked again without the old pin.
+    /// Another client is pinned; the pull must be sent again without the old pin ID.
     Unpinned,
-    /// Nobody answers.
+    /// No responders (503).
     NoResponders,
-    /// Refused.
+    /// Any other error status.
     Refused(u16, String),
 }
 
-/// How a pull ended: with so much of it not delivered, if the server says so.
+/// The end of a pull, with the undelivered message and byte counts if the server reports them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Over {
     pub(super) messages: Option<usize>,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use natterjack_auth::jwt::Trust;
 
-use crate::operator::Resolver;
+use crate::security::operator::Resolver;
 use crate::{HttpUrl, Settings};
 
 impl HttpUrl {

@@ -2,13 +2,12 @@
 
 mod usage;
 
-pub use usage::USAGE;
-
-use crate::cluster::{Cluster, RouteUrl};
-use crate::known::profiler_warning;
+use crate::loader::known::profiler_warning;
 use crate::options::Options;
+use crate::security::tls::{KeyPair, Tls};
 use crate::settings::Settings;
-use crate::tls::{KeyPair, Tls};
+use crate::topology::cluster::{Cluster, RouteUrl};
+pub use usage::USAGE;
 
 /// A parsed command line.
 #[derive(Debug, Clone, PartialEq)]

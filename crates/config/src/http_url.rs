@@ -2,8 +2,8 @@
 
 use natterjack_jsapi::json::quoted;
 
-use crate::cluster::{RouteUrl, address};
 use crate::options::Secret;
+use crate::topology::cluster::{RouteUrl, address};
 
 /// An HTTP server and a base path.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,47 +16,41 @@
 #![forbid(unsafe_code)]
 
 mod check;
-pub mod cluster;
 mod compat;
 mod explain;
-mod file;
 pub mod flags;
-pub mod gateways;
 mod http_url;
-mod known;
-pub mod leafnodes;
-pub mod link;
-pub mod logins;
+mod loader;
 pub mod mqtt;
-pub mod ocsp;
-pub mod operator;
 pub mod options;
 pub mod presentation;
 mod reload;
 mod sections;
+mod security;
 mod settings;
 mod size;
 mod table;
-pub mod tls;
-mod walk;
+mod topology;
 pub mod websocket;
 
 pub use check::{StartError, check};
 pub use explain::explain;
-pub use file::{Loaded, load};
 pub use flags::{Command, Flags, USAGE};
-pub use gateways::Gateways;
 pub use http_url::HttpUrl;
-pub use leafnodes::LeafNodes;
-pub use logins::Logins;
-pub use operator::OperatorMode;
+pub use loader::file::{Loaded, load};
 pub use options::{Options, Sync};
 pub use presentation::Presentation;
 pub use reload::{NotReloadable, changes};
+pub use security::logins::{self, Logins};
+pub use security::ocsp;
+pub use security::operator::{self, OperatorMode};
+pub use security::tls::{self, Encryption, Tls};
 pub use settings::Settings;
 pub use size::size;
 pub use table::reference;
-pub use tls::{Encryption, Tls};
+pub use topology::gateways::{self, Gateways};
+pub use topology::leafnodes::{self, LeafNodes};
+pub use topology::{cluster, link};
 pub use websocket::WebSocket;
 
 #[cfg(test)]

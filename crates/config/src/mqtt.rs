@@ -3,7 +3,7 @@
 use crate::check::StartError;
 use crate::options::Options;
 use crate::reload::{NotReloadable, require_unchanged};
-use crate::tls::Tls;
+use crate::security::tls::Tls;
 
 const SECOND_NS: i64 = 1_000_000_000;
 

@@ -8,16 +8,16 @@ use natterjack_auth::jwt::Trust;
 use natterjack_conf::Source;
 
 use crate::check::{StartError, address_error, check_in_mode};
-use crate::cluster::{Cluster, Compression};
-use crate::file;
-use crate::gateways::Gateways;
-use crate::leafnodes::LeafNodes;
-use crate::logins::Logins;
+use crate::loader::file;
 use crate::mqtt::Mqtt;
-use crate::operator::OperatorMode;
 use crate::options::Options;
 use crate::presentation::Presentation;
-use crate::tls::Encryption;
+use crate::security::logins::Logins;
+use crate::security::operator::OperatorMode;
+use crate::security::tls::Encryption;
+use crate::topology::cluster::{Cluster, Compression};
+use crate::topology::gateways::Gateways;
+use crate::topology::leafnodes::LeafNodes;
 use crate::websocket::WebSocket;
 
 /// Keys that `Options` alone does not support, but `Settings` does.

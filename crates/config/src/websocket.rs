@@ -2,7 +2,7 @@
 
 use crate::check::{StartError, check_no_auth_user};
 use crate::options::{Options, Secret};
-use crate::tls::Tls;
+use crate::security::tls::Tls;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Headers that the server itself sends.

@@ -1,5 +1,12 @@
 //! Deprecated names from earlier releases.
 
+pub(crate) mod group;
+mod log_store;
+pub(crate) mod machine;
+mod network;
+mod saved;
+pub(crate) mod types;
+
 use std::io;
 
 use natterjack_jetstream::{Now, StreamGroup};

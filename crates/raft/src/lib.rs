@@ -7,24 +7,18 @@
 
 mod checkpoints;
 mod compat;
-mod group;
-mod log_store;
-mod machine;
 pub mod member;
-mod network;
 mod replica;
-mod saved;
 pub mod snapshot;
 mod solo;
-mod types;
 
 pub use checkpoints::Checkpoints;
-pub use group::{RaftGroup, StartError, WriteError};
-pub use machine::Machine;
+pub use compat::group::{RaftGroup, StartError, WriteError};
+pub use compat::machine::Machine;
+pub use compat::types::{Command, NodeId, Types};
 pub use member::Member;
 pub use replica::Replica;
 pub use solo::{ProposeError, Solo};
-pub use types::{Command, NodeId, Types};
 
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::copy;

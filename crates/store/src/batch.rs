@@ -1,8 +1,10 @@
 //! Batches of messages, encoded once as the bytes that are stored.
 
+pub(crate) mod buffer_pool;
+
 use bytes::Bytes;
 
-use crate::buffer_pool::{BUFFER_BYTES, Buffer};
+use crate::batch::buffer_pool::{BUFFER_BYTES, Buffer};
 use crate::disk::{DIRECT_BYTES, ZERO_COPY_BYTES_MIN, aligned_start};
 use crate::ids::{LogIndex, Seq};
 use crate::journal::BODY_AT;

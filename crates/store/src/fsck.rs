@@ -16,10 +16,11 @@ use crate::crypto::{Encryption, open_vault_read_only};
 use crate::damage;
 use crate::disk::{Disk, read_file};
 use crate::group::read_group_checkpoint;
+use crate::identity::label::Label;
+use crate::identity::strays::describe;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::recover;
-use crate::journal::replay::{RecoveredEntry, gaps};
-use crate::label::Label;
+use crate::journal::recover::replay::{RecoveredEntry, gaps};
 use crate::log::{Checkpoint, Copies, SegmentEntry};
 use crate::memory::MemoryBudget;
 use crate::segment::cursor::Cursor;
@@ -28,9 +29,7 @@ use crate::segment::index::{self, SegmentIndex};
 use crate::segment::pool::SegmentContext;
 use crate::segment::{RECORDS_AT, Segment, SegmentId, index_name, parse_name, write};
 use crate::store::{Store, StoreOptions};
-use crate::strays::describe;
 use crate::subjects::RunFolder;
-
 pub use export::{Content, Exported, export, export_groups};
 use repair_files::{quarantine, restore_segments};
 

@@ -12,7 +12,7 @@ use crate::codec::{Decoder, Encoder};
 use crate::crypto;
 use crate::disk::{Disk, read_file, replace_file};
 use crate::ids::{GroupId, LogIndex};
-use crate::journal::replay::RecoveredEntry;
+use crate::journal::recover::replay::RecoveredEntry;
 use crate::journal::{AppendError, Completion, Pending};
 use crate::store::Context;
 

@@ -30,43 +30,39 @@
 //! changes, and a checkpoint with the owner's state: see `examples/replicated.rs`.
 
 mod batch;
-mod buffer_pool;
 mod codec;
 mod compat;
 mod crypto;
 mod damage;
-mod deleted;
 pub mod disk;
 pub mod fsck;
 mod group;
+mod identity;
 mod ids;
 mod journal;
-mod label;
 mod log;
 mod member;
 mod memory;
-mod order;
 pub mod record;
-mod replicas;
 #[doc(hidden)]
 pub mod seeded;
 mod segment;
-mod skip_scan;
+mod sorted;
 mod stats;
 mod store;
-mod strays;
 mod subjects;
 mod traits;
 mod worker;
 
+pub use batch::buffer_pool::Buffer;
 pub use batch::{Batch, BatchBuilder, Committed, EntryBody};
-pub use buffer_pool::Buffer;
 pub use crypto::{Cipher, Encryption, Key};
 pub use disk::{Disk, DiskFile, OsDisk};
 pub use group::Log;
+pub use identity::label::read_plain_label;
+pub use identity::strays::Stray;
 pub use ids::{GroupId, LogIndex, Seq};
 pub use journal::{AppendError, Completion, InlineCommitter, InlineWriter, JournalStats, SyncMode};
-pub use label::read_plain_label;
 pub use log::{Snapshot, Storage, StreamOptions, accounted};
 pub use member::{LogBody, LogId, LogRecord, MemberLog};
 pub use memory::MemoryUse;
@@ -74,7 +70,6 @@ pub use record::{Message, NewRecord, RecordView, TTL_NEVER, flags};
 pub use segment::cursor::MessageRef;
 pub use stats::StoreStats;
 pub use store::{Health, Store, StoreOptions, UpkeepRequest, stream_folder};
-pub use strays::Stray;
 pub use subjects::SubjectState;
 pub use traits::{
     Due, IgnoreRemoved, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep,

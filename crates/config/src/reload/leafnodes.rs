@@ -4,8 +4,8 @@
 use std::fmt::Display;
 
 use super::go_duration;
-use crate::leafnodes::{LeafNodes, Remote};
-use crate::link::RttThresholds;
+use crate::topology::leafnodes::{LeafNodes, Remote};
+use crate::topology::link::RttThresholds;
 
 /// The changes to a server's remotes in a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use natterjack_conf::{Kind, Value};
 
 use super::authorization::{duplicate_error, identity};
+use crate::loader::walk::Diagnostics;
 use crate::options::{Account, AccountJetStream, Authorization};
-use crate::table::access::{self as table, Draft};
-use crate::walk::Diagnostics;
+use crate::table::access as table;
+use crate::table::access::Draft;
 
 /// Reads the accounts block: a map, or a list of names.
 pub(crate) fn read(value: &Value, accounts: &mut Vec<Account>, f: &mut Diagnostics) {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use natterjack_auth::{Permissions, ResponseRules, Rule, SubjectRules, User, nkey};
 use natterjack_conf::{Kind, Value};
 
+use crate::loader::walk::Diagnostics;
 use crate::options::Authorization;
-use crate::table::access::{self as table, Draft};
-use crate::walk::Diagnostics;
+use crate::table::access as table;
+use crate::table::access::Draft;
 
 /// Connection types that a user may be restricted to.
 const CONNECTION_TYPES: [&str; 7] = [

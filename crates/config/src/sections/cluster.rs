@@ -6,11 +6,12 @@ use natterjack_auth::Permissions;
 use natterjack_conf::Value;
 
 use super::authorization;
-use crate::cluster::{Cluster, PING_INTERVAL_NS_MAX, RouteUrl};
+use crate::loader::walk::Diagnostics;
 use crate::options::{Authorization, Secret};
+use crate::security::tls::Tls;
 use crate::table::cluster::BLOCK;
-use crate::tls::Tls;
-use crate::walk::Diagnostics;
+pub(crate) use crate::topology::cluster::Cluster;
+use crate::topology::cluster::{PING_INTERVAL_NS_MAX, RouteUrl};
 
 /// Reads the `cluster` block. `known` has already reported unknown keys.
 pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<Cluster> {
@@ -42,7 +43,7 @@ pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Diagnostics) -> u6
     if interval.is_some_and(|ns| ns > PING_INTERVAL_NS_MAX) {
         let text = "Cluster 'ping_interval' will reset to 30s which is the max for routes";
         f.warnings
-            .push(format!("{}: {text}", crate::walk::position(value)));
+            .push(format!("{}: {text}", crate::loader::walk::position(value)));
     }
     interval.unwrap_or(PING_INTERVAL_NS_MAX).min(PING_INTERVAL_NS_MAX)
 }
@@ -72,7 +73,7 @@ pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Diagnostics) {
     if let Some(permissions) = login.permissions {
         let text = "invalid use of field \"authorization\": setting \"permissions\" within cluster authorization block is deprecated";
         f.warnings
-            .push(format!("{}: {text}", crate::walk::position(value)));
+            .push(format!("{}: {text}", crate::loader::walk::position(value)));
         set_permissions(permissions, value, c, f);
     }
     if login.timeout_ns > 0 {
@@ -144,7 +145,7 @@ pub(crate) fn urls(
             Some(_) if seen.insert(text, ()).is_some() => {
                 let text = format!("invalid use of field {redacted:?}: Duplicate {link_type} entry detected");
                 f.warnings
-                    .push(format!("{}: {text}", crate::walk::position(item)));
+                    .push(format!("{}: {text}", crate::loader::walk::position(item)));
             }
             Some(url) => urls.push(url),
         }

@@ -3,10 +3,11 @@
 use natterjack_conf::Value;
 
 use super::cluster::{single_user_login, urls};
-use crate::gateways::{AUTH_TIMEOUT_NS, Gateways, Remote};
+use crate::loader::walk::Diagnostics;
+use crate::security::tls::Tls;
 use crate::table::gateways::{BLOCK, REMOTE};
-use crate::tls::Tls;
-use crate::walk::Diagnostics;
+pub(crate) use crate::topology::gateways::Gateways;
+use crate::topology::gateways::{AUTH_TIMEOUT_NS, Remote};
 
 /// Reads the block.
 pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<Gateways> {
@@ -77,6 +78,6 @@ pub(crate) fn remotes(value: &Value, f: &mut Diagnostics) -> Vec<Remote> {
 }
 
 /// Reads the URLs of a remote cluster.
-pub(crate) fn servers(value: &Value, f: &mut Diagnostics) -> Vec<crate::cluster::RouteUrl> {
+pub(crate) fn servers(value: &Value, f: &mut Diagnostics) -> Vec<crate::topology::cluster::RouteUrl> {
     urls("gateway", Remote::url, value, f)
 }

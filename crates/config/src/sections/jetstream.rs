@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use natterjack_conf::{Kind, Value};
 
+use crate::loader::walk::Diagnostics;
 use crate::options::{JetStream, Secret};
 use crate::table::jetstream as table;
-use crate::walk::Diagnostics;
 
 /// The error for a `store_dir` that is set twice.
 pub(crate) const DUPLICATE_STORE_DIR: &str = "Duplicate 'store_dir' configuration";

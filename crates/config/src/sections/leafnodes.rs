@@ -7,12 +7,13 @@ use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 use natterjack_subject::is_valid_subject;
 
-use crate::cluster::RouteUrl;
-use crate::leafnodes::{AUTH_TIMEOUT_NS, LeafNodes, MIN_VERSION, Proxy, Remote, version};
+use crate::loader::walk::Diagnostics;
 use crate::options::Secret;
+use crate::security::tls::Tls;
 use crate::table::leafnodes::{BLOCK, REMOTE};
-use crate::tls::Tls;
-use crate::walk::Diagnostics;
+use crate::topology::cluster::RouteUrl;
+pub(crate) use crate::topology::leafnodes::LeafNodes;
+use crate::topology::leafnodes::{AUTH_TIMEOUT_NS, MIN_VERSION, Proxy, Remote, version};
 
 /// Reads the block.
 pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<LeafNodes> {

@@ -4,10 +4,10 @@ use natterjack_auth::account::{Draft as Account, Export, Import, Kind, Latency, 
 use natterjack_conf::{Kind as Type, Value};
 use natterjack_jsapi::Nanos;
 
+use crate::loader::walk::Diagnostics;
 use crate::options;
 use crate::table::Section;
 use crate::table::links::{Draft, EXPORT, IMPORT, parse_response_type};
-use crate::walk::Diagnostics;
 
 /// Reads what the accounts of the block `accounts` export and import.
 pub(crate) fn read(value: &Value, known: &[options::Account], f: &mut Diagnostics) -> Links {

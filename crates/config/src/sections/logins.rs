@@ -8,11 +8,11 @@ use natterjack_auth::{GLOBAL_ACCOUNT, nkey};
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::json::quoted;
 
-use crate::logins::Logins;
+use crate::loader::walk::Diagnostics;
 use crate::options::Account;
+pub(crate) use crate::security::logins::Logins;
 use crate::table::access::Draft;
 use crate::table::logins::{CALLOUT, PROXIES};
-use crate::walk::Diagnostics;
 
 /// Collects these settings from all blocks of the tree.
 pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut Diagnostics) -> Logins {

@@ -4,7 +4,7 @@ use natterjack_conf::{Kind, Value};
 use natterjack_subject::is_valid_subject;
 use natterjack_subject::transform::{Mapping, MappingError};
 
-use crate::walk::Diagnostics;
+use crate::loader::walk::Diagnostics;
 
 /// Reads a mappings block.
 pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Vec<Mapping> {

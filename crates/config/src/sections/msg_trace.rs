@@ -4,8 +4,8 @@
 use natterjack_conf::{Kind, Value};
 use natterjack_subject::is_valid_literal;
 
+use crate::loader::walk::{Diagnostics, position};
 use crate::options::MessageTrace;
-use crate::walk::{Diagnostics, position};
 
 /// Reads a destination, or a block with destination and sampling.
 pub(crate) fn read(key: &str, value: &Value, f: &mut Diagnostics) -> Option<MessageTrace> {

@@ -2,9 +2,9 @@
 
 use natterjack_conf::Value;
 
+use crate::loader::walk::{Diagnostics, position};
+use crate::security::tls::{KeyPair, Tls};
 use crate::table::tls::BLOCK;
-use crate::tls::{KeyPair, Tls};
-use crate::walk::{Diagnostics, position};
 
 /// Supported cipher suites, by nats-server's names. Those of TLS 1.3 cannot be disabled.
 const SUITES: &[&str] = &[

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use natterjack_conf::Value;
 
 use super::accounts;
-use crate::known;
+use crate::loader::known;
+use crate::loader::walk::Diagnostics;
 use crate::options::Options;
 use crate::table::server::SECTIONS;
-use crate::walk::Diagnostics;
 
 /// Reads the whole tree into `options`.
 pub(crate) fn read(tree: &BTreeMap<String, Value>, options: &mut Options, f: &mut Diagnostics) {

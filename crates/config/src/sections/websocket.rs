@@ -3,9 +3,9 @@
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 
+use crate::loader::walk::Diagnostics;
 use crate::table::websocket::{BLOCK, LOGIN};
-use crate::walk::Diagnostics;
-use crate::websocket::WebSocket;
+pub(crate) use crate::websocket::WebSocket;
 
 /// Reads a block.
 pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Option<WebSocket> {

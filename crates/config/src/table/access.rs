@@ -6,9 +6,9 @@ use natterjack_auth::{Permissions, ResponseRules, User, nkey};
 use natterjack_conf::Value;
 
 use super::{Key, Reload, Section};
+use crate::loader::walk::Diagnostics;
 use crate::options::{Account, AccountJetStream, Authorization};
 use crate::sections::{accounts, authorization as read, mappings, msg_trace};
-use crate::walk::Diagnostics;
 
 /// A block being read, which is dropped entirely if one of its values is invalid.
 pub(crate) struct Draft<T> {

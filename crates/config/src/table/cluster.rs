@@ -2,11 +2,11 @@
 
 use super::leafnodes::compression;
 use super::{Key, Reload, Section};
-use crate::cluster::Cluster;
-use crate::link::write_timeout;
+use crate::loader::walk::listen;
 use crate::sections::authorization::permissions;
 use crate::sections::{cluster as read, tls};
-use crate::walk::listen;
+use crate::topology::cluster::Cluster;
+use crate::topology::link::write_timeout;
 
 const RESTART: Reload<Cluster> = Reload::Custom("restart");
 /// Open routes keep the former value.

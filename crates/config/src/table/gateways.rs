@@ -1,9 +1,9 @@
 //! Keys of `gateway`, down to the clusters that a server connects to.
 
 use super::{Key, Reload, Section, positive, set};
-use crate::gateways::{Gateways, Remote};
-use crate::link::write_timeout;
 use crate::sections::{gateways as read, tls};
+use crate::topology::gateways::{Gateways, Remote};
+use crate::topology::link::write_timeout;
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
 const RESTART: Reload<Gateways> = Reload::Custom("restart");

@@ -3,10 +3,10 @@
 use natterjack_conf::{Kind, Value};
 
 use super::{Key, Reload, Section, positive, set};
-use crate::leafnodes::{LeafNodes, Remote};
-use crate::link::{RttThresholds, write_timeout};
+use crate::loader::walk::Diagnostics;
 use crate::sections::{leafnodes as read, tls};
-use crate::walk::Diagnostics;
+use crate::topology::leafnodes::{LeafNodes, Remote};
+use crate::topology::link::{RttThresholds, write_timeout};
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
 const RESTART: Reload<LeafNodes> = Reload::Custom("restart");

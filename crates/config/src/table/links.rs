@@ -4,8 +4,8 @@ use natterjack_auth::account::{Export, Import, Kind, Responses};
 use natterjack_conf::Value;
 
 use super::{Key, Reload, Section};
+use crate::loader::walk::{Diagnostics, position};
 use crate::sections::links as read;
-use crate::walk::{Diagnostics, position};
 
 /// An export or import being read. Like nats-server, it rejects service keys on a stream and the reverse.
 #[derive(Debug, Default)]

@@ -2,8 +2,8 @@
 
 use super::server::file;
 use super::{Key, Reload, set, value_line};
+use crate::loader::walk::listen;
 use crate::options::Options;
-use crate::walk::listen;
 
 pub(super) const KEYS: &[Key<Options>] = &[
     Key {

@@ -8,8 +8,8 @@ use natterjack_jsapi::json::quoted;
 
 use super::access::Draft;
 use super::{Key, Reload, Section};
+use crate::loader::walk::Diagnostics;
 use crate::sections::logins as read;
-use crate::walk::Diagnostics;
 
 /// Reads an nkey that `is_valid` accepts.
 fn key(value: &Value, what: &str, is_valid: fn(&str) -> bool, f: &mut Diagnostics) -> Option<String> {

@@ -13,7 +13,7 @@ pub(crate) mod mqtt;
 pub(crate) mod ocsp;
 pub(crate) mod operator;
 pub(crate) mod presentation;
-mod reference;
+pub(crate) mod reference;
 pub(crate) mod server;
 pub(crate) mod tls;
 pub(crate) mod websocket;
@@ -22,10 +22,9 @@ use std::fmt::Display;
 
 use natterjack_conf::{Kind, Value};
 
-pub use reference::reference;
-
+use crate::loader::walk::Diagnostics;
 use crate::reload::NotReloadable;
-use crate::walk::Diagnostics;
+pub use reference::reference;
 
 /// Parses a value; the first argument is the key as it was spelt, in lower case.
 pub(crate) type Read<T> = fn(&str, &Value, &mut T, &mut Diagnostics);

@@ -3,9 +3,9 @@
 use natterjack_conf::{Kind, Value};
 
 use super::{Key, Reload, Section, positive, set};
-use crate::mqtt::Mqtt;
+use crate::loader::walk::{Diagnostics, listen};
+pub(crate) use crate::mqtt::Mqtt;
 use crate::sections::tls;
-use crate::walk::{Diagnostics, listen};
 
 /// Reads the block, like nats-server's `parseMQTT`.
 pub(crate) fn read(value: &Value, f: &mut Diagnostics) -> Mqtt {
@@ -165,7 +165,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
                 let text = "consumer replicas setting ignored in this server version";
                 let text = format!("invalid use of field {key:?}: {text}");
                 f.warnings
-                    .push(format!("{}: {text}", crate::walk::position(value)));
+                    .push(format!("{}: {text}", crate::loader::walk::position(value)));
             },
         },
         Key {

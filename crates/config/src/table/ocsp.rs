@@ -5,8 +5,8 @@ use natterjack_jsapi::Nanos;
 
 use super::{Key, Reload, Section, set};
 use crate::http_url::HttpUrl;
-use crate::ocsp::{Cache, Mode, PeerCheck, Stapling};
-use crate::walk::{Diagnostics, position};
+use crate::loader::walk::{Diagnostics, position};
+use crate::security::ocsp::{Cache, Mode, PeerCheck, Stapling};
 
 /// Shortest time between two writes of the cache, nanoseconds.
 const SAVE_INTERVAL_MIN_NS: u64 = 1_000_000_000;

@@ -9,9 +9,10 @@ use natterjack_jsapi::json::quoted;
 
 use super::{Key, Reload, Section, positive, set};
 use crate::http_url::HttpUrl;
-use crate::operator::{Folder, OperatorMode, Resolver, Written};
+use crate::loader::walk::{Diagnostics, position};
 use crate::sections::tls;
-use crate::walk::{Diagnostics, position};
+pub(crate) use crate::security::operator::OperatorMode;
+use crate::security::operator::{Folder, Resolver, Written};
 
 /// Top-level keys.
 pub(crate) static TOP: Section<OperatorMode> = Section {

@@ -1,7 +1,7 @@
 //! Keys of the log format, syslog and the web console.
 
 use super::{Key, Reload, Section, positive, set, value_line};
-use crate::presentation::Presentation;
+pub(crate) use crate::presentation::Presentation;
 
 /// Top-level keys.
 pub(crate) static TOP: Section<Presentation> = Section {

@@ -4,10 +4,10 @@ use natterjack_conf::Kind;
 use natterjack_jsapi::Nanos;
 
 use super::{Key, Reload, Section, change_line, log, positive, set, value_line};
+use crate::loader::walk::listen;
 use crate::options::Options;
 use crate::reload::go_duration;
 use crate::sections::{accounts, authorization, jetstream, mappings};
-use crate::walk::listen;
 
 /// The top level, block by block as the reference shows it.
 pub(crate) static SECTIONS: [Section<Options>; 5] = [
@@ -246,7 +246,9 @@ const LIMITS: &[Key<Options>] = &[
             if o.limits.write_retry { "retry" } else { "" }.to_owned()
         }),
         about: "What happens at the deadline: `close`, or `retry` as long as the client takes something.",
-        read: |_, value, o, f| o.limits.write_retry = crate::link::write_timeout(value, f) == Some(true),
+        read: |_, value, o, f| {
+            o.limits.write_retry = crate::topology::link::write_timeout(value, f) == Some(true)
+        },
     },
     Key {
         names: &["ping_interval"],

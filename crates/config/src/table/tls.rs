@@ -6,9 +6,10 @@ use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 
 use super::{Key, Reload, Section, ocsp};
+use crate::loader::walk::{Diagnostics, listen};
 use crate::sections::tls;
-use crate::tls::{Encryption, Handshake, KeyPair, Tls};
-use crate::walk::{Diagnostics, listen};
+pub(crate) use crate::security::tls::Encryption;
+use crate::security::tls::{Handshake, KeyPair, Tls};
 
 /// How long `auto` waits for a client to begin the handshake, nanoseconds.
 const FIRST_WITHIN_NS: u64 = 50_000_000;

@@ -4,9 +4,9 @@ use natterjack_conf::Kind;
 use natterjack_jsapi::Nanos;
 
 use super::{Key, Reload, Section};
+use crate::loader::walk::listen;
 use crate::options::Secret;
 use crate::sections::{tls, websocket as read};
-use crate::walk::listen;
 use crate::websocket::WebSocket;
 
 /// Keys of the block.

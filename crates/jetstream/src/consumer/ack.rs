@@ -4,9 +4,9 @@ use natterjack_jsapi::ack::{AckKind, AckSubject};
 use natterjack_jsapi::consumer::AckPolicy;
 
 use super::Consumers;
-use super::delta::Change;
 use super::machine::{Consumer, wall_ns};
-use super::state::SequencePair;
+use super::persistence::delta::Change;
+use super::persistence::state::SequencePair;
 use crate::clock::Now;
 use crate::command::push_range;
 use crate::effect::Effects;

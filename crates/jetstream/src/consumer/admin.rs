@@ -7,8 +7,9 @@ use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::{GoTime, versioning};
 use natterjack_store::{MsgStore, Seq};
 
+use super::Consumers;
+use super::persistence::delta;
 use super::start::LastPerSubject;
-use super::{Consumers, delta};
 use crate::clock::Now;
 use crate::command::push_range;
 use crate::effect::Effects;

@@ -5,8 +5,8 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_store::{LoadError, Message, MsgStore, Seq};
 
-use super::delta::Change;
 use super::machine::Consumer;
+use super::persistence::delta::Change;
 use crate::clock::Now;
 use crate::effect::{Delivery, Effects, SendResult};
 

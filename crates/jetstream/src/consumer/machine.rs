@@ -10,11 +10,11 @@ use natterjack_store::{LoadError, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
 use super::config::{filters, sample_percent};
-use super::delta::Change;
+use super::persistence::delta::Change;
+use super::persistence::state::State;
 use super::pull::WaitingPull;
 use super::push::FlowControl;
 use super::start::LastPerSubject;
-use super::state::State;
 use crate::clock::Now;
 use crate::stream::is_stored;
 

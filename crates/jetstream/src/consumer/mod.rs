@@ -3,46 +3,19 @@
 
 mod ack;
 mod admin;
-mod advisories;
-mod applied;
-mod checkpoint;
 pub mod config;
 mod deliver;
-mod delta;
 mod events;
-mod explain;
-mod handover;
-mod import_export;
-mod info;
 mod machine;
-mod own_group;
-mod owner;
-mod pending;
+mod persistence;
 mod priority;
 mod pull;
 mod push;
+mod replication;
+mod reporting;
 mod scheduler;
 mod start;
-mod state;
 mod timers;
-
-pub(crate) use ack::AckEffects;
-pub use ack::AckOutcome;
-pub(crate) use admin::clamp_replicas;
-pub use admin::replicas;
-pub(crate) use applied::AppliedConsumers;
-pub(crate) use checkpoint::{put, put_bytes, take, take_bytes};
-pub use config::{CheckContext, Limits, check_group_name};
-pub(crate) use delta::{decode_reset, reset as reset_change};
-pub use explain::Reason;
-pub use handover::WaitingPulls;
-pub(crate) use machine::filter_set;
-pub use machine::{Consumer, Names};
-pub use own_group::{ConsumerGroup, INITIAL_LOG_ID};
-pub(crate) use own_group::{GroupChange, GroupState, GroupStep, OWN_GROUP, Summary, own_group_size};
-pub(crate) use owner::{ConsumerReport, LEADERSHIP_CHANGE, Owner};
-pub(crate) use start::starting_point;
-pub use state::{SequencePair, State};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -55,9 +28,28 @@ use natterjack_subject::FilterTrie;
 
 use crate::clock::Now;
 use crate::effect::Effects;
-use checkpoint::{decode_list, decode_tail, encode_list};
+pub(crate) use ack::AckEffects;
+pub use ack::AckOutcome;
+pub(crate) use admin::clamp_replicas;
+pub use admin::replicas;
+pub use config::{CheckContext, Limits, check_group_name};
 use deliver::Scratch;
 use machine::ConsumerParts;
+pub(crate) use machine::filter_set;
+pub use machine::{Consumer, Names};
+use persistence::checkpoint::{decode_list, decode_tail, encode_list};
+pub(crate) use persistence::checkpoint::{put, put_bytes, take, take_bytes};
+pub(crate) use persistence::delta::{decode_reset, reset as reset_change};
+pub use persistence::state::{SequencePair, State};
+pub(crate) use replication::applied::AppliedConsumers;
+pub use replication::handover::WaitingPulls;
+pub use replication::own_group::{ConsumerGroup, INITIAL_LOG_ID};
+pub(crate) use replication::own_group::{
+    GroupChange, GroupState, GroupStep, OWN_GROUP, Summary, own_group_size,
+};
+pub(crate) use replication::owner::{ConsumerReport, LEADERSHIP_CHANGE, Owner};
+pub use reporting::explain::Reason;
+pub(crate) use start::starting_point;
 
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::{FOUNDED, How, Pair, Surroundings};

@@ -5,7 +5,7 @@ use natterjack_store::MsgStore;
 use super::Consumers;
 use super::admin::has_one_replica;
 use super::deliver::StopReason;
-use super::delta;
+use super::persistence::delta;
 use crate::clock::Now;
 use crate::effect::Effects;
 

@@ -7,9 +7,9 @@ use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::{MsgStore, Seq};
 
-use super::delta::Change;
 use super::machine::filter_set;
-use super::state::State;
+use super::persistence::delta::Change;
+use super::persistence::state::State;
 
 /// Initial backlog of a `last_per_subject` consumer: the listed sequences, then everything from `resume` on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

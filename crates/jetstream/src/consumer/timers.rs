@@ -3,9 +3,9 @@
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_subject::{Filter, is_subset};
 
-use super::delta::Change;
 use super::machine::Consumer;
-use super::state::SequencePair;
+use super::persistence::delta::Change;
+use super::persistence::state::SequencePair;
 use crate::clock::Now;
 use crate::effect::Effects;
 

@@ -22,7 +22,7 @@ use natterjack_store::seeded;
 use openraft::AsyncRuntime;
 use tokio::sync::oneshot;
 
-use super::wire::Call;
+use super::replication::wire::Call;
 use super::{Body, LogStorage, Member, Members, Position, Record, ServerId, Vote};
 
 /// Returns the epoch of `term`, which is 0 until the group's first promotion.

@@ -9,8 +9,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{AsyncRuntime, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
-use super::applied_state::AppliedState;
-use super::body::Position;
+use super::log::applied_state::AppliedState;
+use super::log::body::Position;
 use super::reporter::Reporter;
 use super::types::{MemberTypes, RaftLogId, RaftMembership, RaftSnapshot, RaftSnapshotMeta};
 

@@ -14,34 +14,25 @@
 //!
 //! Nothing here reads a system clock or a socket: the runtime, the log and the transport are arguments.
 
-mod appends;
-mod applied_state;
-mod body;
 mod change;
-mod elections;
 mod epoch;
-mod journal_log;
-mod lazy_replication;
+mod leadership;
+mod log;
 mod machine;
-mod network;
 mod proposer;
 mod recovery;
+mod replication;
 mod reporter;
 mod settings;
 mod stand_in;
 mod status;
-mod storage;
 mod types;
-mod voter;
-mod voting;
-mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use natterjack_store::{EntryBody, LogIndex, seeded};
@@ -51,32 +42,32 @@ use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
 use prost::Message;
 
-pub use applied_state::AppliedState;
-pub use body::{Body, Members, Position, ServerId, Vote, server_id, server_key};
 pub use change::ChangeError;
-pub use elections::{ElectionAction, Elections, Liveness};
 #[doc(hidden)]
 pub use epoch::epoch_of;
-pub use journal_log::JournalLog;
-pub use network::{Channel, Transport};
+pub use leadership::elections::{ElectionAction, Elections, Liveness};
+pub use log::applied_state::AppliedState;
+pub use log::body::{Body, Members, Position, ServerId, Vote, server_id, server_key};
+pub use log::journal_log::JournalLog;
+pub use log::storage::{Done, Extent, LogStorage, Record};
+pub use replication::network::{Channel, Transport};
 pub use reporter::{Event, Inbox, Payload, ProposalId, Refusal};
 pub use settings::LEASE_MS;
 pub use stand_in::agree as agree_for_lost;
 #[doc(hidden)]
 pub use stand_in::report_lost;
 pub use status::{NeedsSnapshot, Status};
-pub use storage::{Done, Extent, LogStorage, Record};
 
-use lazy_replication::LazyReplication;
+use leadership::voter::{SharedVoting, Voter};
+use log::storage::RaftLog;
 use machine::Machine;
-use network::Network;
 use proposer::{Proposal, Proposer, send};
 use recovery::Recovery;
+use replication::lazy_replication::LazyReplication;
+use replication::network::Network;
+use replication::wire::{Call, LogEnd, Reply, Response};
 use reporter::Reporter;
-use storage::RaftLog;
 use types::MemberTypes;
-use voter::{SharedVoting, Voter};
-use wire::{Call, LogEnd, Reply, Response};
 
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::{Act, Flight, Heard, Lack, Mark, Way, What};

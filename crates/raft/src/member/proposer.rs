@@ -13,7 +13,7 @@ use openraft::raft::ClientWriteResult;
 use openraft::{AsyncRuntime, Instant as _, Raft, RaftMetrics};
 use parking_lot::Mutex;
 
-use super::body::Body;
+use super::log::body::Body;
 use super::machine::Machine;
 use super::reporter::{ProposalId, Refusal, Reporter};
 use super::settings::{ANSWER_TIMEOUT_MS, LEASE_MS};

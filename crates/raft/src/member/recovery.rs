@@ -32,12 +32,12 @@ use openraft::{AsyncRuntime, Raft};
 use parking_lot::Mutex;
 use prost::Message;
 
-use super::body::{Members, Position, ServerId};
+use super::log::body::{Members, Position, ServerId};
+use super::log::storage::LogStorage;
 use super::machine::Machine;
+use super::replication::wire::{Call, LogEnd, Reply, Request, Response};
 use super::reporter::Reporter;
-use super::storage::LogStorage;
 use super::types::MemberTypes;
-use super::wire::{Call, LogEnd, Reply, Request, Response};
 
 /// Interval between checks whether recovery has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

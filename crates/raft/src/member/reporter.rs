@@ -8,8 +8,8 @@ use std::task::{Poll, Waker};
 use natterjack_store::{EntryBody, LogIndex, seeded};
 use parking_lot::Mutex;
 
-use super::applied_state::AppliedState;
-use super::body::{Body, Members, Position, ServerId, Vote};
+use super::log::applied_state::AppliedState;
+use super::log::body::{Body, Members, Position, ServerId, Vote};
 
 /// Backpressure: delivery pauses while the driver has this many bytes of entries left to apply.
 const UNAPPLIED_BYTES_MAX: usize = 8 << 20;

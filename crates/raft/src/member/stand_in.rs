@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 
-use super::wire::{Call, LogEnd, Reply, Request, Response};
+use super::replication::wire::{Call, LogEnd, Reply, Request, Response};
 
 /// Responds to `request` on behalf of a lost member: grants every vote and acknowledges all entries.
 ///

@@ -11,7 +11,7 @@ use openraft::raft::responder::Responder;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 
-use super::body::{Body, Position, ServerId, Vote};
+use super::log::body::{Body, Position, ServerId, Vote};
 
 /// openraft's types for groups that run on `Rt`: tokio in the server, a simulated runtime in tests.
 pub(crate) struct MemberTypes<Rt>(PhantomData<fn() -> Rt>);

@@ -13,14 +13,13 @@ use crate::disk::{Disk, read_file};
 use crate::group::read_group_checkpoint;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::recover;
-use crate::journal::replay::RecoveredEntry;
+use crate::journal::recover::replay::RecoveredEntry;
 use crate::log::Checkpoint;
 use crate::record::{Message, RecordView, flags};
 use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
-use crate::segment::parse_name;
 use crate::segment::pool::SegmentContext;
-use crate::segment::write;
+use crate::segment::{parse_name, write};
 
 /// One exported item of a group.
 #[derive(Debug, Clone, Copy)]

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use super::Report;
 use crate::damage::QUARANTINE_SUFFIX;
 use crate::disk::{Disk, read_file};
+use crate::identity::strays::STRAY_SUFFIX;
 use crate::ids::GroupId;
 use crate::record::Message;
 use crate::segment::data::Data;
 use crate::segment::pool::SegmentContext;
 use crate::segment::{HOLE, parse_name, write};
-use crate::strays::STRAY_SUFFIX;
 
 /// Returns the ids and folders of quarantined streams.
 pub(super) fn streams(disk: &dyn Disk, root: &Path) -> io::Result<Vec<(GroupId, PathBuf)>> {

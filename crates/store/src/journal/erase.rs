@@ -8,11 +8,11 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::contents::SeqRanges;
+use super::commit::tail::TailPage;
+use super::files::contents::SeqRanges;
 use super::files::{self, FRAMES_AT, Headers};
 use super::frame::{BODY_AT, ERASED, ERASED_AT, Frame, Kind, Parsed, Seed, stride};
-use super::scan::next_frame;
-use super::tail::TailPage;
+use super::recover::scan::next_frame;
 use super::writer::Writer;
 use crate::disk::{DiskFile, read_open};
 use crate::ids::{GroupId, LogIndex, Seq};

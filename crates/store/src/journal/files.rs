@@ -1,22 +1,26 @@
 //! The journal's files: which exist, which groups still need them, and which can be recycled.
 
+pub(super) mod contents;
+pub(super) mod newest;
+mod preallocate;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::contents::{FileContents, SeqRanges};
+use super::commit::tail::TailPage;
 use super::frame::Seed;
 pub(crate) use super::header::{FRAMES_AT, HEADERS_BYTES, Header, Headers, Salt, read_headers};
 use super::header::{SECOND_AT, salt};
-use super::newest::{Newest, Record};
-use super::preallocate::{FileSpec, Preallocator, Prepared, Ready, Source, Spare};
 use super::reader::{Codec, FrameReader as Reader};
 use super::replica::HardStates;
-use super::tail::TailPage;
 use crate::crypto::{AEAD_OVERHEAD, Sealer, Vault};
 use crate::disk::{Disk, DiskFile, ZEROS, is_transient};
 use crate::ids::{GroupId, LogIndex, Seq};
+use contents::{FileContents, SeqRanges};
+use newest::{Newest, Record};
+use preallocate::{FileSpec, Preallocator, Prepared, Ready, Source, Spare};
 
 /// Extension of a damaged file that is quarantined once it is no longer needed.
 const DAMAGED: &str = "damaged";

@@ -16,27 +16,17 @@
 //! checkpoint. A crash leaves every synced frame, possibly followed by a torn tail that recovery discards.
 
 pub(crate) mod bitflip;
-mod contents;
+mod commit;
 mod erase;
 pub(crate) mod files;
 pub(crate) mod frame;
 mod header;
-mod inline_commit;
-mod layout;
-mod main_loop;
-mod newest;
-mod preallocate;
 pub(crate) mod reader;
 pub(crate) mod recover;
-pub(crate) mod replay;
 pub(crate) mod replica;
 mod reserve;
-mod retry;
-mod round;
-mod scan;
 mod space;
 mod stats;
-mod tail;
 mod witness;
 mod writer;
 
@@ -52,11 +42,12 @@ use crate::batch::EntryBody;
 use crate::crypto::Vault;
 use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
-use contents::FileContents;
+pub use commit::inline_commit::{InlineCommitter, InlineWriter};
+use commit::{inline_commit, layout};
 pub(crate) use erase::Erasure;
-use files::Files;
+use files::contents::FileContents;
+use files::{Files, newest};
 pub(crate) use frame::BODY_AT;
-pub use inline_commit::{InlineCommitter, InlineWriter};
 pub(crate) use space::UndrainedBytes;
 pub use stats::JournalStats;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::frame::{BODY_AT, Frame, Kind, Parsed, Seed};
-use super::scan::Integrity;
+use super::recover::scan::Integrity;
 use crate::crypto::Sealer;
 use crate::disk::{DiskFile, read_exact};
 

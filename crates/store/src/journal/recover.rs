@@ -13,6 +13,9 @@
 //! recovery from taking them for entries. Every frame that recovery returns is durable before a new one is written.
 //! Steps 1 to 3 change nothing, and fsck runs them alone.
 
+pub(crate) mod replay;
+pub(super) mod scan;
+
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::io::{self, IoSlice};
@@ -22,13 +25,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Start;
-use super::contents::{FileContents, SeqRanges};
+use super::files::contents::{FileContents, SeqRanges};
+use super::files::newest::{self, Newest, Record};
 use super::files::{self, Headers, Salt};
 use super::frame::{BODY_AT, Frame, Kind};
-use super::newest::{self, Newest, Record};
-use super::replay::RecoveredEntry;
 use super::replica::{HardState, hard_state_of};
-use super::scan::{Integrity, Scan, ScannedFrame, Suspicion};
 use super::witness::{self, Claim};
 use crate::batch::{Batch, EntryBody};
 use crate::codec::unknown_format;
@@ -37,6 +38,8 @@ use crate::disk::{Disk, is_full};
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::record::{self, NewRecord, RecordView, flags};
 use crate::seeded;
+use replay::RecoveredEntry;
+use scan::{Integrity, Scan, ScannedFrame, Suspicion};
 
 /// Name of the journal's folder in the store.
 pub(crate) const FOLDER: &str = "journal";

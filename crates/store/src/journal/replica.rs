@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::commit::layout::Layout;
 use super::frame::{Frame, Kind};
-use super::layout::Layout;
 use super::writer::{Entry, Writer};
 use crate::batch::EntryBody;
 use crate::ids::{GroupId, LogIndex, Seq};

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::contents::FileContents;
+use super::commit::inline_commit::SyncLatency;
+use super::commit::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
+use super::commit::retry::Backoff;
+use super::commit::round::{Round, Size, is_command};
+use super::commit::tail::{TailPage, direct_write_bytes};
+use super::files::contents::FileContents;
 use super::files::{CreateError, FRAMES_AT, Files};
 use super::frame::{BODY_AT, Frame, Seed, stride};
-use super::inline_commit::SyncLatency;
-use super::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
 use super::reader::FrameReader;
 use super::replica::{HardStates, ReplicaFields};
 use super::reserve::Reserve;
-use super::retry::Backoff;
-use super::round::{Round, Size, is_command};
 use super::space::FreeSpace;
-use super::tail::{TailPage, direct_write_bytes};
 use super::witness::Witness;
 use super::{AppendError, Pending, Settings, Shared, Start, SyncMode};
 use crate::batch::EntryBody;
@@ -630,7 +630,7 @@ mod tests {
             files: Vec::new(),
             released: HashMap::new(),
             hard_states: HashMap::new(),
-            newest: super::super::newest::Record::default(),
+            newest: crate::journal::files::newest::Record::default(),
             witness: dir.join("WITNESS"),
         };
         Journal::start(Arc::new(OsDisk), dir, settings, None, start).unwrap()

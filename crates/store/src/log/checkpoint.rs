@@ -23,8 +23,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::drain::RETRY_NS;
-use super::rebuild::SavedIndexes;
-use super::verify::damaged_slots;
+use super::open::rebuild::SavedIndexes;
+use super::upkeep::verify::damaged_slots;
 use super::{CHECKPOINT_AGE_NS, StreamLog};
 use crate::codec::{Decoder, Encoder};
 use crate::crypto::{self, Vault};

@@ -1,6 +1,8 @@
 //! Draining: copies a stream's tail to segments in the background, seals full segments and removes empty ones. The
 //! owner assigns offsets; the worker writes.
 
+pub(super) mod layout;
+
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
@@ -10,8 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::checkpoint::{Erase, sync_segment};
-use super::layout::{SegmentLayout, lay_out};
-use super::rewrite::RewriteJob;
+use super::upkeep::rewrite::RewriteJob;
 use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
 use crate::disk::is_full;
 use crate::ids::{LogIndex, Seq};
@@ -22,6 +23,7 @@ use crate::segment::data::Data;
 use crate::segment::write::{self, Appended, NewRecords, Sealed, Target};
 use crate::segment::{Offsets, RECORDS_AT, Segment, SegmentId, data_name, index_name};
 use crate::worker::Outcome;
+use layout::{SegmentLayout, lay_out};
 
 /// Delay before a failed write is retried, nanoseconds.
 pub(super) const RETRY_NS: i64 = 1_000_000_000;

@@ -9,29 +9,21 @@ mod append;
 mod checkpoint;
 mod drain;
 mod expiry;
-mod last_per_subject;
-mod layout;
 mod open;
 mod purge;
 mod read;
-mod rebuild;
-mod reindex;
 mod remove;
-mod rewrite;
-mod salvage;
-mod scan;
 mod snapshot;
-mod spans;
 mod subjects;
 #[cfg(test)]
 mod tests;
 mod truncate;
 mod upkeep;
-mod verify;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use natterjack_subject::{Filter, FilterSet};
@@ -43,17 +35,19 @@ use crate::journal::UndrainedBytes;
 use crate::member;
 use crate::memory::Share;
 use crate::record::{Message, RecordView};
-use crate::segment::{Segment, cursor::MessageRef};
+use crate::segment::Segment;
+use crate::segment::cursor::MessageRef;
 use crate::store::Context;
 use crate::subjects::{SubjectState, Subjects};
 use crate::traits::{Due, Limits, LoadError, MsgStore, PendingCount, Purge, Removed, State, TooMany, Upkeep};
 use crate::worker::{Wake, Worker};
-use std::sync::Arc;
-
 pub(crate) use checkpoint::{Checkpoint, Copies, SegmentEntry};
+use drain::layout;
+pub(crate) use open::salvage::{OrphanSegments, scan_segment_file, segments_in};
 pub(crate) use open::{MemberReplay, Opened, Replay, StreamFiles};
-pub(crate) use salvage::{OrphanSegments, scan_segment_file, segments_in};
+use read::spans;
 pub use snapshot::Snapshot;
+use upkeep::verify;
 
 /// Where a stream keeps its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -348,7 +342,7 @@ impl MsgStore for StreamLog {
 
     fn is_behind(&self) -> bool {
         let bytes = self.undrained.bytes();
-        let is_large = crate::segment::collector::are_large(self.tail.len(), bytes);
+        let is_large = crate::segment::index::collector::are_large(self.tail.len(), bytes);
         let max_bytes = if is_large {
             LARGE_TAIL_BYTES_MAX
         } else {

@@ -1,6 +1,9 @@
 //! Opens a stream from its checkpoint and segments. Damaged files are kept and reported, and everything else stays
 //! readable.
 
+pub(super) mod rebuild;
+pub(super) mod salvage;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
@@ -10,21 +13,21 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::checkpoint::{Checkpoint, SegmentEntry};
-use super::layout::IntactBatches;
-use super::salvage::segments_in;
+use super::drain::layout::IntactBatches;
 use super::subjects::empty_subject_index;
-use super::verify::Verify;
+use super::upkeep::verify::Verify;
 use super::{SEGMENT_BYTES, SEGMENT_BYTES_MIN, Storage, StreamLog, StreamOptions};
+use crate::identity::label::Label;
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::UndrainedBytes;
-use crate::journal::replay::{RecoveredEntry, gaps};
-use crate::label::Label;
+use crate::journal::recover::replay::{RecoveredEntry, gaps};
 use crate::memory::Share;
 use crate::segment::data::Data;
 use crate::segment::index::{self, SegmentIndex};
 use crate::segment::{HOLE, Offsets, Segment, parse_name, write};
 use crate::store::Context;
 use crate::traits::{Limits, MsgStore as _, State};
+use salvage::segments_in;
 
 /// A stream's recovered journal entries, and what may be missing from them.
 #[derive(Debug, Default)]
@@ -109,7 +112,7 @@ impl StreamLog {
             undrained,
             tail_assigned: 0,
             subjects,
-            chunks: super::spans::Chunks::default(),
+            chunks: super::read::spans::Chunks::default(),
             share,
             index_bytes: 0,
             subjects_retry_ns: 0,

@@ -3,7 +3,7 @@
 use natterjack_subject::{Filter, FilterSet};
 
 use super::StreamLog;
-use super::layout::IntactBatches;
+use super::drain::layout::IntactBatches;
 use crate::ids::Seq;
 use crate::traits::{Purge, Removed};
 

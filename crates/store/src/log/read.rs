@@ -1,14 +1,18 @@
 //! Looks up and counts messages in the tail and in mapped segments. Changes only caches.
 
+mod last_per_subject;
+mod scan;
+pub(super) mod spans;
+
 use std::ops::{ControlFlow, Range};
 
 use natterjack_subject::FilterSet;
 
 use super::StreamLog;
-use super::spans::Span;
 use crate::ids::Seq;
 use crate::record::{Message, RecordView};
 use crate::traits::{LoadError, PendingCount};
+use spans::Span;
 
 impl StreamLog {
     pub(super) fn read(&self, seq: Seq) -> Result<Message, LoadError> {

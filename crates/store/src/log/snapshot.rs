@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::spans::slot_of;
+use super::read::spans::slot_of;
 use super::{Storage, StreamLog};
 use crate::damage::Damage;
 use crate::ids::{GroupId, LogIndex, Seq};

@@ -11,7 +11,7 @@ use natterjack_subject::{Filter, FilterSet};
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
 use crate::segment::Segment;
-use crate::segment::postings::is_prefix;
+use crate::segment::index::postings::is_prefix;
 use crate::store::Context;
 use crate::subjects::{Damaged, RunFolder, SpillError, SubjectState, Subjects};
 

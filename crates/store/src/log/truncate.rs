@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use super::layout::IntactBatches;
+use natterjack_subject::FilterSet;
+
+use super::drain::layout::IntactBatches;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
 use crate::seeded;
 use crate::segment::{Offsets, Segment};
 use crate::traits::IgnoreRemoved;
-use natterjack_subject::FilterSet;
 
 /// Longest gap that is stored as empty slots.
 const GAP_MAX: u64 = 1024;

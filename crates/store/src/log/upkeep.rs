@@ -1,5 +1,9 @@
 //! Schedules a stream's background work. Idle streams cost nothing.
 
+mod reindex;
+pub(super) mod rewrite;
+pub(super) mod verify;
+
 use super::{CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, DRAIN_BYTES, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::ids::LogIndex;
 use crate::traits::Upkeep;

@@ -12,7 +12,7 @@ use super::{LogBody, LogId, LogRecord};
 use crate::batch::EntryBody;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::frame::Frame;
-use crate::journal::replay::RecoveredEntry;
+use crate::journal::recover::replay::RecoveredEntry;
 use crate::journal::replica::{self, ReplicaFields, ReplicaKind};
 use crate::journal::{AppendError, Completion, Journal, Pending};
 

@@ -3,13 +3,13 @@
 //! Knows nothing of elections.
 
 mod log;
+pub(crate) mod replicas;
 mod slots;
 
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 
@@ -18,7 +18,6 @@ use crate::group::write_group_checkpoint;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::Completion;
 use crate::store::Context;
-
 pub(crate) use log::{Log, RecoveredLog};
 pub(crate) use slots::{EntryLocation, EntryMemory, Stored};
 

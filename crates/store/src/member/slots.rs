@@ -12,7 +12,7 @@ use crate::batch::EntryBody;
 use crate::ids::LogIndex;
 use crate::journal::frame::{Frame, Kind};
 use crate::journal::reader::FrameReader;
-use crate::journal::replay::RecoveredEntry;
+use crate::journal::recover::replay::RecoveredEntry;
 
 /// Maximum bytes of entries that one log caches.
 const CACHE_BYTES_MAX: usize = 4 << 20;

@@ -3,6 +3,10 @@
 //!
 //! The worker appends and the stream's owner reads. They share the table of blocks.
 
+mod block;
+pub(super) mod cache;
+mod table;
+
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,14 +15,14 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::block::{self, BlockHeader, HEADER_BYTES};
 use super::lazy::FileBytes;
 use super::pool::{FileCrypto, SegmentContext};
-use super::table::{BlockLocation, Entry, State, find, is_intact};
 use super::write::header;
 use super::{BLOCKS_MAGIC, RECORDS_AT, SegmentId};
 use crate::crypto::FILE_KEY_BYTES;
 use crate::disk::{Disk, DiskFile};
+use block::{BlockHeader, HEADER_BYTES};
+use table::{BlockLocation, Entry, State, find, is_intact};
 
 /// Size limit of a block, bytes. A longer record gets its own block.
 const BLOCK_BYTES: usize = 64 * 1024;

@@ -75,7 +75,7 @@ mod tests {
             // Map the file first: the mapping must show the write afterwards.
             let before = file.map(usize::try_from(at + total).unwrap()).unwrap();
             assert!(before[usize::try_from(at).unwrap()..].iter().all(|b| *b == 0));
-            let large = super::super::collector::are_large(records.len(), total);
+            let large = crate::segment::index::collector::are_large(records.len(), total);
             bulk.write(file.as_ref(), &records, total, large, at).unwrap();
             records.iter().for_each(|r| expected.extend_from_slice(r));
             at += total;

@@ -1,6 +1,11 @@
 //! The index of a sealed segment: offsets by slot, and the slots of each subject. Written once, verified when opened,
 //! then read from its mapping. Records always take precedence.
 
+pub(crate) mod collector;
+pub(crate) mod postings;
+mod ranks;
+pub(super) mod record_meta;
+
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -8,15 +13,15 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::collector::SubjectTable;
 use super::lazy::FileBytes;
 use super::map::{self, has_faults};
 use super::pool::SegmentContext;
-use super::postings::{self, Postings};
-use super::record_meta::{self, RecordMeta, RecordMetas};
 use crate::codec::{self, Decoder};
 use crate::crypto::{self, Vault};
 use crate::ids::Seq;
+use collector::SubjectTable;
+use postings::Postings;
+use record_meta::{RecordMeta, RecordMetas};
 
 /// Maximum number of on-demand indexes that are loaded at a time.
 const OPEN_MAX: usize = 16;
@@ -291,7 +296,7 @@ mod tests {
 
     #[test]
     fn indexes_read_back() {
-        let mut subjects = super::super::collector::SubjectCollector::default();
+        let mut subjects = super::collector::SubjectCollector::default();
         for (slot, subject) in ["a", "a.b", "c", "a.b"].iter().enumerate() {
             subjects.add(subject.as_bytes(), u32::try_from(slot).unwrap());
         }
@@ -334,7 +339,7 @@ mod tests {
 
     #[test]
     fn encrypted_indexes_use_memory_only_while_open() {
-        let mut subjects = super::super::collector::SubjectCollector::default();
+        let mut subjects = super::collector::SubjectCollector::default();
         for slot in 0..1000 {
             subjects.add(b"a", slot);
         }

@@ -1,36 +1,30 @@
 //! A segment: consecutive messages of a stream in one file or memory buffer, with the offset of each record and the set
 //! of deleted ones. A slot is a sequence's position in its segment.
 
-mod block;
 pub(crate) mod blocks;
 mod bulk;
-mod cache;
-pub(crate) mod collector;
 pub(crate) mod cursor;
 pub(crate) mod data;
+pub(crate) mod deleted;
 pub(crate) mod index;
 pub(crate) mod lazy;
 pub(crate) mod map;
 pub(crate) mod pool;
-pub(crate) mod postings;
-mod ranks;
-mod record_meta;
 mod resident;
-mod table;
 pub(crate) mod write;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::deleted::SlotSet;
 use crate::disk::DiskFile;
 use crate::ids::Seq;
 use crate::record::Message;
-use collector::CollectedSubjects;
+use crate::segment::deleted::SlotSet;
 use data::Data;
 use index::SegmentIndex;
-use postings::Postings;
-use record_meta::RecordMeta;
+use index::collector::CollectedSubjects;
+use index::postings::Postings;
+use index::record_meta::RecordMeta;
 use resident::Resident;
 
 /// First bytes of a segment file.

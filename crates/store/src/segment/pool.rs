@@ -6,8 +6,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use super::BLOCKS_MAGIC;
+use super::blocks::cache::BlockCache;
 use super::bulk::BulkWriter;
-use super::cache::BlockCache;
 use super::index::OpenIndexes;
 use super::lazy::{FileBytes, Opener};
 use crate::crypto::{self, FILE_KEY_BYTES, FileKey, Sealer, Vault};

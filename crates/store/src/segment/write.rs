@@ -8,16 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::{Blocks, ERASED};
-use super::collector::{CollectedSubjects, SubjectCollector, SubjectTable, are_large};
 use super::data::Data;
+use super::index::collector::{CollectedSubjects, SubjectCollector, SubjectTable, are_large};
 use super::index::{self, SegmentIndex};
 use super::lazy::FileBytes;
 use super::pool::SegmentContext;
 use super::{BLOCKS_MAGIC, HOLE, MAGIC, RECORDS_AT, SegmentId, data_name, index_name};
-use crate::deleted::SlotSet;
 use crate::disk::{Disk, DiskFile, is_full};
 use crate::ids::Seq;
 use crate::record::{Message, RecordView};
+use crate::segment::deleted::SlotSet;
 
 /// Minimum size of a segment file, bytes.
 const GROW_BYTES_MIN: u64 = 4 * 1024;

@@ -4,10 +4,9 @@
 
 use std::cmp::Ordering;
 
-use crate::ids::Seq;
-use crate::order::common_prefix_len;
-
 use super::SubjectState;
+use crate::ids::Seq;
+use crate::sorted::order::common_prefix_len;
 
 /// Number of entries between restart points.
 const RESTART_INTERVAL: usize = 16;

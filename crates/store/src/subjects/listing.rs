@@ -9,7 +9,7 @@ use natterjack_subject::Filter;
 use super::merged::{Layer, Merged};
 use super::run::Cursor;
 use super::{Damaged, SubjectState, Subjects, live};
-use crate::skip_scan::{self, Next};
+use crate::sorted::skip_scan::{self, Next};
 
 impl Subjects {
     /// Calls `each` for every subject after `after` that matches `filter`, in order.

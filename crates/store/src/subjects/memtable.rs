@@ -7,7 +7,7 @@ use hashbrown::HashTable;
 use super::SubjectState;
 use super::block::LayerEntry;
 use super::rows::Rows;
-use crate::order;
+use crate::sorted::order;
 
 /// Texts are compacted when more than one byte in this many is dead.
 const TEXTS_SLACK: usize = 2;

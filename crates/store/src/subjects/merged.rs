@@ -6,7 +6,7 @@ use super::Damaged;
 use super::block::LayerEntry;
 use super::rows::Rows;
 use super::run::Cursor;
-use crate::skip_scan::seek;
+use crate::sorted::skip_scan::seek;
 
 /// A layer being read.
 #[derive(Debug)]

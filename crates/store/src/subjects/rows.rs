@@ -7,7 +7,7 @@ use super::SubjectState;
 use super::block::LayerEntry;
 use super::texts::{TextAt, Texts, extend, make_unique, number, to_index};
 use crate::ids::Seq;
-use crate::order;
+use crate::sorted::order;
 
 /// Rows per chunk.
 const CHUNK_ROWS: usize = 512;

@@ -1,28 +1,21 @@
 //! Test harness that drives a `StreamGroup` over a real store on a simulated disk.
 
-mod advisories;
 mod backlog;
-mod consume;
+mod consumers;
 mod damaged;
-mod explain;
-mod groups;
-mod lifetimes;
 mod migration;
 mod model;
 mod publish;
 mod refused;
-mod replicas;
+mod replication;
 mod restart;
 mod retention;
 mod schedules;
 mod sequences;
-mod served;
 mod sourced;
 mod special;
 mod stalls;
 mod updates;
-mod waits;
-mod work;
 
 use std::collections::BTreeSet;
 use std::path::Path;

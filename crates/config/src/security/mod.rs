@@ -1,0 +1,6 @@
+//! Configuration of TLS, OCSP, auth callouts, trusted proxies and operator mode.
+
+pub mod logins;
+pub mod ocsp;
+pub mod operator;
+pub mod tls;

@@ -1,0 +1,147 @@
+//! Encodes consumers for checkpoints. Decoding never panics on malformed input.
+
+use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::{GoTime, json};
+use natterjack_store::MsgStore;
+
+use crate::clock::Now;
+use crate::consumer::start::LastPerSubject;
+use crate::consumer::{Consumers, Created, Owner, State};
+
+/// One consumer in a checkpoint.
+pub(crate) struct CheckpointEntry<'a> {
+    pub(crate) id: u32,
+    pub(crate) name: &'a str,
+    pub(crate) config: &'a ConsumerConfig,
+    pub(crate) created: GoTime,
+    pub(crate) state: &'a State,
+    pub(crate) last_list: &'a LastPerSubject,
+    pub(crate) replay_end: u64,
+}
+
+impl CheckpointEntry<'_> {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put(out, u64::from(self.id));
+        put_bytes(out, self.name.as_bytes());
+        put_bytes(out, &json::to_vec(self.config));
+        put(out, self.created.0.cast_unsigned());
+        let mut state = Vec::new();
+        self.state.encode(&mut state);
+        encode_list(self.last_list, self.replay_end, &mut state);
+        encode_tail(self.state, &mut state);
+        put_bytes(out, &state);
+    }
+}
+
+/// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
+/// stream sequence and the end of the delay of each. Empty trailing parts are omitted, so that a state without them
+/// stays as released versions wrote it.
+pub(crate) fn encode_tail(state: &State, out: &mut Vec<u8>) {
+    let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
+    if state.owner != Owner::default() || !delayed.is_empty() {
+        state.owner.encode(out);
+    }
+    if !delayed.is_empty() {
+        put(out, delayed.len() as u64);
+        for pending in delayed {
+            put(out, pending.sseq);
+            put(out, pending.delayed_until);
+        }
+    }
+}
+
+/// Reads what [`encode_tail`] wrote into `state`.
+pub(crate) fn decode_tail(bytes: &mut &[u8], state: &mut State) {
+    state.owner = Owner::decode(bytes);
+    for _ in 0..take(bytes).unwrap_or(0) {
+        let (Some(sseq), Some(until)) = (take(bytes), take(bytes)) else {
+            return;
+        };
+        state.delay(sseq, until);
+    }
+}
+
+/// Reads what [`CheckpointEntry::encode`] wrote.
+pub(crate) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
+    Some(Created {
+        id: u32::try_from(take(bytes)?).ok()?,
+        name: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
+        config: json::from_slice(take_bytes(bytes)?).ok()?,
+        created: GoTime(take(bytes)?.cast_signed()),
+        state: take_bytes(bytes)?.to_vec(),
+    })
+}
+
+impl Consumers {
+    /// Appends all consumers for a checkpoint.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put(out, u64::from(self.next_id));
+        put(out, self.by_name.len() as u64);
+        for consumer in self.ids().filter_map(|id| self.get(id)) {
+            let entry = CheckpointEntry {
+                id: consumer.id,
+                name: &consumer.name,
+                config: &consumer.config,
+                created: consumer.created,
+                state: &consumer.state,
+                last_list: &consumer.last_list,
+                replay_end: consumer.replay_end,
+            };
+            entry.encode(out);
+        }
+    }
+
+    /// Reads what [`Self::encode`] wrote.
+    pub fn decode(&mut self, bytes: &mut &[u8], store: &mut dyn MsgStore, now: Now) -> Option<()> {
+        let next_id = u32::try_from(take(bytes)?).ok()?;
+        for _ in 0..take(bytes)? {
+            let created = take_created(bytes)?;
+            self.apply_create(&created, store, now);
+        }
+        self.next_id = self.next_id.max(next_id);
+        Some(())
+    }
+}
+
+pub(crate) fn put(out: &mut Vec<u8>, n: u64) {
+    out.extend_from_slice(&n.to_le_bytes());
+}
+
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
+    let (head, rest) = bytes.split_first_chunk::<8>()?;
+    *bytes = rest;
+    Some(u64::from_le_bytes(*head))
+}
+
+pub(crate) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = usize::try_from(take(bytes)?).ok()?;
+    let (head, rest) = bytes.split_at_checked(len)?;
+    *bytes = rest;
+    Some(head)
+}
+
+pub(crate) fn encode_list(list: &LastPerSubject, replay_end: u64, out: &mut Vec<u8>) {
+    put(out, replay_end);
+    put(out, list.resume);
+    put(out, list.seqs.len() as u64);
+    for seq in &list.seqs {
+        put(out, *seq);
+    }
+}
+
+pub(crate) fn decode_list(bytes: &mut &[u8]) -> Option<(LastPerSubject, u64)> {
+    let replay_end = take(bytes)?;
+    let mut list = LastPerSubject {
+        resume: take(bytes)?,
+        ..LastPerSubject::default()
+    };
+    for _ in 0..take(bytes)? {
+        list.seqs.push_back(take(bytes)?);
+    }
+    Some((list, replay_end))
+}

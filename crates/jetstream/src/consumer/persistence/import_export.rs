@@ -1,0 +1,337 @@
+//! Converts consumers to and from nats-server's formats: backup archives and file store files.
+
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::json::write::ObjectWriter;
+use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json};
+
+use super::checkpoint::{encode_list, encode_tail};
+use super::pending::Pending;
+use super::state::{SequencePair, State};
+use crate::clock::Now;
+use crate::consumer::machine::ack_wait_ns;
+use crate::consumer::start::LastPerSubject;
+use crate::consumer::{Consumers, Created};
+use crate::filestore::{ConsumerMeta, ConsumerState, Delivery, Sequences};
+
+impl From<SequencePair> for Sequences {
+    fn from(pair: SequencePair) -> Self {
+        Self {
+            consumer: pair.consumer,
+            stream: pair.stream,
+        }
+    }
+}
+
+/// Time stamp of a pending message for nats-server, which redelivers one ack wait later. It records a NAK's delay by
+/// moving this time. Other messages count as delivered `now`.
+fn timestamp(state: &State, config: &ConsumerConfig, pending: &Pending, now: Now) -> i64 {
+    let wait = ack_wait_ns(config, state.count(pending.sseq));
+    let moved = pending.delayed_until.checked_sub(wait);
+    moved.map_or(now.wall_ns, |ts| i64::try_from(ts).unwrap_or(i64::MAX))
+}
+
+/// The inverse of [`timestamp`]: message `sseq` is redelivered one ack wait after `ts_ns`. A NAK delay is
+/// indistinguishable from a running ack wait, so both are preserved.
+fn restore_due_time(state: &mut State, config: &ConsumerConfig, sseq: u64, ts_ns: i64) {
+    let wait = ack_wait_ns(config, state.count(sseq));
+    let ts_ns = u64::try_from(ts_ns).ok().filter(|ts| *ts > 0);
+    if let Some(until) = ts_ns.and_then(|ts| ts.checked_add(wait)) {
+        state.delay(sseq, until);
+    }
+}
+
+/// Converts a state to nats-server's `o.dat` form.
+fn to_file(state: &State, config: &ConsumerConfig, now: Now) -> ConsumerState {
+    let delivery = |p: &Pending| Delivery {
+        consumer_seq: p.cseq,
+        ts_ns: timestamp(state, config, p, now),
+    };
+    let redelivered = state.redelivered.iter().filter(|(_, count)| **count > 1);
+    ConsumerState {
+        ack_floor: state.floor.into(),
+        delivered: state.delivered().into(),
+        pending: state.pending.iter().map(|p| (p.sseq, delivery(p))).collect(),
+        redelivered: redelivered.map(|(seq, count)| (*seq, count - 1)).collect(),
+    }
+}
+
+fn from_file(file: &ConsumerState, config: &ConsumerConfig) -> State {
+    let mut state = State {
+        next_cseq: file.delivered.consumer.saturating_add(1),
+        next_sseq: file.delivered.stream.saturating_add(1),
+        floor: SequencePair {
+            consumer: file.ack_floor.consumer,
+            stream: file.ack_floor.stream,
+        },
+        ..State::default()
+    };
+    let delivered = file.pending.range(..=file.delivered.stream);
+    for (sseq, delivery) in delivered {
+        state
+            .pending
+            .insert(Pending::new(*sseq, delivery.consumer_seq, 0));
+    }
+    let redelivered = file.redelivered.iter();
+    state.redelivered = redelivered
+        .map(|(seq, count)| (*seq, count.saturating_add(1)))
+        .collect();
+    for (sseq, delivery) in &file.pending {
+        restore_due_time(&mut state, config, *sseq, delivery.ts_ns);
+    }
+    state
+}
+
+/// A consumer in an archive.
+#[derive(Debug, Default)]
+struct ArchivedConsumer {
+    config: ConsumerConfig,
+    state: Option<State>,
+    /// Time stamps of pending messages, by stream sequence.
+    timestamps: Vec<(u64, i64)>,
+}
+
+impl GoFields for ArchivedConsumer {
+    fn encode_fields(&self, object: &mut ObjectWriter<'_>) {
+        object.keep("config", &self.config);
+    }
+
+    fn decode_field(&mut self, name: &str, json: &Json<'_>, cx: &mut Decoding) -> bool {
+        match name {
+            "config" => self.config.decode(json, cx),
+            "state" => {
+                self.state = decode_state(json);
+                self.timestamps = decode_timestamps(json);
+            }
+            _ => return false,
+        }
+        true
+    }
+}
+
+fn pair(pair: SequencePair) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut object = ObjectWriter::new(&mut out);
+    object.field("consumer_seq", &pair.consumer);
+    object.field("stream_seq", &pair.stream);
+    object.end();
+    out
+}
+
+fn encode_state(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut object = ObjectWriter::new(&mut out);
+    object.raw("delivered", &pair(state.delivered()));
+    object.raw("ack_floor", &pair(state.floor));
+    let mut pending = Vec::new();
+    let mut inner = ObjectWriter::new(&mut pending);
+    let mut any = false;
+    for delivery in state.pending.iter() {
+        let ts_ns = timestamp(state, config, delivery, now);
+        let text = format!(r#"{{"Sequence":{},"Timestamp":{ts_ns}}}"#, delivery.cseq);
+        inner.raw(&delivery.sseq.to_string(), text.as_bytes());
+        any = true;
+    }
+    inner.end();
+    if any {
+        object.raw("pending", &pending);
+    }
+    if !state.redelivered.is_empty() {
+        let mut counts = Vec::new();
+        let mut inner = ObjectWriter::new(&mut counts);
+        for (seq, count) in &state.redelivered {
+            inner.field(&seq.to_string(), &count.saturating_sub(1));
+        }
+        inner.end();
+        object.raw("redelivered", &counts);
+    }
+    object.end();
+    out
+}
+
+fn get<'a, 'b>(json: &'a Json<'b>, name: &str) -> Option<&'a Json<'b>> {
+    match json {
+        Json::Object(fields, _) => fields.iter().find(|(n, _)| *n == name).map(|(_, v)| v),
+        _ => None,
+    }
+}
+
+fn fields<'a, 'b>(json: &'a Json<'b>, name: &str) -> impl Iterator<Item = (u64, &'a Json<'b>)> {
+    let fields = match get(json, name) {
+        Some(Json::Object(fields, _)) => fields.as_slice(),
+        _ => &[],
+    };
+    fields.iter().filter_map(|(n, v)| Some((n.parse().ok()?, v)))
+}
+
+fn number(json: &Json<'_>) -> Option<u64> {
+    json.written().parse().ok()
+}
+
+fn read_pair(json: &Json<'_>, name: &str) -> Option<SequencePair> {
+    let json = get(json, name)?;
+    Some(SequencePair {
+        consumer: number(get(json, "consumer_seq")?)?,
+        stream: number(get(json, "stream_seq")?)?,
+    })
+}
+
+fn decode_timestamps(json: &Json<'_>) -> Vec<(u64, i64)> {
+    fields(json, "pending")
+        .filter_map(|(seq, v)| Some((seq, i64::try_from(number(get(v, "Timestamp")?)?).ok()?)))
+        .collect()
+}
+
+fn decode_state(json: &Json<'_>) -> Option<State> {
+    let delivered = read_pair(json, "delivered")?;
+    let mut state = State {
+        next_cseq: delivered.consumer.checked_add(1)?,
+        next_sseq: delivered.stream.checked_add(1)?,
+        floor: read_pair(json, "ack_floor")?,
+        ..State::default()
+    };
+    let mut pending: Vec<(u64, u64)> = fields(json, "pending")
+        .filter_map(|(seq, v)| Some((seq, number(get(v, "Sequence")?)?)))
+        .filter(|(seq, _)| *seq <= delivered.stream)
+        .collect();
+    pending.sort_unstable();
+    for (sseq, cseq) in pending {
+        state.pending.insert(Pending::new(sseq, cseq, 0));
+    }
+    for (seq, count) in fields(json, "redelivered") {
+        state.redelivered.insert(seq, number(count)?.saturating_add(1));
+    }
+    Some(state)
+}
+
+/// Encodes a consumer as an archive entry.
+fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut object = ObjectWriter::new(&mut out);
+    object.raw("config", &json::to_vec(config));
+    object.raw("state", &encode_state(state, config, now));
+    object.end();
+    out
+}
+
+impl ConsumerMeta {
+    /// The archive entry of this consumer with `state`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archived(&self, state: &ConsumerState, now: Now) -> Vec<u8> {
+        encode(&from_file(state, &self.config), &self.config, now)
+    }
+}
+
+impl Consumers {
+    /// Returns each consumer's name and archive entry.
+    #[must_use]
+    pub fn stored(&self, now: Now) -> Vec<(String, Vec<u8>)> {
+        let consumers = self.ids().filter_map(|id| self.get(id));
+        let entry = |consumer: &crate::consumer::Consumer| {
+            (
+                consumer.name.clone(),
+                encode(&consumer.state, &consumer.config, now),
+            )
+        };
+        consumers.map(entry).collect()
+    }
+
+    /// Decodes a consumer from an archive entry. `last` is the stream's last sequence.
+    pub fn from_stored(&mut self, name: &str, text: &[u8], last: u64, now: Now) -> Option<Created> {
+        let ArchivedConsumer {
+            config,
+            state,
+            timestamps,
+        } = json::from_slice(text).ok()?;
+        let mut state = state?;
+        for (sseq, ts_ns) in timestamps {
+            restore_due_time(&mut state, &config, sseq, ts_ns);
+        }
+        let meta = ConsumerMeta {
+            created: GoTime(now.wall_ns),
+            name: name.to_owned(),
+            config,
+        };
+        Some(self.created_from_state(meta, &state, last))
+    }
+
+    fn created_from_state(&mut self, meta: ConsumerMeta, state: &State, last: u64) -> Created {
+        let mut bytes = Vec::new();
+        state.encode(&mut bytes);
+        encode_list(&LastPerSubject::default(), last, &mut bytes);
+        encode_tail(state, &mut bytes);
+        let id = self.next_id;
+        self.next_id += 1;
+        Created {
+            id,
+            name: meta.name,
+            config: meta.config,
+            created: meta.created,
+            state: bytes,
+        }
+    }
+
+    /// Converts a consumer from nats-server's files. `last` is the stream's last sequence.
+    pub fn from_files(&mut self, meta: ConsumerMeta, state: &ConsumerState, last: u64) -> Created {
+        let state = from_file(state, &meta.config);
+        self.created_from_state(meta, &state, last)
+    }
+
+    /// Converts the consumers to nats-server's files, in name order. Omits the consumers of mirrors and sources, which
+    /// recreate them.
+    #[must_use]
+    pub fn to_files(&self, now: Now) -> Vec<(ConsumerMeta, ConsumerState)> {
+        let listed = self.list().filter_map(|(_, id)| self.get(id));
+        let files = listed.map(|consumer| {
+            let meta = ConsumerMeta {
+                created: consumer.created,
+                name: consumer.name.clone(),
+                config: consumer.config.clone(),
+            };
+            (meta, to_file(&consumer.state, &consumer.config, now))
+        });
+        files.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn states_are_read_back_from_files() {
+        let mut state = State::starting_at(4);
+        state.next_cseq = 9;
+        state.next_sseq = 20;
+        state.pending.insert(Pending::new(12, 5, 0));
+        state.redelivered.insert(12, 3);
+        let config = ConsumerConfig::default();
+        let file = to_file(&state, &config, Now::at(0));
+        assert_eq!(file.redelivered, [(12, 2)].into());
+        let back = from_file(&ConsumerState::read(&file.write()).unwrap(), &config);
+        assert_eq!((back.delivered(), back.floor), (state.delivered(), state.floor));
+        assert_eq!((back.redelivered, back.pending.len()), (state.redelivered, 1));
+    }
+
+    #[test]
+    fn many_unacknowledged_messages_are_read_back() {
+        const PENDING: u64 = 40_000;
+        let mut state = State {
+            next_cseq: PENDING + 1,
+            next_sseq: PENDING + 1,
+            ..State::default()
+        };
+        for n in 1..=PENDING {
+            state.pending.insert(Pending::new(n, n, 0));
+        }
+        let mut text = br#"{"config":{"durable_name":"D"},"state":"#.to_vec();
+        text.extend_from_slice(&encode_state(&state, &ConsumerConfig::default(), Now::at(0)));
+        text.push(b'}');
+        assert!(text.len() > 1024 * 1024, "only {} bytes", text.len());
+        let stored: ArchivedConsumer = json::from_slice(&text).unwrap();
+        let read = stored.state.unwrap();
+        assert_eq!(read.pending.len(), state.pending.len());
+        assert!(read.pending.contains(1) && read.pending.contains(PENDING));
+    }
+}

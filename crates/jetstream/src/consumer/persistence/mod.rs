@@ -1,0 +1,7 @@
+//! The durable state of a consumer, and its encodings in the log, in checkpoints and in nats-server's files.
+
+pub(super) mod checkpoint;
+pub(super) mod delta;
+mod import_export;
+mod pending;
+pub(super) mod state;

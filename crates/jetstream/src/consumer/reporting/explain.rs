@@ -1,0 +1,267 @@
+//! Explains why a consumer delivers nothing now, and how to change that.
+
+use natterjack_jsapi::Nanos;
+use natterjack_jsapi::consumer::PriorityPolicy;
+use natterjack_store::{MsgStore, Seq};
+
+use crate::clock::Now;
+use crate::consumer::Consumers;
+use crate::consumer::machine::{Consumer, wall_ns};
+
+/// How long a rejected pull request is reported as a reason, nanoseconds.
+const REFUSAL_SHOWN_NS: u64 = 60_000_000_000;
+
+/// A reason why a consumer delivers nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reason {
+    /// Stable name for programs.
+    pub name: &'static str,
+    /// The reason, with the figures of this consumer.
+    pub text: String,
+    /// How to resolve it.
+    pub advice: &'static str,
+}
+
+/// Formats a count with its noun, such as "1 message" or "2 messages".
+fn pluralize(count: usize, one: &str) -> String {
+    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A duration rounded up to seconds, or to milliseconds below a second.
+fn rounded(ns: u64) -> Nanos {
+    let unit = if ns < 1_000_000_000 {
+        1_000_000
+    } else {
+        1_000_000_000
+    };
+    Nanos(i64::try_from(ns.div_ceil(unit).saturating_mul(unit)).unwrap_or(i64::MAX))
+}
+
+impl Consumers {
+    /// Reasons why a consumer does not deliver, the most urgent first; none when it delivers or has nothing left.
+    #[must_use]
+    pub fn explain(&self, id: u32, now: Now) -> Vec<Reason> {
+        self.get(id)
+            .map_or_else(Vec::new, |consumer| consumer.explain(now))
+    }
+}
+
+impl Consumer {
+    /// Timestamp of the next message to deliver. Saves the scan position, so that repeated calls and the next delivery
+    /// do not rescan messages that do not match.
+    pub(crate) fn next_ts_ns(&mut self, store: &dyn MsgStore) -> Option<i64> {
+        if self.num_pending == 0 {
+            let mut due = self
+                .redeliver
+                .iter()
+                .filter(|sseq| self.state.pending.contains(**sseq));
+            return due.find_map(|sseq| store.load(Seq(*sseq)).ok().map(|message| message.ts_ns()));
+        }
+        let listed = self.last_list.seqs.front();
+        let listed = listed.and_then(|seq| store.load(Seq(*seq)).ok());
+        if let Some(message) = listed {
+            return Some(message.ts_ns());
+        }
+        let message = store.next(&self.filters, Seq(self.scan_start()))?;
+        self.no_match_before = message.seq().0;
+        Some(message.ts_ns())
+    }
+
+    fn explain(&self, now: Now) -> Vec<Reason> {
+        let paused = self
+            .paused_until
+            .filter(|_| self.is_paused(now))
+            .map(|until| Reason {
+                name: "paused",
+                text: format!("it is paused until {until}"),
+                advice: "resume it, or wait",
+            });
+        let reasons = [
+            paused,
+            self.without_client(now),
+            self.below_overflow(now),
+            self.at_limit(),
+            self.held_back(now),
+            self.delayed(now),
+            self.max_deliver_reached(),
+            self.without_message(),
+        ];
+        reasons.into_iter().flatten().collect()
+    }
+
+    /// No client waits for messages.
+    fn without_client(&self, now: Now) -> Option<Reason> {
+        if self.is_push() {
+            return if !self.active {
+                let group = match self.config.deliver_group.as_str() {
+                    "" => String::new(),
+                    group => format!(" in the queue group {group:?}"),
+                };
+                Some(Reason {
+                    name: "no_subscriber",
+                    text: format!("no client subscribes to {:?}{group}", self.config.deliver_subject),
+                    advice: "start the application, and check its permission to subscribe",
+                })
+            } else if self.flow.is_full() {
+                Some(Reason {
+                    name: "flow_control",
+                    text: "its client has not answered a flow control request".to_owned(),
+                    advice: "check that the client still reads and answers flow control",
+                })
+            } else {
+                None
+            };
+        }
+        let waiting = self
+            .waiting
+            .iter()
+            .filter(|request| !request.is_expired(now))
+            .count();
+        if waiting == 0
+            && let Some((line, at)) = &self.last_refusal
+            && now.mono_ns.saturating_sub(*at) < REFUSAL_SHOWN_NS
+        {
+            return Some(Reason {
+                name: "request_refused",
+                text: format!("the last request for messages was refused: {line}"),
+                advice: "change the client's requests, or the consumer's limits",
+            });
+        }
+        if waiting == 0 {
+            return Some(Reason {
+                name: "no_request",
+                text: "no client asks for messages".to_owned(),
+                advice: "start the application; a pull consumer delivers on request only",
+            });
+        }
+        let is_pinned = self.config.priority_policy == PriorityPolicy::PinnedClient && self.pin.is_set();
+        let is_other = is_pinned && self.waiting.iter().all(|request| request.id != self.pin.id());
+        is_other.then(|| Reason {
+            name: "pinned",
+            text: format!(
+                "the pinned client {} is not pulling, while other clients have {} waiting",
+                self.pin.id(),
+                pluralize(waiting, "request")
+            ),
+            advice: "wait until the pin expires, or remove it with `consumer unpin`",
+        })
+    }
+
+    /// All waiting requests have an overflow threshold that is not reached.
+    fn below_overflow(&self, now: Now) -> Option<Reason> {
+        let open = || (0..self.waiting.len()).filter(|at| !self.waiting[*at].is_expired(now));
+        let is_below = self.config.priority_policy == PriorityPolicy::Overflow
+            && !self.is_done()
+            && open().next().is_some()
+            && !open().any(|at| self.is_eligible(at));
+        is_below.then(|| Reason {
+            name: "overflow",
+            text: format!(
+                "all requests wait for a larger backlog than {} pending and {} unacknowledged",
+                self.num_pending,
+                self.state.pending.len()
+            ),
+            advice: "start a client without min_pending and min_ack_pending, or lower them",
+        })
+    }
+
+    /// Whether no message is new or due for redelivery.
+    fn is_done(&self) -> bool {
+        self.num_pending == 0 && self.redeliver.is_empty()
+    }
+
+    /// The only deliverable messages are delayed by NAKs.
+    fn delayed(&self, now: Now) -> Option<Reason> {
+        if !self.is_done() && !self.is_at_limit() {
+            return None;
+        }
+        let left = || {
+            let ends = self.state.pending.iter().map(|pending| pending.delayed_until);
+            ends.filter_map(|until| until.checked_sub(wall_ns(now)).filter(|left| *left > 0))
+        };
+        let first = rounded(left().min()?);
+        Some(Reason {
+            name: "delayed",
+            text: format!(
+                "the redelivery of {} is delayed, the first by {first}",
+                pluralize(left().count(), "message")
+            ),
+            advice: "wait, or use a shorter NAK delay in the client",
+        })
+    }
+
+    /// Messages have reached `max_deliver`, and no others are left.
+    fn max_deliver_reached(&self) -> Option<Reason> {
+        if !self.is_done() {
+            return None;
+        }
+        let counted = self.state.redelivered.keys();
+        let count = counted
+            .filter(|sseq| !self.state.pending.contains(**sseq))
+            .count();
+        (count > 0).then(|| Reason {
+            name: "max_deliver",
+            text: format!(
+                "{} reached max_deliver without an acknowledgement",
+                pluralize(count, "message")
+            ),
+            advice: "check why the client does not acknowledge; reset the consumer to deliver them again",
+        })
+    }
+
+    /// `max_ack_pending` is reached.
+    fn at_limit(&self) -> Option<Reason> {
+        self.is_at_limit().then(|| Reason {
+            name: "max_ack_pending",
+            text: format!(
+                "it waits for the acknowledgement of {}, as many as max_ack_pending allows",
+                pluralize(self.state.pending.len(), "message")
+            ),
+            advice: "acknowledge them, or raise the limit",
+        })
+    }
+
+    /// Replay at original speed, the rate limit or backpressure from the receiver delays the next message.
+    fn held_back(&self, now: Now) -> Option<Reason> {
+        let left = self
+            .hold_until
+            .checked_sub(now.mono_ns)
+            .filter(|left| *left > 0)?;
+        let left = rounded(left);
+        let why = if self.replaying {
+            "replay at the original speed delays"
+        } else if self.config.rate_limit_bps == 0 {
+            "backpressure from a stream that it delivers to delays"
+        } else {
+            "its rate limit delays"
+        };
+        Some(Reason {
+            name: "held",
+            text: format!("{why} the next message for {left}"),
+            advice: "wait, or change the consumer",
+        })
+    }
+
+    /// Nothing is left to deliver.
+    fn without_message(&self) -> Option<Reason> {
+        if !self.is_done() {
+            return None;
+        }
+        let text = match self.state.pending.len() {
+            0 if self.state.delivered().consumer == 0 => {
+                format!(
+                    "no message from sequence {} on matches its filter",
+                    self.state.next_sseq
+                )
+            }
+            0 => "every message was delivered".to_owned(),
+            count => format!("every message was delivered, {count} of them without an acknowledgement yet"),
+        };
+        Some(Reason {
+            name: "nothing_pending",
+            text,
+            advice: "publish to a matching subject, or check its filter and deliver policy",
+        })
+    }
+}

@@ -1,0 +1,8 @@
+//! Tests of deliveries, acks and timers on a single server.
+
+mod advisories;
+mod consume;
+mod explain;
+mod lifetimes;
+mod waits;
+mod work;

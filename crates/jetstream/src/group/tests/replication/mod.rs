@@ -1,0 +1,5 @@
+//! Tests with two replicas of a stream.
+
+mod groups;
+mod replicas;
+mod served;

@@ -1,0 +1,5 @@
+//! Leader election and leases: when a member campaigns, and when it may vote.
+
+pub(super) mod elections;
+pub(super) mod voter;
+mod voting;

@@ -1,0 +1,6 @@
+//! Log replication: the transport, the wire format and the append pipeline.
+
+mod appends;
+pub(super) mod lazy_replication;
+pub(super) mod network;
+pub(super) mod wire;

@@ -1,0 +1,291 @@
+//! Adapts a byte-oriented [`Transport`] to openraft's network traits.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AsyncRuntime, OptionalSend};
+use prost::Message;
+
+use super::appends::AppendPipeline;
+use super::lazy_replication::{LazyReplication, PendingAppend};
+use super::wire::{Append, Call, Reply, Request, RequestVote, Response, SnapshotRequired, TransferLeader};
+use crate::member::leadership::voter::SharedVoting;
+use crate::member::log::body::{Position, ServerId};
+use crate::member::reporter::Reporter;
+use crate::member::types::{MemberTypes, RaftLogId, RaftSnapshot, RaftVote};
+
+/// Carries requests of one group to its other members.
+pub trait Transport: Clone + Send + Sync + 'static {
+    /// Delivers `request` to [`Member::answer`](super::Member::answer) on server `to`, and returns the response.
+    ///
+    /// The call must fail after a timeout, since openraft waits for it. Requests on one channel should arrive in the
+    /// order in which their futures are first polled. Otherwise entries have to be sent again.
+    fn call(
+        &self,
+        to: ServerId,
+        request: Bytes,
+        channel: Channel,
+    ) -> impl Future<Output = io::Result<Bytes>> + Send;
+
+    /// Whether the member's owner finds the longest log after a data loss, and reports it through
+    /// [`Member::permit_votes`](super::Member::permit_votes). Otherwise the member asks the servers that it knows.
+    #[doc(hidden)]
+    fn is_recovery_managed(&self) -> bool {
+        false
+    }
+}
+
+/// The channel on which a request travels to a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Channel {
+    /// The control channel, for small requests only: votes, heartbeats and entries with a few messages. They never
+    /// queue behind bulk data.
+    Quick,
+    /// The channel for requests of any size.
+    Bulk,
+}
+
+/// Maximum size of a request on the control channel.
+const CONTROL_BYTES_MAX: usize = 4096;
+
+impl Channel {
+    /// Returns the channel for a request of size `bytes`.
+    #[must_use]
+    pub const fn of(bytes: usize) -> Self {
+        if bytes <= CONTROL_BYTES_MAX {
+            Self::Quick
+        } else {
+            Self::Bulk
+        }
+    }
+}
+
+type AppendStream<'s, Rt> =
+    BoxStream<'s, Result<StreamAppendResult<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>>>;
+
+/// Creates connections for openraft.
+#[derive(Clone)]
+pub(crate) struct Network<T> {
+    pub(crate) transport: T,
+    /// The last index that all members have, which is sent to followers.
+    pub(crate) min_matched: Arc<AtomicU64>,
+    /// Index of the last purged log entry; 0 until this member first purges.
+    pub(crate) purged: Arc<AtomicU64>,
+    pub(crate) lazy_replication: Arc<LazyReplication>,
+    /// Provides the commit index, which is sent to followers too.
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) voting: Arc<SharedVoting>,
+    /// Number of conflicts that each member has reported, on any of its connections.
+    pub(crate) conflicts: BTreeMap<ServerId, Arc<AtomicU64>>,
+}
+
+/// Connection to one member.
+#[derive(Clone)]
+pub(crate) struct Connection<T> {
+    to: ServerId,
+    transport: T,
+    min_matched: Arc<AtomicU64>,
+    purged: Arc<AtomicU64>,
+    lazy_replication: Arc<LazyReplication>,
+    reporter: Arc<Reporter>,
+    voting: Arc<SharedVoting>,
+    conflicts: Arc<AtomicU64>,
+}
+
+impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Network<T> {
+    type Network = Connection<T>;
+
+    async fn new_client(&mut self, to: ServerId, _node: &()) -> Connection<T> {
+        Connection {
+            to,
+            transport: self.transport.clone(),
+            min_matched: Arc::clone(&self.min_matched),
+            purged: Arc::clone(&self.purged),
+            lazy_replication: Arc::clone(&self.lazy_replication),
+            reporter: Arc::clone(&self.reporter),
+            voting: Arc::clone(&self.voting),
+            conflicts: Arc::clone(self.conflicts.entry(to).or_default()),
+        }
+    }
+}
+
+pub(super) fn to_unreachable<Rt: AsyncRuntime>(error: &io::Error) -> RPCError<MemberTypes<Rt>> {
+    RPCError::Unreachable(Unreachable::from_string(error.to_string()))
+}
+
+impl<T: Transport> Connection<T> {
+    async fn call(&self, call: Call) -> io::Result<Reply> {
+        let request: Bytes = Request { call: Some(call) }.encode_to_vec().into();
+        let channel = Channel::of(request.len());
+        self.send(request, channel).await
+    }
+
+    async fn send(&self, request: Bytes, channel: Channel) -> io::Result<Reply> {
+        let encoded = self.transport.call(self.to, request, channel).await?;
+        let response = Response::decode(encoded).map_err(io::Error::other)?;
+        response
+            .reply
+            .ok_or_else(|| io::Error::other("an empty response"))
+    }
+
+    /// Whether the entries up to `last` may be delayed for this follower. See [`LazyReplication::may_delay`].
+    pub(super) fn may_delay(&self, last: RaftLogId, is_prompt: bool) -> bool {
+        self.reporter.with_members(|leader, members| {
+            self.lazy_replication.may_delay(&PendingAppend {
+                members,
+                leader,
+                to: self.to,
+                last,
+                is_prompt,
+            })
+        })
+    }
+
+    /// Whether the entry after `prev` is purged, so that replication cannot continue from there.
+    pub(super) fn is_purged(&self, prev: Option<RaftLogId>) -> bool {
+        prev.map_or(0, |prev| Position::from_raft(prev).index.0) < self.purged.load(Ordering::Acquire)
+    }
+
+    /// Records how long the follower took to store entries.
+    pub(super) fn record_answer_time(&self, time: Duration) {
+        self.voting.lock().record_response_time(time);
+    }
+
+    /// Encodes an append request for the wire.
+    pub(super) fn encode<Rt: AsyncRuntime>(&self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Bytes {
+        let committed = self.reporter.last_committed().map_or(0, |at| at.0);
+        let append = Append::from_raft(request, self.min_matched.load(Ordering::Relaxed), committed);
+        let call = Some(Call::Append(append));
+        Request { call }.encode_to_vec().into()
+    }
+
+    /// Sends an encoded append request. A success becomes an error if the follower reported a conflict while the
+    /// request was in flight: it may have lost its log in between, and openraft would count the stale success towards a
+    /// quorum.
+    pub(super) fn append<Rt: AsyncRuntime>(
+        &self,
+        request: Bytes,
+        channel: Channel,
+    ) -> impl Future<Output = io::Result<AppendEntriesResponse<MemberTypes<Rt>>>> + Send + use<Rt, T> {
+        let connection = self.clone();
+        async move {
+            let conflicts = &connection.conflicts;
+            let conflicts_before = conflicts.load(Ordering::Relaxed);
+            let reply = connection.send(request, channel).await?;
+            match reply {
+                Reply::Conflict(_) => {
+                    conflicts.fetch_add(1, Ordering::Relaxed);
+                }
+                Reply::Success(_) | Reply::Matching(_)
+                    if conflicts.load(Ordering::Relaxed) != conflicts_before =>
+                {
+                    return Err(io::Error::other(
+                        "the member has reported a conflict in the meantime",
+                    ));
+                }
+                _ => {}
+            }
+            reply.into_append_response()
+        }
+    }
+}
+
+impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connection<T> {
+    type SnapshotData = ();
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<MemberTypes<Rt>>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
+        let request = self.encode(&request);
+        let channel = Channel::of(request.len());
+        self.append(request, channel)
+            .await
+            .map_err(|e| to_unreachable(&e))
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        _option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendStream<'s, Rt>, RPCError<MemberTypes<Rt>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<MemberTypes<Rt>>> + OptionalSend + Unpin + 'static,
+    {
+        let pipeline = Some(AppendPipeline::new(self.clone(), requests));
+        let responses = stream::unfold(pipeline, async |pipeline| {
+            let (encoded, pipeline) = pipeline?.next_response().await?;
+            Some((encoded.map_err(|e| to_unreachable(&e)), pipeline))
+        });
+        std::future::ready(Ok(responses.boxed())).boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<MemberTypes<Rt>>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
+        let reply = self
+            .call(Call::RequestVote(RequestVote::from_raft(&request, false)))
+            .await;
+        reply
+            .and_then(Reply::into_vote_response)
+            .map_err(|e| to_unreachable(&e))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: RaftVote,
+        snapshot: RaftSnapshot,
+        _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<MemberTypes<Rt>>, StreamingError<MemberTypes<Rt>>> {
+        let fail =
+            |text: &dyn fmt::Display| StreamingError::Unreachable(Unreachable::from_string(text.to_string()));
+        let Some(at) = snapshot.meta.last_log_id else {
+            return Err(fail(&"there is no checkpoint"));
+        };
+        // No data is sent here. The follower's driver fetches a snapshot and restarts its member from it. openraft
+        // retries until then.
+        let reply = self
+            .call(Call::SnapshotRequired(SnapshotRequired::from_raft(vote, at)))
+            .await;
+        match reply.and_then(Reply::into_snapshot_status) {
+            Ok(Ok(true)) => Ok(SnapshotResponse::new(vote)),
+            Ok(Ok(false)) => Err(fail(&"the member has not caught up")),
+            Ok(Err(higher)) => Ok(SnapshotResponse::new(higher)),
+            Err(error) => Err(fail(&error)),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<MemberTypes<Rt>>,
+        _option: RPCOption,
+    ) -> Result<TransferLeaderResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
+        match self
+            .call(Call::TransferLeader(TransferLeader::from_raft(&request)))
+            .await
+        {
+            Ok(Reply::TransferAccepted(true)) => Ok(Ok(())),
+            Ok(_) => Err(to_unreachable(&io::Error::other(
+                "the member refused the leadership transfer",
+            ))),
+            Err(error) => Err(to_unreachable(&error)),
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Inline commit: a caller's thread writes and syncs small rounds itself. On a fast disk, waking the journal thread and
+//! being woken by it takes longer than the sync.
+//!
+//! The journal thread enables inline commit after a round, if its queue is empty and syncs are fast. It then unlocks
+//! the writer and acts as a watchdog. An append offers its round to the [`InlineCommitter`], which calls
+//! [`InlineWriter::write`]. The journal thread takes over again when an offer is declined, a round is too large or
+//! needs more file space, syncs become slow, other work arrives, or no round starts for [`WATCH_INTERVAL`]. Both
+//! threads take entries from the same queue while holding the writer's lock, so the order is preserved.
+
+use std::cell::Cell;
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::journal::writer::Writer;
+use crate::journal::{Queue, Shared};
+
+/// Maximum size of an inline round, bytes. Larger rounds go to the journal thread, so that the caller can keep reading
+/// during the sync.
+pub(crate) const BYTES_MAX: usize = 64 * 1024;
+/// The limit for entries of replicas, whose caller has earlier entries to send or apply in the meantime.
+pub(crate) const REPLICA_BYTES_MAX: usize = 12 * 1024;
+/// Maximum average sync latency for inline commit.
+const SYNC_LATENCY_MAX: Duration = Duration::from_micros(500);
+/// Interval at which the journal thread checks that inline rounds are still starting.
+const WATCH_INTERVAL: Duration = Duration::from_millis(2);
+/// The latest sync has a weight of one in this many in the moving average.
+const AVERAGE_DIVISOR: u32 = 8;
+
+thread_local! {
+    static IS_WRITING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this thread is writing an inline round. The journal thread waits for that round, so it cannot be joined from
+/// here.
+pub(crate) fn is_writing() -> bool {
+    IS_WRITING.get()
+}
+
+/// A caller that can write journal rounds on its own thread. See
+/// [`Store::enable_inline_commit`](crate::Store::enable_inline_commit).
+pub trait InlineCommitter: Send + Sync {
+    /// Offers a round. Returning `true` commits the caller to calling [`InlineWriter::write`] soon. Runs inside an
+    /// append, so it must neither block nor use the store.
+    fn offer(&self) -> bool;
+
+    /// Warns that [`InlineWriter::write`] may block for a long time, so that other threads can take over the caller's
+    /// work.
+    fn stalls(&self);
+}
+
+/// State of inline commit, guarded by the queue's lock.
+#[derive(Debug, Default)]
+pub(crate) struct InlineState {
+    /// Whether rounds are offered to the committer while the journal thread only watches.
+    is_enabled: bool,
+    /// Whether the committer has accepted a round and not started it yet.
+    is_accepted: bool,
+    /// Number of inline rounds started.
+    rounds: u64,
+}
+
+/// Moving average of the sync latency.
+#[derive(Debug, Default)]
+pub(crate) struct SyncLatency(Duration);
+
+impl SyncLatency {
+    pub(crate) fn record(&mut self, sync: Duration) {
+        self.0 = self.0 - self.0 / AVERAGE_DIVISOR + sync / AVERAGE_DIVISOR;
+    }
+}
+
+/// Handle with which an [`InlineCommitter`] writes rounds. Does nothing once the store is closed.
+pub struct InlineWriter(pub(in crate::journal) Weak<Mutex<Writer>>);
+
+impl fmt::Debug for InlineWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rounds").finish_non_exhaustive()
+    }
+}
+
+impl InlineWriter {
+    /// Writes, syncs and completes the queued entries on this thread, unless the journal thread has taken over.
+    pub fn write(&self) {
+        let Some(writer) = self.0.upgrade() else { return };
+        let Some(mut writer) = writer.try_lock() else {
+            return;
+        };
+        let shared = Arc::clone(&writer.shared);
+        let mut queue = shared.queue.lock();
+        if !queue.inline.is_enabled {
+            return;
+        }
+        if !writer.has_space_for(queue.pending.len(), queue.bytes) {
+            drop(writer);
+            return shared.hand_over(queue);
+        }
+        queue.inline.is_accepted = false;
+        queue.inline.rounds += 1;
+        let pending = queue.take_pending();
+        drop(queue);
+        IS_WRITING.set(true);
+        writer.write_entries(pending);
+        IS_WRITING.set(false);
+        writer.write_marker_if_cached();
+        writer.update_witness(false);
+        if !writer.can_commit_inline() {
+            drop(writer);
+            shared.hand_over(shared.queue.lock());
+        }
+    }
+}
+
+impl Shared {
+    /// Offers the entry that was just queued to the inline committer if the round has at most `bytes_max`. Otherwise
+    /// wakes the journal thread.
+    pub(in crate::journal) fn dispatch(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
+        queue.since.get_or_insert_with(Instant::now);
+        let is_inline = queue.inline.is_enabled
+            && queue.bytes <= bytes_max
+            && (queue.inline.is_accepted || self.committer.get().is_some_and(|b| b.offer()));
+        if is_inline {
+            queue.inline.is_accepted = true;
+        } else {
+            self.hand_over(queue);
+        }
+    }
+
+    /// Disables inline commit and wakes the journal thread.
+    fn hand_over(&self, mut queue: MutexGuard<'_, Queue>) {
+        queue.inline.is_enabled = false;
+        drop(queue);
+        self.wake.notify_one();
+    }
+
+    /// Keeps inline commit enabled until no round starts for [`WATCH_INTERVAL`], or there is work for the journal
+    /// thread.
+    fn watch(&self) {
+        let mut queue = self.queue.lock();
+        queue.inline.is_enabled = queue.is_idle();
+        while queue.inline.is_enabled && !queue.has_maintenance() {
+            let rounds = queue.inline.rounds;
+            if self.wake.wait_for(&mut queue, WATCH_INTERVAL).timed_out() && queue.inline.rounds == rounds {
+                break;
+            }
+        }
+        (queue.inline.is_enabled, queue.inline.is_accepted) = (false, false);
+    }
+}
+
+impl Writer {
+    /// Whether the next round is likely to be a single fast write and sync.
+    fn can_commit_inline(&self) -> bool {
+        self.sync_latency.0 <= SYNC_LATENCY_MAX
+            && self.unsynced.is_empty()
+            && self.deferred.is_empty()
+            && !self.hard_states.needs_release
+    }
+
+    /// Unlocks the writer for inline commits, for as long as they keep coming. Returns whether the journal thread
+    /// waited.
+    pub(super) fn allow_inline_commits(writer: &mut MutexGuard<'_, Self>) -> bool {
+        let shared = Arc::clone(&writer.shared);
+        let Some(committer) = shared.committer.get() else {
+            return false;
+        };
+        if !writer.can_commit_inline() || !shared.queue.lock().is_idle() {
+            return false;
+        }
+        writer.write_marker_if_cached();
+        let lock = MutexGuard::mutex(writer);
+        MutexGuard::unlocked(writer, || {
+            shared.watch();
+            if lock.is_locked() {
+                committer.stalls();
+            }
+        });
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+    use std::thread::{ThreadId, current};
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::{EntryBody, GroupId, Log, Store, StoreOptions};
+
+    const DEADLINE: Duration = Duration::from_secs(60);
+
+    /// Accepts every offer.
+    struct Eager(SyncSender<()>);
+
+    impl InlineCommitter for Eager {
+        fn offer(&self) -> bool {
+            self.0.try_send(()).is_ok()
+        }
+
+        fn stalls(&self) {}
+    }
+
+    fn open(disk: &SimDisk) -> Store {
+        Store::open(Arc::new(disk.clone()), "/s".as_ref(), &StoreOptions::default()).unwrap()
+    }
+
+    /// Appends a command of `bytes` filled with `n`. The receiver gets the id of the thread that completes the entry.
+    fn append(log: &Log, n: u64, bytes: usize) -> Receiver<ThreadId> {
+        let (sender, receiver) = sync_channel(1);
+        let body = EntryBody::Command(Bytes::from(n.to_le_bytes().repeat(bytes / 8)));
+        let done =
+            move |result: Result<(), _>| sender.send(result.map(|()| current().id()).unwrap()).unwrap();
+        log.append(body, false, Box::new(done)).unwrap();
+        receiver
+    }
+
+    #[test]
+    fn entries_stay_in_order_whichever_thread_writes_them() {
+        let disk = SimDisk::default();
+        let store = open(&disk);
+        let (offers, offered) = sync_channel(1);
+        let rounds = store.enable_inline_commit(Box::new(Eager(offers)));
+        let log = store.group(GroupId(1)).unwrap();
+        let (since, mut count, mut inline, mut broken) = (Instant::now(), 0, 0, 0);
+        while inline < 50 || broken < 3 {
+            assert!(since.elapsed() < DEADLINE, "{inline} lent, {broken} taken over");
+            let is_large = count % 7 == 0;
+            let done = append(&log, count, if is_large { 2 * BYTES_MAX } else { 8 });
+            let is_offered = offered.try_recv().is_ok();
+            assert!(!(is_offered && is_large));
+            // Sometimes the committer accepts a round and never writes it.
+            if is_offered && count % 10 == 0 {
+                broken += 1;
+            } else if is_offered {
+                rounds.write();
+            }
+            inline += usize::from(done.recv_timeout(DEADLINE).unwrap() == current().id());
+            count += 1;
+        }
+        store.shutdown();
+        rounds.write();
+        let mut log = open(&disk).group(GroupId(1)).unwrap();
+        let number = |body| match body {
+            EntryBody::Command(bytes) => u64::from_le_bytes(*bytes.first_chunk().unwrap()),
+            EntryBody::Messages(_) => u64::MAX,
+        };
+        assert!(log.replay().map(|entry| number(entry.body)).eq(0..count));
+    }
+
+    #[test]
+    fn a_long_sync_counts_for_many_quick_ones() {
+        let mut latency = SyncLatency::default();
+        latency.record(Duration::from_secs(1));
+        let is_slow = |_: &u32| {
+            latency.record(SYNC_LATENCY_MAX / 5);
+            latency.0 > SYNC_LATENCY_MAX
+        };
+        assert!((30..60).contains(&(0..1000).take_while(is_slow).count()));
+    }
+}

@@ -1,0 +1,206 @@
+//! Main loop of the journal thread. Simulations have no thread and run it step by step.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::ids::{GroupId, LogIndex};
+use crate::journal::erase::Erasure;
+use crate::journal::writer::{Writer, split_round};
+use crate::journal::{Pending, Queue, SyncMode};
+
+/// Longest time a relaxed entry stays unsynced.
+const RELAXED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before retrying replica entries that were deferred on a full disk.
+const DEFERRED_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Delay of a marker after a direct write. The next round would have to flush the marker's page first, and its frames
+/// record the durable LSN anyway.
+const MARKER_DELAY: Duration = Duration::from_millis(2);
+
+/// Interval at which an idle journal polls a full disk for free space.
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Work taken from the queue.
+pub(crate) struct Work {
+    pending: Vec<Pending>,
+    released: Vec<(GroupId, Option<LogIndex>)>,
+    erasures: Vec<Erasure>,
+    flush: Vec<std::sync::mpsc::SyncSender<()>>,
+    is_full: bool,
+    stop: bool,
+}
+
+impl Work {
+    fn take(queue: &mut Queue) -> Self {
+        Self {
+            pending: queue.take_pending(),
+            released: std::mem::take(&mut queue.released),
+            erasures: std::mem::take(&mut queue.erasures),
+            flush: std::mem::take(&mut queue.flush),
+            is_full: std::mem::take(&mut queue.is_full),
+            stop: queue.stop,
+        }
+    }
+}
+
+impl Writer {
+    pub(crate) fn run(writer: &Mutex<Self>) {
+        let mut writer = writer.lock();
+        writer.update_pinning();
+        let mut has_waited = false;
+        loop {
+            let work = writer.wait(has_waited);
+            let has_entries = !work.pending.is_empty();
+            if !writer.process(work) {
+                return;
+            }
+            has_waited = has_entries && Self::allow_inline_commits(&mut writer);
+        }
+    }
+
+    /// Processes queued work without waiting for more.
+    pub(crate) fn step(&mut self) {
+        let work = Work::take(&mut self.shared.queue.lock());
+        let _is_running = self.process(work);
+    }
+
+    /// Processes one batch of work. Returns `false` once the journal has stopped.
+    fn process(&mut self, work: Work) -> bool {
+        if work.is_full {
+            let _disk_full = self.on_write_error(&std::io::ErrorKind::StorageFull.into());
+        }
+        self.apply_releases(work.released);
+        self.write_entries(work.pending);
+        self.erase(work.erasures);
+        let due = self
+            .dirty_since
+            .is_some_and(|since| since.elapsed() >= self.sync_interval());
+        if due || work.stop || !work.flush.is_empty() {
+            self.sync_now();
+        }
+        drop(work.flush);
+        if self.hard_states.needs_release {
+            self.release_files();
+        }
+        if work.stop {
+            self.write_marker();
+        }
+        self.update_witness(work.stop);
+        !work.stop
+    }
+
+    /// Writes `pending` in as many rounds as it takes.
+    pub(super) fn write_entries(&mut self, mut pending: Vec<Pending>) {
+        if !self.deferred.is_empty() {
+            // Deferred entries go first, to keep replicas' entries in order.
+            pending.splice(0..0, std::mem::take(&mut self.deferred));
+        }
+        while !pending.is_empty() {
+            let rest = split_round(&mut pending);
+            *self.shared.writing_since.lock() = Some(Instant::now());
+            self.commit_round(pending);
+            *self.shared.writing_since.lock() = None;
+            pending = rest;
+        }
+    }
+
+    /// Whether the last write used direct I/O, so that a marker should be delayed.
+    fn is_tail_uncached(&self) -> bool {
+        self.current.as_ref().is_some_and(|c| c.tail.is_uncached())
+    }
+
+    /// Writes a marker with the durable LSN, if that costs only a copy into the page cache.
+    pub(super) fn write_marker_if_cached(&mut self) {
+        if self.marked < self.synced && !self.is_tail_uncached() {
+            self.write_marker();
+        }
+    }
+
+    /// Longest time written entries may stay unsynced.
+    const fn sync_interval(&self) -> Duration {
+        match self.settings.sync {
+            SyncMode::Always => RELAXED_SYNC_INTERVAL,
+            SyncMode::Interval(every) => every,
+        }
+    }
+
+    /// Waits for work. When idle, first writes a marker with the durable LSN.
+    fn wait(&mut self, has_waited: bool) -> Work {
+        let mut may_linger = !has_waited && self.is_tail_uncached();
+        let mut queue = self.shared.queue.lock();
+        loop {
+            if !queue.is_idle() {
+                return Work::take(&mut queue);
+            }
+            if self.marked < self.synced {
+                if std::mem::take(&mut may_linger) {
+                    let _woken = self.shared.wake.wait_for(&mut queue, MARKER_DELAY);
+                    continue;
+                }
+                drop(queue);
+                self.write_marker();
+                queue = self.shared.queue.lock();
+                continue;
+            }
+            if !self.deferred.is_empty() {
+                let _woken = self.shared.wake.wait_for(&mut queue, DEFERRED_RETRY_DELAY);
+                return Work::take(&mut queue);
+            }
+            let is_full = self.shared.full.load(Ordering::Relaxed);
+            self.space_poll_at = is_full.then(|| {
+                self.space_poll_at
+                    .unwrap_or_else(|| Instant::now() + SPACE_POLL_INTERVAL)
+            });
+            let sync_at = self
+                .dirty_since
+                .and_then(|since| since.checked_add(self.sync_interval()));
+            let times = [sync_at, self.space_poll_at, self.witness.due];
+            let Some(due) = times.into_iter().flatten().min() else {
+                self.shared.wake.wait(&mut queue);
+                continue;
+            };
+            if self.shared.wake.wait_until(&mut queue, due).timed_out() {
+                drop(queue);
+                if sync_at == Some(due) {
+                    self.sync_now();
+                } else if self.space_poll_at == Some(due) {
+                    self.poll_free_space();
+                }
+                self.update_witness(false);
+                queue = self.shared.queue.lock();
+            }
+        }
+    }
+
+    fn apply_releases(&mut self, released: Vec<(GroupId, Option<LogIndex>)>) {
+        if released.is_empty() {
+            return;
+        }
+        for (group, index) in released {
+            if index.is_none() {
+                self.hard_states.remove(group);
+            }
+            self.released.insert(group, index.unwrap_or(LogIndex(u64::MAX)));
+        }
+        self.release_files();
+    }
+
+    fn release_files(&mut self) {
+        self.relocate_hard_states();
+        // If this fails, the next batch of work retries.
+        self.hard_states.needs_release = self.files.release(&self.released, &self.hard_states).is_err();
+        self.update_pinning();
+    }
+
+    pub(crate) fn update_pinning(&self) {
+        let is_full = self.shared.full.load(Ordering::Relaxed) && self.files.full_count() > 0;
+        let over =
+            is_full || self.files.full_count() > self.settings.files_max || self.files.has_unencrypted();
+        *self.shared.pinning.lock() = if over {
+            self.files.pinning(&self.released)
+        } else {
+            Vec::new()
+        };
+    }
+}

@@ -1,0 +1,8 @@
+//! The parts of group commit: the main loop, rounds and their layout, inline commits, and retries.
+
+pub(super) mod inline_commit;
+pub(super) mod layout;
+mod main_loop;
+pub(super) mod retry;
+pub(super) mod round;
+pub(super) mod tail;

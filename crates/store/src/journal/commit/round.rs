@@ -1,0 +1,128 @@
+//! A round of group commit: the entries that are written together, and their completions. Does no I/O.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::batch::EntryBody;
+use crate::journal::writer::Entry;
+use crate::journal::{AppendError, Completion, Pending};
+
+/// Entries that are written together, and their completions.
+#[derive(Default)]
+pub(crate) struct Round {
+    pub(crate) frames: Vec<Entry>,
+    pub(crate) needs_sync: bool,
+    /// Whether the round has a replica's hard state, which is always synced.
+    pub(crate) has_vote: bool,
+    /// The appends to complete, in order, each with whether its entry is in `frames`.
+    waiters: Vec<Waiter>,
+}
+
+/// Size of a round, which decides how it is written. A round that is not synced at once counts as small.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Size {
+    /// Written through the page cache.
+    Small,
+    /// Written with direct I/O.
+    Medium,
+    /// Written with direct I/O, with large bodies aligned so that they need no copy.
+    Large,
+}
+
+pub(crate) struct Waiter {
+    done: Completion,
+    /// The group's flag to set when its messages are refused.
+    refused: Option<Arc<AtomicBool>>,
+    is_written: bool,
+}
+
+impl Round {
+    /// Adds an entry. Messages after refused ones are refused too, since their sequences depend on them.
+    pub(crate) fn push(&mut self, item: Pending) {
+        let is_messages = !is_command(&item.body) && item.replica.is_none();
+        let is_written = !is_messages || !item.refused.load(Ordering::Acquire);
+        if is_written {
+            self.needs_sync |= !item.relaxed;
+            self.has_vote |= item
+                .replica
+                .as_ref()
+                .is_some_and(|replica| replica.is_hard_state());
+            self.frames.push(Entry {
+                group: item.group,
+                index: item.index,
+                body: item.body,
+                replica: item.replica,
+            });
+        }
+        self.waiters.push(Waiter {
+            done: item.done,
+            refused: is_messages.then_some(item.refused),
+            is_written,
+        });
+    }
+
+    /// Whether a round that hit a full disk is worth retrying with only its commands and replica entries.
+    pub(crate) fn can_retry_without_messages(&self) -> bool {
+        let kept = self.frames.iter().filter(|f| f.survives_full_disk()).count();
+        let has_replicas = self.frames.iter().any(|f| f.replica.is_some());
+        kept > 0 && (kept < self.frames.len() || has_replicas)
+    }
+
+    /// Drops the messages from the round. Commands may still fit, and deletions free space. Entries of replicas stay,
+    /// since a raft log cannot have gaps.
+    pub(crate) fn refuse_messages(&mut self) {
+        self.frames.retain(Entry::survives_full_disk);
+        for waiter in self.waiters.iter_mut().filter(|w| w.refused.is_some()) {
+            waiter.is_written = false;
+        }
+    }
+
+    /// Takes out the entries of replicas, to be written once there is space.
+    pub(crate) fn defer_replica_entries(&mut self) -> Vec<Pending> {
+        if self.frames.iter().all(|f| f.replica.is_none()) {
+            return Vec::new();
+        }
+        let mut frames = std::mem::take(&mut self.frames).into_iter();
+        let mut deferred = Vec::new();
+        for waiter in std::mem::take(&mut self.waiters) {
+            let frame = if waiter.is_written { frames.next() } else { None };
+            match frame {
+                Some(frame) if frame.replica.is_some() => deferred.push(Pending {
+                    group: frame.group,
+                    index: frame.index,
+                    body: frame.body,
+                    replica: frame.replica,
+                    refused: Arc::default(),
+                    relaxed: false,
+                    done: waiter.done,
+                }),
+                _ => self.waiters.push(waiter),
+            }
+        }
+        deferred
+    }
+
+    pub(crate) fn complete(self, outcome: &Result<(), AppendError>) {
+        for Waiter {
+            done,
+            refused,
+            is_written,
+        } in self.waiters
+        {
+            let outcome = if is_written {
+                outcome.clone()
+            } else {
+                Err(AppendError::Full)
+            };
+            if let Some(refused) = refused.filter(|_| outcome.is_err()) {
+                refused.store(true, Ordering::Release);
+            }
+            done(outcome);
+        }
+    }
+}
+
+/// Whether an entry is a command, which may free space.
+pub(crate) const fn is_command(body: &EntryBody) -> bool {
+    matches!(body, EntryBody::Command(_))
+}

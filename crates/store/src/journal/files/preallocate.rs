@@ -1,0 +1,151 @@
+//! Preallocates the journal's next file on a separate thread: reserves its space, usually fills it with zeros, and
+//! makes its name durable. Rolling over to it then costs only the header, which is not written here.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use super::CreateError;
+use super::contents::FileContents;
+use crate::disk::{Disk, DiskFile};
+
+/// The file to preallocate.
+#[derive(Debug)]
+pub(crate) struct FileSpec {
+    pub(super) id: u64,
+    pub(super) path: PathBuf,
+    pub(super) bytes: u64,
+    /// Whether recent rounds were large. Zero-filling the file would then cost more than it saves in syncs.
+    pub(super) large: bool,
+}
+
+impl FileSpec {
+    fn allocate(&self, file: &dyn DiskFile) -> io::Result<()> {
+        if self.large {
+            file.reserve(self.bytes)
+        } else {
+            file.fill(self.bytes)
+        }
+    }
+}
+
+/// A freed file to recycle.
+#[derive(Debug)]
+pub(crate) struct Spare {
+    pub(super) path: PathBuf,
+    pub(super) id: u64,
+    /// Summary of its old entries.
+    pub(super) contents: FileContents,
+}
+
+/// Origin of a preallocated file.
+#[derive(Debug)]
+pub(crate) enum Source {
+    /// A recycled file.
+    Spare(Spare),
+    /// A new file.
+    Fresh,
+}
+
+/// A preallocated file under its final name.
+#[derive(Debug)]
+pub(crate) struct Ready {
+    pub(super) id: u64,
+    pub(super) file: Arc<dyn DiskFile>,
+    /// Entries left over from before it was recycled.
+    pub(super) contents: FileContents,
+}
+
+/// Result of a preallocation.
+#[derive(Debug)]
+pub(crate) enum Prepared {
+    Ready(Ready),
+    /// The error, and the recycled file if it is still usable.
+    Failed(CreateError, Option<(u64, FileContents)>),
+}
+
+/// Runs the preallocation of the next file.
+#[derive(Debug, Default)]
+pub(crate) struct Preallocator {
+    thread: Option<JoinHandle<Prepared>>,
+    /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
+    tried: Option<u64>,
+}
+
+impl Preallocator {
+    /// Whether the preallocation of file `id` was already started.
+    pub(super) fn was_requested(&self, id: u64) -> bool {
+        self.tried == Some(id)
+    }
+
+    /// Starts preallocating a file.
+    pub(super) fn begin(&mut self, disk: &Arc<dyn Disk>, dir: &Path, spec: FileSpec, source: Source) {
+        self.tried = Some(spec.id);
+        let (disk, dir) = (Arc::clone(disk), dir.to_owned());
+        let make = move || match source {
+            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &spec, spare),
+            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &spec) {
+                Ok(ready) => Prepared::Ready(ready),
+                Err(error) => Prepared::Failed(error, None),
+            },
+        };
+        // If the thread cannot start, the file is created when needed.
+        let thread = std::thread::Builder::new().name("journal-next".into());
+        self.thread = thread.spawn(make).ok();
+    }
+
+    /// Waits for the file.
+    pub(super) fn finish(&mut self) -> Option<Prepared> {
+        let prepared = self.thread.take()?.join();
+        // After a panic, which is logged, the file is created when needed.
+        prepared.ok()
+    }
+}
+
+impl Drop for Preallocator {
+    fn drop(&mut self) {
+        // No thread may touch the disk after the journal has ended.
+        let _unused = self.finish();
+    }
+}
+
+fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, spare: Spare) -> Prepared {
+    let Spare { path, id, contents } = spare;
+    if let Err(error) = disk.rename(&path, &spec.path) {
+        return Prepared::Failed(CreateError::Write(error), Some((id, contents)));
+    }
+    let id = spec.id;
+    // The new header must not appear under the old name.
+    if let Err(error) = disk.sync_dir(dir) {
+        return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
+    }
+    let file = match disk.open_existing(&spec.path) {
+        Ok(file) => file,
+        Err(error) => return Prepared::Failed(CreateError::Write(error), Some((id, contents))),
+    };
+    // A shorter file is used as it is if the disk is full.
+    if file.len().is_ok_and(|len| len < spec.bytes)
+        && spec.allocate(file.as_ref()).is_ok()
+        && let Err(error) = file.sync_data()
+    {
+        return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
+    }
+    Prepared::Ready(Ready { id, file, contents })
+}
+
+fn create_fresh(disk: &dyn Disk, dir: &Path, spec: &FileSpec) -> Result<Ready, CreateError> {
+    let file = disk.open(&spec.path).map_err(CreateError::Write)?;
+    if let Err(error) = spec.allocate(file.as_ref()) {
+        // The space is needed elsewhere. If removal fails, recovery removes the unused file.
+        let _ignored = disk.remove(&spec.path);
+        return Err(CreateError::Write(error));
+    }
+    file.sync_data().map_err(CreateError::Sync)?;
+    disk.sync_dir(dir).map_err(CreateError::Sync)?;
+    Ok(Ready {
+        id: spec.id,
+        file,
+        contents: FileContents::default(),
+    })
+}

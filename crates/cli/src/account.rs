@@ -25,7 +25,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "account report connections" => connections::report(session, "$SYS.REQ.ACCOUNT.PING.CONNZ").await,
         "account tls" => certificates::report(session).await,
         "account report statistics" => statistics(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 

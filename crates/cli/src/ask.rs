@@ -56,7 +56,7 @@ pub(crate) fn yes(question: &str, default: bool) -> anyhow::Result<bool> {
         |answer| match answer.to_lowercase().as_str() {
             "y" | "yes" => Ok(true),
             "n" | "no" => Ok(false),
-            _ => Err("yes or no".to_owned()),
+            _ => Err("answer yes or no".to_owned()),
         },
     )
 }
@@ -72,7 +72,7 @@ pub(crate) fn choose(question: &str, all: &[String]) -> anyhow::Result<String> {
             .ok()
             .and_then(|at| all.get(at.checked_sub(1)?));
         let chosen = by_number.or_else(|| all.iter().find(|name| *name == answer));
-        chosen.cloned().ok_or_else(|| "none of the list".to_owned())
+        chosen.cloned().ok_or_else(|| "not in the list".to_owned())
     })
 }
 

@@ -78,7 +78,7 @@ fn moves(mut groups: Vec<Group>) -> Vec<(String, String, String)> {
 /// Moves leaders; `kind` is `STREAM` or `CONSUMER`.
 pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -> anyhow::Result<()> {
     if groups.is_empty() {
-        bail!("nothing here has replicas whose leader could move");
+        bail!("no matching stream or consumer has replicas");
     }
     let moves = moves(groups);
     for (name, from, to) in &moves {
@@ -97,7 +97,7 @@ pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -
 /// Disconnects clients of servers that have more than their share; they connect again elsewhere.
 pub(crate) async fn clients(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    session.confirm("disconnect clients, whose work may be interrupted, so that they spread")?;
+    session.confirm("disconnect clients to rebalance them, which may interrupt their work")?;
     let mut question = json!({"auth": true});
     for (flag, key) in [
         ("account", "acc"),

@@ -21,13 +21,13 @@ pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
         bail!("the connection does not use TLS");
     }
     if args.on("ocsp") {
-        note("This program does not ask servers for OCSP responses");
+        note("OCSP checks are not supported");
     }
     say!(session, "# TLS certificates of the server: {}\n", chain.len())?;
     let mut problem = None;
     for (at, der) in chain.iter().enumerate() {
         let (_, certificate) =
-            X509Certificate::from_der(der).context("the server's certificate is damaged")?;
+            X509Certificate::from_der(der).context("the server's certificate cannot be parsed")?;
         let subject = certificate.subject();
         let end = GoTime(
             certificate

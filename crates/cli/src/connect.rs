@@ -18,13 +18,13 @@ pub(crate) async fn open(context: &Context, options: ConnectOptions) -> anyhow::
         while let Some(event) = events.next().await {
             match event {
                 Event::Disconnected { reason } => note(format_args!(
-                    "The connection was lost: {reason}; connecting again"
+                    "The connection was lost: {reason}; reconnecting"
                 )),
-                Event::Reconnected => note("Connected again"),
-                Event::LameDuck => note("The server is about to stop"),
+                Event::Reconnected => note("Reconnected"),
+                Event::LameDuck => note("The server entered lame duck mode and will shut down"),
                 Event::SlowConsumer { subject, dropped } => {
                     note(format_args!(
-                        "Too slow: {dropped} messages of {subject} were dropped"
+                        "Slow consumer: {dropped} messages on {subject} were dropped"
                     ));
                 }
                 _ => {}
@@ -38,7 +38,7 @@ fn credentials(context: &Context, mut options: ConnectOptions) -> anyhow::Result
     if !context.socks_proxy.is_empty() {
         options = options
             .socks_proxy(&context.socks_proxy)
-            .context("the SOCKS proxy")?;
+            .context("invalid SOCKS proxy")?;
     }
     if !context.inbox_prefix.is_empty() {
         options = options.inbox_prefix(&context.inbox_prefix);
@@ -65,7 +65,7 @@ fn credentials(context: &Context, mut options: ConnectOptions) -> anyhow::Result
             .lines()
             .map(str::trim)
             .find(|line| line.starts_with('S') && line.len() >= 58);
-        options.nkey(seed.with_context(|| format!("{} holds no seed", shown(&context.nkey)))?)
+        options.nkey(seed.with_context(|| format!("{} does not contain a seed", shown(&context.nkey)))?)
     } else if !context.user_jwt.is_empty() {
         let (jwt, seed) = (literal(&context.user_jwt)?, literal(&context.user_seed)?);
         let in_file =

@@ -146,7 +146,7 @@ impl Store {
         };
         let config =
             variable("XDG_CONFIG_HOME").or_else(|| variable("HOME").map(|home| home.join(".config")));
-        let config = config.context("neither XDG_CONFIG_HOME nor HOME says where contexts are")?;
+        let config = config.context("cannot locate contexts: neither XDG_CONFIG_HOME nor HOME is set")?;
         Ok(Self {
             root: config.join("nats"),
         })
@@ -155,7 +155,7 @@ impl Store {
     /// Where the context `name` is.
     pub(crate) fn path(&self, name: &str) -> anyhow::Result<PathBuf> {
         if name.is_empty() || name.contains(['/', '\\']) || name.contains("..") {
-            bail!("{name:?} cannot be the name of a context");
+            bail!("{name:?} is not a valid context name");
         }
         Ok(self.root.join("context").join(format!("{name}.json")))
     }
@@ -189,7 +189,7 @@ impl Store {
         };
         let text = std::fs::read(&path).with_context(|| format!("unknown context {name:?}"))?;
         let mut context: Context =
-            serde_json::from_slice(&text).with_context(|| format!("{} is no context", path.display()))?;
+            serde_json::from_slice(&text).with_context(|| format!("{} is not a valid context", path.display()))?;
         context.name = file
             .file_stem()
             .unwrap_or_default()
@@ -245,7 +245,7 @@ impl Store {
 
 /// Replaces a file in one step, with its folders.
 fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
-    let folder = path.parent().context("a file has a folder")?;
+    let folder = path.parent().context("the path has no parent directory")?;
     std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     std::io::Write::write_all(&mut file, text)?;

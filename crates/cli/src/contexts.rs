@@ -29,7 +29,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "context copy" => {
             let name = args.need("name")?;
             if store.names().iter().any(|known| known == name) {
-                bail!("context {name:?} exists already");
+                bail!("context {name:?} already exists");
             }
             save(session, &store, name, store.load(args.need("source")?)?)?;
             show(session, &store, name, false).await
@@ -58,7 +58,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             show(session, &store, &name, false).await
         }
         "context previous" => {
-            let name = store.previous().context("no context was used before")?;
+            let name = store.previous().context("there is no previous context")?;
             store.select(Some(&name))?;
             show(session, &store, &name, false).await
         }
@@ -71,7 +71,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         },
         "context info" => show(session, &store, &chosen(session, &store)?, args.on("connect")).await,
         "context validate" => validate(session, &store).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -79,7 +79,7 @@ fn chosen(session: &Session, store: &Store) -> anyhow::Result<String> {
     let given = session.args.filled("name").map(str::to_owned);
     given
         .or_else(|| store.selected())
-        .context("no context is selected, name one")
+        .context("no context is selected; specify one by name")
 }
 
 /// Saves `context` with what the command line says over it.
@@ -196,7 +196,7 @@ async fn show(session: &Session, store: &Store, name: &str, tries: bool) -> anyh
     }
     session.out.sheet(&sheet)?;
     if std::env::var_os("NATS_URL").is_some_and(|url| !url.is_empty()) {
-        note("NATS_URL is set and goes before the context");
+        note("NATS_URL is set and overrides the context");
     }
     // A context may be saved before its server runs, so a failed connection is an error only with `--connect`.
     match failure.filter(|_| session.args.on("connect")) {
@@ -235,6 +235,6 @@ async fn validate(session: &Session, store: &Store) -> anyhow::Result<()> {
     if failed.is_empty() {
         Ok(())
     } else {
-        bail!("not valid: {}", failed.join(", "))
+        bail!("invalid contexts: {}", failed.join(", "))
     }
 }

@@ -23,7 +23,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "counter increment" => add(session, false).await,
         "counter decrement" => add(session, true).await,
         "counter list" => list(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -36,8 +36,8 @@ async fn stream_of(session: &Session, subject: &str) -> anyhow::Result<String> {
         .await?;
     match streams.as_slice() {
         [one] => Ok(one.as_str().unwrap_or_default().to_owned()),
-        [] => bail!("no stream keeps subject {subject:?}"),
-        _ => bail!("several streams keep subject {subject:?}; choose one with --stream"),
+        [] => bail!("no stream listens on subject {subject:?}"),
+        _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
     }
 }
 
@@ -53,7 +53,7 @@ async fn value(session: &Session, subject: &str) -> anyhow::Result<(String, Valu
     let message = &stored["message"];
     let payload: Value =
         serde_json::from_slice(&STANDARD.decode(message["data"].as_str().unwrap_or_default())?)
-            .with_context(|| format!("{subject} holds no counter"))?;
+            .with_context(|| format!("{subject} is not a counter"))?;
     let headers = STANDARD.decode(message["hdrs"].as_str().unwrap_or_default())?;
     let headers = String::from_utf8_lossy(&headers).into_owned();
     let sources = headers
@@ -64,7 +64,7 @@ async fn value(session: &Session, subject: &str) -> anyhow::Result<(String, Valu
         .unwrap_or_default();
     let value = payload["val"]
         .as_str()
-        .with_context(|| format!("{subject} holds no counter"))?;
+        .with_context(|| format!("{subject} is not a counter"))?;
     Ok((value.to_owned(), sources))
 }
 
@@ -86,7 +86,7 @@ async fn add(session: &Session, subtracts: bool) -> anyhow::Result<()> {
     let (subject, step) = (session.args.need("subject")?, session.args.need("value")?);
     let digits = step.strip_prefix(['-', '+']).unwrap_or(step);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        bail!("value {step:?}: not a whole number");
+        bail!("value {step:?}: not an integer");
     }
     let is_negative = step.starts_with('-') != subtracts;
     let step = format!("{}{digits}", if is_negative { '-' } else { '+' });
@@ -94,7 +94,7 @@ async fn add(session: &Session, subtracts: bool) -> anyhow::Result<()> {
     let ack = answer(session.request_with(subject, &headers, b"").await?.payload())?;
     let value = ack["val"]
         .as_str()
-        .with_context(|| format!("{subject} is kept, but not as a counter"))?;
+        .with_context(|| format!("{subject} is stored by a stream that is not a counter stream"))?;
     Ok(say!(session, "{value}")?)
 }
 

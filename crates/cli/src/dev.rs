@@ -26,7 +26,7 @@ const PROBE: &str = "DEV_PROBE";
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let wanted = session.args.count("cluster")?.unwrap_or(1);
     if !(1..=SERVERS_MAX).contains(&wanted) {
-        bail!("--cluster {wanted}: between 1 and {SERVERS_MAX}");
+        bail!("--cluster {wanted}: must be between 1 and {SERVERS_MAX}");
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let ended = async {
@@ -43,13 +43,13 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     };
     let urls: Vec<String> = servers.iter().map(Server::url).collect();
     let what = if wanted == 1 {
-        "A server with JetStream listens. It ends"
+        "A server with JetStream is running. It stops"
     } else {
         tokio::select! {
             formed = await_members(&urls) => formed?,
             () = &mut ended => return Ok(()),
         }
-        "A cluster with JetStream listens. It ends"
+        "A cluster with JetStream is running. It stops"
     };
     say!(
         session,

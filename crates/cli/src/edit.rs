@@ -10,7 +10,7 @@ use crate::{ask, values};
 /// Opens `file` in the editor and waits until it is closed.
 pub(crate) fn file(file: &std::path::Path) -> anyhow::Result<()> {
     let editor = std::env::var("EDITOR").ok().filter(|editor| !editor.is_empty());
-    let editor = editor.context("set EDITOR to the editor you like")?;
+    let editor = editor.context("EDITOR is not set")?;
     let words = values::words(&editor);
     let (program, arguments) = words.split_first().context("EDITOR is empty")?;
     let status = Command::new(program).args(arguments).arg(file).status();
@@ -30,8 +30,8 @@ pub(crate) fn json(value: &Value) -> anyhow::Result<Value> {
         match serde_json::from_slice(&std::fs::read(copy.path())?) {
             Ok(edited) => return Ok(edited),
             Err(error)
-                if ask::possible() && ask::yes(&format!("This is no JSON: {error}. Edit again"), true)? => {}
-            Err(error) => return Err(error).context("this is no JSON"),
+                if ask::possible() && ask::yes(&format!("Invalid JSON: {error}. Edit again"), true)? => {}
+            Err(error) => return Err(error).context("invalid JSON"),
         }
     }
 }

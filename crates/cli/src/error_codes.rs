@@ -12,7 +12,7 @@ fn codes(session: &Session) -> anyhow::Result<Vec<Value>> {
     match session.args.filled("errors") {
         Some(file) => {
             let text = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
-            serde_json::from_str(&text).with_context(|| format!("{file} is no list of error codes"))
+            serde_json::from_str(&text).with_context(|| format!("{file} is not a list of error codes"))
         }
         None => Ok(serde_json::from_str(ERROR_TABLE)?),
     }
@@ -29,7 +29,7 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "errors lookup" => lookup(session),
         "errors validate" => validate(session),
         "errors edit" => edit(session),
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -71,9 +71,9 @@ fn lookup(session: &Session) -> anyhow::Result<()> {
     let codes = codes(session)?;
     let number: u64 = wanted
         .parse()
-        .with_context(|| format!("{wanted:?} is no error code"))?;
+        .with_context(|| format!("{wanted:?} is not an error code"))?;
     let code = codes.iter().find(|code| code["error_code"] == number);
-    let code = code.with_context(|| format!("there is no error code {wanted}"))?;
+    let code = code.with_context(|| format!("there is not an error code {wanted}"))?;
     let mut sheet = Sheet::new(format!("NATS Error Code: {wanted}"));
     sheet.row("Description", text(code, "description"));
     sheet.row(
@@ -108,7 +108,7 @@ fn faults(code: &Value) -> Vec<&'static str> {
         ),
         (
             is_only_token && text(code, "comment").is_empty(),
-            "description is nothing but a placeholder, and there is no comment",
+            "description is only a placeholder, and there is no comment",
         ),
     ];
     rules
@@ -120,7 +120,7 @@ fn faults(code: &Value) -> Vec<&'static str> {
 
 fn read(file: &str) -> anyhow::Result<Vec<Value>> {
     let text = std::fs::read(file).with_context(|| file.to_owned())?;
-    serde_json::from_slice(&text).with_context(|| format!("{file} is no list of error codes"))
+    serde_json::from_slice(&text).with_context(|| format!("{file} is not a list of error codes"))
 }
 
 fn validate(session: &Session) -> anyhow::Result<()> {
@@ -137,7 +137,7 @@ fn validate(session: &Session) -> anyhow::Result<()> {
         }
     }
     if broken > 0 {
-        bail!("{broken} of {} error codes are wrong", codes.len());
+        bail!("{broken} of {} error codes are invalid", codes.len());
     }
     Ok(say!(session, "Validated {} errors", codes.len())?)
 }

@@ -45,7 +45,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     }
     client.flush().await?;
     if let Some(error) = refusal(&mut events) {
-        bail!("the server refused to tell: {error}");
+        bail!("the server rejected the subscription: {error}");
     }
     if !session.out.json {
         note(format_args!("Listening for events on {}", subjects.join(", ")));
@@ -100,7 +100,7 @@ fn print(session: &Session, subject: &str, payload: &[u8], filter: &Regex) -> an
     }
     let event: Result<Value, _> = serde_json::from_slice(payload);
     if session.args.on("cloudevent") {
-        let event = event.with_context(|| format!("an event on {subject} is no JSON"))?;
+        let event = event.with_context(|| format!("an event on {subject} is not valid JSON"))?;
         say!(session, "{}", cloud_event(subject, &event))?;
     } else if session.out.json {
         say!(session, "{text}")?;

@@ -40,7 +40,7 @@ fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
                 .unwrap_or(rest.len());
             let digits = rest[..length].replace('_', "");
             let number: serde_json::Number =
-                digits.parse().map_err(|_| anyhow!("{digits:?} is no number"))?;
+                digits.parse().map_err(|_| anyhow!("{digits:?} is not a number"))?;
             tokens.push(Token::Value(number.into()));
             length
         } else if first.is_alphabetic() || "_$".contains(first) {
@@ -59,7 +59,7 @@ fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
             length
         } else {
             let sign = SIGNS.iter().find(|sign| rest.starts_with(**sign));
-            let sign = sign.with_context(|| format!("{first:?} means nothing in an expression"))?;
+            let sign = sign.with_context(|| format!("unexpected character {first:?} in the expression"))?;
             tokens.push(Token::Sign(sign));
             sign.len()
         };
@@ -87,7 +87,7 @@ fn quoted(rest: &str, quote: char) -> anyhow::Result<(String, usize)> {
             letter => text.push(letter),
         }
     }
-    bail!("a quote does not end: {rest}")
+    bail!("unterminated string: {rest}")
 }
 
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl Parser {
         if self.take(sign) {
             return Ok(());
         }
-        bail!("the expression lacks a {sign:?}")
+        bail!("the expression is missing a {sign:?}")
     }
 
     fn operator(&mut self, level: usize) -> Option<String> {
@@ -164,7 +164,7 @@ impl Parser {
                 ("matches", Node::Value(Value::String(pattern))) => {
                     Node::Matches(Box::new(left), Regex::new(&pattern)?)
                 }
-                ("matches", _) => bail!("matches wants a pattern in quotes"),
+                ("matches", _) => bail!("matches requires a quoted pattern"),
                 (_, right) => Node::Two(operator, Box::new(left), Box::new(right)),
             };
         }
@@ -215,12 +215,12 @@ impl Parser {
             Some(Token::Value(value)) => Ok(Node::Value(value)),
             Some(Token::Name(name)) if self.take("(") => {
                 if !["lower", "upper", "trim", "len"].contains(&name.as_str()) {
-                    bail!("there is no function {name:?} here");
+                    bail!("unknown function {name:?}");
                 }
                 Ok(Node::Call(name, self.list(")")?))
             }
             Some(Token::Name(name)) => self.field(name),
-            _ => bail!("the expression lacks a value"),
+            _ => bail!("the expression is missing a value"),
         }
     }
 
@@ -230,7 +230,7 @@ impl Parser {
         loop {
             if self.take(".") || self.take("?.") {
                 let Some(Token::Name(name)) = self.tokens.get(self.at).cloned() else {
-                    bail!("the name of a field is missing behind a point");
+                    bail!("expected a field name after the dot");
                 };
                 self.at += 1;
                 way.push(Node::Value(name.into()));
@@ -258,7 +258,7 @@ impl Expression {
         };
         let node = parser.level(0).with_context(|| format!("expression {text:?}"))?;
         if parser.at < parser.tokens.len() {
-            bail!("expression {text:?} goes on where it should end");
+            bail!("expression {text:?} has unexpected trailing input");
         }
         Ok(Self(node))
     }

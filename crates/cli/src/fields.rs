@@ -73,18 +73,18 @@ pub(crate) fn value(kind: As, text: &str) -> Result<Value, String> {
 
 fn choices(words: &[(&str, &str)]) -> String {
     let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-    format!("one of {}", words.join(", "))
+    format!("expected one of {}", words.join(", "))
 }
 
 /// Reads a configuration from a JSON file: the configuration itself, or all about the stream or consumer that has it.
 pub(crate) fn from_file(path: &str) -> anyhow::Result<Value> {
     let text = std::fs::read(path).with_context(|| path.to_owned())?;
-    let mut value: Value = serde_json::from_slice(&text).with_context(|| format!("{path} is no JSON"))?;
+    let mut value: Value = serde_json::from_slice(&text).with_context(|| format!("{path} is not valid JSON"))?;
     if value["config"].is_object() {
         value = value["config"].take();
     }
     if !value.is_object() {
-        return Err(anyhow!("{path} holds no configuration"));
+        return Err(anyhow!("{path} does not contain a configuration"));
     }
     without_server_metadata(&mut value);
     Ok(value)
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(value(As::Duration, "-1"), Ok(json!(0)));
         let words = As::Word(&[("work", "workqueue"), ("limits", "limits")]);
         assert_eq!(value(words, "Work"), Ok(json!("workqueue")));
-        assert_eq!(value(words, "x"), Err("one of work, limits".into()));
+        assert_eq!(value(words, "x"), Err("expected one of work, limits".into()));
         let mut config = json!({"metadata": {"_nats.ver": "1", "mine": "2"}});
         without_server_metadata(&mut config);
         assert_eq!(config, json!({"metadata": {"mine": "2"}}));

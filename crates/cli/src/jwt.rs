@@ -9,11 +9,11 @@ use crate::session::Session;
 
 /// The claims of a token.
 pub(crate) fn claims(token: &str) -> anyhow::Result<Value> {
-    let claims = token.trim().split('.').nth(1).context("this is no JWT")?;
+    let claims = token.trim().split('.').nth(1).context("not a valid JWT")?;
     let claims = URL_SAFE_NO_PAD
         .decode(claims.trim_end_matches('='))
-        .context("this is no JWT")?;
-    serde_json::from_slice(&claims).context("this is no JWT")
+        .context("not a valid JWT")?;
+    serde_json::from_slice(&claims).context("not a valid JWT")
 }
 
 /// Runs the command.
@@ -25,7 +25,7 @@ pub(crate) fn decode(session: &Session) -> anyhow::Result<()> {
         .lines()
         .map(str::trim)
         .find(|line| line.starts_with("ey"))
-        .context("this is no JWT")?;
+        .context("not a valid JWT")?;
     session.out.json(&claims(token)?)
 }
 

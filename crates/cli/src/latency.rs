@@ -51,9 +51,9 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         for _ in 0..total {
             let message = tokio::time::timeout(session.timeout.max(time), messages.next())
                 .await
-                .context("messages are missing")?;
+                .context("timed out waiting for messages")?;
             let message = message.context("the connection was lost")?;
-            let sent = message.payload().first_chunk().context("a message is not ours")?;
+            let sent = message.payload().first_chunk().context("received an unexpected message")?;
             let took = u64::try_from(begun.elapsed().as_nanos())?.saturating_sub(u64::from_le_bytes(*sent));
             latencies.saturating_record(took);
         }

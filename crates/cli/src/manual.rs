@@ -13,7 +13,7 @@ use crate::view::say;
 pub(crate) fn completion(session: &Session) -> anyhow::Result<()> {
     let name = session.args.need("shell")?;
     let Ok(shell) = name.parse::<Shell>() else {
-        bail!("shell {name:?}: one of bash, zsh, fish, elvish, powershell");
+        bail!("shell {name:?}: expected one of bash, zsh, fish, elvish, powershell");
     };
     if shell == Shell::Zsh {
         return Ok(session.out.bytes(tree::zsh_completions().as_bytes())?);

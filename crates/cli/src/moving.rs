@@ -12,7 +12,7 @@ pub(crate) fn run(session: &Session, name: &str) -> anyhow::Result<ExitCode> {
     let args = &session.args;
     let to = args.need("to")?;
     let program = Server::program().ok_or_else(|| {
-        anyhow!("no natterjack-server beside this program or in PATH; name one in NATTERJACK_SERVER")
+        anyhow!("no natterjack-server next to this program or in PATH; set NATTERJACK_SERVER to its path")
     })?;
     let mut command = Command::new(&program);
     command.arg(name).args(args.all("folder")).args(["--to", to]);

@@ -61,7 +61,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         },
         "object seal" => store.seal().await,
         "object watch" => store.watch().await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -99,7 +99,7 @@ impl Store<'_> {
         let message = &answer["message"];
         let data = STANDARD.decode(message["data"].as_str().unwrap_or_default())?;
         let mut meta: Value =
-            serde_json::from_slice(&data).context("the description of the object is damaged")?;
+            serde_json::from_slice(&data).context("the object's metadata is corrupt")?;
         // The server's time is what counts.
         meta["mtime"] = message["time"].clone();
         Ok(Some(meta))
@@ -225,7 +225,7 @@ impl Store<'_> {
             if reply.is_err()
                 && let Some(error) = refusal(&mut events)
             {
-                bail!("the server refused the object: {error}");
+                bail!("the server rejected the object: {error}");
             }
             answer(reply?.payload())?;
             (size, chunks) = (size + data.len() as u64, chunks + 1);
@@ -321,7 +321,7 @@ impl Store<'_> {
         out.flush()?;
         let digest = format!("SHA-256={}", URL_SAFE.encode(digest.finalize()));
         if meta["digest"].as_str().is_some_and(|expected| expected != digest) {
-            bail!("the object is damaged: its digest differs");
+            bail!("the object is corrupt: its digest does not match");
         }
         Ok(())
     }

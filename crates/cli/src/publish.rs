@@ -140,7 +140,7 @@ async fn send(session: &Session, subject: &str, headers: &HeaderBlock, payload: 
 async fn confirm(client: &Client, events: &mut Events) -> anyhow::Result<()> {
     client.flush().await?;
     match refusal(events) {
-        Some(error) => bail!("the server refused the message: {error}"),
+        Some(error) => bail!("the server rejected the message: {error}"),
         None => Ok(()),
     }
 }
@@ -158,7 +158,7 @@ async fn store(
 ) -> anyhow::Result<()> {
     let reply = match session.request_with(subject, headers, payload).await {
         Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => {
-            bail!("no stream keeps subject {subject:?}");
+            bail!("no stream listens on subject {subject:?}");
         }
         reply => reply?,
     };
@@ -229,17 +229,17 @@ fn schedule(session: &Session, headers: &mut HeaderBlock) -> anyhow::Result<bool
                 .iter()
                 .any(|flag| args.given(flag));
             if alone {
-                bail!("say when: --schedule-after, --schedule-at, --schedule-every or --schedule-cron");
+                bail!("a schedule is required: --schedule-after, --schedule-at, --schedule-every or --schedule-cron");
             }
             return Ok(false);
         }
         [pattern] => pattern,
-        _ => bail!("a message has one schedule"),
+        _ => bail!("only one of --schedule-after, --schedule-at, --schedule-every and --schedule-cron can be used"),
     };
     headers.push(headers::SCHEDULE, pattern)?;
     let target = args
         .filled("schedule-dest")
-        .context("--schedule-dest is missing: where the message is delivered")?;
+        .context("--schedule-dest is required: the subject to deliver to")?;
     headers.push(headers::SCHEDULE_TARGET, target)?;
     if let Some(source) = args.filled("schedule-source") {
         headers.push(headers::SCHEDULE_SOURCE, source)?;
@@ -255,7 +255,7 @@ async fn batch(session: &Session, headers: &HeaderBlock, payloads: &[Vec<u8>]) -
     let subject = session.args.need("subject")?;
     if payloads.len() > BATCH_MAX {
         bail!(
-            "{} messages are too many for an atomic batch, which has {BATCH_MAX} at most",
+            "{} messages are too many for an atomic batch, which is limited to {BATCH_MAX}",
             payloads.len()
         );
     }

@@ -124,7 +124,7 @@ impl Pull {
                     self.open = None;
                     return Ok(None);
                 }
-                Some((503, _)) => bail!("nobody answers for the consumer; it may have been deleted"),
+                Some((503, _)) => bail!("the consumer has no responders; it may have been deleted"),
                 Some((code, text)) => bail!("the pull ended: {text} ({code})"),
             }
         }

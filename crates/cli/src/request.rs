@@ -89,7 +89,7 @@ async fn ask(
             Ok(None) => bail!("the connection was lost"),
             Err(_) if received > 0 => return Ok(()),
             Err(_) => match refusal(&mut events) {
-                Some(error) => bail!("the server refused the request: {error}"),
+                Some(error) => bail!("the server rejected the request: {error}"),
                 None => bail!("no reply within {wait:?}"),
             },
         };
@@ -140,7 +140,7 @@ pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
     let mut requests = client.queue_subscribe(subject, queue).await?;
     client.flush().await?;
     if let Some(error) = refusal(&mut events) {
-        bail!("the server refused the subscription: {error}");
+        bail!("the server rejected the subscription: {error}");
     }
     note(format_args!("Listening on {subject:?} in group {queue:?}"));
     let limit = args.count("count")?.unwrap_or(u64::MAX);

@@ -61,7 +61,7 @@ pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {
         "top" => top::run(session).await?,
         "trace" => trace::run(session).await?,
         "traffic" => traffic::run(session).await?,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -24,7 +24,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "service ping" => ping(session).await,
         "service request" => ask(session).await,
         "service serve" => serve(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -43,7 +43,7 @@ async fn discover(session: &Session, verb: &str) -> anyhow::Result<Vec<(Value, D
     }
     let mut found = system::gather_raw(session, &subject, b"")
         .await
-        .map_err(|_| anyhow!("no service answered"))?;
+        .map_err(|_| anyhow!("no service responded"))?;
     found.sort_by(|(a, _), (b, _)| (text(a, "name"), text(a, "id")).cmp(&(text(b, "name"), text(b, "id"))));
     Ok(found)
 }
@@ -144,7 +144,7 @@ async fn stats(session: &Session) -> anyhow::Result<()> {
 async fn ask(session: &Session) -> anyhow::Result<()> {
     let (name, wanted) = (session.args.need("service")?, session.args.need("endpoint")?);
     let found = system::gather_raw(session, &format!("$SRV.INFO.{name}"), b"").await;
-    let found = found.map_err(|_| anyhow!("no service answered"))?;
+    let found = found.map_err(|_| anyhow!("no service responded"))?;
     let endpoint = found[0].0["endpoints"]
         .as_array()
         .into_iter()

@@ -140,7 +140,7 @@ impl Session {
             return Ok(text.to_owned());
         }
         if !ask::possible() {
-            bail!("{name} is missing, and there is no terminal to ask on");
+            bail!("{name} is missing, and there is no terminal to prompt on");
         }
         ask::line(question, "")
     }
@@ -163,7 +163,7 @@ impl Session {
 
 /// Reads an answer of the API; one that refuses becomes the server's error.
 pub(crate) fn answer(body: &[u8]) -> anyhow::Result<Value> {
-    let value: Value = serde_json::from_slice(body).context("the answer of the server is no JSON")?;
+    let value: Value = serde_json::from_slice(body).context("the server's response is not valid JSON")?;
     let error = &value["error"];
     if error.is_null() {
         return Ok(value);
@@ -176,7 +176,7 @@ pub(crate) fn answer(body: &[u8]) -> anyhow::Result<Value> {
     };
     let description = error["description"]
         .as_str()
-        .unwrap_or("refused without a reason")
+        .unwrap_or("error without a description")
         .to_owned();
     Err(ApiError {
         code: code("code"),
@@ -203,7 +203,7 @@ pub(crate) fn token(name: &str) -> anyhow::Result<&str> {
     match subjects::check_name(name) {
         Ok(()) => Ok(name),
         Err(_) => bail!(
-            "{name:?} is no valid name: it may not be empty or contain spaces, dots, wildcards or slashes"
+            "{name:?} is not a valid name: it must not be empty or contain spaces, dots, wildcards or slashes"
         ),
     }
 }

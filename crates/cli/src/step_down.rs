@@ -26,7 +26,7 @@ pub(crate) async fn run(session: &Session, kind: &str, name: &str) -> anyhow::Re
         .await?;
     timeout(ELECTION_TIMEOUT, await_successor(&before, info))
         .await
-        .context("the step-down was accepted, but no new leader has answered")
+        .context("the step-down was accepted, but no new leader has responded")
 }
 
 /// Repeats `info` until it names a leader that took over after `before`. That may be the same server, elected again.

@@ -51,7 +51,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
             let delimiter = args.filled("delimiter").unwrap_or(",");
             let delimiter = match delimiter {
                 "\\t" => '\t',
-                text => text.parse().context("--delimiter is one character")?,
+                text => text.parse().context("--delimiter must be a single character")?,
             };
             // The summary has the server's name, so its lines are cells too.
             let summary: String = text.lines().map(|line| csv::line([line], delimiter)).collect();

@@ -32,12 +32,12 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let mut events: Vec<Value> = Vec::new();
     let mut wait = session.timeout;
     while let Ok(Some(event)) = tokio::time::timeout(wait, told.next()).await {
-        events.push(serde_json::from_slice(event.payload()).context("a server sent no JSON")?);
+        events.push(serde_json::from_slice(event.payload()).context("a server sent invalid JSON")?);
         wait = GAP;
     }
     events
         .first()
-        .context("no server told anything; tracing needs nats-server 2.11 or natterjack-server")?;
+        .context("no trace events were received; tracing needs nats-server 2.11 or natterjack-server")?;
     if session.out.json {
         return session.out.json(&events.into());
     }

@@ -139,7 +139,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let mut messages = client.subscribe(session.args.need("subjects")?).await?;
     client.flush().await?;
     if let Some(error) = refusal(&mut events) {
-        bail!("the server refused to tell: {error}");
+        bail!("the server rejected the subscription: {error}");
     }
     let mut ticks = interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -8,7 +8,7 @@ const NANOS_A_DAY: f64 = 86_400e9;
 /// A whole number; `_` and `,` may group its digits.
 pub(crate) fn number(text: &str) -> Result<i64, String> {
     let digits: String = text.chars().filter(|c| !matches!(c, '_' | ',')).collect();
-    digits.parse().map_err(|_| "not a whole number".to_owned())
+    digits.parse().map_err(|_| "not an integer".to_owned())
 }
 
 /// A number.
@@ -173,7 +173,7 @@ pub(crate) const fn whole(number: f64) -> i64 {
 }
 
 /// A count as a number to calculate with; beyond 2^53 it is rounded.
-#[expect(clippy::cast_precision_loss, reason = "rounding does not matter to people")]
+#[expect(clippy::cast_precision_loss, reason = "the values are only displayed or compared with thresholds")]
 pub(crate) const fn ratio(count: u64) -> f64 {
     count as f64
 }

@@ -104,7 +104,7 @@ async fn serve(shared: &Shared, current: Attached) -> End {
         end = read(shared, current.reader, current.rest) => end,
         end = write(shared) => end,
         end = keep_alive(shared) => end,
-        () = shared.renew.notified() => End::Lost("another connection was asked for".into()),
+        () = shared.renew.notified() => End::Lost("a reconnect was requested".into()),
     };
     let replies = shared.state.lock().replies.clone();
     let mut unsent = shared.outlet.lock().close(replies.as_deref());

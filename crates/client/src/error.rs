@@ -16,7 +16,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The handshake did not complete in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The server violated the protocol.
     #[error("unexpected bytes from the server: {0}")]
@@ -34,7 +34,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Auth(#[from] crate::auth::AuthError),
     /// The server refused the connection, e.g. with `Authorization Violation`.
-    #[error("the server refused: {0}")]
+    #[error("the server refused the connection: {0}")]
     Refused(String),
 }
 
@@ -54,7 +54,7 @@ pub enum PublishError {
         limit: usize,
     },
     /// The client is disconnected and the reconnect buffer is full.
-    #[error("not connected, and {limit} bytes are waiting already")]
+    #[error("not connected, and the reconnect buffer of {limit} bytes is full")]
     BufferFull {
         /// Size of the reconnect buffer, in bytes.
         limit: usize,
@@ -90,10 +90,10 @@ pub enum RequestError {
     #[error("no responders")]
     NoResponders,
     /// No reply arrived in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The connection was lost before the reply arrived. The request may or may not have been delivered.
-    #[error("the connection was lost before the answer came")]
+    #[error("the connection was lost before the reply arrived")]
     Disconnected,
 }
 
@@ -102,10 +102,10 @@ pub enum RequestError {
 #[non_exhaustive]
 pub enum FlushError {
     /// The connection was lost. Messages sent before the flush may be lost.
-    #[error("the connection was lost before the server answered")]
+    #[error("the connection was lost before the server responded")]
     Disconnected,
     /// The server did not respond in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The client is closed.
     #[error("the client is closed")]

@@ -65,7 +65,7 @@ impl fmt::Display for Event {
                 write!(f, "slow consumer on {subject:?}: {dropped} messages dropped")
             }
             Self::PublishFailed { reason } => write!(f, "a publish failed: {reason}"),
-            Self::LameDuck => f.write_str("the server is about to stop"),
+            Self::LameDuck => f.write_str("the server is in lame duck mode"),
             Self::Unsent { bytes } => write!(f, "closed with {bytes} bytes not sent"),
             Self::Closed => f.write_str("closed"),
             Self::Missed(count) => write!(f, "{count} events missed"),

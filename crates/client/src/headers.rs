@@ -10,7 +10,7 @@ pub enum HeaderError {
     #[error("invalid header name {0:?}")]
     Name(String),
     /// The value of the named header contains a line break.
-    #[error("the value of header {0:?} has a line end")]
+    #[error("the value of header {0:?} contains a line break")]
     Value(String),
 }
 

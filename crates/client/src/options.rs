@@ -42,7 +42,7 @@ impl fmt::Debug for Observer {
 
 /// Connection options, set with chained builder methods.
 #[derive(Debug, Clone)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a choice of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]
 pub struct ConnectOptions {
     pub(crate) name: String,
     pub(crate) credentials: Credentials,

@@ -31,13 +31,13 @@ const PROGRAMS: [&str; 2] = ["natterjack-server", "nats-server"];
 #[non_exhaustive]
 pub enum StartError {
     /// No server binary was found.
-    #[error("no natterjack-server beside this program or in PATH; name one in NATTERJACK_SERVER")]
+    #[error("no natterjack-server next to this program or in PATH; set NATTERJACK_SERVER to its path")]
     NoProgram,
     /// Creating a file or spawning the process failed.
     #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
     /// The server exited during startup.
-    #[error("the server ended at once, {status}\n{log}")]
+    #[error("the server exited during startup, {status}\n{log}")]
     Ended {
         /// The exit status.
         status: ExitStatus,

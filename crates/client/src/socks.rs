@@ -127,8 +127,8 @@ impl Proxy {
                     return Err(refused("wrong user or password"));
                 }
             }
-            ([VERSION, _], _) => return Err(refused("it wants another login")),
-            _ => return Err(refused("it does not speak SOCKS5")),
+            ([VERSION, _], _) => return Err(refused("unsupported authentication method")),
+            _ => return Err(refused("not a SOCKS5 proxy")),
         }
         stream.write_all(&request(target)?).await?;
         let mut head = [0; 4];
@@ -141,7 +141,7 @@ impl Proxy {
             1 => 4,
             4 => 16,
             3 => usize::from(stream.read_u8().await?),
-            _ => return Err(io::Error::new(ErrorKind::InvalidData, "unknown kind of address")),
+            _ => return Err(io::Error::new(ErrorKind::InvalidData, "unknown address type")),
         };
         let mut bound = vec![0; length + 2];
         stream.read_exact(&mut bound).await?;

@@ -185,9 +185,9 @@ impl Archive {
     pub(crate) fn open(path: &str) -> anyhow::Result<Self> {
         let file = File::open(path).with_context(|| path.to_owned())?;
         let mut zip =
-            ZipArchive::new(BufReader::new(file)).with_context(|| format!("{path} is no zip file"))?;
+            ZipArchive::new(BufReader::new(file)).with_context(|| format!("{path} is not a zip file"))?;
         let manifest =
-            read(&mut zip, MANIFEST).with_context(|| format!("{path} is no archive of `audit gather`"))?;
+            read(&mut zip, MANIFEST).with_context(|| format!("{path} is not an archive from `audit gather`"))?;
         let manifest: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&manifest)?;
         let pair = |tag: &Value| {
             Some((
@@ -241,10 +241,10 @@ impl Archive {
         let kind = KINDS
             .iter()
             .find(|(name, _)| *name == asked && subject.starts_with("$SYS.REQ.SERVER"));
-        let (_, kind) = kind.with_context(|| format!("archives do not hold answers to {subject}"))?;
+        let (_, kind) = kind.with_context(|| format!("archives do not contain responses to {subject}"))?;
         let found = self.all(kind)?;
         if found.is_empty() {
-            bail!("the archive holds no answers to {asked}");
+            bail!("the archive has no responses to {asked}");
         }
         let answer = |artifact: Artifact| match is_statistics {
             true => statistics(&artifact.body),
@@ -257,7 +257,7 @@ impl Archive {
 fn read(zip: &mut ZipArchive<BufReader<File>>, path: &str) -> anyhow::Result<Vec<u8>> {
     let file = zip.by_name(path).with_context(|| path.to_owned())?;
     if file.size() > FILE_MAX {
-        bail!("{path} is longer than a gigabyte");
+        bail!("{path} is larger than 1 GiB");
     }
     let mut bytes = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut bytes)?;
@@ -352,7 +352,7 @@ mod tests {
         std::fs::write(&path, "notes").unwrap();
         let error = Archive::open(path.to_str().unwrap()).err().unwrap();
         assert!(
-            format!("{error:#}").contains("notes.txt is no zip file"),
+            format!("{error:#}").contains("notes.txt is not a zip file"),
             "{error:#}"
         );
     }

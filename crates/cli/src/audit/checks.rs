@@ -107,7 +107,7 @@ impl Findings {
 pub(super) fn need(archive: &mut Archive, kind: &str) -> anyhow::Result<Vec<Artifact>> {
     let found = archive.all(kind)?;
     if found.is_empty() {
-        bail!("the archive holds no {kind}");
+        bail!("the archive has no {kind} data");
     }
     Ok(found)
 }

@@ -69,7 +69,7 @@ impl Gatherer<'_> {
             let server = &answer["server"];
             if let Some(error) = answer["error"]["description"].as_str() {
                 let name = server["name"].as_str().unwrap_or_default().to_owned();
-                self.note(format_args!("{subject}: server {name} refused: {error}"))?;
+                self.note(format_args!("{subject}: server {name} returned an error: {error}"))?;
             } else if self
                 .servers
                 .contains_key(server["id"].as_str().unwrap_or_default())
@@ -91,7 +91,7 @@ impl Gatherer<'_> {
             }
         }
         if self.servers.is_empty() {
-            bail!("no server of cluster {:?} answered", only.unwrap_or_default());
+            bail!("no server of cluster {:?} responded", only.unwrap_or_default());
         }
         let count = self.servers.len();
         self.note(format_args!("Discovered {count} servers"))
@@ -124,7 +124,7 @@ impl Gatherer<'_> {
                 count += self.endpoint(&id, question, &tags_of(&server, kind)).await?;
             }
         }
-        self.note(format_args!("Captured {count} answers of servers"))
+        self.note(format_args!("Captured {count} server responses"))
     }
 
     /// Asks one server one question, page by page where its answer has pages. Returns the number of answers.
@@ -200,7 +200,7 @@ impl Gatherer<'_> {
                 count += 1;
             }
         }
-        self.note(format_args!("Captured {count} profiles of servers"))
+        self.note(format_args!("Captured {count} server profiles"))
     }
 
     async fn of_accounts(&mut self, accounts: &[String]) -> anyhow::Result<()> {
@@ -216,7 +216,7 @@ impl Gatherer<'_> {
                 }
             }
         }
-        self.note(format_args!("Captured {count} answers about accounts"))
+        self.note(format_args!("Captured {count} account responses"))
     }
 
     async fn streams(&mut self, accounts: &[String]) -> anyhow::Result<()> {
@@ -287,7 +287,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         None => {
             let file = std::env::temp_dir().join(format!("audit-archive-{seconds}.zip"));
             file.to_str()
-                .context("the folder for temporary files has an odd name")?
+                .context("the path of the temporary directory is not valid UTF-8")?
                 .to_owned()
         }
     };

@@ -22,7 +22,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "audit analyze" => analyze(session),
         "audit checks" => list(session),
         "audit gather" => gather::run(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -50,14 +50,14 @@ fn analyze(session: &Session) -> anyhow::Result<()> {
     let report: Value = match (args.filled("load"), args.filled("archive")) {
         (Some(file), _) => {
             let text = std::fs::read(file).with_context(|| file.to_owned())?;
-            serde_json::from_slice(&text).with_context(|| format!("{file} is no report"))?
+            serde_json::from_slice(&text).with_context(|| format!("{file} is not an audit report"))?
         }
         (None, Some(file)) => checks::analyze(&mut Archive::open(file)?, &args.list("skip"))?,
-        (None, None) => bail!("name an archive of `audit gather`, or a report with --load"),
+        (None, None) => bail!("specify an archive from `audit gather`, or a report with --load"),
     };
     if let Some(file) = args.filled("save") {
         if Path::new(file).exists() && !args.on("force") {
-            bail!("{file} exists; --force writes over it");
+            bail!("{file} already exists; use --force to overwrite it");
         }
         std::fs::write(file, serde_json::to_vec_pretty(&report)?).with_context(|| file.to_owned())?;
     }

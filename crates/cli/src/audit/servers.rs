@@ -168,7 +168,7 @@ pub(super) fn certificates(
                 findings.is_critical |= days <= check.limit("tls_expire_critical");
                 let place = if block.is_empty() { "clients" } else { block };
                 findings.add(format!(
-                    "{}: the certificate for {place} ends {}",
+                    "{}: the certificate for {place} expires {}",
                     file.tag("server"),
                     human::time(end)
                 ));

@@ -73,7 +73,7 @@ pub(super) fn save(session: &Session, store: &Store) -> anyhow::Result<()> {
     written.with_context(|| file.to_owned())?;
     say!(session, "Wrote backup for {} to {file}", operator.name)?;
     if !args.given("key") {
-        say!(session, "\nThe file holds secret keys; `--key` encrypts it")?;
+        say!(session, "\nThe file contains secret keys; use `--key` to encrypt it")?;
     }
     Ok(())
 }
@@ -82,7 +82,7 @@ pub(super) fn restore(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
     let (name, file) = (args.need("name")?, args.need("input")?);
     if store.operators().iter().any(|known| known == name) {
-        bail!("operator {name:?} exists already");
+        bail!("operator {name:?} already exists");
     }
     let mut text = std::fs::read(file).with_context(|| file.to_owned())?;
     if let Some(key) = args.filled("key") {
@@ -94,18 +94,18 @@ pub(super) fn restore(session: &Session, store: &Store) -> anyhow::Result<()> {
             .open(&sealed, &key)
             .map_err(|_| anyhow!("the file was encrypted with another key"))?;
     }
-    let all: Value = serde_json::from_slice(&text).with_context(|| format!("{file} is no backup"))?;
+    let all: Value = serde_json::from_slice(&text).with_context(|| format!("{file} is not an operator backup"))?;
     let part = |part: &Value| -> anyhow::Result<(String, String)> {
         let keys = part["signingKeys"].as_array().into_iter().flatten();
         for key in keys.chain([&part["key"]]).filter_map(|key| key["key"].as_str()) {
             store.save_key(
-                &KeyPair::from_seed(key).map_err(|error| anyhow!("a key of the backup: {error}"))?,
+                &KeyPair::from_seed(key).map_err(|error| anyhow!("invalid key in the backup: {error}"))?,
             )?;
         }
         let text = |field: &str| part[field].as_str().map(str::to_owned);
         text("name")
             .zip(text("token"))
-            .with_context(|| format!("{file} is no backup"))
+            .with_context(|| format!("{file} is not an operator backup"))
     };
     store.save_operator(name, &part(&all)?.1)?;
     for account in all["accounts"].as_array().into_iter().flatten() {

@@ -100,7 +100,7 @@ pub(super) fn operator(session: &Session, path: &str, store: &Store) -> anyhow::
             remove(nats, "signing_keys", |known| *known == key.as_str())?;
             return save_operator(store, &operator);
         }
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
     save_operator(store, &operator)?;
     show(session, &store.operator(Some(&operator.name))?)
@@ -117,11 +117,11 @@ pub(super) fn push(nats: &mut Value, list: &str, entry: Value) {
 /// Removes the entries of a list that `is_wanted` knows. There must be one.
 pub(super) fn remove(nats: &mut Value, list: &str, is_wanted: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
     let entries = nats[list].as_array_mut();
-    let entries = entries.context("there is nothing of this kind")?;
+    let entries = entries.context("there are no entries to remove")?;
     let before = entries.len();
     entries.retain(|entry| !is_wanted(entry));
     if entries.len() == before {
-        bail!("it was not found");
+        bail!("no matching entry was found");
     }
     Ok(())
 }
@@ -375,15 +375,15 @@ pub(super) fn import(session: &Session, store: &Store) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
     let claims = crate::jwt::claims(&token)?;
     if claims["nats"]["type"] != "operator" {
-        bail!("{file} is no token of an operator");
+        bail!("{file} is not an operator JWT");
     }
     let name = claims["name"].as_str().context("the operator has no name")?;
     if store.operators().iter().any(|known| known == name) {
-        bail!("operator {name:?} exists already");
+        bail!("operator {name:?} already exists");
     }
     for seed in args.all("key") {
         let text = std::fs::read_to_string(seed).unwrap_or_else(|_| seed.clone());
-        let key = KeyPair::from_seed(text.trim()).map_err(|error| anyhow::anyhow!("a key: {error}"))?;
+        let key = KeyPair::from_seed(text.trim()).map_err(|error| anyhow::anyhow!("invalid key: {error}"))?;
         store.save_key(&key)?;
     }
     store.save_operator(name, token.trim())?;

@@ -30,7 +30,7 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "auth nkey verify" => verify(session),
         "auth nkey seal" | "auth nkey unseal" => encrypt(session, path.ends_with("unseal")),
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -55,7 +55,7 @@ fn pair(key: &str) -> anyhow::Result<KeyPair> {
     } else {
         KeyPair::from_public_key(key)
     };
-    pair.map_err(|error| anyhow!("this is no key: {error}"))
+    pair.map_err(|error| anyhow!("invalid key: {error}"))
 }
 
 pub(super) fn curve(key: &str) -> anyhow::Result<XKey> {
@@ -64,7 +64,7 @@ pub(super) fn curve(key: &str) -> anyhow::Result<XKey> {
     } else {
         XKey::from_public_key(key)
     };
-    key.map_err(|error| anyhow!("this is no curve key: {error}"))
+    key.map_err(|error| anyhow!("invalid curve key: {error}"))
 }
 
 /// Randomness for a key from a file, such as a hardware source.
@@ -74,7 +74,7 @@ fn entropy(file: &str) -> anyhow::Result<[u8; 32]> {
     let mut source = std::fs::File::open(file).with_context(|| file.to_owned())?;
     source
         .read_exact(&mut random)
-        .with_context(|| format!("{file} has no 32 bytes"))?;
+        .with_context(|| format!("{file} has fewer than 32 bytes"))?;
     Ok(random)
 }
 
@@ -96,14 +96,14 @@ fn generate(session: &Session) -> anyhow::Result<()> {
                 "operator" | "o" => KeyPairType::Operator,
                 "server" | "n" => KeyPairType::Server,
                 "cluster" | "c" => KeyPairType::Cluster,
-                _ => bail!("type {kind:?}: one of user, account, operator, server, cluster, curve"),
+                _ => bail!("type {kind:?}: expected one of user, account, operator, server, cluster, curve"),
             };
             let key =
-                KeyPair::new_from_raw(kind, random).map_err(|error| anyhow!("cannot make a key: {error}"))?;
+                KeyPair::new_from_raw(kind, random).map_err(|error| anyhow!("cannot generate a key: {error}"))?;
             (key.seed(), key.public_key())
         }
     };
-    let seed = seed.map_err(|error| anyhow!("cannot make a key: {error}"))?;
+    let seed = seed.map_err(|error| anyhow!("cannot generate a key: {error}"))?;
     match args.filled("output") {
         Some(file) => {
             use std::io::Write;
@@ -131,7 +131,7 @@ fn verify(session: &Session) -> anyhow::Result<()> {
     let signature = URL_SAFE_NO_PAD
         .decode(text)
         .or_else(|_| STANDARD.decode(text))
-        .context("the signature is damaged")?;
+        .context("the signature is not valid base64")?;
     let key = pair(&seed(session.args.need("key")?)?)?;
     key.verify(&contents(session)?, &signature)
         .map_err(|_| anyhow!("the signature does not match"))?;
@@ -147,7 +147,7 @@ fn encrypt(session: &Session, opens: bool) -> anyhow::Result<()> {
     if opens && is_base64 {
         data = STANDARD
             .decode(data.trim_ascii())
-            .context("the file is no base64")?;
+            .context("the file is not valid base64")?;
     }
     let result = if opens {
         own.open(&data, &other)

@@ -38,7 +38,7 @@ pub(super) fn run(
             "rm" => {
                 let mappings = nats["mappings"].as_object_mut();
                 let removed = mappings.and_then(|mappings| mappings.remove(&source));
-                removed.with_context(|| format!("there is no mapping of {source:?}"))?;
+                removed.with_context(|| format!("there is no mapping for {source:?}"))?;
             }
             _ => return session.out.json(&nats["mappings"][&source]),
         }
@@ -51,10 +51,10 @@ pub(super) fn run(
             .flatten()
             .find(|entry| is_wanted(entry));
         match (verb, found) {
-            ("add", Some(_)) => bail!("{subject:?} is among the {group} already"),
+            ("add", Some(_)) => bail!("{subject:?} is already in the {group}"),
             ("add", None) if group == "exports" => push(nats, group, export(args, json!({}))?),
             ("add", None) => push(nats, group, import(args, store, operator, json!({}))?),
-            (_, None) => bail!("{subject:?} is not among the {group}"),
+            (_, None) => bail!("{subject:?} is not in the {group}"),
             ("info", Some(entry)) => return session.out.json(entry),
             ("edit", Some(entry)) if group == "exports" => *entry = export(args, entry.take())?,
             ("edit", Some(entry)) => *entry = import(args, store, operator, entry.take())?,
@@ -65,13 +65,13 @@ pub(super) fn run(
                 ))?;
                 remove(nats, group, is_wanted)?;
             }
-            _ => bail!("{path} has no code"),
+            _ => bail!("{path} is not implemented"),
         }
     }
     save_account(store, operator, &account)?;
     Ok(say!(
         session,
-        "Changed the {group} of account {}; `auth account push` tells the servers",
+        "Changed the {group} of account {}; run `auth account push` to update the servers",
         account.name
     )?)
 }
@@ -124,7 +124,7 @@ fn bucket(
             .into_iter()
             .any(|known| known["subject"] == entry["subject"])
         {
-            bail!("{subject:?} is among the {group} already");
+            bail!("{subject:?} is already in the {group}");
         }
         push(nats, group, entry);
         let doing = if source.is_none() {
@@ -144,7 +144,7 @@ fn account_key(store: &Store, operator: &Entry, source: &str) -> anyhow::Result<
     let known = store.account(&operator.name, Some(source));
     let key = known.as_ref().map_or(source, |account| account.subject());
     if key.len() != 56 || !key.starts_with('A') {
-        bail!("{source:?} is neither an account nor its key");
+        bail!("{source:?} is neither an account name nor an account key");
     }
     Ok(key.to_owned())
 }
@@ -183,7 +183,7 @@ fn import(args: &Args, store: &Store, operator: &Entry, mut entry: Value) -> any
         entry["account"] = account_key(store, operator, source)?.into();
     }
     if entry["account"].is_null() {
-        bail!("--source is missing: the account that exports it");
+        bail!("--source is required: the exporting account");
     }
     if let Some(local) = args.filled("local") {
         entry["local_subject"] = local.into();
@@ -200,7 +200,7 @@ fn map(args: &Args, nats: &mut Value, source: &str) -> anyhow::Result<()> {
     if let Some(file) = args.filled("config") {
         let text = std::fs::read(file).with_context(|| file.to_owned())?;
         nats["mappings"][source] =
-            serde_json::from_slice(&text).with_context(|| format!("{file} is no JSON"))?;
+            serde_json::from_slice(&text).with_context(|| format!("{file} is not valid JSON"))?;
         return Ok(());
     }
     let mut target = json!({"subject": args.need("target")?, "weight": args.count("weight")?.unwrap_or(100)});

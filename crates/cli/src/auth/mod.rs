@@ -63,7 +63,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             let user = store.user(&operator.name, &account.name, args.need("name")?)?;
             let revoked = args.on("revoke");
             let then = if revoked { "are revoked" } else { "stay valid" };
-            session.confirm(&format!("delete user {}; credentials it has {then}", user.name))?;
+            session.confirm(&format!("delete user {}; its credentials {then}", user.name))?;
             if revoked {
                 change::revoke(&store, &operator, account, &user)?;
             }
@@ -74,7 +74,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             let user = store.user(&operator.name, &account()?.name, name)?;
             credential(session, &store, &user, args.need("file")?)
         }
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -187,7 +187,7 @@ fn add_operator(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
     let name = name(session, "name", "Name of the operator")?;
     if store.operators().contains(&name) {
-        bail!("operator {name:?} exists already");
+        bail!("operator {name:?} already exists");
     }
     let (key, system) = (KeyPair::new_operator(), KeyPair::new_account());
     store.save_key(&key)?;
@@ -245,7 +245,7 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
     let args = &session.args;
     let name = name(session, "account", "Name of the account")?;
     if store.accounts(&operator.name).contains(&name) {
-        bail!("account {name:?} exists already");
+        bail!("account {name:?} already exists");
     }
     let mut nats = unlimited();
     let limits = &mut nats["limits"];
@@ -312,7 +312,7 @@ fn signer(store: &Store, owner: &Entry, key: Option<&str>) -> anyhow::Result<Key
     };
     let signing = owner.claims["nats"]["signing_keys"].as_array();
     if key != owner.subject() && !signing.is_some_and(|keys| keys.iter().any(|known| known == key)) {
-        bail!("{key} is no key of {}", owner.name);
+        bail!("{key} is not a signing key of {}", owner.name);
     }
     store.key(key)
 }
@@ -365,7 +365,7 @@ async fn push(session: &Session, account: &Entry) -> anyhow::Result<()> {
     }
     say!(session, "\nSuccess {} Failed {failed}", answers.len() - failed)?;
     if failed > 0 {
-        bail!("{failed} servers refused the account")
+        bail!("{failed} servers rejected the account")
     } else {
         Ok(())
     }
@@ -380,7 +380,7 @@ fn add_user(session: &Session, store: &Store, operator: &Entry, account: &Entry)
         .any(|user| user == name)
         && !args.on("force")
     {
-        bail!("user {name:?} exists already");
+        bail!("user {name:?} already exists");
     }
     let mut nats = json!({"pub": {}, "sub": {}, "type": "user", "version": 2});
     for (flag, kind, list) in [
@@ -466,7 +466,7 @@ fn credential(session: &Session, store: &Store, user: &Entry, file: &str) -> any
         .map_err(|error| anyhow::anyhow!("{error}"))?;
     let path = std::path::Path::new(file);
     if path.exists() && !args.on("force") {
-        bail!("{file} exists already; --force replaces it");
+        bail!("{file} already exists; use --force to overwrite it");
     }
     let folder = path
         .parent()
@@ -478,7 +478,7 @@ fn credential(session: &Session, store: &Store, user: &Entry, file: &str) -> any
     write!(
         new,
         "-----BEGIN NATS USER JWT-----\n{token}\n------END NATS USER JWT------\n\n\
-         Whoever has the seed below is this user: keep it secret.\n\n\
+         Anyone with the seed below can authenticate as this user. Keep it secret.\n\n\
          -----BEGIN USER NKEY SEED-----\n{seed}\n------END USER NKEY SEED------\n"
     )?;
     new.persist(path).with_context(|| file.to_owned())?;

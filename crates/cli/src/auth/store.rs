@@ -111,8 +111,8 @@ impl Store {
         ) {
             (Some(name), _) => name,
             (None, [one]) => one.clone(),
-            (None, []) => bail!("there is no operator; `natterjack auth operator add NAME` makes one"),
-            (None, _) => bail!("several operators; choose one with `natterjack auth operator select NAME`"),
+            (None, []) => bail!("there is no operator; create one with `natterjack auth operator add NAME`"),
+            (None, _) => bail!("there are several operators; choose one with `natterjack auth operator select NAME`"),
         };
         Self::read(
             self.operator_folder(checked(&name)?).join(format!("{name}.jwt")),
@@ -198,7 +198,7 @@ impl Store {
 
     fn key_path(&self, public: &str) -> anyhow::Result<PathBuf> {
         let (kind, group) = (public.get(..1), public.get(1..3));
-        let (kind, group) = kind.zip(group).context("this is no key")?;
+        let (kind, group) = kind.zip(group).context("invalid key")?;
         Ok(self
             .root
             .join("keys/keys")
@@ -211,7 +211,7 @@ impl Store {
     pub(super) fn key(&self, public: &str) -> anyhow::Result<KeyPair> {
         let path = self.key_path(public)?;
         let seed =
-            fs::read_to_string(&path).with_context(|| format!("the secret half of {public} is not here"))?;
+            fs::read_to_string(&path).with_context(|| format!("the seed for {public} is not in the key store"))?;
         KeyPair::from_seed(seed.trim()).map_err(|error| anyhow!("{}: {error}", path.display()))
     }
 }
@@ -219,14 +219,14 @@ impl Store {
 /// Refuses names that would leave their folder.
 fn checked(name: &str) -> anyhow::Result<&str> {
     if name.is_empty() || name.contains(['/', '\\']) || name.starts_with('.') {
-        bail!("{name:?} cannot be a name");
+        bail!("{name:?} is not a valid name");
     }
     Ok(name)
 }
 
 /// Writes a file only its owner may read, in one step.
 fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
-    let folder = path.parent().context("a file has a folder")?;
+    let folder = path.parent().context("the path has no parent directory")?;
     fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     let mut file = tempfile::NamedTempFile::new_in(folder)?;
     file.write_all(text)?;

@@ -54,8 +54,8 @@ fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Resu
     let args = &session.args;
     let compacts = args.on("kv-compact");
     let count = match args.number("last-per-subject")? {
-        Some(_) if compacts => bail!("--kv-compact and --last-per-subject exclude each other"),
-        Some(count) if count < 1 => bail!("--last-per-subject takes 1 or more"),
+        Some(_) if compacts => bail!("--kv-compact and --last-per-subject cannot be used together"),
+        Some(count) if count < 1 => bail!("--last-per-subject must be at least 1"),
         Some(count) => usize::try_from(count)?,
         None if compacts => 1,
         None => return Ok(None),
@@ -63,7 +63,7 @@ fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Resu
     let config = &backup.meta["config"];
     let bucket = config["name"].as_str().and_then(|name| name.strip_prefix("KV_"));
     if compacts && bucket.is_none_or(|bucket| config["subjects"] != json!([format!("$KV.{bucket}.>")])) {
-        bail!("--kv-compact is for backups of buckets");
+        bail!("--kv-compact requires a backup of a KV bucket");
     }
     // Whether a message deletes its key.
     let mut newest: HashMap<Box<[u8]>, VecDeque<(u64, bool)>> = HashMap::new();
@@ -181,7 +181,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
 fn tell_of_names(session: &Session, folder: &Path) -> std::io::Result<()> {
     say!(
         session,
-        "{} has the names behind the hashes: share the backup, and keep that file",
+        "{} maps the hashes to the original names: share the backup, but keep this file private",
         Names::file(folder).display()
     )
 }
@@ -272,18 +272,18 @@ fn warnings(report: &Report, config: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(max) = limit("max_msgs").filter(|max| report.kept > *max) {
         warnings.push(format!(
-            "max_msgs is {max}: a restore throws the oldest {} away",
+            "max_msgs is {max}: a restore discards the oldest {} messages",
             report.kept - max
         ));
     }
     if let Some(max) = limit("max_bytes").filter(|max| report.bytes > *max) {
         warnings.push(format!(
-            "max_bytes is {max}: a restore throws the oldest messages away"
+            "max_bytes is {max}: a restore discards the oldest messages"
         ));
     }
     if report.too_old > 0 {
         warnings.push(format!(
-            "{} messages are older than max_age: a restore throws them away",
+            "{} messages are older than max_age: a restore discards them",
             report.too_old
         ));
     }

@@ -74,7 +74,7 @@ impl Filters {
             without_payloads: expressions(args, "exclude-payload-match")?,
         };
         if filters.first > filters.last {
-            bail!("--first-seq is above --last-seq");
+            bail!("--first-seq is greater than --last-seq");
         }
         if let (Some(after), Some(before)) = (filters.after, filters.before)
             && after.0 >= before.0
@@ -83,7 +83,7 @@ impl Filters {
         }
         for subject in filters.subjects.iter().chain(&filters.without_subjects) {
             if !natterjack_subject::is_valid_subject(subject.as_bytes()) {
-                bail!("{subject:?} is no subject");
+                bail!("{subject:?} is not a valid subject");
             }
         }
         Ok(filters)

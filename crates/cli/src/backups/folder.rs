@@ -60,7 +60,7 @@ impl Order {
         let name = String::from_utf8_lossy(&entry.name).into_owned();
         let Some(left) = self.consumers_left else {
             if name != STATE {
-                bail!("{STATE} comes first, not {name:?}");
+                bail!("{STATE} must be the first entry, not {name:?}");
             }
             let state: Value = serde_json::from_slice(&entry.payload).with_context(|| STATE.to_owned())?;
             self.consumers_left = Some(state["consumer_count"].as_u64().unwrap_or(0));
@@ -75,7 +75,7 @@ impl Order {
             return Ok(Item::Consumer(entry));
         }
         if entry.seq <= self.last_seq {
-            bail!("message {} of {name:?} comes behind {}", entry.seq, self.last_seq);
+            bail!("message {} of {name:?} is out of order after sequence {}", entry.seq, self.last_seq);
         }
         self.last_seq = entry.seq;
         Ok(Item::Message(entry))
@@ -87,19 +87,19 @@ impl Backup {
         let archive = folder.join(ARCHIVE);
         if !archive.is_file() && folder.join(OLD_ARCHIVE).is_file() {
             bail!(
-                "{} comes from a server before 2.15: restore it, and back the stream up anew",
+                "{} was made by a server older than 2.15: restore it, then back up the stream again",
                 folder.display()
             );
         }
         if !archive.is_file() {
-            bail!("{} holds no backup", folder.display());
+            bail!("{} does not contain a backup", folder.display());
         }
         let file = folder.join(META);
         let text = std::fs::read(&file).with_context(|| file.display().to_string())?;
         let meta: Value =
-            serde_json::from_slice(&text).with_context(|| format!("{} is no JSON", file.display()))?;
+            serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", file.display()))?;
         if meta["config"]["name"].as_str().is_none_or(str::is_empty) {
-            bail!("{} names no stream", file.display());
+            bail!("{} has no stream name", file.display());
         }
         Ok(Self { archive, meta })
     }
@@ -128,7 +128,7 @@ impl Backup {
                 Err(error) => Err(anyhow!("{error}")),
             };
             let next =
-                next.with_context(|| format!("{} is damaged behind entry {count}", self.archive.display()))?;
+                next.with_context(|| format!("{} is corrupt after entry {count}", self.archive.display()))?;
             let Some(item) = next else { return Ok(()) };
             count += 1;
             each(item)?;
@@ -179,7 +179,7 @@ impl Target {
         {
             bail!("{} is not empty", folder.display());
         }
-        let around = folder.parent().context("the target has no folder around it")?;
+        let around = folder.parent().context("the target has no parent directory")?;
         std::fs::create_dir_all(around).with_context(|| around.display().to_string())?;
         let staging = tempfile::Builder::new().prefix(".backup-").tempdir_in(around)?;
         let body = File::options()

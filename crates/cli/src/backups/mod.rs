@@ -31,7 +31,7 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             }
             Ok(())
         }
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 

@@ -78,12 +78,12 @@ impl Names {
         let text = std::fs::read(file).with_context(shown)?;
         let value: Value = serde_json::from_slice(&text).with_context(shown)?;
         if value["version"] != VERSION {
-            bail!("{}: version {} is not known", shown(), value["version"]);
+            bail!("{}: version {} is not supported", shown(), value["version"]);
         }
         let secret = STANDARD.decode(value["secret"].as_str().unwrap_or_default());
         let secret = secret.ok().and_then(|secret| secret.try_into().ok());
         let mut names = Self {
-            secret: secret.with_context(|| format!("{}: the secret is damaged", shown()))?,
+            secret: secret.with_context(|| format!("{}: the secret is invalid", shown()))?,
             by_hash: BTreeMap::new(),
         };
         for (hash, name) in value["map"].as_object().into_iter().flatten() {

@@ -36,8 +36,8 @@ impl Recorder {
             Some(config) => config,
             None => {
                 let name = folder.file_name().and_then(|name| name.to_str());
-                let name = token(name.context("the folder of --backup has no name")?)
-                    .context("the stream of a backup is called as its folder")?;
+                let name = token(name.context("the --backup directory has no name")?)
+                    .context("the --backup directory name is used as the stream name")?;
                 json!({
                     "name": name, "subjects": subjects, "retention": "limits", "storage": "file", "num_replicas": 1,
                     "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_age": 0, "max_msgs_per_subject": -1, "max_msg_size": -1,
@@ -71,7 +71,7 @@ impl Recorder {
         let at = delivery(message);
         let seq = match &at {
             Some(at) if self.is_of_stream => at.stream_seq,
-            None if self.is_of_stream => bail!("a message of {} has no sequence", message.subject()),
+            None if self.is_of_stream => bail!("a message on {} has no stream sequence", message.subject()),
             _ => self.last + 1,
         };
         // Delivered again: it is there already.

@@ -168,7 +168,7 @@ impl Worker<'_> {
             loop {
                 let reply = tokio::time::timeout(WAIT, replies.next())
                     .await
-                    .context("the server fell silent")?;
+                    .context("the server stopped responding")?;
                 let reply = reply.context("the connection was lost")?;
                 if reply.status().is_some() {
                     break;

@@ -30,7 +30,7 @@ impl Worker<'_> {
         client.flush().await?;
         self.figures.end();
         match refusal(&mut events) {
-            Some(error) => bail!("the server refused messages: {error}"),
+            Some(error) => bail!("the server rejected messages: {error}"),
             None => Ok(()),
         }
     }

@@ -111,7 +111,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             .collect();
         threads
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("a client broke"))))
+            .map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("a benchmark client panicked"))))
             .collect()
     });
     drop(bench);
@@ -190,7 +190,7 @@ impl<'a> Bench<'a> {
         };
         let clients = args.count("clients")?.unwrap_or(1);
         if !(1..=CLIENTS_MAX).contains(&clients) {
-            bail!("--clients {clients}: between 1 and {CLIENTS_MAX}");
+            bail!("--clients {clients}: must be between 1 and {CLIENTS_MAX}");
         }
         let time = |flag| {
             args.duration(flag)
@@ -241,7 +241,7 @@ impl Worker<'_> {
             "js get batch" => self.get_batch().await,
             "kv put" => self.kv_put().await,
             "kv get" => self.kv_get().await,
-            path => bail!("bench {path} has no code"),
+            path => bail!("bench {path} is not implemented"),
         }
     }
 
@@ -297,7 +297,7 @@ impl Worker<'_> {
 pub(crate) fn size(session: &Session, otherwise: i64) -> anyhow::Result<usize> {
     let size = session.args.size("size")?.unwrap_or(otherwise).max(0);
     if size > PAYLOAD_MAX {
-        bail!("--size {size}: no server takes more than {PAYLOAD_MAX} bytes");
+        bail!("--size {size}: no server accepts more than {PAYLOAD_MAX} bytes");
     }
     Ok(usize::try_from(size)?)
 }

@@ -137,10 +137,10 @@ impl Worker<'_> {
             for _ in 0..batch {
                 let ack = tokio::time::timeout(ACKS, acks.next())
                     .await
-                    .context("acknowledgements are missing")?;
+                    .context("timed out waiting for acks")?;
                 let ack = ack.context("the connection was lost")?;
                 if ack.payload().is_empty() {
-                    anyhow::bail!("no stream keeps subject {base:?}; --create makes one");
+                    anyhow::bail!("no stream listens on subject {base:?}; use --create to create one");
                 }
                 answer(ack.payload())?;
             }
@@ -201,7 +201,7 @@ impl Worker<'_> {
         let args = &self.bench.session.args;
         let base = args.need("subject")?;
         if args.count("max-outstanding-acks")?.unwrap_or(1) > ACKS_OPEN {
-            anyhow::bail!("--max-outstanding-acks: {ACKS_OPEN} at most");
+            anyhow::bail!("--max-outstanding-acks: must be at most {ACKS_OPEN}");
         }
         let payload = Bytes::copy_from_slice(&self.bench.payload);
         let mut batch = JetStream::new(self.client.clone()).fast_batch().await?;
@@ -269,7 +269,7 @@ impl Worker<'_> {
             let begun = Instant::now();
             let reply = self.client.request(&format!("{prefix}{key}"), b"").await?;
             if matches!(reply.status(), Some((404, _))) {
-                anyhow::bail!("bucket {bucket} has no key {key}; `bench kv put` writes them");
+                anyhow::bail!("bucket {bucket} has no key {key}; run `bench kv put` first");
             }
             self.figures.record(begun.elapsed());
             self.figures.messages += 1;

@@ -59,7 +59,7 @@ pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
         set_name(&mut config, name, args.on("ephemeral"));
     } else if config["durable_name"].is_null() && config["name"].is_null() && !args.on("ephemeral") {
         if !may_ask {
-            bail!("the name of the consumer is missing; --ephemeral makes one that needs none");
+            bail!("the name of the consumer is missing; use --ephemeral for an unnamed consumer");
         }
         set_name(&mut config, &ask::line("Name of the consumer", "")?, false);
     }
@@ -104,7 +104,7 @@ fn remove(config: &mut Value, key: &str) {
 /// Asks a person for what decides how the consumer works.
 fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     if !args.given("target") && !args.on("pull") {
-        let target = ask::line("Subject to deliver to, or pull to let clients ask", "pull")?;
+        let target = ask::line("Deliver subject, or pull for a pull consumer", "pull")?;
         if target != "pull" {
             config["deliver_subject"] = target.into();
         }
@@ -113,7 +113,7 @@ fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
         start(
             config,
             &ask::line(
-                "Begin with (all, new, last, subject, a sequence, or an age such as 1h)",
+                "Start at (all, new, last, subject, a sequence, or an age such as 1h)",
                 "all",
             )?,
         )?;
@@ -124,11 +124,11 @@ fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
         } else {
             "none"
         };
-        let question = "Acknowledgements (explicit, all, none)";
+        let question = "Ack policy (explicit, all, none)";
         config["ack_policy"] = ask::value(question, default, |text| fields::value(ACK, text))?;
     }
     if !args.given("filter") {
-        let filter = ask::line("Only these subjects, separated by commas", "all")?;
+        let filter = ask::line("Filter subjects, separated by commas", "all")?;
         if filter != "all" {
             pull::filters(config, &values::split(&filter));
         }
@@ -155,7 +155,7 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     }
     if let Some(percent) = args.number("sample")? {
         if !(0..=100).contains(&percent) {
-            bail!("--sample {percent}: between 0 and 100");
+            bail!("--sample {percent}: must be between 0 and 100");
         }
         config["sample_freq"] = percent.to_string().into();
     }
@@ -177,7 +177,7 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
             config["priority_policy"] = (*policy).into();
             config["priority_groups"] = args.list(flag).into();
         }
-        _ => bail!("a consumer has one kind of priority groups"),
+        _ => bail!("only one of --pinned-groups, --overflow-groups and --prioritized-groups can be used"),
     }
     Ok(())
 }
@@ -198,7 +198,7 @@ fn start(config: &mut Value, text: &str) -> anyhow::Result<()> {
         _ => {
             let time = values::when(text, -1);
             let time = time.map_err(|_| {
-                anyhow::anyhow!("--deliver {text:?}: all, new, last, subject, a sequence or an age")
+                anyhow::anyhow!("--deliver {text:?}: expected all, new, last, subject, a sequence or an age")
             })?;
             config["opt_start_time"] = time.to_string().into();
             "by_start_time"
@@ -214,7 +214,7 @@ fn backoff(args: &Args) -> anyhow::Result<Value> {
     let least = args.duration("backoff-min")?.unwrap_or(Nanos::from_secs(60)).0;
     let most = args.duration("backoff-max")?.unwrap_or(Nanos::from_secs(1200)).0;
     if least <= 0 || most < least {
-        bail!("--backoff-min is positive and at most --backoff-max");
+        bail!("--backoff-min must be positive and at most --backoff-max");
     }
     let step = (most - least) / (steps - 1).max(1);
     Ok((0..steps).map(|at| least + at * step).collect())

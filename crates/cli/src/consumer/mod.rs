@@ -50,9 +50,9 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "consumer cluster evacuate" => {
             let (stream, consumer) = both(session).await?;
-            let peer = session.need("peer", "Server to leave")?;
+            let peer = session.need("peer", "Server to evacuate")?;
             session.confirm(&format!(
-                "move consumer {consumer} of stream {stream} away from server {peer}"
+                "move consumer {consumer} of stream {stream} off server {peer}"
             ))?;
             session
                 .api(
@@ -62,7 +62,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
                 .await?;
             Ok(say!(
                 session,
-                "Consumer {stream} > {consumer} moves away from server {peer}"
+                "Consumer {stream} > {consumer} is being moved off server {peer}"
             )?)
         }
         "consumer graph" => {
@@ -71,7 +71,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             let look = async || Ok(graph::of_consumer(&info(session, &stream, &consumer).await?));
             graph::run(session, &title, look).await
         }
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -114,12 +114,12 @@ async fn explain(session: &Session) -> anyhow::Result<()> {
     if reasons.is_empty() {
         return Ok(say!(
             session,
-            "Consumer {stream} > {consumer} delivers: nothing holds it up"
+            "Consumer {stream} > {consumer} is delivering: nothing is blocking it"
         )?);
     }
     say!(
         session,
-        "Consumer {stream} > {consumer} delivers nothing at the moment:\n"
+        "Consumer {stream} > {consumer} is not delivering at the moment:\n"
     )?;
     for reason in &reasons {
         let text = |key: &str| reason[key].as_str().unwrap_or_default();
@@ -228,7 +228,7 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
         say!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
     }
     if args.on("dry-run") {
-        bail!("nothing was changed, as --dry-run asks");
+        bail!("nothing was changed because of --dry-run");
     }
     if ask::possible() {
         session.confirm(&format!("edit consumer {consumer} of stream {stream}"))?;
@@ -438,7 +438,7 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
 
 async fn pause(session: &Session) -> anyhow::Result<()> {
     let (stream, consumer) = both(session).await?;
-    let until = session.need("until", "Until when, or for how long, such as 1h")?;
+    let until = session.need("until", "Pause until (a time, or a duration such as 1h)")?;
     let until = values::when(&until, 1).map_err(|error| anyhow::anyhow!("until {until:?}: {error}"))?;
     let body = json!({"pause_until": until.to_string()});
     let answer = session

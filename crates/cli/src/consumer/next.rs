@@ -33,7 +33,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         .as_str()
         .is_some_and(|subject| !subject.is_empty())
     {
-        bail!("consumer {consumer} delivers by itself; `consumer sub` receives its messages");
+        bail!("consumer {consumer} is a push consumer; use `consumer sub` to receive its messages");
     }
     let wait = args.duration("wait")?.filter(|wait| wait.0 > 0);
     let wait = wait.map_or(session.timeout, |Nanos(nanos)| {

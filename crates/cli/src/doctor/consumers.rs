@@ -34,14 +34,14 @@ pub(super) const CHECKS: &[Check] = &[
         each(f, "natterjack consumer edit {} --max-pending 5000", |c| {
             let most = c.config.max_ack_pending;
             (most > 0 && c.num_ack_pending >= most)
-                .then(|| format!("{most} messages are not acknowledged; it delivers nothing until some are"))
+                .then(|| format!("{most} messages are unacknowledged; delivery is stalled until some are acknowledged"))
         })
     }),
     ("many redeliveries", |f| {
         each(f, "natterjack consumer edit {} --wait 2m", |c| {
             (c.num_redelivered > 100).then(|| {
                 format!(
-                    "{} messages came again: acknowledgements take too long",
+                    "{} messages were redelivered: acknowledgements take too long",
                     c.num_redelivered
                 )
             })
@@ -52,7 +52,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_endless = c.config.max_deliver <= 0 && c.num_redelivered > 0;
             so(
                 is_endless,
-                "some messages are delivered again and again, and no limit ends it",
+                "messages are being redelivered, and there is no delivery limit",
             )
         })
     }),
@@ -61,7 +61,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_deaf = !c.config.deliver_subject.is_empty() && !c.push_bound && c.num_pending > 0;
             so(
                 is_deaf,
-                "messages wait, and nobody listens on its delivery subject",
+                "messages are pending, and its deliver subject has no subscriber",
             )
         })
     }),
@@ -70,7 +70,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_left = c.config.deliver_subject.is_empty() && c.num_waiting == 0 && c.num_pending > 0;
             so(
                 is_left && idle(f, c).0 > 10 * MINUTE,
-                "messages wait, and nobody asked for ten minutes",
+                "messages are pending, and no client has pulled for ten minutes",
             )
         })
     }),
@@ -85,14 +85,14 @@ pub(super) const CHECKS: &[Check] = &[
                 && (1..1_000_000_000).contains(&c.config.ack_wait.0);
             so(
                 is_short,
-                "messages come again in less than a second, also while they are worked on",
+                "the ack wait is under a second, so messages may be redelivered during processing",
             )
         })
     }),
     ("consumers far behind", |f| {
         each(f, "natterjack consumer info {}", |c| {
             (c.num_pending > 1_000_000)
-                .then(|| format!("{} messages wait; more clients could share them", c.num_pending))
+                .then(|| format!("{} messages are pending; more clients could share the load", c.num_pending))
         })
     }),
     ("forgotten consumers", |f| {
@@ -100,7 +100,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_durable = !c.config.durable_name.is_empty() && c.config.inactive_threshold.0 == 0;
             so(
                 is_durable && idle(f, c).0 > 30 * 24 * 60 * MINUTE,
-                "nobody used it for 30 days, and it stays for ever",
+                "it has been unused for 30 days and has no inactive threshold",
             )
         })
     }),
@@ -112,7 +112,7 @@ pub(super) const CHECKS: &[Check] = &[
                 .any(|group| group.pinned_client_id.is_empty());
             so(
                 is_empty && c.num_pending > 0 && c.num_waiting == 0,
-                "a group with a pinned client has none, and messages wait",
+                "a priority group has no pinned client, and messages are pending",
             )
         })
     }),

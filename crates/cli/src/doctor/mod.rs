@@ -87,7 +87,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
                 say!(
                     session,
                     "{} {name}: {subject}\n       {cause}\n       $ {mend}",
-                    paint("look", "yellow")
+                    paint("warn", "yellow")
                 )?;
             }
         }
@@ -95,7 +95,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
         if facts.varz.is_none() {
             say!(
                 session,
-                "Checks of the server itself need a user of the system account"
+                "Server checks require a system account user"
             )?;
         }
     }

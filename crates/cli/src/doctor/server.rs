@@ -30,7 +30,7 @@ fn limit(facts: &Facts, what: &str, used: u64, limit: i64, mend: &str) -> Vec<Fi
     if_so(account.is_some() && share >= FULL, || {
         finding(
             "the account",
-            format!("{share}% of its limit on {what} is used; at 100% publishes or new ones fail"),
+            format!("{share}% of its limit on {what} is used; at 100%, publishes or create requests fail"),
             mend,
         )
     })
@@ -98,7 +98,7 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     ("headers", |f| {
         if_so(!f.info.headers, || {
-            let cause = "the server takes no headers; message ids, expectations and time to live do not work";
+            let cause = "the server does not support headers; message IDs, expectations and TTLs do not work";
             finding(
                 &f.info.server_name,
                 cause,
@@ -109,19 +109,19 @@ pub(super) const CHECKS: &[Check] = &[
     ("largest message", |f| {
         if_so(f.info.max_payload > 8 * 1024 * 1024, || {
             let cause = format!(
-                "messages may have {} bytes; large ones hold up all others of a connection",
+                "max_payload is {} bytes; a large message delays all others on its connection",
                 f.info.max_payload
             );
             finding(
                 &f.info.server_name,
                 cause,
-                "natterjack object put BUCKET FILE   # cuts files into pieces",
+                "natterjack object put BUCKET FILE   # splits files into chunks",
             )
         })
     }),
     ("JetStream", |f| {
         if_so(f.account.is_none() && !f.info.acc_is_sys, || {
-            let cause = "JetStream does not answer: it is off, or not allowed for this account";
+            let cause = "JetStream does not respond: it is off, or not enabled for this account";
             finding(
                 "the account",
                 cause,
@@ -173,7 +173,7 @@ pub(super) const CHECKS: &[Check] = &[
         let (errors, total) = f.account.as_ref().map_or((0, 0), |a| (a.api.errors, a.api.total));
         if_so(total > 100 && percent(errors, total) >= 20, || {
             let cause = format!(
-                "{errors} of {total} requests to the API were refused: some program asks for what is not there"
+                "{errors} of {total} API requests failed: a client may be requesting something that does not exist"
             );
             finding(
                 "the account",
@@ -187,7 +187,7 @@ pub(super) const CHECKS: &[Check] = &[
         let cause = |health: &Value| {
             health["error"]
                 .as_str()
-                .unwrap_or("the server says it is not well")
+                .unwrap_or("the server reports that it is unhealthy")
                 .to_owned()
         };
         health
@@ -201,7 +201,7 @@ pub(super) const CHECKS: &[Check] = &[
             .collect()
     }),
     ("slow consumers", |f| {
-        let cause = "clients read more slowly than messages come, and were disconnected or lost some";
+        let cause = "clients could not keep up, and were disconnected or lost messages";
         server(
             f,
             |varz| number(&varz["slow_consumers"]) > 0,
@@ -214,7 +214,7 @@ pub(super) const CHECKS: &[Check] = &[
         server(
             f,
             is_busy,
-            "the processors are busy",
+            "CPU usage is above 90%",
             "natterjack server report connections --sort in-msgs",
         )
     }),
@@ -223,7 +223,7 @@ pub(super) const CHECKS: &[Check] = &[
         server(
             f,
             is_open,
-            "anybody who reaches the server may use it",
+            "the server does not require authentication",
             "natterjack server passwd   # for a user in server.conf",
         )
     }),

@@ -48,7 +48,7 @@ pub(super) const CHECKS: &[Check] = &[
             let messages = percent(s.state.messages, u64::try_from(c.max_msgs).unwrap_or(0));
             so(
                 c.discard == Discard::New && bytes.max(messages) >= 90,
-                "it is nearly full and refuses new messages then",
+                "it is nearly full and will then reject new messages",
             )
         })
     }),
@@ -86,7 +86,7 @@ pub(super) const CHECKS: &[Check] = &[
                 .as_ref()
                 .map_or_else(String::new, |error| format!(": {}", error.description));
             Some(format!(
-                "nothing was heard of {} for a minute{error}",
+                "{} has not been seen for a minute{error}",
                 silent.name
             ))
         })
@@ -96,7 +96,7 @@ pub(super) const CHECKS: &[Check] = &[
             let group = s.cluster.as_ref()?;
             let away = group.replicas.iter().find(|peer| peer.offline || !peer.current)?;
             Some(format!(
-                "replica {} is away or behind; another failure may stop the stream",
+                "replica {} is offline or lagging; another failure may stop the stream",
                 away.name
             ))
         })
@@ -106,7 +106,7 @@ pub(super) const CHECKS: &[Check] = &[
             let group = s.cluster.as_ref().filter(|_| s.config.num_replicas > 1)?;
             so(
                 group.leader.is_empty(),
-                "no server leads it: it takes and gives no messages",
+                "it has no leader, so it neither stores nor delivers messages",
             )
         })
     }),
@@ -115,7 +115,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_clustered = s.cluster.as_ref().is_some_and(|group| !group.name.is_empty());
             so(
                 is_clustered && s.config.num_replicas == 1,
-                "it stops when its one server does",
+                "it has one replica, so it is unavailable when that server is down",
             )
         })
     }),
@@ -123,7 +123,7 @@ pub(super) const CHECKS: &[Check] = &[
         each(f, "natterjack stream gaps {}", |s| {
             let (deleted, kept) = (s.state.num_deleted, s.state.messages);
             (deleted > 1_000_000 && deleted > kept * 10).then(|| {
-                format!("{deleted} messages were deleted between those it keeps, which costs memory")
+                format!("{deleted} interior deletes are tracked, which costs memory")
             })
         })
     }),
@@ -132,7 +132,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_unused = s.config.retention == Retention::Interest && s.state.consumer_count == 0;
             so(
                 is_unused,
-                "it keeps what consumers want and has no consumer: messages are dropped",
+                "it has interest retention and no consumers, so messages are dropped",
             )
         })
     }),
@@ -141,7 +141,7 @@ pub(super) const CHECKS: &[Check] = &[
             let is_old = s.state.messages > 0 && since(f, s).0 > DAY;
             so(
                 s.config.retention == Retention::WorkQueue && is_old,
-                "its oldest message waits for more than a day",
+                "its oldest message has been waiting for more than a day",
             )
         })
     }),
@@ -149,7 +149,7 @@ pub(super) const CHECKS: &[Check] = &[
         each(f, "natterjack stream edit {} --dupe-window 2m", |s| {
             so(
                 s.config.duplicate_window.0 > DAY,
-                "it remembers message ids for more than a day, which costs memory",
+                "its duplicate window is longer than a day, which costs memory",
             )
         })
     }),

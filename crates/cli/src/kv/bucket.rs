@@ -107,7 +107,7 @@ pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
 fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
     fields::apply(config, args, FIELDS)?;
     if !(1..=64).contains(&config["max_msgs_per_subject"].as_i64().unwrap_or(1)) && kind == Kind::Values {
-        bail!("--history {}: between 1 and 64", config["max_msgs_per_subject"]);
+        bail!("--history {}: must be between 1 and 64", config["max_msgs_per_subject"]);
     }
     if let Some(compress) = args.switch("compress") {
         config["compression"] = if compress { "s2" } else { "none" }.into();
@@ -179,7 +179,7 @@ pub(crate) async fn info(session: &Session, kind: Kind, bucket: &str) -> anyhow:
 /// Deletes a bucket with all it has.
 pub(crate) async fn remove_all(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<()> {
     info(session, kind, bucket).await?;
-    session.confirm(&format!("delete bucket {bucket} with all it holds"))?;
+    session.confirm(&format!("delete bucket {bucket} and all its contents"))?;
     session
         .api(&format!("STREAM.DELETE.{}", kind.stream(bucket)?), &Value::Null)
         .await?;

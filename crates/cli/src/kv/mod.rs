@@ -78,7 +78,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "kv revert" => bucket.revert().await,
         "kv watch" => bucket.watch().await,
         "kv compact" => bucket.compact().await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -94,7 +94,7 @@ impl Bucket<'_> {
     fn subject(&self, key: &str) -> anyhow::Result<String> {
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "-/_=.".contains(c);
         if key.is_empty() || !key.chars().all(is_valid) || key.starts_with('.') || key.ends_with('.') {
-            bail!("{key:?} is no valid key: letters, digits and -/_=. only, no dot at its ends");
+            bail!("{key:?} is not a valid key: use only letters, digits and -/_=. with no leading or trailing dot");
         }
         Ok(format!("$KV.{}.{key}", self.name))
     }
@@ -114,7 +114,7 @@ impl Bucket<'_> {
             format!("{api}{subject}")
         };
         let reply = self.session.request_with(&subject, headers, value).await;
-        let reply = reply.with_context(|| format!("bucket {:?} did not answer", self.name))?;
+        let reply = reply.with_context(|| format!("bucket {:?} did not respond", self.name))?;
         Ok(answer(reply.payload())?["seq"].as_u64().unwrap_or(0))
     }
 
@@ -162,7 +162,7 @@ impl Bucket<'_> {
                 Some(entry) if entry.operation != "PUT" => {
                     self.store(key, &headers(entry.revision)?, &value).await?;
                 }
-                _ => bail!("key {key:?} exists already"),
+                _ => bail!("key {key:?} already exists"),
             }
         }
         self.stored(&value).await
@@ -329,7 +329,7 @@ impl Bucket<'_> {
         let (key, revision) = (self.key()?, self.session.args.count("revision")?);
         let old = self.current(key, revision).await?;
         self.session.confirm(&format!(
-            "set key {key} to its value of revision {}",
+            "set key {key} to its value at revision {}",
             old.revision
         ))?;
         self.store(key, &HeaderBlock::new(), &old.value).await?;
@@ -407,7 +407,7 @@ impl Bucket<'_> {
 
     async fn compact(&self) -> anyhow::Result<()> {
         self.session
-            .confirm(&format!("forget the deleted keys of bucket {}", self.name))?;
+            .confirm(&format!("purge the deleted keys of bucket {}", self.name))?;
         let config = json!({"deliver_policy": "last_per_subject", "headers_only": true});
         for entry in self
             .read(">", config)

@@ -33,7 +33,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "schema info" => info(session),
         "schema validate" => check(session),
         "schema request" => request(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -72,7 +72,7 @@ fn check(session: &Session) -> anyhow::Result<()> {
     } else {
         text = std::fs::read(file).with_context(|| file.to_owned())?;
     }
-    let data: Value = serde_json::from_slice(&text).with_context(|| format!("{file} is no JSON"))?;
+    let data: Value = serde_json::from_slice(&text).with_context(|| format!("{file} is not valid JSON"))?;
     let errors = validate::errors(&schema, &data);
     if session.out.json {
         session.out.json(&errors.clone().into())?;
@@ -96,13 +96,13 @@ async fn request(session: &Session) -> anyhow::Result<()> {
     let reply = session
         .request(args.need("subject")?, args.owned("body").as_bytes())
         .await?;
-    let data: Value = serde_json::from_slice(reply.payload()).context("the reply is no JSON")?;
+    let data: Value = serde_json::from_slice(reply.payload()).context("the reply is not valid JSON")?;
     if args.on("show") {
         session.out.json(&data)?;
         say!(session, "")?;
     }
     let Some(kind) = data["type"].as_str() else {
-        bail!("the reply does not say what it is");
+        bail!("the reply has no type field");
     };
     if args.filled("schema").is_some_and(|wanted| wanted != kind) {
         bail!("the reply is a message of type {kind}");

@@ -17,7 +17,7 @@ fn check(schema: &Value, data: &Value, at: &str, errors: &mut Vec<String>) {
     };
     let place = if at.is_empty() { "the document" } else { at };
     if !has_type(rules.get("type"), data) {
-        errors.push(format!("{place}: {data} is no {}", words(&schema["type"])));
+        errors.push(format!("{place}: {data} is not of type {}", words(&schema["type"])));
         return;
     }
     if let Some(wanted) = rules.get("const").filter(|wanted| *wanted != data) {
@@ -26,7 +26,7 @@ fn check(schema: &Value, data: &Value, at: &str, errors: &mut Vec<String>) {
     if let Some(Value::Array(choices)) = rules.get("enum")
         && !choices.contains(data)
     {
-        errors.push(format!("{place}: {data} is none of {}", words(&schema["enum"])));
+        errors.push(format!("{place}: {data} is not one of {}", words(&schema["enum"])));
     }
     match data {
         Value::Number(number) => range(rules, number.as_f64().unwrap_or(0.0), place, errors),
@@ -104,7 +104,7 @@ fn string(rules: &Map<String, Value>, text: &str, place: &str, errors: &mut Vec<
         errors.push(format!("{place}: {text:?} does not match {pattern}"));
     }
     if rules.get("format").is_some_and(|format| format == "date-time") && GoTime::parse(text).is_err() {
-        errors.push(format!("{place}: {text:?} is no time"));
+        errors.push(format!("{place}: {text:?} is not a valid time"));
     }
 }
 
@@ -160,13 +160,13 @@ fn several(rules: &Map<String, Value>, data: &Value, at: &str, errors: &mut Vec<
     };
     let count = |schemas: &Vec<Value>| schemas.iter().filter(|schema| fits(schema)).count();
     if list("anyOf").is_some_and(|schemas| count(schemas) == 0) {
-        errors.push(format!("{place}: none of the forms it may have"));
+        errors.push(format!("{place}: matches none of the allowed schemas"));
     }
     if list("oneOf").is_some_and(|schemas| count(schemas) != 1) {
-        errors.push(format!("{place}: not exactly one of the forms it may have"));
+        errors.push(format!("{place}: not exactly one of the allowed schemas matches"));
     }
     if rules.get("not").is_some_and(fits) {
-        errors.push(format!("{place}: a form it may not have"));
+        errors.push(format!("{place}: matches a forbidden schema"));
     }
 }
 
@@ -194,15 +194,15 @@ mod tests {
         let said = errors(&schema, &bad).join("\n");
         for part in [
             "the document: name is missing",
-            "/size: 6.5 is no integer",
-            "/kind: \"c\" is none of a or b",
-            "/at: \"soon\" is no time",
+            "/size: 6.5 is not of type integer",
+            "/kind: \"c\" is not one of a or b",
+            "/at: \"soon\" is not a valid time",
             "/list/0: not exactly one",
             "more is not allowed",
         ] {
             assert!(said.contains(part), "{part}: {said}");
         }
         assert!(errors(&schema, &json!({"name": "N"}))[0].contains("does not match"));
-        assert!(errors(&schema, &json!([]))[0].contains("is no object"));
+        assert!(errors(&schema, &json!([]))[0].contains("is not of type object"));
     }
 }

@@ -15,7 +15,7 @@ const KINDS: [(&str, &str); 4] = [
     ("operator", "a server whose accounts `auth account push` manages"),
     ("server", "a single server with users and passwords"),
     ("cluster", "three servers on this machine"),
-    ("leafnode", "a server that extends another one"),
+    ("leafnode", "a leaf node of another server"),
 ];
 
 /// Runs the command.
@@ -23,7 +23,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let target = Path::new(args.need("target")?);
     if target.exists() {
-        bail!("{} exists already", target.display());
+        bail!("{} already exists", target.display());
     }
     let kind = kind(session)?;
     let files = match kind.as_str() {
@@ -47,7 +47,7 @@ fn kind(session: &Session) -> anyhow::Result<String> {
     if let Some(source) = session.args.filled("source") {
         if !names.iter().any(|name| name == source) {
             bail!(
-                "--source {source:?} is none of {}; bundles of others are not read",
+                "--source {source:?} is not one of {}; external bundles are not supported",
                 names.join(", ")
             );
         }
@@ -73,26 +73,26 @@ fn answer(question: &str, default: &str) -> anyhow::Result<String> {
         default.to_owned()
     };
     if answer.contains(['"', '\n']) {
-        bail!("{answer:?} cannot stand in a configuration");
+        bail!("{answer:?} cannot be used in a configuration");
     }
     Ok(answer)
 }
 
 /// Asks for what all configurations begin with.
 fn head(name: &str, port: &str) -> anyhow::Result<String> {
-    let name = answer("Name of the server, which no other has", name)?;
+    let name = answer("Unique server name", name)?;
     let address = answer("Address to listen on", "0.0.0.0")?;
     let port = answer("Port for clients", port)?;
     let monitor = answer("Port for monitoring", "8222")?;
-    let store = answer("Folder for JetStream, or - for none", "./jetstream")?;
+    let store = answer("Directory for JetStream, or - for none", "./jetstream")?;
     let mut text = format!(
-        "# Name of the server, which no other has.\nserver_name: \"{name}\"\n\n# Where clients connect.\n\
+        "# Unique server name.\nserver_name: \"{name}\"\n\n# Where clients connect.\n\
          listen: \"{address}:{port}\"\n\n# Where monitoring data is served.\nhttp: \"{address}:{monitor}\"\n"
     );
     if store != "-" {
         write!(
             text,
-            "\n# Streams are kept here. Limits may be added: max_mem, max_file.\njetstream {{\n  store_dir: \"{store}\"\n}}\n"
+            "\n# Streams are stored here. Optional limits: max_mem, max_file.\njetstream {{\n  store_dir: \"{store}\"\n}}\n"
         )?;
     }
     Ok(text)
@@ -102,21 +102,21 @@ fn operator(session: &Session) -> anyhow::Result<String> {
     let preload = auth::preload(session.args.filled("operator"))?;
     let mut text = format!("# A server of the operator {}.\n\n", preload.name);
     text += &head("nats-1", "4222")?;
-    let folder = answer("Folder for accounts", "./resolver")?;
+    let folder = answer("Directory for account JWTs", "./resolver")?;
     write!(
         text,
-        "\n# The operator who signs accounts.\noperator: {}\n",
+        "\n# The operator that signs accounts.\noperator: {}\n",
         preload.token
     )?;
     if let Some((key, token)) = preload.system {
         write!(
             text,
-            "\n# The account that manages servers.\nsystem_account: {key}\nresolver_preload {{\n  {key}: {token}\n}}\n"
+            "\n# The system account, for managing servers.\nsystem_account: {key}\nresolver_preload {{\n  {key}: {token}\n}}\n"
         )?;
     }
     write!(
         text,
-        "\n# Accounts that `auth account push` sends are kept here.\nresolver {{\n  type: full\n  dir: \"{folder}\"\n  \
+        "\n# Stores the account JWTs sent by `auth account push`.\nresolver {{\n  type: full\n  dir: \"{folder}\"\n  \
          allow_delete: true\n  interval: \"2m\"\n  limit: 1000\n}}\n"
     )?;
     Ok(text)
@@ -126,7 +126,7 @@ fn operator(session: &Session) -> anyhow::Result<String> {
 fn accounts() -> String {
     let (app, system) = (ids::unique(), ids::unique());
     format!(
-        "\n# `server passwd` makes hashes that can stand in place of these passwords.\naccounts {{\n  APP {{\n    jetstream: \
+        "\n# `server passwd` creates bcrypt hashes that can replace these passwords.\naccounts {{\n  APP {{\n    jetstream: \
          enabled\n    users: [{{user: app, password: \"{app}\"}}]\n  }}\n  SYS {{\n    users: [{{user: system, password: \
          \"{system}\"}}]\n  }}\n}}\nsystem_account: SYS\n"
     )
@@ -144,7 +144,7 @@ fn cluster() -> anyhow::Result<Vec<(String, String)>> {
     let server = |n: u32| {
         let text = format!(
             "server_name: \"nats-{n}\"\nlisten: \"127.0.0.1:{}\"\nhttp: \"127.0.0.1:{}\"\n\njetstream {{\n  store_dir: \
-             \"./jetstream-{n}\"\n}}\n\n# Servers that know one of these find the others.\ncluster {{\n  name: nats\n  listen: \
+             \"./jetstream-{n}\"\n}}\n\n# A server that reaches one of these routes discovers the others.\ncluster {{\n  name: nats\n  listen: \
              \"127.0.0.1:{}\"\n  routes: [{}]\n}}\n{accounts}",
             4221 + n,
             8221 + n,
@@ -159,7 +159,7 @@ fn cluster() -> anyhow::Result<Vec<(String, String)>> {
 fn leafnode() -> anyhow::Result<String> {
     let mut text = head("leaf-1", "4222")?;
     let url = answer("URL of the other server", "tls://connect.ngs.global")?;
-    let credentials = answer("File with credentials for it", "./leaf.creds")?;
+    let credentials = answer("Credentials file for that server", "./leaf.creds")?;
     write!(
         text,
         "\nleafnodes {{\n  remotes: [{{url: \"{url}\", credentials: \"{credentials}\"}}]\n}}\n"

@@ -29,7 +29,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 fn expect(session: &Session, found: usize) -> anyhow::Result<()> {
     match session.args.count("expect")? {
         Some(expected) if expected > found as u64 => {
-            bail!("{found} servers answered, {expected} were expected")
+            bail!("{found} servers responded, {expected} were expected")
         }
         _ => Ok(()),
     }

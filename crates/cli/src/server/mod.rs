@@ -45,10 +45,10 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "server cluster balance" => crate::balance::clients(session).await,
         "server cluster rescue" => rescue::run(session).await,
         "server cluster evacuate" => {
-            let peer = session.need("peer", "Server to leave")?;
-            session.confirm(&format!("move all streams away from server {peer}"))?;
+            let peer = session.need("peer", "Server to evacuate")?;
+            session.confirm(&format!("move all streams off server {peer}"))?;
             session.api("SERVER.EVACUATE", &json!({"peer": peer})).await?;
-            Ok(say!(session, "All streams move away from server {peer}")?)
+            Ok(say!(session, "All streams are being moved off server {peer}")?)
         }
         "server cluster peer-remove" => {
             let name = session.args.need("name")?;
@@ -58,7 +58,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "server config reload" => {
             let id = session.args.need("id")?;
-            session.confirm(&format!("let server {id} read its configuration again"))?;
+            session.confirm(&format!("reload the configuration of server {id}"))?;
             session
                 .out
                 .json(&system::one(session, id, "RELOAD", system::nothing()).await?)
@@ -67,7 +67,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         path if path.starts_with("server report ") => report::run(session, path).await,
         path if path.starts_with("server watch ") => watch::run(session, path).await,
         path if path.starts_with("server request ") => request::run(session, path).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 
@@ -105,7 +105,7 @@ fn password(session: &Session) -> anyhow::Result<()> {
         }
         Some(password) => password.to_owned(),
         None if ask::possible() => ask::secret("Password")?,
-        None => bail!("--pass is missing, and there is no terminal to ask on"),
+        None => bail!("--pass is missing, and there is no terminal to prompt on"),
     };
     let cost = u32::try_from(args.count("cost")?.unwrap_or(11)).unwrap_or(u32::MAX);
     let hash = bcrypt::hash_with_result(password, cost).with_context(|| format!("--cost {cost}"))?;

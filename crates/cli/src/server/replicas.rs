@@ -239,7 +239,7 @@ async fn answers(session: &Session, of_consumers: bool) -> anyhow::Result<Vec<Va
         let some = answers.len();
         session
             .out
-            .tell(format_args!("{some} of {expected} servers answered"))?;
+            .tell(format_args!("{some} of {expected} servers responded"))?;
     }
     Ok(answers)
 }
@@ -296,7 +296,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         return Ok(say!(session, "{}", table.delimited(',').trim_end())?);
     }
     if answers.is_empty() {
-        bail!("there are no answers of servers");
+        bail!("no server responses were found");
     }
     session.out.table(&table)
 }

@@ -58,7 +58,7 @@ async fn once(session: &Session, path: &str) -> anyhow::Result<()> {
             peers(session, "Leafnode Report", "LEAFZ", "leafs", &columns).await
         }
         "server report gateways" => gateways(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 

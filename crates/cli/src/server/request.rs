@@ -52,7 +52,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "variables" => "VARZ",
         "kick" => return kick(session).await,
         "profile" => return profile(session).await,
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     };
     let answers = gather(
         session,
@@ -76,7 +76,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         .count("wait")?
         .filter(|expected| *expected > answers.len() as u64)
     {
-        bail!("{} servers answered, {expected} were expected", answers.len());
+        bail!("{} servers responded, {expected} were expected", answers.len());
     }
     Ok(())
 }

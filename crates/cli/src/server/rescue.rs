@@ -21,24 +21,24 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         return Ok(say!(session, "The cluster has a leader: no rescue is needed")?);
     }
     session.out.tell(format_args!(
-        "A rescue is for servers that are lost for good and were not removed before. For a while fewer servers make decisions, so that\n\
-         others can take their places. What only the lost ones had is gone.\n"
+        "Use a rescue only if servers are permanently lost and were not removed first. It temporarily lowers the quorum, so that\n\
+         the lost servers can be replaced. Data that only they had is lost.\n"
     ))?;
     let quorum = match session.args.filled("quorum") {
         Some(text) => text.to_owned(),
-        None if ask::possible() => ask::line("How many servers have to agree", &fewest.to_string())?,
-        None => bail!("quorum is missing, and there is no terminal to ask on: {fewest} servers are there"),
+        None if ask::possible() => ask::line("New quorum size", &fewest.to_string())?,
+        None => bail!("quorum is missing, and there is no terminal to prompt on: {fewest} servers are online"),
     };
     let quorum: usize = quorum
         .parse()
-        .with_context(|| format!("{quorum:?} is no number"))?;
+        .with_context(|| format!("{quorum:?} is not a number"))?;
     if !(1..=servers.len()).contains(&quorum) {
         bail!(
-            "a quorum is between 1 and the {} servers that are there",
+            "the quorum must be between 1 and {}, the number of online servers",
             servers.len()
         );
     }
-    session.confirm("go on without the lost servers")?;
+    session.confirm("continue without the lost servers")?;
     let subject = format!("{}META.RESCUE", session.context.api_prefix());
     let body = serde_json::to_vec(&json!({"quorum_needed": quorum}))?;
     let mut is_done = false;
@@ -52,7 +52,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         let (now, before) = (&answer["new_quorum"], &answer["prev_quorum"]);
         say!(
             session,
-            "Server {server:?} now requires a quorum of {now}, before {before}"
+            "Server {server:?} now requires a quorum of {now} (was {before})"
         )?;
     }
     if !is_done {
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     }
     Ok(say!(
         session,
-        "Remove the lost servers next, by `server cluster peer-remove`"
+        "Next, remove the lost servers with `server cluster peer-remove`"
     )?)
 }
 
@@ -81,8 +81,8 @@ fn clustered<'a>(session: &Session, answers: &'a [Value]) -> anyhow::Result<Vec<
         domains.sort_unstable();
         domains.dedup();
         match &*domains {
-            [] => bail!("no server of a JetStream cluster answers"),
-            domains => bail!("choose a domain by --js-domain: {}", domains.join(", ")),
+            [] => bail!("no server of a JetStream cluster responded"),
+            domains => bail!("choose a domain with --js-domain: {}", domains.join(", ")),
         }
     }
     Ok(servers)

@@ -68,7 +68,7 @@ pub(crate) async fn gather_raw(
         }
     }
     if answers.is_empty() {
-        bail!("no server answered; this needs a user of the system account");
+        bail!("no server responded; this command requires a system account user");
     }
     Ok(answers)
 }

@@ -36,7 +36,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             "server watch servers" => servers(session).await?,
             "server watch accounts" => accounts(session).await?,
             "server watch jetstream" => jetstream(session).await?,
-            _ => bail!("{path} has no code"),
+            _ => bail!("{path} is not implemented"),
         };
         rows.sort(session);
         clear(&session.out)?;

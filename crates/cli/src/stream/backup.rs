@@ -40,7 +40,7 @@ async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Resu
     let args = &session.args;
     let meta = target.join(META);
     if meta.metadata().is_ok_and(|file| file.len() > 0) {
-        bail!("{} has a backup already", target.display());
+        bail!("{} already contains a backup", target.display());
     }
     std::fs::create_dir_all(target).with_context(|| target.display().to_string())?;
     let client = session.client().await?;
@@ -72,7 +72,7 @@ async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Resu
     loop {
         let Ok(chunk) = tokio::time::timeout(SILENCE.max(session.timeout), chunks.next()).await else {
             bail!(
-                "the server fell silent; the backup in {} is not complete",
+                "the server stopped responding; the backup in {} is not complete",
                 target.display()
             );
         };
@@ -134,8 +134,8 @@ fn archive_in(folder: &Path) -> anyhow::Result<PathBuf> {
         .collect();
     match found.as_slice() {
         [archive] => Ok(archive.clone()),
-        [] => bail!("{} holds no backup", folder.display()),
-        _ => bail!("{} holds both {ARCHIVE} and {OLD_ARCHIVE}", folder.display()),
+        [] => bail!("{} does not contain a backup", folder.display()),
+        _ => bail!("{} contains both {ARCHIVE} and {OLD_ARCHIVE}", folder.display()),
     }
 }
 
@@ -150,14 +150,14 @@ async fn from_folder(session: &Session, folder: &Path) -> anyhow::Result<()> {
     let meta = folder.join(META);
     let text = std::fs::read(&meta).with_context(|| meta.display().to_string())?;
     let described: Value =
-        serde_json::from_slice(&text).with_context(|| format!("{} is no JSON", meta.display()))?;
+        serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", meta.display()))?;
     // The server gets only the configuration and state, not how the backup was made.
     let mut request = json!({"config": described["config"], "state": described["state"]});
     let name = request["config"]["name"].as_str().unwrap_or_default().to_owned();
     if let Some(file) = args.filled("config") {
         request["config"] = fields::from_file(file)?;
         if request["config"]["name"] != name.as_str() {
-            bail!("a stream keeps its name when it is restored");
+            bail!("a stream cannot be renamed during a restore");
         }
     }
     config::placement(&mut request["config"], args);
@@ -169,7 +169,7 @@ async fn from_folder(session: &Session, folder: &Path) -> anyhow::Result<()> {
         .await?;
     let subject = answer["deliver_subject"]
         .as_str()
-        .context("the server does not say where to send the backup")?;
+        .context("the server's response has no deliver subject")?;
     session.out.tell(format_args!(
         "Starting restore of Stream {name:?} from file {:?}\n",
         folder.display().to_string()
@@ -203,7 +203,7 @@ async fn send(session: &Session, subject: &str, archive: &Path) -> anyhow::Resul
         };
         let reply = tokio::time::timeout(longest, replies.next())
             .await
-            .context("the server fell silent")?;
+            .context("the server stopped responding")?;
         let reply = reply.context("the connection was lost")?;
         end(&reply)?;
         if !reply.payload().is_empty() && reply.payload().starts_with(b"{") {
@@ -235,7 +235,7 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
         let is_in_memory = info.is_ok_and(|info| info["config"]["storage"] == "memory");
         if is_in_memory && !session.args.on("critical-warnings") {
             session.out.tell(format_args!(
-                "Stream {name} is in memory and has no backup: {error:#}"
+                "Stream {name} uses memory storage and was not backed up: {error:#}"
             ))?;
         } else {
             session

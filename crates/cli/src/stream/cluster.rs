@@ -32,25 +32,25 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             Ok(say!(session, "Replica {peer} of stream {stream} was removed")?)
         }
         "stream cluster evacuate" => {
-            let peer = session.need("peer", "Server to leave")?;
-            session.confirm(&format!("move stream {stream} away from server {peer}"))?;
+            let peer = session.need("peer", "Server to evacuate")?;
+            session.confirm(&format!("move stream {stream} off server {peer}"))?;
             session
                 .api(&format!("STREAM.PEER.EVACUATE.{stream}"), &json!({"peer": peer}))
                 .await?;
-            Ok(say!(session, "Stream {stream} moves away from server {peer}")?)
+            Ok(say!(session, "Stream {stream} is being moved off server {peer}")?)
         }
         "stream cluster cancel-move" => {
-            session.confirm(&format!("stop the move of stream {stream}"))?;
+            session.confirm(&format!("cancel the move of stream {stream}"))?;
             session
                 .api(&format!("STREAM.CANCEL_MOVE.{stream}"), &Value::Null)
                 .await?;
-            Ok(say!(session, "The move of stream {stream} was stopped")?)
+            Ok(say!(session, "The move of stream {stream} was canceled")?)
         }
         "stream graph" => {
             let title = format!("Statistics of stream {stream}");
             let look = async || Ok(graph::of_stream(&super::info(session, &stream).await?));
             graph::run(session, &title, look).await
         }
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }

@@ -68,28 +68,28 @@ const FIELDS: &[Field] = &[
 /// Questions for a new stream: the flag that answers beforehand, the question, the default.
 const QUESTIONS: &[(&str, &str, &str)] = &[
     ("storage", "Storage (file, memory)", "file"),
-    ("replicas", "Copies", "1"),
+    ("replicas", "Replicas", "1"),
     (
         "retention",
-        "What keeps a message (limits, interest, work)",
+        "Retention policy (limits, interest, work)",
         "limits",
     ),
-    ("discard", "What gives way at a limit (old, new)", "old"),
-    ("max-msgs", "Most messages, -1 for no limit", "-1"),
+    ("discard", "Discard policy (old, new)", "old"),
+    ("max-msgs", "Maximum messages, -1 for no limit", "-1"),
     (
         "max-msgs-per-subject",
-        "Most messages of one subject, -1 for no limit",
+        "Maximum messages per subject, -1 for no limit",
         "-1",
     ),
-    ("max-bytes", "Most bytes, such as 10GB, -1 for no limit", "-1"),
+    ("max-bytes", "Maximum size, such as 10GB, -1 for no limit", "-1"),
     (
         "max-age",
-        "Greatest age of a message, such as 30d, -1 for no limit",
+        "Maximum message age, such as 30d, -1 for no limit",
         "-1",
     ),
     (
         "max-msg-size",
-        "Largest message, such as 1MB, -1 for no limit",
+        "Maximum message size, such as 1MB, -1 for no limit",
         "-1",
     ),
 ];
@@ -119,7 +119,7 @@ pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
     apply(&mut config, args)?;
     let copies = !config["mirror"].is_null() || !config["sources"].is_null();
     if is_asked && !copies && !args.given("subjects") {
-        config["subjects"] = values::split(&ask::line("Subjects it keeps, separated by commas", "")?).into();
+        config["subjects"] = values::split(&ask::line("Subjects to store, separated by commas", "")?).into();
     }
     if is_asked {
         for (flag, question, default) in QUESTIONS.iter().filter(|(flag, ..)| !args.given(flag)) {
@@ -218,7 +218,7 @@ fn source(text: &str) -> anyhow::Result<Value> {
         None if text.starts_with('{') => text.to_owned(),
         None => return Ok(json!({"name": text})),
     };
-    let source: Value = serde_json::from_str(&json).with_context(|| format!("{text} describes no stream"))?;
+    let source: Value = serde_json::from_str(&json).with_context(|| format!("{text} is not a valid source configuration"))?;
     if source["name"].as_str().unwrap_or_default().is_empty() {
         bail!("{text} does not name a stream");
     }

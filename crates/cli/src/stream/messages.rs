@@ -23,7 +23,7 @@ fn sequence(session: &Session) -> anyhow::Result<u64> {
         None => ask_sequence(session)?,
     };
     if sequence == 0 {
-        bail!("sequences begin with 1");
+        bail!("sequences start at 1");
     }
     Ok(sequence)
 }
@@ -31,7 +31,7 @@ fn sequence(session: &Session) -> anyhow::Result<u64> {
 fn ask_sequence(session: &Session) -> anyhow::Result<u64> {
     let text = session.need("id", "Sequence of the message")?;
     let number = values::number(&text).ok().and_then(|n| u64::try_from(n).ok());
-    number.ok_or_else(|| anyhow::anyhow!("{text:?} is no sequence"))
+    number.ok_or_else(|| anyhow::anyhow!("{text:?} is not a valid sequence"))
 }
 
 pub(super) async fn get(session: &Session) -> anyhow::Result<()> {

@@ -163,7 +163,7 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
         say!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
     }
     if args.on("dry-run") {
-        bail!("nothing was changed, as --dry-run asks");
+        bail!("nothing was changed because of --dry-run");
     }
     // Without a terminal, only an edit that may remove messages needs confirmation.
     if ask::possible() || config::removes_messages(&known["state"], &new) {
@@ -268,7 +268,7 @@ async fn purge(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let name = chosen(session).await?;
     if args.given("seq") && args.given("keep") {
-        bail!("--seq and --keep exclude each other");
+        bail!("--seq and --keep cannot be used together");
     }
     session.confirm(&format!("purge stream {name}"))?;
     let mut which = json!({});

@@ -68,9 +68,9 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     pull::done(session, &stream, &consumer).await;
     client.flush().await?;
     if let Some(error) = refusal(&mut events) {
-        bail!("the server refused messages: {error}");
+        bail!("the server rejected messages: {error}");
     }
-    Ok(say!(session, "Published {count} messages of {stream}")?)
+    Ok(say!(session, "Published {count} messages from {stream}")?)
 }
 
 /// The time after the first message at which one that came `nanos` later is due.

@@ -12,7 +12,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     session.api("INFO", &Value::Null).await?;
     command(session, path)
         .await
-        .context("stream templates are an addition of natterjack-server")
+        .context("stream templates are a natterjack-server extension")
 }
 
 async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -34,7 +34,7 @@ async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
                 .await
                 .map(drop)
         }
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     }
 }
 

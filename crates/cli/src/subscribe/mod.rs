@@ -45,7 +45,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let recorder = match args.filled("backup") {
         None if args.on("quiet") => bail!("--quiet leaves nothing to do without --backup"),
         None => None,
-        Some(_) if wants_tally => bail!("--backup does not go together with reports and graphs"),
+        Some(_) if wants_tally => bail!("--backup cannot be used with reports or graphs"),
         Some(folder) => {
             let config = match is_of_stream {
                 true => Some(stream::config_of(session).await?),
@@ -172,7 +172,7 @@ async fn subscribe(
     }
     client.flush().await?;
     match refusal(&mut events) {
-        Some(error) => bail!("the server refused the subscription: {error}"),
+        Some(error) => bail!("the server rejected the subscription: {error}"),
         None => Ok(receiver),
     }
 }

@@ -78,14 +78,14 @@ async fn stream_of(session: &Session) -> anyhow::Result<String> {
         .args
         .all("subjects")
         .first()
-        .context("name a stream with --stream, or a subject it keeps")?;
+        .context("specify a stream with --stream, or one of its subjects")?;
     let streams = session
         .pages("STREAM.NAMES", json!({"subject": subject}), "streams")
         .await?;
     match streams.as_slice() {
         [one] => Ok(one.as_str().unwrap_or_default().to_owned()),
-        [] => bail!("no stream keeps subject {subject:?}"),
-        _ => bail!("several streams keep subject {subject:?}; choose one with --stream"),
+        [] => bail!("no stream listens on subject {subject:?}"),
+        _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
     }
 }
 
@@ -143,7 +143,7 @@ async fn durable(session: &Session, stream: &str, name: &str) -> anyhow::Result<
         .as_str()
         .is_some_and(|subject| !subject.is_empty())
     {
-        bail!("consumer {name} delivers by itself; `consumer sub` receives its messages");
+        bail!("consumer {name} is a push consumer; use `consumer sub` to receive its messages");
     }
     Ok((name.to_owned(), info["num_pending"].as_u64().unwrap_or(0)))
 }

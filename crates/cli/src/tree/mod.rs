@@ -98,7 +98,7 @@ impl Kind {
             Self::When => values::when(value, 0).map(drop),
             Self::Map => values::pair(value).map(drop),
             Self::Choice(choices) if choices.split('|').all(|c| !c.eq_ignore_ascii_case(value)) => {
-                Err(format!("one of {}", choices.replace('|', ", ")))
+                Err(format!("expected one of {}", choices.replace('|', ", ")))
             }
             Self::Switch | Self::Text | Self::File | Self::Dir | Self::List | Self::Choice(_) => Ok(()),
         }
@@ -363,7 +363,7 @@ mod tests {
             let mut tails = (0..names.len()).map(|from| format!("\"{}\"", names[from..].join(" ")));
             assert!(
                 tails.any(|tail| text.contains(&tail)),
-                "{} has no code",
+                "{} is not implemented",
                 command.path
             );
         }

@@ -124,7 +124,7 @@ fn add_flag(clap: Clap, flag: &Flag, is_inherited: bool) -> Clap {
         arg = arg.short(short);
     }
     if is_inherited {
-        arg = arg.help_heading("Options of all commands").hide_short_help(true);
+        arg = arg.help_heading("Global options").hide_short_help(true);
     }
     arg = match flag.kind {
         Kind::Switch => arg.action(ArgAction::SetTrue),
@@ -243,7 +243,7 @@ mod tests {
             .find(|(now, before)| now != before);
         assert!(
             now == before,
-            "{changed:?}: look at the change, then run this test with UPDATE=1"
+            "{changed:?}: review the change, then run this test with UPDATE=1"
         );
     }
 }

@@ -44,7 +44,7 @@ impl StoredMessage {
     /// limit. The `"data":"` pattern cannot occur inside a JSON string, where quotes are escaped.
     fn read(body: &[u8]) -> Result<Self, CallError> {
         const NAME: &[u8] = b"\"data\":\"";
-        let unreadable = || CallError::Answer("damaged payload".into());
+        let unreadable = || CallError::Answer("invalid payload encoding".into());
         let Some(start) = body.windows(NAME.len()).position(|at| at == NAME) else {
             return read::<Stored>(body).map(|stored| stored.message);
         };

@@ -208,7 +208,7 @@ fn stored(message: &Message) -> Result<StoredMessage, CallError> {
         subject: field(SUBJECT)?.to_owned(),
         seq: field(SEQUENCE)?
             .parse()
-            .map_err(|_| CallError::Answer("damaged sequence".into()))?,
+            .map_err(|_| CallError::Answer("invalid sequence header".into()))?,
         time: GoTime::parse(field(TIME_STAMP)?).map_err(CallError::Answer)?,
         payload: message.payload().clone(),
         headers: kept,

@@ -32,7 +32,7 @@ macro_rules! call_errors {
                 #[error(transparent)]
                 Api(#[from] ApiError),
                 /// The response could not be parsed.
-                #[error("unreadable answer: {0}")]
+                #[error("invalid response: {0}")]
                 Answer(String),
             }
 
@@ -130,7 +130,7 @@ pub enum PublishError {
     #[error(transparent)]
     Send(#[from] SendError),
     /// No stream listens on the subject.
-    #[error("no stream keeps this subject")]
+    #[error("no stream listens on this subject")]
     NoStream,
     /// No ack arrived in time. The message may or may not be stored.
     #[error("no acknowledgement within {0:?}")]
@@ -139,7 +139,7 @@ pub enum PublishError {
     #[error("the connection was lost before the acknowledgement")]
     Disconnected,
     /// The limit of outstanding acks was reached, and none arrived in time.
-    #[error("too many publishes wait for their acknowledgement")]
+    #[error("too many publishes are awaiting acknowledgement")]
     TooManyInFlight,
     /// The server rejected the message.
     #[error(transparent)]
@@ -165,10 +165,10 @@ impl From<RequestError> for PublishError {
 #[non_exhaustive]
 pub enum AckError {
     /// The message was already acknowledged.
-    #[error("answered before")]
+    #[error("already acknowledged")]
     Answered,
     /// The message was not delivered by a consumer.
-    #[error("not a delivery of a consumer")]
+    #[error("not a message from a consumer")]
     NotADelivery,
     /// The ack was not sent.
     #[error(transparent)]
@@ -203,7 +203,7 @@ pub enum PullError {
         description: String,
     },
     /// No message, heartbeat or end of the pull arrived in time.
-    #[error("the server stayed silent")]
+    #[error("missed heartbeats from the server")]
     HeartbeatMissed,
     /// This many messages were dropped because the reader was too slow. They will be redelivered.
     #[error("{0} messages dropped by a slow reader")]
@@ -261,6 +261,6 @@ pub enum PushError {
         description: String,
     },
     /// No message or heartbeat arrived in time.
-    #[error("heartbeats stayed away")]
+    #[error("missed heartbeats from the server")]
     HeartbeatMissed,
 }

@@ -61,7 +61,7 @@ impl std::error::Error for ServiceError {}
 #[non_exhaustive]
 pub enum RespondError {
     /// The request has no reply subject.
-    #[error("the request expects no answer")]
+    #[error("the request has no reply subject")]
     NoReply,
     /// The error description is not a valid header value.
     #[error(transparent)]

@@ -50,10 +50,10 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         "credential" => Outcome::new("Credential", "credential"),
         // A command that ends has nothing to offer between two questions.
         "exporter" => bail!(
-            "Prometheus asks the server itself, at /metrics of its monitoring port; for checks run `server check … --format prometheus \
-             --outfile FILE` by a timer, where the node exporter collects FILE"
+            "Prometheus scrapes the server directly, at /metrics on its monitoring port; to export checks, run `server check … --format prometheus \
+             --outfile FILE` periodically, and let the node exporter collect FILE"
         ),
-        _ => bail!("{path} has no code"),
+        _ => bail!("{path} is not implemented"),
     };
     let done = match outcome.suite {
         "connection" => connection(session, &mut outcome).await,
@@ -144,7 +144,7 @@ async fn message(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
         time = GoTime(
             text.trim()
                 .parse::<i64>()
-                .context("the payload is no time")?
+                .context("the payload is not a valid time")?
                 .saturating_mul(1_000_000_000),
         );
     }
@@ -229,7 +229,7 @@ fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         .lines()
         .map(str::trim)
         .find(|line| line.starts_with("ey"))
-        .context("the file holds no JWT")?;
+        .context("the file does not contain a JWT")?;
     let claims = crate::jwt::claims(token)?;
     let expires = claims["exp"].as_i64().unwrap_or(0);
     let left = GoTime(expires.saturating_mul(1_000_000_000))

@@ -117,7 +117,7 @@ fn certificates(session: &Session, outcome: &mut Outcome, varz: &Value) -> anyho
         }
     }
     if !found {
-        bail!("thresholds for certificates, and no certificates");
+        bail!("certificate thresholds are set, but the server has no certificates");
     }
     Ok(())
 }

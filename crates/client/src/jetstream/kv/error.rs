@@ -71,7 +71,7 @@ pub enum UpdateError {
     #[error(transparent)]
     InvalidKey(#[from] InvalidKey),
     /// The key has changed since the expected revision.
-    #[error("the key has changed since")]
+    #[error("the key has changed since the expected revision")]
     WrongRevision,
     /// The publish failed or was not acknowledged.
     #[error(transparent)]

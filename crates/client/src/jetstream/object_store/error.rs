@@ -83,7 +83,7 @@ pub enum GetObjectError {
     #[error(transparent)]
     Store(#[from] ObjectStoreError),
     /// The object is a link to a bucket.
-    #[error("a link to the whole store {0:?}")]
+    #[error("the object is a link to the bucket {0:?}")]
     BucketLink(String),
     /// The link points to another link.
     #[error("a link to a link")]

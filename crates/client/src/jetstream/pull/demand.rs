@@ -33,10 +33,10 @@ impl Demand {
         };
         let invalid = |text: &str| Err(PullError::Invalid(text.into()));
         if most.messages == 0 || options.max_bytes == Some(0) {
-            return invalid("a batch of none");
+            return invalid("the batch limits must be greater than zero");
         }
         if low.messages >= most.messages || (low.bytes > 0 && low.bytes >= most.bytes) {
-            return invalid("a threshold must be below what it is the threshold of");
+            return invalid("a threshold must be below its limit");
         }
         Ok(Self {
             most,

@@ -48,7 +48,7 @@ impl Default for FetchOptions {
 impl FetchOptions {
     fn ask(&self) -> Result<Ask, PullError> {
         if self.max_messages == 0 || self.max_bytes == Some(0) {
-            return Err(PullError::Invalid("a batch of none".into()));
+            return Err(PullError::Invalid("the batch limits must be greater than zero".into()));
         }
         let no_wait = self.no_wait || self.expires.is_zero();
         let expires = if no_wait { Duration::ZERO } else { self.expires };

@@ -18,37 +18,37 @@ use crate::server::Broker;
 const PAYLOAD_WARNING_BYTES: usize = 8 * 1024 * 1024;
 
 /// Logs the server's version, identity and configuration warnings.
-pub(crate) fn log_server(server: &Broker) {
+pub(crate) fn log_server(broker: &Broker) {
     tracing::info!("Starting nats-server");
     tracing::info!("  Version:  {NATS_SERVER_VERSION}");
     tracing::info!("  Natterjack: {}", env!("CARGO_PKG_VERSION"));
-    tracing::info!("  Git:      [{}]", server.info().git_commit);
-    let cluster = server.cluster_name();
+    tracing::info!("  Git:      [{}]", broker.info().git_commit);
+    let cluster = broker.cluster_name();
     if !cluster.is_empty() {
         tracing::info!("  Cluster:  {cluster}");
     }
-    tracing::info!("  Name:     {}", server.name);
-    if server.options.jetstream.enabled {
-        tracing::info!("  Node:     {}", name_hash(&server.name, 8));
+    tracing::info!("  Name:     {}", broker.name);
+    if broker.options.jetstream.enabled {
+        tracing::info!("  Node:     {}", name_hash(&broker.name, 8));
     }
-    tracing::info!("  ID:       {}", server.id);
-    if has_plaintext_password(&server.options) {
+    tracing::info!("  ID:       {}", broker.id);
+    if has_plaintext_password(&broker.options) {
         tracing::warn!("Plaintext passwords detected, use nkeys or bcrypt");
     }
-    if let Some(file) = &server.options.config_file {
+    if let Some(file) = &broker.options.config_file {
         tracing::info!(
             "Using configuration file: {file} ({})",
-            server.options.config_digest
+            broker.options.config_digest
         );
     }
-    log_operators(server);
-    if server.options.limits.max_payload_bytes > PAYLOAD_WARNING_BYTES {
+    log_operators(broker);
+    if broker.options.limits.max_payload_bytes > PAYLOAD_WARNING_BYTES {
         let limit = size(PAYLOAD_WARNING_BYTES as u64);
         tracing::warn!(
             "Maximum payloads over {limit} are generally discouraged and could lead to poor performance"
         );
     }
-    if !server.options.default_domains.is_empty() {
+    if !broker.options.default_domains.is_empty() {
         tracing::warn!(
             "The option `default_js_domain` is a temporary backwards compatibility measure and will be removed"
         );
@@ -56,8 +56,8 @@ pub(crate) fn log_server(server: &Broker) {
 }
 
 /// Logs the operators that the server trusts.
-fn log_operators(server: &Broker) {
-    let config = server.config.load();
+fn log_operators(broker: &Broker) {
+    let config = broker.config.load();
     let operators = config.trust.as_deref().map_or(&[][..], Trust::operators);
     if operators.is_empty() {
         return;
@@ -79,14 +79,14 @@ fn log_operators(server: &Broker) {
         };
         tracing::info!("  Expires : {expires}");
     }
-    if server.options.system_account.is_empty() {
+    if broker.options.system_account.is_empty() {
         tracing::warn!("Trusted Operators should utilize a System Account");
     }
 }
 
 /// Logs whether TLS is required or available for clients.
-pub(crate) fn log_tls(server: &Broker) {
-    let config = server.config.load();
+pub(crate) fn log_tls(broker: &Broker) {
+    let config = broker.config.load();
     let Some(endpoint) = config.client_tls() else {
         return;
     };

@@ -60,7 +60,7 @@ impl Drop for PendingCallout {
 impl PendingCallout {
     /// Publishes `request`, the encoded form of `question`, to the service in `account`.
     pub(crate) fn send(
-        server: &Arc<Broker>,
+        broker: &Arc<Broker>,
         account: &Arc<Account>,
         question: Exchange,
         request: &Request,
@@ -68,11 +68,11 @@ impl PendingCallout {
     ) -> Self {
         let inbox = account.callout_inbox.get_or_init(|| {
             let inbox = Arc::new(Inbox::default());
-            let subject = format!("{INBOX}.{}.*", server.id);
+            let subject = format!("{INBOX}.{}.*", broker.id);
             account.subscribe(&Sub::service(subject.as_bytes(), Arc::clone(&inbox) as _));
             inbox
         });
-        let reply = format!("{INBOX}.{}.{}", server.id, nuid(&mut rand::random));
+        let reply = format!("{INBOX}.{}.{}", broker.id, nuid(&mut rand::random));
         let reply: Box<[u8]> = reply.into_bytes().into();
         let (sender, response) = channel();
         inbox.pending.lock().insert(reply.clone(), sender);
@@ -80,7 +80,7 @@ impl PendingCallout {
         let headers = headers.map_or_else(String::new, |key| {
             format!("NATS/1.0\r\n{XKEY_HEADER}: {key}\r\n\r\n")
         });
-        let mut dispatcher = Dispatcher::new(server, account);
+        let mut dispatcher = Dispatcher::new(broker, account);
         dispatcher.route(&Routed {
             subject: SUBJECT.as_bytes(),
             reply: Some(&reply),

@@ -99,27 +99,27 @@ impl Host for Broker {
 ///
 /// # Errors
 /// A message for the log. JetStream does not serve in that case.
-pub(crate) fn start_jetstream(server: &Arc<Broker>) -> Result<(), String> {
+pub(crate) fn start_jetstream(broker: &Arc<Broker>) -> Result<(), String> {
     tracing::info!("Starting JetStream");
     let started_at = Instant::now();
-    if server.config.load().options.storage().is_none() {
+    if broker.config.load().options.storage().is_none() {
         tracing::warn!("Temporary storage directory used, data could be lost on system reboot");
     }
-    let host = Arc::clone(server);
+    let host = Arc::clone(broker);
     let jetstream = JetStream::open(host)?;
     banner::log_jetstream(&jetstream);
     // Registered before it starts, so that a shutdown also finds a partly started instance.
-    server.set_jetstream(Some(Arc::clone(&jetstream)));
+    broker.set_jetstream(Some(Arc::clone(&jetstream)));
     jetstream.start()?;
     tracing::info!("Took {:?} to start JetStream", started_at.elapsed());
     Ok(())
 }
 
 /// Starts or stops JetStream to match the current configuration. A failed start leaves it disabled, as in nats-server.
-pub(crate) async fn restart_jetstream(server: &Arc<Broker>) {
-    if server.config.load().options.jetstream.enabled {
+pub(crate) async fn restart_jetstream(broker: &Arc<Broker>) {
+    if broker.config.load().options.jetstream.enabled {
         tracing::info!("Restarting JetStream");
-        let starting = Arc::clone(server);
+        let starting = Arc::clone(broker);
         // Recovering the streams from disk blocks for a while.
         let result = spawn_blocking(move || start_jetstream(&starting)).await;
         let Err(why) = result.unwrap_or_else(|e| Err(e.to_string())) else {
@@ -127,16 +127,16 @@ pub(crate) async fn restart_jetstream(server: &Arc<Broker>) {
         };
         tracing::warn!("Can't start JetStream: {why}");
         // Record JetStream as disabled, so that the next reload tries again.
-        let previous = server.config.load_full();
+        let previous = broker.config.load_full();
         let mut options = previous.options.clone();
         options.jetstream.enabled = false;
-        server.config.store(Arc::new(previous.with_options(options)));
+        broker.config.store(Arc::new(previous.with_options(options)));
     }
-    stop_jetstream(server).await;
+    stop_jetstream(broker).await;
 }
 
-async fn stop_jetstream(server: &Broker) {
-    if let Some(jetstream) = server.set_jetstream(None) {
+async fn stop_jetstream(broker: &Broker) {
+    if let Some(jetstream) = broker.set_jetstream(None) {
         tracing::info!("Initiating JetStream Shutdown...");
         jetstream.shut_down().await;
         tracing::info!("JetStream Shutdown");

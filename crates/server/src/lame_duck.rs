@@ -28,27 +28,27 @@ fn pace(count: usize, span: Duration) -> (usize, Duration) {
 }
 
 /// Notifies clients, and returns once all have left or were closed. The caller must have stopped accepting new ones.
-pub(crate) async fn run(server: &Arc<Broker>) {
+pub(crate) async fn run(broker: &Arc<Broker>) {
     tracing::info!("Entering lame duck mode, stop accepting new clients");
-    server.lame_duck.store(true, Ordering::Release);
-    server.ready.store(false, Ordering::Release);
-    stop_jetstream(server).await;
-    if let Some(peers) = server.peers.get() {
+    broker.lame_duck.store(true, Ordering::Release);
+    broker.ready.store(false, Ordering::Release);
+    stop_jetstream(broker).await;
+    if let Some(peers) = broker.peers.get() {
         peers.announce_leaving();
     }
-    system::on_lame_duck(server);
-    if let Some(cluster) = server.cluster.get() {
-        cluster.announce_lame_duck(server);
+    system::on_lame_duck(broker);
+    if let Some(cluster) = broker.cluster.get() {
+        cluster.announce_lame_duck(broker);
     }
-    notify_clients(server);
-    let limits = &server.options.limits;
+    notify_clients(broker);
+    let limits = &broker.options.limits;
     let grace = Duration::from_nanos(limits.lame_duck_grace_ns);
-    if wait_until_empty(server, Instant::now() + grace).await {
+    if wait_until_empty(broker, Instant::now() + grace).await {
         return;
     }
     tracing::info!("Closing existing clients");
     let span = Duration::from_nanos(limits.lame_duck_duration_ns).saturating_sub(grace);
-    let conns = server.connections();
+    let conns = broker.connections();
     let (batch, pause) = pace(conns.len(), span);
     for chunk in conns.chunks(batch) {
         for conn in chunk {
@@ -56,37 +56,37 @@ pub(crate) async fn run(server: &Arc<Broker>) {
         }
         // Jitter prevents servers that entered lame duck mode together from closing connections in lockstep.
         let delay = pause.mul_f64(f64::midpoint(1.0, rand::random::<f64>()));
-        if wait_until_empty(server, Instant::now() + delay).await {
+        if wait_until_empty(broker, Instant::now() + delay).await {
             return;
         }
     }
 }
 
 /// Waits until no connection is left. Returns `false` if `deadline` passes first.
-async fn wait_until_empty(server: &Broker, deadline: Instant) -> bool {
+async fn wait_until_empty(broker: &Broker, deadline: Instant) -> bool {
     loop {
-        let emptied = server.last_conn_closed.notified();
-        if server.connection_count() == 0 {
+        let emptied = broker.last_conn_closed.notified();
+        if broker.connection_count() == 0 {
             return true;
         }
         if timeout_at(deadline, emptied).await.is_err() {
-            return server.connection_count() == 0;
+            return broker.connection_count() == 0;
         }
     }
 }
 
 /// Sends the lame duck INFO to every client that accepts asynchronous INFO.
-fn notify_clients(server: &Broker) {
-    for conn in server.connections() {
+fn notify_clients(broker: &Broker) {
+    for conn in broker.connections() {
         if conn.accepts_async_info.load(Ordering::Relaxed) {
-            notify_client(server, &conn);
+            notify_client(broker, &conn);
         }
     }
 }
 
 /// Sends one client an INFO with `ldm` set, which asks it to reconnect to another server.
-pub(crate) fn notify_client(server: &Broker, conn: &Conn) {
-    let mut info = server.info_for(conn, false);
+pub(crate) fn notify_client(broker: &Broker, conn: &Conn) {
+    let mut info = broker.info_for(conn, false);
     info.ldm = true;
     conn.send_async_info(&info);
 }

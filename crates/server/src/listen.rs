@@ -190,11 +190,11 @@ impl Listener {
 }
 
 /// Accepts clients until the task is aborted.
-pub(crate) async fn accept(server: Arc<Broker>, mut listener: Listener) {
+pub(crate) async fn accept(broker: Arc<Broker>, mut listener: Listener) {
     loop {
         let incoming = listener.next().await;
         let io = Io::tcp(incoming.stream);
-        admit(&server, io, incoming.address, incoming.uses_reserved_fd);
+        admit(&broker, io, incoming.address, incoming.uses_reserved_fd);
         if incoming.uses_reserved_fd {
             listener.back_off_for_reserved_fd().await;
         }
@@ -202,24 +202,24 @@ pub(crate) async fn accept(server: Arc<Broker>, mut listener: Listener) {
 }
 
 /// Serves a client at `address`, unless a connection limit is reached.
-pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr, uses_reserved_fd: bool) {
-    let limits = &server.options.limits;
+pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, uses_reserved_fd: bool) {
+    let limits = &broker.options.limits;
     let conn = Conn::new(
-        server.next_conn_id(),
+        broker.next_conn_id(),
         io,
         address,
-        server.global_account(),
+        broker.global_account(),
         limits.max_pending_bytes,
         limits.write_retry,
     );
-    serve_or_refuse(server, Arc::new(conn), uses_reserved_fd);
+    serve_or_refuse(broker, Arc::new(conn), uses_reserved_fd);
 }
 
 /// Serves `conn`, or rejects it if a connection limit is reached.
-pub(crate) fn serve_or_refuse(server: &Arc<Broker>, conn: Arc<Conn>, uses_reserved_fd: bool) {
-    if server.on_opened(&conn) && !uses_reserved_fd {
-        let (owner, failed) = (Arc::clone(server), Arc::clone(&conn));
-        spawn_isolated(serve(Arc::clone(server), conn), move || {
+pub(crate) fn serve_or_refuse(broker: &Arc<Broker>, conn: Arc<Conn>, uses_reserved_fd: bool) {
+    if broker.on_opened(&conn) && !uses_reserved_fd {
+        let (owner, failed) = (Arc::clone(broker), Arc::clone(&conn));
+        spawn_isolated(serve(Arc::clone(broker), conn), move || {
             failed.clean_up_after_panic();
             owner.on_closed(&failed, CloseReason::ProtocolViolation, Vec::new());
         });
@@ -231,13 +231,13 @@ pub(crate) fn serve_or_refuse(server: &Arc<Broker>, conn: Arc<Conn>, uses_reserv
     tracing::trace!("{label} - ->> [-ERR {text}]");
     tracing::error!("{label} - {text}");
     let mut out = Vec::new();
-    server.info_for(&conn, false).encode(&mut out);
+    broker.info_for(&conn, false).encode(&mut out);
     encode::err(&mut out, &ServerError::MaximumConnections);
     let _ignored = conn.io.try_write(&out);
     conn.close(CloseReason::MaxConnectionsExceeded);
     conn.send_close_frame(CloseReason::MaxConnectionsExceeded);
     conn.io.shutdown();
-    server.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
+    broker.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
 }
 
 #[cfg(test)]

@@ -32,24 +32,24 @@ pub(crate) fn remove_ports(folder: &str) {
 ///
 /// # Errors
 /// The I/O error, formatted as Go does.
-pub(crate) fn write_ports(server: &Broker, folder: &str) -> Result<(), String> {
+pub(crate) fn write_ports(broker: &Broker, folder: &str) -> Result<(), String> {
     let path = path(folder);
     let mut ports = serde_json::Map::new();
-    if let Some(address) = server.listening.get() {
-        let scheme = match server.config.load().tls.encryption.is_required() {
+    if let Some(address) = broker.listening.get() {
+        let scheme = match broker.config.load().tls.encryption.is_required() {
             true => "tls",
             false => "nats",
         };
         ports.insert("nats".into(), vec![format!("{scheme}://{address}")].into());
     }
-    if let Some(address) = server.monitoring.get() {
-        let scheme = match server.config.load().tls.encryption.https_port {
+    if let Some(address) = broker.monitoring.get() {
+        let scheme = match broker.config.load().tls.encryption.https_port {
             0 => "http",
             _ => "https",
         };
         ports.insert("monitoring".into(), vec![format!("{scheme}://{address}")].into());
     }
-    if let Some(cluster) = server.cluster.get()
+    if let Some(cluster) = broker.cluster.get()
         && let Some(address) = cluster.listening.get()
     {
         let scheme = if cluster.options.tls.is_some() {
@@ -59,12 +59,12 @@ pub(crate) fn write_ports(server: &Broker, folder: &str) -> Result<(), String> {
         };
         ports.insert("cluster".into(), vec![format!("{scheme}://{address}")].into());
     }
-    let config = server.config.load();
-    if let (Some(port), Some(address)) = (&config.tls.websocket, server.websockets.get()) {
+    let config = broker.config.load();
+    if let (Some(port), Some(address)) = (&config.tls.websocket, broker.websockets.get()) {
         let scheme = if port.endpoint().is_some() { "wss" } else { "ws" };
         ports.insert("websocket".into(), vec![format!("{scheme}://{address}")].into());
     }
-    if let Some(leafs) = server.leafnodes.get()
+    if let Some(leafs) = broker.leafnodes.get()
         && let Some(address) = leafs.listening.get()
     {
         let scheme = if leafs.options.tls.is_some() {

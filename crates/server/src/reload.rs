@@ -29,9 +29,9 @@ use crate::{clock, leaf, log, login, mqtt, ocsp, operator, ports, route, system}
 ///
 /// # Errors
 /// The reason that was logged.
-pub(crate) async fn reload(server: &Arc<Broker>) -> Result<(), String> {
-    let _guard = server.reload_lock.lock().await;
-    match apply(server).await {
+pub(crate) async fn reload(broker: &Arc<Broker>) -> Result<(), String> {
+    let _guard = broker.reload_lock.lock().await;
+    match apply(broker).await {
         Ok(digest) => {
             tracing::info!("Reloaded server configuration ({digest})");
             Ok(())
@@ -43,46 +43,46 @@ pub(crate) async fn reload(server: &Arc<Broker>) -> Result<(), String> {
     }
 }
 
-async fn apply(server: &Arc<Broker>) -> Result<String, String> {
-    let flags = server.flags.get().cloned().unwrap_or_default();
+async fn apply(broker: &Arc<Broker>) -> Result<String, String> {
+    let flags = broker.flags.get().cloned().unwrap_or_default();
     if flags.config.is_none() {
         return Err("can only reload config when a file is provided using -c or --config".into());
     }
     let mut updated = settings(&flags, false)?;
-    operator::retain_fetched_accounts(server, &mut updated);
+    operator::retain_fetched_accounts(broker, &mut updated);
     let tls = LoadedTls::new(&updated)?;
     let staplers = ocsp::staple::enable(&updated.options, &tls).await?;
     let cluster = updated.cluster.clone();
-    check_links(server, &mut updated)?;
+    check_links(broker, &mut updated)?;
     let gateway_block = updated.gateways.take();
     let leafnodes = updated.leafnodes.take().unwrap_or_default();
-    let leafs = server.leafnodes.get();
+    let leafs = broker.leafnodes.get();
     let hubs = leafs.map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))?;
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
     let resolver = updated.operators.resolver;
     let (mqtt, updated) = (updated.mqtt, updated.options);
-    let previous = server.config.load_full();
+    let previous = broker.config.load_full();
     let mut lines = changes(&previous.options, &updated).map_err(|e| e.to_string())?;
-    operator::check_reload(server, trust.as_deref(), resolver.as_ref())?;
+    operator::check_reload(broker, trust.as_deref(), resolver.as_ref())?;
     lines.extend(previous.mqtt.changes(&mqtt).map_err(|e| e.to_string())?);
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
     lines.extend(previous.logins.changes(&logins));
     lines.extend(previous.presentation.changes(&presentation));
     configure_log(updated.logging.clone(), presentation.clone()).await?;
     let digest = updated.config_digest.clone();
-    prepare_tls(server, &tls);
-    ocsp::staple::spawn_refresh_tasks(server, staplers);
-    server.remote_tls.clear();
-    if let Some(cluster) = server.cluster.get() {
-        route::reload_tls(server, cluster, tls.routes);
+    prepare_tls(broker, &tls);
+    ocsp::staple::spawn_refresh_tasks(broker, staplers);
+    broker.remote_tls.clear();
+    if let Some(cluster) = broker.cluster.get() {
+        route::reload_tls(broker, cluster, tls.routes);
     }
-    if let Some((gateways, block)) = server.gateways.get().zip(gateway_block) {
+    if let Some((gateways, block)) = broker.gateways.get().zip(gateway_block) {
         gateways.tls.store(Arc::new(tls.gateways));
         *gateways.writes.lock() = block.write_policy;
     }
-    let reloaded = server.cluster.get().zip(cluster);
-    if let Some(leafs) = server.leafnodes.get() {
+    let reloaded = broker.cluster.get().zip(cluster);
+    if let Some(leafs) = broker.leafnodes.get() {
         leafs.tls.store(tls.leafnodes.map(Arc::new));
     }
     let config = ActiveConfig::new(updated)
@@ -94,23 +94,23 @@ async fn apply(server: &Arc<Broker>) -> Result<String, String> {
         .with_leafnodes(Arc::new(leafnodes.clone()));
     config.log_login_warnings();
     let jetstream_toggled = previous.options.jetstream.enabled != config.options.jetstream.enabled;
-    activate(server, config, &links);
+    activate(broker, config, &links);
     if let Some((cluster, updated)) = reloaded {
-        route::reload(server, cluster, &updated);
+        route::reload(broker, cluster, &updated);
     }
-    leaf::reload(server, leafnodes, &hubs);
+    leaf::reload(broker, leafnodes, &hubs);
     lines.extend(hubs.lines);
     remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    server.config_time.store(Arc::new(clock::wall()));
-    write_files(server, &previous);
+    broker.config_time.store(Arc::new(clock::wall()));
+    write_files(broker, &previous);
     for line in lines {
         tracing::info!("{line}");
     }
     if jetstream_toggled {
-        restart_jetstream(server).await;
+        restart_jetstream(broker).await;
     }
-    revalidate_connections(server);
-    mqtt::review_retained(server, &previous);
+    revalidate_connections(broker);
+    mqtt::review_retained(broker, &previous);
     Ok(digest)
 }
 
@@ -122,76 +122,76 @@ async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(
 
 /// Logs the warnings of `tls`, installs its OCSP verifiers, and applies the resolver's TLS block. Must be called before
 /// listeners use `tls`.
-pub(crate) fn prepare_tls(server: &Arc<Broker>, tls: &LoadedTls) {
+pub(crate) fn prepare_tls(broker: &Arc<Broker>, tls: &LoadedTls) {
     tls.log_warnings();
-    ocsp::peer::install_verifiers(server, tls);
-    server.resolver_tls.store(tls.resolver.clone());
+    ocsp::peer::install_verifiers(broker, tls);
+    broker.resolver_tls.store(tls.resolver.clone());
 }
 
 /// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.
-fn check_links(server: &Broker, updated: &mut Settings) -> Result<(), String> {
-    if !is_same_cluster(server, updated) {
+fn check_links(broker: &Broker, updated: &mut Settings) -> Result<(), String> {
+    if !is_same_cluster(broker, updated) {
         return Err("config reload not supported for cluster: a restart is required".into());
     }
-    if !is_same_websocket(server, updated) {
+    if !is_same_websocket(broker, updated) {
         return Err("config reload not supported for websocket: a restart is required".into());
     }
-    let previous = server.gateways.get().map(|gateways| &gateways.options);
+    let previous = broker.gateways.get().map(|gateways| &gateways.options);
     Gateways::check_reload(previous, updated.gateways.as_ref()).map_err(|e| e.to_string())
 }
 
 /// Makes `updated` the active configuration, and applies its accounts, exports and imports. [`revalidate_connections`]
 /// then applies it to open connections.
-pub(crate) fn activate(server: &Arc<Broker>, updated: ActiveConfig, links: &Links) {
-    let previous = server.config.load_full();
+pub(crate) fn activate(broker: &Arc<Broker>, updated: ActiveConfig, links: &Links) {
+    let previous = broker.config.load_full();
     let configured = updated.options.accounts.iter();
     let configured: Vec<_> = configured
-        .map(|account| ensure_account(server, &account.name))
+        .map(|account| ensure_account(broker, &account.name))
         .collect();
-    active_config::update_accounts(&server.accounts, &updated.options);
-    active_config::set_leaf_node_limits(&server.accounts, &updated);
-    remote_connections::subscribe_to_reports(server);
+    active_config::update_accounts(&broker.accounts, &updated.options);
+    active_config::set_leaf_node_limits(&broker.accounts, &updated);
+    remote_connections::subscribe_to_reports(broker);
     let is_new = |account: &Arc<Account>| account.is_placeholder.swap(false, Ordering::AcqRel);
     let added: Vec<_> = configured.into_iter().filter(is_new).collect();
     if let Some(trust) = &updated.trust {
-        server.accounts.set_tags_from_jwts(trust);
+        broker.accounts.set_tags_from_jwts(trust);
     }
     let jetstream_toggled = previous.options.jetstream.enabled != updated.options.jetstream.enabled;
-    server.config.store(Arc::new(updated));
-    server.accounts.apply_imports(links);
-    if let Some(jetstream) = server.jetstream().filter(|_| !jetstream_toggled) {
+    broker.config.store(Arc::new(updated));
+    broker.accounts.apply_imports(links);
+    if let Some(jetstream) = broker.jetstream().filter(|_| !jetstream_toggled) {
         added
             .into_iter()
             .for_each(|account| jetstream.adopt_account(account));
         jetstream.reconfigure();
     }
-    server.accounts_changed.notify_waiters();
+    broker.accounts_changed.notify_waiters();
 }
 
 /// Returns the account `name`. If it is new, creates a placeholder and registers it with routes and gateways; it stays
 /// a placeholder until the active configuration names it.
-pub(crate) fn ensure_account(server: &Broker, name: &str) -> Arc<Account> {
-    let _guard = server.accounts.add_lock.lock();
-    if let Some(known) = server.accounts.get(name) {
+pub(crate) fn ensure_account(broker: &Broker, name: &str) -> Arc<Account> {
+    let _guard = broker.accounts.add_lock.lock();
+    if let Some(known) = broker.accounts.get(name) {
         return known;
     }
-    let account = Account::new(name, !server.options.no_sublist_cache);
+    let account = Account::new(name, !broker.options.no_sublist_cache);
     account.is_placeholder.store(true, Ordering::Release);
-    let account = server.accounts.add(account);
-    if let Some(cluster) = server.cluster.get() {
-        cluster.register_account(server, &account);
+    let account = broker.accounts.add(account);
+    if let Some(cluster) = broker.cluster.get() {
+        cluster.register_account(broker, &account);
     }
-    if let Some(gateways) = server.gateways.get() {
-        gateways.register_account(server, &account);
+    if let Some(gateways) = broker.gateways.get() {
+        gateways.register_account(broker, &account);
     }
-    system::subscribe(server, &account);
+    system::subscribe(broker, &account);
     account
 }
 
 /// Closes the clients above a limit, and revalidates all other connections.
-pub(crate) fn revalidate_connections(server: &Broker) {
-    close_excess_connections(server);
-    login::revalidate::all(server);
+pub(crate) fn revalidate_connections(broker: &Broker) {
+    close_excess_connections(broker);
+    login::revalidate::all(broker);
 }
 
 /// Log lines for the TLS changes, which may also change the authentication timeout.
@@ -209,8 +209,8 @@ fn tls_changes(previous: &ActiveConfig, options: &Options, tls: &ClientTls) -> R
 
 /// Whether the cluster block is unchanged, apart from what [`route::reload`] applies. Certificates may change, and
 /// apply to new routes. TLS cannot be turned on or off, since all servers must agree on it.
-fn is_same_cluster(server: &Broker, updated: &mut Settings) -> bool {
-    match (server.cluster.get(), &mut updated.cluster) {
+fn is_same_cluster(broker: &Broker, updated: &mut Settings) -> bool {
+    match (broker.cluster.get(), &mut updated.cluster) {
         (None, None) => true,
         (None, Some(updated)) => updated.port == 0,
         (Some(cluster), Some(updated)) if updated.tls.is_some() == cluster.options.tls.is_some() => {
@@ -239,8 +239,8 @@ fn is_same_cluster(server: &Broker, updated: &mut Settings) -> bool {
 }
 
 /// Whether the WebSocket block is unchanged, apart from its certificates.
-fn is_same_websocket(server: &Broker, updated: &Settings) -> bool {
-    let config = server.config.load();
+fn is_same_websocket(broker: &Broker, updated: &Settings) -> bool {
+    let config = broker.config.load();
     match (&config.tls.websocket, &updated.websocket) {
         (None, None) => true,
         (Some(port), Some(updated)) if updated.tls.is_some() == port.options.tls.is_some() => {
@@ -253,8 +253,8 @@ fn is_same_websocket(server: &Broker, updated: &Settings) -> bool {
 }
 
 /// Writes the PID file and the ports file if their configured locations have changed.
-fn write_files(server: &Broker, previous: &ActiveConfig) {
-    let current = server.config.load();
+fn write_files(broker: &Broker, previous: &ActiveConfig) {
+    let current = broker.config.load();
     let (old, new) = (&previous.options, &current.options);
     if old.pid_file != new.pid_file
         && let Some(path) = &new.pid_file
@@ -269,16 +269,16 @@ fn write_files(server: &Broker, previous: &ActiveConfig) {
         ports::remove_ports(folder);
     }
     if let Some(folder) = &new.ports_file_dir
-        && let Err(error) = ports::write_ports(server, folder)
+        && let Err(error) = ports::write_ports(broker, folder)
     {
         tracing::error!("{error}");
     }
 }
 
 /// Closes the newest connections that exceed the server's or an account's connection limit.
-fn close_excess_connections(server: &Broker) {
-    let mut conns = server.connections();
-    if let Some(max) = server.config.load().max_connections() {
+fn close_excess_connections(broker: &Broker) {
+    let mut conns = broker.connections();
+    if let Some(max) = broker.config.load().max_connections() {
         for conn in conns.drain(max.min(conns.len())..) {
             let reason = CloseReason::MaxConnectionsExceeded;
             close_with_error(&conn, &ServerError::MaximumConnections, reason);

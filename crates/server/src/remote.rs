@@ -76,13 +76,13 @@ impl Dispatchers {
     /// use.
     pub(crate) fn get_or_create(
         &mut self,
-        server: &Arc<Broker>,
+        broker: &Arc<Broker>,
         name: &[u8],
         find: impl FnOnce() -> Option<Arc<Account>>,
     ) -> Option<&mut Dispatcher> {
         if !self.0.contains_key(name) {
             let account = find()?;
-            self.0.insert(name.into(), Dispatcher::new(server, &account));
+            self.0.insert(name.into(), Dispatcher::new(broker, &account));
         }
         self.0.get_mut(name)
     }
@@ -95,28 +95,28 @@ impl Dispatchers {
 /// The account of a remote subscription. An unknown account gets a placeholder: the remote server announces its
 /// interest only once, and a reload or a resolver may add the account later.
 pub(crate) fn account_or_placeholder(
-    server: &Broker,
+    broker: &Broker,
     conn: &Conn,
     name: &[u8],
     subject: &[u8],
 ) -> Option<Arc<Account>> {
     match std::str::from_utf8(name) {
-        Ok(name) if !name.is_empty() && server.accounts.count() < ACCOUNTS_MAX => {
-            Some(reload::ensure_account(server, name))
+        Ok(name) if !name.is_empty() && broker.accounts.count() < ACCOUNTS_MAX => {
+            Some(reload::ensure_account(broker, name))
         }
-        _ => lookup_account(server, conn, name, subject),
+        _ => lookup_account(broker, conn, name, subject),
     }
 }
 
 /// Looks up the account that a remote server calls `name`, and logs an unknown one.
 pub(crate) fn lookup_account(
-    server: &Broker,
+    broker: &Broker,
     conn: &Conn,
     name: &[u8],
     subject: &[u8],
 ) -> Option<Arc<Account>> {
     let text = std::str::from_utf8(name).ok();
-    let account = text.and_then(|name| server.accounts.get(name));
+    let account = text.and_then(|name| broker.accounts.get(name));
     if account.is_none() {
         let (name, subject) = (String::from_utf8_lossy(name), String::from_utf8_lossy(subject));
         tracing::debug!(
@@ -137,10 +137,10 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
 }
 
 /// Records on `conn`, a route or gateway, the features that the remote server announces in `info`.
-pub(crate) fn record_features(server: &Broker, conn: &Conn, info: &RouteInfo) {
+pub(crate) fn record_features(broker: &Broker, conn: &Conn, info: &RouteInfo) {
     conn.set_supports_tracing(announces_tracing(info));
     // Natterjack servers need headers for their own requests, whatever their clients may use.
-    conn.set_headers(info.nj_trace || (info.headers && !server.options.no_header_support));
+    conn.set_headers(info.nj_trace || (info.headers && !broker.options.no_header_support));
 }
 
 /// The timers of a connection to another server.
@@ -154,19 +154,19 @@ pub(crate) struct Timers {
 
 /// Creates the link for a new TCP connection to another server.
 pub(crate) fn open_tcp_link(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     stream: TcpStream,
     address: std::net::SocketAddr,
     kind: Kind,
     timers: Timers,
 ) -> ServerLink {
     let _unsupported = stream.set_nodelay(true);
-    open_link(server, Io::tcp(stream), address, kind, timers)
+    open_link(broker, Io::tcp(stream), address, kind, timers)
 }
 
 /// Like [`open_tcp_link`], for an `Io` that may already be encrypted.
 pub(crate) fn open_link(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     io: Io,
     address: std::net::SocketAddr,
     kind: Kind,
@@ -174,11 +174,11 @@ pub(crate) fn open_link(
 ) -> ServerLink {
     let writes = timers.writes;
     let conn = Conn::new(
-        server.next_conn_id(),
+        broker.next_conn_id(),
         io,
         address,
-        server.global_account(),
-        server.options.limits.max_pending_bytes,
+        broker.global_account(),
+        broker.options.limits.max_pending_bytes,
         writes.retry.unwrap_or(true),
     );
     let now = clock::mono();
@@ -188,7 +188,7 @@ pub(crate) fn open_link(
     // Closing a link loses its backlog, so it has a write deadline only if its config block asks for one.
     let inherited = writes
         .retry
-        .map(|_| server.config.load().options.limits.write_deadline_ns);
+        .map(|_| broker.config.load().options.limits.write_deadline_ns);
     link.write_deadline = writes.deadline_ns.or(inherited).map(Duration::from_nanos);
     link
 }

@@ -199,9 +199,9 @@ async fn serve(
     flags: &Flags,
 ) -> Result<Exit, String> {
     let mut signals = Signals::new().map_err(|e| e.to_string())?;
-    let server = Broker::new(settings.options)?;
-    reload::prepare_tls(&server, &tls);
-    let config = ActiveConfig::new(server.options.clone())
+    let broker = Broker::new(settings.options)?;
+    reload::prepare_tls(&broker, &tls);
+    let config = ActiveConfig::new(broker.options.clone())
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(settings.logins))
         .with_presentation(settings.presentation)
@@ -209,20 +209,20 @@ async fn serve(
         .with_mqtt(settings.mqtt)
         .with_leafnodes(Arc::new(settings.leafnodes.clone().unwrap_or_default()));
     config.log_login_warnings();
-    active_config::set_leaf_node_limits(&server.accounts, &config);
-    server.config.store(Arc::new(config));
+    active_config::set_leaf_node_limits(&broker.accounts, &config);
+    broker.config.store(Arc::new(config));
     if let Some(cluster) = settings.cluster {
-        route::init(&server, cluster, tls.routes);
+        route::init(&broker, cluster, tls.routes);
     }
     if let Some(gateways) = settings.gateways {
-        gateway::init(&server, gateways, tls.gateways);
+        gateway::init(&broker, gateways, tls.gateways);
     }
-    leaf::init(&server, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
-    server.accounts.apply_imports(&settings.links);
+    leaf::init(&broker, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
+    broker.accounts.apply_imports(&settings.links);
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    prepare_operators(&server, settings.operators.resolver)?;
-    let _already_set = server.flags.set(flags.clone());
-    let starting = Arc::clone(&server);
+    prepare_operators(&broker, settings.operators.resolver)?;
+    let _already_set = broker.flags.set(flags.clone());
+    let starting = Arc::clone(&broker);
     // On a blocking thread, since recovering large streams takes a while.
     let mut starting = tokio::task::spawn_blocking(move || start(&starting));
     let mut reload_requested = false;
@@ -243,56 +243,56 @@ async fn serve(
         }
     };
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
-    ocsp::staple::spawn_refresh_tasks(&server, staplers);
-    tls::renewal::start(&server);
-    start_links(&server)?;
-    operator::fetch_system_account(&server);
-    let clients = listen::accept(Arc::clone(&server), listener);
-    let websockets = websocket::accept(Arc::clone(&server), websockets);
+    ocsp::staple::spawn_refresh_tasks(&broker, staplers);
+    tls::renewal::start(&broker);
+    start_links(&broker)?;
+    operator::fetch_system_account(&broker);
+    let clients = listen::accept(Arc::clone(&broker), listener);
+    let websockets = websocket::accept(Arc::clone(&broker), websockets);
     let accepting = tokio::spawn(async {
         tokio::join!(clients, websockets);
     });
-    write_ports(&server);
+    write_ports(&broker);
     service_manager::notify(service_manager::READY);
     if reload_requested {
-        spawn_reload(&server);
+        spawn_reload(&broker);
     }
-    handle_signals(&server, &mut signals, accepting).await;
+    handle_signals(&broker, &mut signals, accepting).await;
     let deadline = shutdown::set_deadline();
     service_manager::notify(service_manager::STOPPING);
     tokio::select! {
-        () = shutdown::stop(&server) => {}
+        () = shutdown::stop(&broker) => {}
         () = handle_signals_during_shutdown(&mut signals) => {}
     }
     Ok(Exit::Graceful(deadline))
 }
 
 /// Starts leaf nodes, gateways and routes, and reports the server ready.
-fn start_links(server: &Arc<Broker>) -> Result<(), String> {
+fn start_links(broker: &Arc<Broker>) -> Result<(), String> {
     // Routes announce the ports for leaf nodes and gateways, so those are bound first.
-    leaf::start(server)?;
-    gateway::start(server)?;
-    server.ready.store(true, Ordering::Release);
+    leaf::start(broker)?;
+    gateway::start(broker)?;
+    broker.ready.store(true, Ordering::Release);
     tracing::info!("Server is ready");
-    route::start(server)
+    route::start(broker)
 }
 
 /// Writes the ports file, if configured.
-fn write_ports(server: &Broker) {
-    if let Some(folder) = &server.options.ports_file_dir
-        && let Err(error) = ports::write_ports(server, folder)
+fn write_ports(broker: &Broker) {
+    if let Some(folder) = &broker.options.ports_file_dir
+        && let Err(error) = ports::write_ports(broker, folder)
     {
         tracing::error!("{error}");
     }
 }
 
 /// In operator mode, starts the account resolver and the expiry of imports.
-fn prepare_operators(server: &Arc<Broker>, resolver: Option<Resolver>) -> Result<(), String> {
-    let config = server.config.load();
+fn prepare_operators(broker: &Arc<Broker>, resolver: Option<Resolver>) -> Result<(), String> {
+    let config = broker.config.load();
     let Some(trust) = &config.trust else {
         return Ok(());
     };
-    server.accounts.set_tags_from_jwts(trust);
+    broker.accounts.set_tags_from_jwts(trust);
     if let Some(resolver) = resolver {
         operator::store_preloaded(trust, &resolver)?;
         if let Resolver::Cache(folder) = &resolver {
@@ -300,59 +300,59 @@ fn prepare_operators(server: &Arc<Broker>, resolver: Option<Resolver>) -> Result
         }
         if let Resolver::Full(folder) = &resolver {
             tracing::info!("Managing all jwt in exclusive directory {}", folder.dir);
-            tokio::spawn(operator::sync_periodically(Arc::clone(server), folder.clone()));
+            tokio::spawn(operator::sync_periodically(Arc::clone(broker), folder.clone()));
         }
-        let _already_set = server.resolver.set(resolver);
+        let _already_set = broker.resolver.set(resolver);
     }
-    tokio::spawn(operator::expire_imports(Arc::clone(server)));
+    tokio::spawn(operator::expire_imports(Arc::clone(broker)));
     Ok(())
 }
 
 /// Starts all configured subsystems. Returns the listeners for clients and for WebSocket clients.
-fn start(server: &Arc<Broker>) -> Result<(Listener, Option<Listener>), String> {
-    banner::log_server(server);
-    if let Some(path) = &server.options.pid_file {
+fn start(broker: &Arc<Broker>) -> Result<(Listener, Option<Listener>), String> {
+    banner::log_server(broker);
+    if let Some(path) = &broker.options.pid_file {
         ports::write_pid(path).map_err(|reason| format!("Could not write pidfile: {reason}"))?;
     }
-    for account in server.accounts.all() {
-        system::subscribe(server, &account);
+    for account in broker.accounts.all() {
+        system::subscribe(broker, &account);
     }
-    remote_connections::subscribe_to_reports(server);
-    system::start(server);
-    monitor::start(server)?;
-    if server.options.jetstream.enabled {
-        let mut accounts = server.options.accounts.iter();
-        if accounts.any(|account| account.name == server.system_account() && account.jetstream.is_some()) {
+    remote_connections::subscribe_to_reports(broker);
+    system::start(broker);
+    monitor::start(broker)?;
+    if broker.options.jetstream.enabled {
+        let mut accounts = broker.options.accounts.iter();
+        if accounts.any(|account| account.name == broker.system_account() && account.jetstream.is_some()) {
             return Err("Not allowed to enable JetStream on the system account".into());
         }
-        peers::start(server)?;
-        start_jetstream(server).map_err(|reason| format!("Can't start JetStream: {reason}"))?;
+        peers::start(broker)?;
+        start_jetstream(broker).map_err(|reason| format!("Can't start JetStream: {reason}"))?;
     }
-    mqtt::start(server)?;
-    let websockets = websocket::listen(server)?;
-    let (host, port) = (&server.options.host, server.options.port);
+    mqtt::start(broker)?;
+    let websockets = websocket::listen(broker)?;
+    let (host, port) = (&broker.options.host, broker.options.port);
     let listener = listen::bind("Client", host, port)
         .map_err(|e| format!("Error listening on port: {host}:{port}, {e:?}"))?;
-    let _already_set = server.listening.set(listener.address);
+    let _already_set = broker.listening.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for client connections on {address}");
-    if server.options.proxy_protocol {
+    if broker.options.proxy_protocol {
         tracing::info!("PROXY protocol enabled for client connections");
     }
-    banner::log_tls(server);
+    banner::log_tls(broker);
     Ok((listener, websockets))
 }
 
 /// Reloads the configuration in a separate task, so that a stop signal need not wait for it.
-fn spawn_reload(server: &Arc<Broker>) {
-    let server = Arc::clone(server);
+fn spawn_reload(broker: &Arc<Broker>) {
+    let broker = Arc::clone(broker);
     tokio::spawn(async move {
-        let _logged = reload::reload(&server).await;
+        let _logged = reload::reload(&broker).await;
     });
 }
 
 /// Handles signals until one stops the server, or lame duck mode has finished.
-async fn handle_signals(server: &Arc<Broker>, signals: &mut Signals, accepting: JoinHandle<()>) {
+async fn handle_signals(broker: &Arc<Broker>, signals: &mut Signals, accepting: JoinHandle<()>) {
     let mut lame_duck_task = std::pin::pin!(None);
     loop {
         let action = match lame_duck_task.as_mut().as_pin_mut() {
@@ -372,11 +372,11 @@ async fn handle_signals(server: &Arc<Broker>, signals: &mut Signals, accepting: 
             SignalAction::Reload if lame_duck_task.is_some() => {
                 tracing::warn!("Server configuration is not reloaded in lame duck mode");
             }
-            SignalAction::Reload => spawn_reload(server),
+            SignalAction::Reload => spawn_reload(broker),
             SignalAction::Reopen => log::reopen(),
             SignalAction::LameDuck => {
                 accepting.abort();
-                lame_duck_task.set(Some(lame_duck::run(server)));
+                lame_duck_task.set(Some(lame_duck::run(broker)));
             }
         }
     }

@@ -390,10 +390,10 @@ impl ServerLink {
     }
 
     /// Counts a slow or stale connection, flushes queued bytes, and shuts the socket down.
-    pub(crate) async fn finish(&self, server: &Broker) {
-        server.counters.links.on_closed(&self.conn);
+    pub(crate) async fn finish(&self, broker: &Broker) {
+        broker.counters.links.on_closed(&self.conn);
         self.conn.log_if_slow(
-            server.options.limits.max_pending_bytes,
+            broker.options.limits.max_pending_bytes,
             self.write_deadline.unwrap_or_default(),
         );
         let written = async {

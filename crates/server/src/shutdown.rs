@@ -47,42 +47,42 @@ pub(crate) fn set_deadline() -> Deadline {
 }
 
 /// Shuts the server down gracefully.
-pub(crate) async fn stop(server: &Arc<Broker>) {
+pub(crate) async fn stop(broker: &Arc<Broker>) {
     tracing::info!("Initiating Shutdown...");
-    server.ready.store(false, Ordering::Release);
+    broker.ready.store(false, Ordering::Release);
     // A running reload may be turning JetStream on or off. Holding the lock also prevents further reloads.
-    let _reload_guard = timeout(RELOAD_TIMEOUT, server.reload_lock.lock()).await;
-    stop_jetstream(server).await;
-    system::on_shutdown(server);
-    for conn in server.connections() {
+    let _reload_guard = timeout(RELOAD_TIMEOUT, broker.reload_lock.lock()).await;
+    stop_jetstream(broker).await;
+    system::on_shutdown(broker);
+    for conn in broker.connections() {
         conn.close(CloseReason::ServerShutdown);
     }
-    if let Some(cluster) = server.cluster.get() {
+    if let Some(cluster) = broker.cluster.get() {
         cluster.close_all();
     }
-    if let Some(gateways) = server.gateways.get() {
+    if let Some(gateways) = broker.gateways.get() {
         gateways.close_all();
     }
-    if let Some(leafs) = server.leafnodes.get() {
+    if let Some(leafs) = broker.leafnodes.get() {
         leafs.close_all();
     }
     let all_closed = async {
-        while server.connection_count() > 0 {
-            let _timed_out = timeout(Duration::from_millis(20), server.last_conn_closed.notified()).await;
+        while broker.connection_count() > 0 {
+            let _timed_out = timeout(Duration::from_millis(20), broker.last_conn_closed.notified()).await;
         }
     };
     let _timed_out = timeout(CLOSE_TIMEOUT, all_closed).await;
-    if let Some(folder) = &server.config.load().options.ports_file_dir {
+    if let Some(folder) = &broker.config.load().options.ports_file_dir {
         ports::remove_ports(folder);
     }
-    server.ocsp.save();
+    broker.ocsp.save();
     tracing::info!("Server Exiting..");
 }
 
 /// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
-pub(crate) async fn stop_jetstream(server: &Broker) {
-    let mut stopped = server.jetstream_stopped.lock().await;
-    let Some(jetstream) = server.jetstream().filter(|_| !*stopped) else {
+pub(crate) async fn stop_jetstream(broker: &Broker) {
+    let mut stopped = broker.jetstream_stopped.lock().await;
+    let Some(jetstream) = broker.jetstream().filter(|_| !*stopped) else {
         return;
     };
     tracing::info!("Initiating JetStream Shutdown...");

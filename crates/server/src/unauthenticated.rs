@@ -60,35 +60,35 @@ impl Counts {
 /// Counts one unauthenticated connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     group: ListenerGroup,
     address: IpAddr,
 }
 
 impl Slot {
     /// Counts a client from `address`.
-    pub(crate) fn take(server: &Arc<Broker>, address: IpAddr) -> Self {
-        Self::count(server, ListenerGroup::Clients, address)
+    pub(crate) fn take(broker: &Arc<Broker>, address: IpAddr) -> Self {
+        Self::count(broker, ListenerGroup::Clients, address)
     }
 
     /// Counts a connection from `address` in `group`, if it is within the limits.
-    pub(crate) fn try_take(server: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Option<Self> {
-        let config = server.config.load();
-        let has_capacity = server
+    pub(crate) fn try_take(broker: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Option<Self> {
+        let config = broker.config.load();
+        let has_capacity = broker
             .unauthenticated
             .counts(group)
             .lock()
             .has_capacity(address, &config.options.limits);
-        has_capacity.then(|| Self::count(server, group, address))
+        has_capacity.then(|| Self::count(broker, group, address))
     }
 
-    fn count(server: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Self {
-        let mut counts = server.unauthenticated.counts(group).lock();
+    fn count(broker: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Self {
+        let mut counts = broker.unauthenticated.counts(group).lock();
         counts.all += 1;
         *counts.by_address.entry(address).or_default() += 1;
         drop(counts);
         Self {
-            server: Arc::clone(server),
+            broker: Arc::clone(broker),
             group,
             address,
         }
@@ -97,7 +97,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.server.unauthenticated.counts(self.group).lock();
+        let mut counts = self.broker.unauthenticated.counts(self.group).lock();
         counts.all -= 1;
         if let Some(count) = counts.by_address.get_mut(&self.address) {
             *count -= 1;

@@ -59,15 +59,15 @@ impl Service {
 ///
 /// # Errors
 /// A log message.
-pub(crate) fn listen(server: &Broker) -> Result<Option<Listener>, String> {
-    let config = server.config.load();
+pub(crate) fn listen(broker: &Broker) -> Result<Option<Listener>, String> {
+    let config = broker.config.load();
     let Some(port) = &config.tls.websocket else {
         return Ok(None);
     };
     let host = &port.options.host;
     let listener = listen::bind("Websocket", host, port.options.port)
         .map_err(|reason| format!("Unable to listen for websocket connections: {reason}"))?;
-    let _already_set = server.websockets.set(listener.address);
+    let _already_set = broker.websockets.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     let scheme = if port.endpoint().is_some() { "wss" } else { "ws" };
     tracing::info!("Listening for websocket clients on {scheme}://{address}");
@@ -78,7 +78,7 @@ pub(crate) fn listen(server: &Broker) -> Result<Option<Listener>, String> {
 }
 
 /// Accepts WebSocket clients until the task is aborted.
-pub(crate) async fn accept(server: Arc<Broker>, listener: Option<Listener>) {
+pub(crate) async fn accept(broker: Arc<Broker>, listener: Option<Listener>) {
     let Some(mut listener) = listener else {
         return pending().await;
     };
@@ -89,13 +89,13 @@ pub(crate) async fn accept(server: Arc<Broker>, listener: Option<Listener>) {
         let uses_reserved_fd = incoming.uses_reserved_fd;
         let address = incoming.address.ip();
         let has_capacity = {
-            let config = server.config.load();
-            server
+            let config = broker.config.load();
+            broker
                 .unauthenticated
                 .has_capacity(address, &config.options.limits)
         };
         if has_capacity {
-            let task = tokio::spawn(open(Arc::clone(&server), incoming, Arc::clone(&budget)));
+            let task = tokio::spawn(open(Arc::clone(&broker), incoming, Arc::clone(&budget)));
             handshakes.push(task.abort_handle());
         }
         if uses_reserved_fd {
@@ -128,11 +128,11 @@ impl PendingHandshakes {
 }
 
 /// Runs the TLS handshake and the HTTP upgrade within the handshake timeout.
-async fn open(server: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
-    let config = server.config.load_full();
+async fn open(broker: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
+    let config = broker.config.load_full();
     let Some(port) = &config.tls.websocket else { return };
     let _unsupported = incoming.stream.set_nodelay(true);
-    let slot = Slot::take(&server, incoming.address.ip());
+    let slot = Slot::take(&broker, incoming.address.ip());
     let (address, uses_reserved_fd) = (incoming.address, incoming.uses_reserved_fd);
     let handshake = Handshake {
         io: Io::tcp(incoming.stream),
@@ -158,9 +158,9 @@ async fn open(server: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
     // A client is counted by its session from here on.
     drop(slot);
     match service {
-        Service::Clients => listen::admit(&server, handshake.io, address, uses_reserved_fd),
-        Service::LeafNodes => leaf::admit(&server, handshake.io, address),
-        Service::Mqtt => mqtt::admit(&server, handshake.io, address, uses_reserved_fd),
+        Service::Clients => listen::admit(&broker, handshake.io, address, uses_reserved_fd),
+        Service::LeafNodes => leaf::admit(&broker, handshake.io, address),
+        Service::Mqtt => mqtt::admit(&broker, handshake.io, address, uses_reserved_fd),
     }
 }
 

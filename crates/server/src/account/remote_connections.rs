@@ -50,13 +50,13 @@ pub(crate) struct RemoteConnections {
 impl RemoteConnections {
     /// Sums the reports of servers that are still connected, so that clients of a failed server can reconnect to
     /// another one immediately.
-    pub(crate) fn count(&self, server: &Broker) -> ConnectionCounts {
+    pub(crate) fn count(&self, broker: &Broker) -> ConnectionCounts {
         let mut sum = ConnectionCounts::default();
         if !self.is_subscribed.load(Ordering::Relaxed) {
             return sum;
         }
-        let local_cluster = server.cluster_name();
-        let is_online = |from: &Reporter| match (server.cluster.get(), server.gateways.get()) {
+        let local_cluster = broker.cluster_name();
+        let is_online = |from: &Reporter| match (broker.cluster.get(), broker.gateways.get()) {
             (Some(cluster), _) if from.cluster == local_cluster => cluster.has_route_to(&from.id),
             (_, Some(gateways)) => gateways.outbound().iter().any(|to| *to.cluster == *from.cluster),
             _ => false,
@@ -87,16 +87,16 @@ impl Service for ReportHandler {
 }
 
 /// Subscribes to the reports for accounts with connection limits. Other accounts cause no traffic between servers.
-pub(crate) fn subscribe_to_reports(server: &Broker) {
-    let is_standalone = server.cluster.get().is_none() && server.gateways.get().is_none();
-    let Some(system) = server
+pub(crate) fn subscribe_to_reports(broker: &Broker) {
+    let is_standalone = broker.cluster.get().is_none() && broker.gateways.get().is_none();
+    let Some(system) = broker
         .accounts
-        .get(server.system_account())
+        .get(broker.system_account())
         .filter(|_| !is_standalone)
     else {
         return;
     };
-    for account in server.accounts.all() {
+    for account in broker.accounts.all() {
         let limits = account.limits.lock().clone();
         let is_limited = limits.max_connections.is_some() || limits.max_leaf_nodes.is_some();
         if is_limited

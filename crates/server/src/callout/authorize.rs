@@ -69,7 +69,7 @@ pub(crate) struct Rejection {
 
 /// A connection that an auth callout has to authorize.
 pub(crate) struct CalloutClient<'a> {
-    pub(crate) server: &'a Arc<Broker>,
+    pub(crate) broker: &'a Arc<Broker>,
     pub(crate) config: &'a ActiveConfig,
     pub(crate) conn: &'a Conn,
     /// The nonce that the client was asked to sign.
@@ -90,7 +90,7 @@ impl CalloutClient<'_> {
         connect: &Connect,
     ) -> Option<PendingCallout> {
         let name = service.account().to_owned();
-        let Some(account) = self.server.accounts.get(&name) else {
+        let Some(account) = self.broker.accounts.get(&name) else {
             tracing::warn!("No valid account {name:?} for auth callout request: account missing");
             return None;
         };
@@ -99,7 +99,7 @@ impl CalloutClient<'_> {
         let expires_s = now_s.saturating_add(i64::try_from(timeout_ns / 1_000_000_000).unwrap_or(0));
         let fields = self.request_fields(connect, admission);
         let encoded = Exchange::new(service, rand::random()).and_then(|question| {
-            let keys = &self.server.keys;
+            let keys = &self.broker.keys;
             let request = question.request(keys, fields, now_s, expires_s, rand::random())?;
             Ok((question, request))
         });
@@ -107,7 +107,7 @@ impl CalloutClient<'_> {
         let (question, request) = encoded.map_err(failed).ok()?;
         let timeout = Duration::from_nanos(timeout_ns);
         Some(PendingCallout::send(
-            self.server,
+            self.broker,
             &account,
             question,
             &request,
@@ -138,7 +138,7 @@ impl CalloutClient<'_> {
             found
         };
         let result = response
-            .map(|response| question.verify_response(&self.server.keys, response, &client, &now, &find));
+            .map(|response| question.verify_response(&self.broker.keys, response, &client, &now, &find));
         let result = result.unwrap_or_else(|| {
             let account = question.service().account();
             tracing::debug!("Authorization callout response not received in time on account {account:?}");
@@ -153,7 +153,7 @@ impl CalloutClient<'_> {
 
     /// The request's fields about this server and the client.
     fn request_fields(&self, connect: &Connect, admission: Option<&Admission>) -> Map<String, Value> {
-        let (server, options) = (self.server, &self.config.options);
+        let (broker, options) = (self.broker, &self.config.options);
         let token = connect.jwt.as_deref();
         let token = match &self.config.trust {
             Some(trust) => trust.token_of(token),
@@ -161,15 +161,15 @@ impl CalloutClient<'_> {
             None => token,
         };
         let key = admission.and_then(|admission| admission.identity.user.clone());
-        let cluster = server.cluster.get().map(|cluster| cluster.name());
+        let cluster = broker.cluster.get().map(|cluster| cluster.name());
         let tags = |tags: &[String]| (!tags.is_empty()).then(|| json!(tags));
         let signature = connect.sig.as_deref().filter(|text| !text.is_empty());
         let is_leaf = self.conn.kind() == Kind::Leaf;
         let fields = json!({
             "server_id": without_empty_fields(json!({
-                "name": server.name,
+                "name": broker.name,
                 "host": options.host,
-                "id": server.id,
+                "id": broker.id,
                 "version": NATS_SERVER_VERSION,
                 "cluster": cluster,
                 "tags": tags(&options.tags),

@@ -59,7 +59,7 @@ impl Session {
 
     /// Applies the user and permissions of `identity` to the connection.
     pub(super) fn set_identity(&mut self, identity: Identity) {
-        self.party = Party::client(identity.account == self.server.system_account());
+        self.party = Party::client(identity.account == self.broker.system_account());
         self.permissions = identity.permissions;
         self.publish_cache.clear();
         self.conn.set_permissions(identity.user, self.permissions.clone());
@@ -77,7 +77,7 @@ impl Session {
         self.send_error(&ServerError::AuthorizationViolation);
         self.conn.close(reason);
         if !self.conn.is_logged_in.load(Ordering::Relaxed) {
-            system::on_auth_error(&self.server, &self.conn, reason);
+            system::on_auth_error(&self.broker, &self.conn, reason);
         }
     }
 
@@ -95,7 +95,7 @@ impl Session {
         }
         let max = account.limits.lock().max_connections;
         let local = u64::try_from(account.clients.load(Ordering::Relaxed)).unwrap_or(0);
-        let remote = || account.remote_connections.count(&self.server).clients;
+        let remote = || account.remote_connections.count(&self.broker).clients;
         if max.is_some_and(|max| local.saturating_add(remote()) >= max) {
             self.close_with_error(
                 Some(&ServerError::MaximumAccountConnections),
@@ -112,15 +112,15 @@ impl Session {
             self.dispatcher.account.unsubscribe_all(&subs);
             self.dispatcher.flush();
             let previous =
-                std::mem::replace(&mut self.dispatcher, Dispatcher::new(&self.server, account)).account;
+                std::mem::replace(&mut self.dispatcher, Dispatcher::new(&self.broker, account)).account;
             if self.connected {
                 previous.clients.fetch_sub(1, Ordering::Relaxed);
-                system::publish_account_connections(&self.server, &previous);
+                system::publish_account_connections(&self.broker, &previous);
             }
         }
         Accounts::count_client(account);
         if self.connected {
-            system::publish_account_connections(&self.server, account);
+            system::publish_account_connections(&self.broker, account);
         }
         if let Some(max) = account.limits.lock().max_payload {
             self.parser.max_payload = Some(max);
@@ -136,7 +136,7 @@ impl Session {
         self.pre_auth_slot = None;
         if !self.conn.is_logged_in.swap(true, Ordering::Relaxed) {
             self.keepalive.on_login(clock::mono(), rand::random());
-            system::on_connected(&self.server, &self.conn);
+            system::on_connected(&self.broker, &self.conn);
         }
     }
 
@@ -152,7 +152,7 @@ impl Session {
             );
             return;
         }
-        let headers = self.connect.headers && !self.server.options.no_header_support;
+        let headers = self.connect.headers && !self.broker.options.no_header_support;
         self.parser.headers = headers;
         self.conn.headers.store(headers, Ordering::Relaxed);
         self.conn.echo.store(self.connect.echo, Ordering::Relaxed);

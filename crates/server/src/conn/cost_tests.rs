@@ -28,21 +28,21 @@ struct Pair {
 }
 
 impl Pair {
-    async fn open(server: &Arc<Broker>, listener: &TcpListener) -> Self {
+    async fn open(broker: &Arc<Broker>, listener: &TcpListener) -> Self {
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, address) = listener.accept().await.unwrap();
-        let id = server.next_conn_id();
-        let max = server.options.limits.max_pending_bytes;
+        let id = broker.next_conn_id();
+        let max = broker.options.limits.max_pending_bytes;
         let conn = Arc::new(Conn::new(
             id,
             Io::tcp(stream),
             address,
-            server.global_account(),
+            broker.global_account(),
             max,
             false,
         ));
-        assert!(server.on_opened(&conn));
-        let task = Task::new(server, &conn);
+        assert!(broker.on_opened(&conn));
+        let task = Task::new(broker, &conn);
         Self { client, task }
     }
 
@@ -74,7 +74,7 @@ impl Pair {
 struct Cost {
     allocations: u64,
     syscalls: u64,
-    /// Bytes of payload that were copied within the server.
+    /// Bytes of payload that were copied within the broker.
     copied: u64,
 }
 
@@ -140,14 +140,14 @@ fn cost(load: Load) -> Cost {
 }
 
 async fn measure(load: Load) -> Cost {
-    let server = Broker::new(Options::default()).unwrap();
+    let broker = Broker::new(Options::default()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut publisher = Pair::open(&server, &listener).await;
+    let mut publisher = Pair::open(&broker, &listener).await;
     publisher.send(b"CONNECT {\"verbose\":false}\r\n").await;
     publisher.process_input();
     let mut subscribers = Vec::new();
     for _ in 0..load.receivers {
-        let mut pair = Pair::open(&server, &listener).await;
+        let mut pair = Pair::open(&broker, &listener).await;
         let handshake = format!("CONNECT {{\"verbose\":false}}\r\n{}\r\n", load.sub);
         pair.send(handshake.as_bytes()).await;
         pair.process_input();
@@ -260,14 +260,14 @@ fn large_payloads_are_shared_and_not_copied() {
 async fn large_fan_out_yields_to_other_tasks() {
     const RECEIVERS: u64 = 100;
     const PUBLISHED: u64 = 1000;
-    let server = Broker::new(Options::default()).unwrap();
+    let broker = Broker::new(Options::default()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut subscriber = Pair::open(&server, &listener).await;
+    let mut subscriber = Pair::open(&broker, &listener).await;
     let subs: String = (0..RECEIVERS).map(|n| format!("SUB a {n}\r\n")).collect();
     let handshake = format!("CONNECT {{\"verbose\":false}}\r\n{subs}");
     subscriber.send(handshake.as_bytes()).await;
     subscriber.process_input();
-    let mut publisher = Pair::open(&server, &listener).await;
+    let mut publisher = Pair::open(&broker, &listener).await;
     let messages = "PUB a 0\r\n\r\n".repeat(1000);
     publisher
         .send(format!("CONNECT {{\"verbose\":false}}\r\n{messages}").as_bytes())

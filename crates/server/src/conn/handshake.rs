@@ -49,7 +49,7 @@ impl Task {
             return;
         };
         let slot = self.session.pre_auth_slot.take();
-        let slot = slot.unwrap_or_else(|| Slot::take(&self.session.server, conn.address.ip()));
+        let slot = slot.unwrap_or_else(|| Slot::take(&self.session.broker, conn.address.ip()));
         let closed = async {
             while !conn.is_closed() {
                 conn.outbound.wake.notified().await;
@@ -77,7 +77,7 @@ impl Task {
     fn send_info(&mut self, is_tls_first: bool) {
         let session = &mut self.session;
         let mut line = Vec::new();
-        let mut info = session.server.info_for(&session.conn, false);
+        let mut info = session.broker.info_for(&session.conn, false);
         info.nonce.clone_from(&session.nonce);
         info.tls_required |= is_tls_first;
         info.encode(&mut line);
@@ -108,7 +108,7 @@ impl Task {
         let conn = Arc::clone(&self.session.conn);
         if !self
             .session
-            .server
+            .broker
             .tls_throttle
             .allows(endpoint.options.rate_limit)
         {

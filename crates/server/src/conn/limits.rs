@@ -66,7 +66,7 @@ impl Session {
 
     /// Maximum number of subscriptions that the client may have.
     pub(super) fn max_subscriptions(&self) -> Option<u64> {
-        let server = self.server.options.limits.max_subscriptions;
+        let server = self.broker.options.limits.max_subscriptions;
         max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref())
     }
 }

@@ -70,7 +70,7 @@ impl Session {
     /// Logs in with the credentials of `connect`. On return, the login is either finished or stored in
     /// `self.pending_login`.
     pub(super) fn log_in(&mut self, connect: Connect, cause: Cause) {
-        let mut login = Login::new(&self.server, &self.conn, connect, &self.nonce);
+        let mut login = Login::new(&self.broker, &self.conn, connect, &self.nonce);
         login.evidence = self.evidence.take().map(|cached| *cached).unwrap_or_default();
         login.is_revalidation = cause == Cause::Reload;
         if !login.is_revalidation {
@@ -118,7 +118,7 @@ impl Session {
             Ok(admitted) => self.admit(login, cause, admitted),
             Err(denied) if denied.is_violation() => {
                 self.reject_login(&login.credentials(), denied.reason);
-                denied.notify_callout(&self.server, &self.conn);
+                denied.notify_callout(&self.broker, &self.conn);
             }
             Err(denied) => self.close_with_error(denied.error.as_ref(), denied.reason),
         }

@@ -70,9 +70,9 @@ pub(crate) struct MqttLogin {
 
 impl MqttLogin {
     /// Sets up a client that must log in before the login timeout.
-    pub(crate) fn new(server: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
+    pub(crate) fn new(broker: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
         let account = Arc::clone(&conn.state.lock().account);
-        let mut session = Session::new(server, conn, Dispatcher::new(server, &account));
+        let mut session = Session::new(broker, conn, Dispatcher::new(broker, &account));
         let timeout_ns = match session.config.mqtt.auth_timeout_ns {
             0 if session.config.requires_auth() || session.config.mqtt.has_own_login() => {
                 session.config.auth_timeout_ns()
@@ -233,7 +233,7 @@ impl MqttLogin {
         let conn = &self.session.conn;
         conn.send_close_frame(reason);
         conn.io.shutdown();
-        self.session.server.on_closed(conn, reason, subs);
+        self.session.broker.on_closed(conn, reason, subs);
         conn.outbound.discard();
     }
 }

@@ -13,10 +13,10 @@ use crate::{clock, log};
 impl Session {
     /// Applies the active configuration, if it has changed.
     pub(super) fn apply_config(&mut self) {
-        if self.conn.is_closed() || self.server.is_current_config(&self.conn, &self.config) {
+        if self.conn.is_closed() || self.broker.is_current_config(&self.conn, &self.config) {
             return;
         }
-        self.config = self.server.config_for(&self.conn);
+        self.config = self.broker.config_for(&self.conn);
         let limits = &self.config.options.limits;
         let now = clock::mono();
         self.keepalive

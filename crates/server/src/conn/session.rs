@@ -27,7 +27,7 @@ const PUBLISH_CACHE_MAX: usize = 256;
 /// Protocol state of a client, owned by its task.
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) server: Arc<Broker>,
+    pub(super) broker: Arc<Broker>,
     pub(super) conn: Arc<Conn>,
     pub(super) dispatcher: Dispatcher,
     pub(super) parser: ClientParser,
@@ -61,14 +61,14 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(server: &Arc<Broker>, conn: &Arc<Conn>, dispatcher: Dispatcher) -> Self {
-        let config = server.config_for(conn);
+    pub(super) fn new(broker: &Arc<Broker>, conn: &Arc<Conn>, dispatcher: Dispatcher) -> Self {
+        let config = broker.config_for(conn);
         let limits = &config.options.limits;
         let now = clock::mono();
         let requires_login = config.requires_login();
         let nonce = config.requires_nonce();
         Self {
-            server: Arc::clone(server),
+            broker: Arc::clone(broker),
             conn: Arc::clone(conn),
             dispatcher,
             parser: ClientParser {
@@ -86,7 +86,7 @@ impl Session {
             sent_first_pong: false,
             received: Count::default(),
             pre_auth_bytes: 0,
-            pre_auth_slot: requires_login.then(|| Slot::take(server, conn.address.ip())),
+            pre_auth_slot: requires_login.then(|| Slot::take(broker, conn.address.ip())),
             pending_login: None,
             evidence: None,
             admission: None,
@@ -202,7 +202,7 @@ impl Session {
         self.send_error(&ServerError::AuthorizationViolation);
         let reason = CloseReason::AuthenticationFailure;
         self.conn.close(reason);
-        system::on_auth_error(&self.server, &self.conn, reason);
+        system::on_auth_error(&self.broker, &self.conn, reason);
     }
 
     /// Executes one operation.
@@ -240,7 +240,7 @@ impl Session {
             self.sent_first_pong = true;
             self.conn.accepts_async_info.store(true, Ordering::Relaxed);
             let mut out = Vec::new();
-            self.server.info_for(&self.conn, true).encode(&mut out);
+            self.broker.info_for(&self.conn, true).encode(&mut out);
             self.send(&out);
         }
     }

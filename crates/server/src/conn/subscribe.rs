@@ -42,7 +42,7 @@ impl Session {
                 queue: queue.map(<[u8]>::to_vec),
             });
         }
-        let limits = &self.server.options.limits;
+        let limits = &self.broker.options.limits;
         if limits.max_subscription_tokens > 0 && token_count(subject) > limits.max_subscription_tokens {
             return Err(ServerError::SubscribeTooManyTokens {
                 subject: subject.to_vec(),

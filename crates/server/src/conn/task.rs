@@ -33,8 +33,8 @@ const STALL_MAX: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
 /// Serves one connection until it ends.
-pub(crate) async fn serve(server: Arc<Broker>, conn: Arc<Conn>) {
-    let mut task = Task::new(&server, &conn);
+pub(crate) async fn serve(broker: Arc<Broker>, conn: Arc<Conn>) {
+    let mut task = Task::new(&broker, &conn);
     // Setup and teardown are boxed, so that their state does not enlarge every client's task.
     Box::pin(task.handshake()).await;
     task.run().await;
@@ -62,17 +62,17 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(server: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
+    pub(super) fn new(broker: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
         let account = Arc::clone(&conn.state.lock().account);
         Self {
-            session: Session::new(server, conn, Dispatcher::new(server, &account)),
+            session: Session::new(broker, conn, Dispatcher::new(broker, &account)),
             input: BytesMut::new(),
             missing: 0,
             has_large_messages: false,
             large_read_bytes: *LARGE_READ_BYTES.start(),
             interrupted: false,
             has_unparsed_input: false,
-            expects_proxy_header: server.options.proxy_protocol && !conn.is_console,
+            expects_proxy_header: broker.options.proxy_protocol && !conn.is_console,
         }
     }
 
@@ -222,7 +222,7 @@ impl Task {
                 Backlog::Pausing => PAUSE_MAX,
                 Backlog::Stalled => {
                     slow.stalls.fetch_add(1, Ordering::Relaxed);
-                    let counters = &self.session.server.counters;
+                    let counters = &self.session.broker.counters;
                     counters.stalled_clients.fetch_add(1, Ordering::Relaxed);
                     STALL_MAX
                 }
@@ -274,7 +274,7 @@ impl Task {
         } else {
             conn.io.shutdown();
         }
-        self.session.server.on_closed(conn, reason, subs);
+        self.session.broker.on_closed(conn, reason, subs);
         conn.outbound.discard();
     }
 }

@@ -22,15 +22,15 @@ const PEERS_MAX: usize = 256;
 /// # Errors
 /// The handshake fails, or the server belongs to another cluster.
 pub(crate) async fn begin_handshake(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     stream: TcpStream,
     cluster: &str,
     url: &RouteUrl,
 ) -> io::Result<(ServerLink, RouteInfo)> {
-    let gateways = server.gateways.get().ok_or(io::ErrorKind::NotConnected)?;
+    let gateways = broker.gateways.get().ok_or(io::ErrorKind::NotConnected)?;
     let address = stream.peer_addr()?;
-    let mut link = gateways.open_link(server, stream, address);
-    let info = outbound::await_info(server, gateways, &mut link, cluster, url).await?;
+    let mut link = gateways.open_link(broker, stream, address);
+    let info = outbound::await_info(broker, gateways, &mut link, cluster, url).await?;
     if info.nj_raft.is_empty() {
         return Err(io::Error::other(format!(
             "server {:?} has no JetStream",
@@ -41,12 +41,12 @@ pub(crate) async fn begin_handshake(
 }
 
 /// Requests a raft channel on `link`, which [`begin_handshake`] has opened, with the gateway credentials.
-pub(crate) fn request(server: &Broker, link: &ServerLink, cluster: &str, url: &RouteUrl) {
-    let Some(gateways) = server.gateways.get() else {
+pub(crate) fn request(broker: &Broker, link: &ServerLink, cluster: &str, url: &RouteUrl) {
+    let Some(gateways) = broker.gateways.get() else {
         return;
     };
-    let mut connect = outbound::build_connect(server, gateways, cluster, url);
-    connect.nj_raft_name.clone_from(&server.name);
+    let mut connect = outbound::build_connect(broker, gateways, cluster, url);
+    connect.nj_raft_name.clone_from(&broker.name);
     let mut line = Vec::new();
     connect.encode(&mut line);
     link.send(&line);
@@ -54,12 +54,12 @@ pub(crate) fn request(server: &Broker, link: &ServerLink, cluster: &str, url: &R
 
 /// Serves the raft channel that the authenticated `connect` requested.
 pub(super) async fn serve(
-    server: &Broker,
+    broker: &Broker,
     link: &mut ServerLink,
     connect: RouteConnect,
 ) -> Result<(), Refused> {
     let refused = || Refused::with_error("JetStream is not enabled", CloseReason::ProtocolViolation);
-    let peers = server.peers.get().ok_or_else(refused)?;
+    let peers = broker.peers.get().ok_or_else(refused)?;
     let caller = Identity {
         id: connect.name,
         name: connect.nj_raft_name,
@@ -72,15 +72,15 @@ pub(super) async fn serve(
 impl Gateways {
     /// Registers the JetStream servers in another cluster's `info` as raft peers. `dialled` is the URL of the outbound
     /// gateway that received `info`. It is `None` for an inbound gateway, whose servers open their channels themselves.
-    pub(super) fn register_peers(&self, server: &Broker, info: &RouteInfo, dialled: Option<&RouteUrl>) {
+    pub(super) fn register_peers(&self, broker: &Broker, info: &RouteInfo, dialled: Option<&RouteUrl>) {
         let has_peers = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
-        if self.known.lock().set_has_peers(&info.gateway, has_peers) && server.jetstream().is_some() {
+        if self.known.lock().set_has_peers(&info.gateway, has_peers) && broker.jetstream().is_some() {
             tracing::info!(
                 "Cluster {:?} runs a separate JetStream: only mirrors and sources reach its streams",
                 info.gateway
             );
         }
-        let Some(peers) = server.peers.get() else { return };
+        let Some(peers) = broker.peers.get() else { return };
         let urls = self.known.lock().servers(&info.gateway);
         let paths = |likely: &str| {
             dialled.map_or_else(Vec::new, |dialled| paths(&info.gateway, &urls, likely, dialled))

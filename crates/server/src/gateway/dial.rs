@@ -22,14 +22,14 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Maintains the outbound connection to `cluster` until shutdown. Gives up on a gossiped cluster after
 /// `connect_retries`, unless that cluster has an inbound connection.
-pub(super) async fn reconnect_loop(server: Arc<Broker>, gateways: Arc<Gateways>, cluster: String) {
+pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>, cluster: String) {
     let (mut failures, mut is_reconnect) = (0_u32, false);
     loop {
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.servers(&cluster);
         // Spread this cluster's connections over the servers of the other cluster.
         urls.shuffle(&mut rand::rng());
-        let should_log = server
+        let should_log = broker
             .config
             .load()
             .presentation
@@ -43,7 +43,7 @@ pub(super) async fn reconnect_loop(server: Arc<Broker>, gateways: Arc<Gateways>,
                 is_configured,
             };
             if let Some(stream) = attempt.connect(&gateways, should_log).await {
-                was_connected = outbound::serve(&server, &gateways, stream, &cluster, &url).await;
+                was_connected = outbound::serve(&broker, &gateways, stream, &cluster, &url).await;
                 break;
             }
         }

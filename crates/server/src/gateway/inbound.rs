@@ -40,7 +40,7 @@ use crate::unauthenticated::{ListenerGroup, Slot};
 const STEP_DOWN: &[u8] = b"$JS.API.META.LEADER.STEPDOWN";
 
 struct Task {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     gateways: Arc<Gateways>,
     link: ServerLink,
     inbound: Inbound,
@@ -50,47 +50,47 @@ struct Task {
 }
 
 /// Accepts gateway connections until shutdown.
-pub(super) async fn accept(server: Arc<Broker>, gateways: Arc<Gateways>, mut listener: Listener) {
+pub(super) async fn accept(broker: Arc<Broker>, gateways: Arc<Gateways>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
-        let Some(unauthenticated_slot) = Slot::try_take(&server, ListenerGroup::Gateways, address.ip())
+        let Some(unauthenticated_slot) = Slot::try_take(&broker, ListenerGroup::Gateways, address.ip())
         else {
             continue;
         };
-        let (server, gateways) = (Arc::clone(&server), Arc::clone(&gateways));
+        let (broker, gateways) = (Arc::clone(&broker), Arc::clone(&gateways));
         let arrival = NewConnection {
             stream,
             address,
             unauthenticated_slot,
         };
-        spawn_isolated(serve(server, gateways, arrival), || {});
+        spawn_isolated(serve(broker, gateways, arrival), || {});
     }
 }
 
-async fn serve(server: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnection) {
+async fn serve(broker: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnection) {
     let mut line = Vec::new();
     if gateways.tls.load().default.is_none() {
         gateways
-            .info(&server, arrival.stream.local_addr().ok())
+            .info(&broker, arrival.stream.local_addr().ok())
             .encode(&mut line);
     }
     let deadline = clock::mono() + gateways.options.auth_timeout_ns;
     let limit = Duration::from_nanos(gateways.options.auth_timeout_ns);
-    let Some(arrival) = legacy::divert(&server, arrival, &line, limit).await else {
+    let Some(arrival) = legacy::divert(&broker, arrival, &line, limit).await else {
         return;
     };
-    let mut link = gateways.open_link(&server, arrival.stream, arrival.address);
+    let mut link = gateways.open_link(&broker, arrival.stream, arrival.address);
     let label = link.conn.label();
     tracing::info!("{label} - Processing inbound gateway connection");
-    let info = handshake(&server, &gateways, &mut link, deadline).await;
+    let info = handshake(&broker, &gateways, &mut link, deadline).await;
     drop(arrival.unauthenticated_slot);
     let info = match info {
         Ok(Purpose::Gateway(info)) => info,
         Ok(Purpose::Raft(connect)) => {
-            let served = Box::pin(channel::serve(&server, &mut link, *connect)).await;
-            return close(&server, &link, served.err()).await;
+            let served = Box::pin(channel::serve(&broker, &mut link, *connect)).await;
+            return close(&broker, &link, served.err()).await;
         }
-        Err(refused) => return close(&server, &link, Some(refused)).await,
+        Err(refused) => return close(&broker, &link, Some(refused)).await,
     };
     let (cluster, id) = (&info.gateway, &info.server_id);
     tracing::info!("{label} - Inbound gateway connection from {cluster:?} ({id}) registered");
@@ -105,7 +105,7 @@ async fn serve(server: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnect
         remote_name: info.server_name.clone(),
         dispatchers: Dispatchers::default(),
         is_unregistered: false,
-        server,
+        broker,
         gateways,
         link,
     };
@@ -113,16 +113,16 @@ async fn serve(server: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnect
     // Boxed, so that an unauthenticated connection holds no memory for this future.
     Box::pin(read_loop(&mut task)).await;
     task.unregister();
-    task.link.finish(&task.server).await;
+    task.link.finish(&task.broker).await;
 }
 
 /// Closes a connection that has not become a gateway.
-async fn close(server: &Broker, link: &ServerLink, refused: Option<Refused>) {
+async fn close(broker: &Broker, link: &ServerLink, refused: Option<Refused>) {
     if let Some(refused) = refused {
         link.refuse(refused);
     }
     log_closed(&link.conn, None);
-    link.finish(server).await;
+    link.finish(broker).await;
 }
 
 /// What an authenticated server of another cluster has connected for.
@@ -133,7 +133,7 @@ enum Purpose {
 
 /// Runs TLS and then sends INFO, if TLS is configured. Reads the remote server's CONNECT and, for a gateway, its INFO.
 async fn handshake(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     gateways: &Gateways,
     link: &mut ServerLink,
     mut deadline: u64,
@@ -143,7 +143,7 @@ async fn handshake(
     if tls.default.is_some() {
         let mut line = Vec::new();
         gateways
-            .info(server, link.conn.io.local_address())
+            .info(broker, link.conn.io.local_address())
             .encode(&mut line);
         link.send(&line);
         link.flush();
@@ -152,15 +152,15 @@ async fn handshake(
     let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
     let violation = || Refused::silent(CloseReason::ProtocolViolation);
     let mut is_authenticated = false;
-    let before_login = server.config.load().options.limits.pre_auth_bytes_max;
+    let before_login = broker.config.load().options.limits.pre_auth_bytes_max;
     let after_login = std::mem::replace(&mut link.handshake_bytes_max, before_login);
     loop {
         match link.read_handshake_op(deadline, &on_timeout).await? {
             HandshakeOp::Connect(json) if !is_authenticated => {
                 let connect = RouteConnect::parse(&json).map_err(|_| violation())?;
-                Box::pin(authenticate(server, gateways, link, &connect)).await?;
+                Box::pin(authenticate(broker, gateways, link, &connect)).await?;
                 if !connect.nj_raft_name.is_empty() {
-                    gateways.check_name(server, link, &connect.nj_raft_name)?;
+                    gateways.check_name(broker, link, &connect.nj_raft_name)?;
                     return Ok(Purpose::Raft(Box::new(connect)));
                 }
                 is_authenticated = true;
@@ -169,7 +169,7 @@ async fn handshake(
             }
             HandshakeOp::Info(json) if is_authenticated => {
                 let info = RouteInfo::parse(&json).map_err(|_| violation())?;
-                gateways.check_name(server, link, &info.server_name)?;
+                gateways.check_name(broker, link, &info.server_name)?;
                 return if info.gateway.is_empty() {
                     Err(violation())
                 } else {
@@ -185,7 +185,7 @@ async fn handshake(
 
 /// Authenticates the remote server, and rejects it unless its cluster is allowed.
 async fn authenticate(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     gateways: &Gateways,
     link: &mut ServerLink,
     connect: &RouteConnect,
@@ -195,7 +195,7 @@ async fn authenticate(
         return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
     let options = &gateways.options;
-    admit_server(server, link, connect).await?;
+    admit_server(broker, link, connect).await?;
     let is_other = *connect.gateway != *gateways.name();
     if !is_other || (options.reject_unknown && !gateways.is_configured(&connect.gateway)) {
         let name = quote(connect.gateway.as_bytes());
@@ -219,7 +219,7 @@ impl LinkHandler for Task {
             RouteOp::Pong => self.link.on_pong(),
             RouteOp::Info { json } => {
                 if let Ok(info) = RouteInfo::parse(json) {
-                    self.gateways.on_gossip(&self.server, &info);
+                    self.gateways.on_gossip(&self.broker, &info);
                 }
             }
             RouteOp::Err { text } => {
@@ -245,7 +245,7 @@ impl Task {
         self.gateways.gossip_all(&self.link.conn, &info.gateway);
         {
             let mut inbound = self.gateways.inbound.lock();
-            for account in self.server.accounts.all() {
+            for account in self.broker.accounts.all() {
                 if let Some(interest) = account.gateways.get() {
                     interest.attach(&self.link.conn);
                 }
@@ -254,21 +254,21 @@ impl Task {
         }
         self.link.flush();
         self.gateways
-            .discover(&self.server, &info.gateway, &info.gateway_urls, false);
-        self.gateways.register_peers(&self.server, info, None);
+            .discover(&self.broker, &info.gateway, &info.gateway_urls, false);
+        self.gateways.register_peers(&self.broker, info, None);
         self.gateways.changed.notify_waiters();
     }
 
     /// Whether the other cluster runs a separate JetStream, and so answers its clients' API requests itself.
     fn has_separate_jetstream(&self) -> bool {
-        let (server, cluster) = (&self.server, &self.inbound.cluster);
-        let group = server
+        let (broker, cluster) = (&self.broker, &self.inbound.cluster);
+        let group = broker
             .jetstream()
             .and_then(|jetstream| jetstream.meta_group().cloned());
         if group.is_some_and(|group| group.includes_cluster(cluster)) {
             return false;
         }
-        let Some(system) = server.accounts.get(server.system_account()) else {
+        let Some(system) = broker.accounts.get(broker.system_account()) else {
             return false;
         };
         let found = system.sublist.read().matches(STEP_DOWN);
@@ -281,9 +281,9 @@ impl Task {
         if is_meta_request(message.subject) && self.has_separate_jetstream() {
             return;
         }
-        let (server, conn) = (&self.server, &self.link.conn);
-        let find = || remote::lookup_account(server, conn, message.account, message.subject);
-        let Some(dispatcher) = self.dispatchers.get_or_create(server, message.account, find) else {
+        let (broker, conn) = (&self.broker, &self.link.conn);
+        let find = || remote::lookup_account(broker, conn, message.account, message.subject);
+        let Some(dispatcher) = self.dispatchers.get_or_create(broker, message.account, find) else {
             return;
         };
         if let Some(interest) = dispatcher.account.gateways.get() {
@@ -303,7 +303,7 @@ impl Task {
             .inbound
             .lock()
             .retain(|other| !Arc::ptr_eq(&other.conn, conn));
-        for account in self.server.accounts.all() {
+        for account in self.broker.accounts.all() {
             if let Some(interest) = account.gateways.get() {
                 interest.detach(conn);
             }

@@ -100,11 +100,11 @@ impl GatewayTls {
 }
 
 /// Sets up the gateways of `server` from `options`. Call it before the first subscription.
-pub(crate) fn init(server: &Broker, options: gateways::Gateways, tls: GatewayTls) {
-    let (cluster, own) = (hash(&options.name), hash(&server.id));
+pub(crate) fn init(broker: &Broker, options: gateways::Gateways, tls: GatewayTls) {
+    let (cluster, own) = (hash(&options.name), hash(&broker.id));
     let gateways = Arc::new(Gateways {
         name: options.name.as_str().into(),
-        server_id: server.id.clone(),
+        server_id: broker.id.clone(),
         reply_prefix: [PREFIX, &cluster, b".", &own, b"."].concat().into(),
         hash: cluster,
         server_hash: own,
@@ -117,18 +117,18 @@ pub(crate) fn init(server: &Broker, options: gateways::Gateways, tls: GatewayTls
         changed: Notify::new(),
         options,
     });
-    for account in server.accounts.all() {
-        gateways.register_account(server, &account);
+    for account in broker.accounts.all() {
+        gateways.register_account(broker, &account);
     }
-    let _already_set = server.gateways.set(gateways);
+    let _already_set = broker.gateways.set(gateways);
 }
 
 /// Starts the gateway listener and dials the configured clusters.
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
-    let Some(gateways) = server.gateways.get() else {
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+    let Some(gateways) = broker.gateways.get() else {
         return Ok(());
     };
     let options = &gateways.options;
@@ -146,13 +146,13 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     let remote_tls = options.remotes.iter().flat_map(|remote| &remote.tls);
     warn_if_insecure("gateways", remote_tls.chain(&options.tls));
     tokio::spawn(inbound::accept(
-        Arc::clone(server),
+        Arc::clone(broker),
         Arc::clone(gateways),
         listener,
     ));
     let configured = gateways.known.lock().configured();
     for cluster in configured {
-        gateways.start_dialling(server, &cluster);
+        gateways.start_dialling(broker, &cluster);
     }
     Ok(())
 }
@@ -164,10 +164,10 @@ impl Gateways {
     }
 
     /// Starts announcing the interest of `account` to other clusters.
-    pub(crate) fn register_account(&self, server: &Broker, account: &Arc<Account>) {
-        let is_system = *account.name == *server.system_account();
+    pub(crate) fn register_account(&self, broker: &Broker, account: &Arc<Account>) {
+        let is_system = *account.name == *broker.system_account();
         let interest = Interest::new(&account.name, &self.name, is_system);
-        if !is_system && let Some(exporter) = server.accounts.get(server.system_account()) {
+        if !is_system && let Some(exporter) = broker.accounts.get(broker.system_account()) {
             // nats-server subscribes to JetStream API requests in the system account.
             let service = Service {
                 import: ServiceImport::open(&exporter.name, "$JS.API.>"),
@@ -203,28 +203,28 @@ impl Gateways {
     }
 
     /// `INFO` of this server for another cluster; `local` is this server's end of the connection.
-    fn info(&self, server: &Broker, local: Option<SocketAddr>) -> RouteInfo {
-        let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
+    fn info(&self, broker: &Broker, local: Option<SocketAddr>) -> RouteInfo {
+        let mut info = RouteInfo::new(broker.id.clone(), broker.name.clone());
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
         let url = self.url(local);
         let (host, port) = url.rsplit_once(':').unwrap_or((&url, "0"));
         info.host = host.trim_matches(['[', ']']).to_owned();
         info.port = port.parse().unwrap_or(0);
-        info.headers = !server.options.no_header_support;
+        info.headers = !broker.options.no_header_support;
         info.auth_required = self.options.user.is_some();
         info.tls_required = self.options.tls.is_some();
         info.max_payload =
-            i64::try_from(server.config.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
+            i64::try_from(broker.config.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
         info.gateway = self.name.to_string();
         info.gateway_urls = vec![url.clone()];
         info.gateway_urls.extend(self.known.lock().local_urls().cloned());
         info.gateway_url = url;
         (info.gateway_nrp, info.gateway_iom) = (true, true);
         info.nj_trace = true;
-        if let Some(peers) = server.peers.get() {
+        if let Some(peers) = broker.peers.get() {
             info.nj_raft = peers.advertised_address(&info.host, info.port);
             info.nj_raft_channels = true;
-            info.nj_peers = server
+            info.nj_peers = broker
                 .cluster
                 .get()
                 .map(|cluster| cluster.peers())
@@ -255,29 +255,29 @@ impl Gateways {
 
     /// Handles a new server of this cluster: sends it the other clusters' addresses, and sends its gateway address to
     /// them.
-    pub(crate) fn on_cluster_server_added(&self, server: &Broker, info: &RouteInfo, conn: &Conn) {
+    pub(crate) fn on_cluster_server_added(&self, broker: &Broker, info: &RouteInfo, conn: &Conn) {
         self.gossip_all(conn, "");
-        self.set_local_url(server, &info.server_id, Some(&info.gateway_url));
+        self.set_local_url(broker, &info.server_id, Some(&info.gateway_url));
     }
 
     /// Records the gateway address of server `id` of this cluster, or that it has none any more, and sends a change to
     /// the other clusters.
-    pub(crate) fn set_local_url(&self, server: &Broker, id: &str, url: Option<&str>) {
+    pub(crate) fn set_local_url(&self, broker: &Broker, id: &str, url: Option<&str>) {
         if !self.known.lock().set_local_url(id, url) {
             return;
         }
         for inbound in self.inbound.lock().iter() {
             let mut line = Vec::new();
-            self.info(server, inbound.conn.io.local_address())
+            self.info(broker, inbound.conn.io.local_address())
                 .encode(&mut line);
             send_protocol(&inbound.conn, &line);
         }
     }
 
     /// Handles gossip: records a cluster's addresses, and dials the cluster unless it is connected.
-    pub(crate) fn on_gossip(self: &Arc<Self>, server: &Arc<Broker>, info: &RouteInfo) {
+    pub(crate) fn on_gossip(self: &Arc<Self>, broker: &Arc<Broker>, info: &RouteInfo) {
         if GatewayCommand::from_code(info.gateway_cmd) == Some(GatewayCommand::Gossip) {
-            self.discover(server, &info.gateway, &info.gateway_urls, false);
+            self.discover(broker, &info.gateway, &info.gateway_urls, false);
         }
     }
 
@@ -285,7 +285,7 @@ impl Gateways {
     /// addresses changed.
     fn discover(
         self: &Arc<Self>,
-        server: &Arc<Broker>,
+        broker: &Arc<Broker>,
         cluster: &str,
         urls: &[String],
         is_complete: bool,
@@ -298,16 +298,16 @@ impl Gateways {
             )
         };
         if is_configured || !self.options.reject_unknown {
-            self.start_dialling(server, cluster);
+            self.start_dialling(broker, cluster);
         }
         changed
     }
 
     /// Starts the reconnect loop for `cluster`, unless it already runs.
-    fn start_dialling(self: &Arc<Self>, server: &Arc<Broker>, cluster: &str) {
+    fn start_dialling(self: &Arc<Self>, broker: &Arc<Broker>, cluster: &str) {
         if self.known.lock().set_dialled(cluster, true) {
             tokio::spawn(dial::reconnect_loop(
-                Arc::clone(server),
+                Arc::clone(broker),
                 Arc::clone(self),
                 cluster.to_owned(),
             ));
@@ -360,12 +360,12 @@ impl Gateways {
     }
 
     /// Rejects the remote server if a server of this cluster has the same `name`.
-    fn check_name(&self, server: &Broker, link: &ServerLink, name: &str) -> Result<(), Refused> {
-        let others = server
+    fn check_name(&self, broker: &Broker, link: &ServerLink, name: &str) -> Result<(), Refused> {
+        let others = broker
             .cluster
             .get()
             .map_or_else(Vec::new, |cluster| cluster.routes());
-        if *name == *server.name || others.iter().any(|route| *route.remote_name == *name) {
+        if *name == *broker.name || others.iter().any(|route| *route.remote_name == *name) {
             let (label, name) = (link.conn.label(), quote(name.as_bytes()));
             tracing::error!("{label} - Remote server has a duplicate name: {name}");
             return Err(Refused::silent(CloseReason::DuplicateServerName));

@@ -26,7 +26,7 @@ use crate::server::Broker;
 use crate::server_link::{HandshakeOp, LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
 
 struct Task {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     gateways: Arc<Gateways>,
     link: ServerLink,
     gateway: Arc<Gateway>,
@@ -43,7 +43,7 @@ struct Task {
 
 /// Serves the connection to `cluster` until it closes. Returns whether the remote server accepted this one.
 pub(super) async fn serve(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     gateways: &Arc<Gateways>,
     stream: TcpStream,
     cluster: &str,
@@ -52,15 +52,15 @@ pub(super) async fn serve(
     let Ok(address) = stream.peer_addr() else {
         return false;
     };
-    let mut link = gateways.open_link(server, stream, address);
+    let mut link = gateways.open_link(broker, stream, address);
     let label = link.conn.label();
     tracing::info!("{label} - Creating outbound gateway connection to {cluster:?}");
-    let info = match handshake(server, gateways, &mut link, cluster, url).await {
+    let info = match handshake(broker, gateways, &mut link, cluster, url).await {
         Ok(info) => info,
         Err(refused) => {
             link.refuse(refused);
             log_closed(&link.conn, None);
-            link.finish(server).await;
+            link.finish(broker).await;
             return false;
         }
     };
@@ -68,7 +68,7 @@ pub(super) async fn serve(
     tracing::info!("{label} - Outbound gateway connection to {cluster:?} ({id}) registered");
     link.deadline = None;
     link.conn.state.lock().connect.name.clone_from(id);
-    remote::record_features(server, &link.conn, &info);
+    remote::record_features(broker, &link.conn, &info);
     let gateway = Arc::new(Gateway {
         conn: Arc::clone(&link.conn),
         cluster: cluster.to_owned(),
@@ -77,7 +77,7 @@ pub(super) async fn serve(
         subscriptions: 0.into(),
     });
     let mut task = Task {
-        server: Arc::clone(server),
+        broker: Arc::clone(broker),
         gateways: Arc::clone(gateways),
         link,
         gateway,
@@ -94,13 +94,13 @@ pub(super) async fn serve(
     }
     read_loop(&mut task).await;
     task.unregister();
-    task.link.finish(&task.server).await;
+    task.link.finish(&task.broker).await;
     task.is_accepted
 }
 
 /// Runs TLS, reads the other side's INFO, and checks that it belongs to `cluster`.
 pub(super) async fn await_info(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     gateways: &Arc<Gateways>,
     link: &mut ServerLink,
     cluster: &str,
@@ -138,9 +138,9 @@ pub(super) async fn await_info(
         link.send(format!("-ERR '{text}'\r\n").as_bytes());
         return Err(Refused::silent(CloseReason::WrongGateway));
     }
-    gateways.check_name(server, link, &info.server_name)?;
+    gateways.check_name(broker, link, &info.server_name)?;
     let (all, name) = (Arc::clone(gateways), cluster.to_owned());
-    link.watch = RevalidationTask::dialled(server, &link.conn, move || {
+    link.watch = RevalidationTask::dialled(broker, &link.conn, move || {
         Some(all.tls.load().for_cluster(&name)?.options.pinned.clone())
     });
     Ok(info)
@@ -148,14 +148,14 @@ pub(super) async fn await_info(
 
 /// The CONNECT for the server at `url` of `cluster`.
 pub(super) fn build_connect(
-    server: &Broker,
+    broker: &Broker,
     gateways: &Gateways,
     cluster: &str,
     url: &RouteUrl,
 ) -> RouteConnect {
     let options = &gateways.options;
     let mut connect = RouteConnect::default();
-    connect.name.clone_from(&server.id);
+    connect.name.clone_from(&broker.id);
     connect.gateway = gateways.name().to_owned();
     connect.tls_required = gateways.tls.load().for_cluster(cluster).is_some();
     let login = match &url.user {
@@ -173,17 +173,17 @@ pub(super) fn build_connect(
 
 /// Runs the handshake of a gateway, and returns the other side's INFO.
 async fn handshake(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     gateways: &Arc<Gateways>,
     link: &mut ServerLink,
     cluster: &str,
     url: &RouteUrl,
 ) -> Result<RouteInfo, Refused> {
-    let info = await_info(server, gateways, link, cluster, url).await?;
+    let info = await_info(broker, gateways, link, cluster, url).await?;
     let mut lines = Vec::new();
-    build_connect(server, gateways, cluster, url).encode(&mut lines);
+    build_connect(broker, gateways, cluster, url).encode(&mut lines);
     gateways
-        .info(server, link.conn.io.local_address())
+        .info(broker, link.conn.io.local_address())
         .encode(&mut lines);
     // Not traced, since they may include a password.
     let _closed = link.conn.outbound.queue_protocol(&lines);
@@ -237,7 +237,7 @@ impl Task {
     fn on_info(&mut self, info: &RouteInfo) {
         match GatewayCommand::from_code(info.gateway_cmd) {
             None => self.on_cluster_info(info, false),
-            Some(GatewayCommand::Gossip) => self.gateways.on_gossip(&self.server, info),
+            Some(GatewayCommand::Gossip) => self.gateways.on_gossip(&self.broker, info),
             Some(GatewayCommand::InterestBegins) => {}
             Some(GatewayCommand::InterestComplete) => {
                 if let Ok(account) = BASE64_STANDARD.decode(&info.gateway_cmd_payload) {
@@ -253,16 +253,16 @@ impl Task {
         let cluster = &self.gateway.cluster;
         let changed = self
             .gateways
-            .discover(&self.server, cluster, &info.gateway_urls, true);
-        self.gateways.register_peers(&self.server, info, Some(&self.url));
-        if let (true, Some(own)) = (is_first || changed, self.server.cluster.get()) {
+            .discover(&self.broker, cluster, &info.gateway_urls, true);
+        self.gateways.register_peers(&self.broker, info, Some(&self.url));
+        if let (true, Some(own)) = (is_first || changed, self.broker.cluster.get()) {
             own.broadcast(&self.gateways.gossip_line(cluster, info.gateway_urls.clone()));
         }
     }
 
     /// Puts all accounts in optimistic mode, for an old nats-server that does not start in interest-only mode.
     fn start_optimistic_mode(&mut self) {
-        for account in self.server.accounts.all() {
+        for account in self.broker.accounts.all() {
             self.set_optimistic(account.name.as_bytes(), true);
         }
     }
@@ -270,7 +270,7 @@ impl Task {
     /// Turns optimistic mode on or off for the account `name`.
     fn set_optimistic(&mut self, name: &[u8], is_optimistic: bool) {
         let account = std::str::from_utf8(name).ok();
-        let Some(account) = account.and_then(|name| self.server.accounts.get(name)) else {
+        let Some(account) = account.and_then(|name| self.broker.accounts.get(name)) else {
             return;
         };
         if !is_optimistic {
@@ -305,7 +305,7 @@ impl Task {
             return;
         }
         let (conn, subject) = (&self.link.conn, interest.subject);
-        let Some(account) = remote::account_or_placeholder(&self.server, conn, interest.account, subject)
+        let Some(account) = remote::account_or_placeholder(&self.broker, conn, interest.account, subject)
         else {
             return;
         };

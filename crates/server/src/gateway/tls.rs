@@ -18,18 +18,18 @@ impl Gateways {
     /// Creates the link for a new gateway connection.
     pub(super) fn open_link(
         &self,
-        server: &Arc<Broker>,
+        broker: &Arc<Broker>,
         stream: TcpStream,
         address: std::net::SocketAddr,
     ) -> ServerLink {
-        let limits = &server.options.limits;
+        let limits = &broker.options.limits;
         let timers = Timers {
             ping_interval_ns: limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
             ping_max: limits.ping_max,
             handshake_ns: self.options.auth_timeout_ns,
             writes: *self.writes.lock(),
         };
-        let mut link = open_tcp_link(server, stream, address, Kind::Gateway, timers);
+        let mut link = open_tcp_link(broker, stream, address, Kind::Gateway, timers);
         link.parser.scope = Scope::Gateway;
         link
     }

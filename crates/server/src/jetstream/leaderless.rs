@@ -80,7 +80,7 @@ fn can_fail_over(registry: &Registry, stream: &Assigned) -> bool {
 /// Returns the assignment of the stream `name`, if another server can take over as its leader.
 pub(crate) fn replicated_stream(dispatcher: &Dispatcher, name: &[u8]) -> Option<Arc<Assigned>> {
     let name = std::str::from_utf8(name).ok()?;
-    dispatcher.server.jetstream()?.meta_group()?.read(|registry| {
+    dispatcher.broker.jetstream()?.meta_group()?.read(|registry| {
         let stream = registry.stream(&dispatcher.account.name, name)?;
         can_fail_over(registry, stream).then(|| Arc::clone(stream))
     })
@@ -94,7 +94,7 @@ pub(crate) fn awaited_stream(dispatcher: &Dispatcher, message: &Routed<'_>) -> O
     } else {
         message.reply?;
         let matches = |filter: &String| is_subset(message.subject, filter.as_bytes());
-        dispatcher.server.jetstream()?.meta_group()?.read(|registry| {
+        dispatcher.broker.jetstream()?.meta_group()?.read(|registry| {
             let mut streams = registry.of_account(&dispatcher.account.name);
             streams.find(|s| s.config.subjects.iter().any(matches)).cloned()
         })?
@@ -105,7 +105,7 @@ pub(crate) fn awaited_stream(dispatcher: &Dispatcher, message: &Routed<'_>) -> O
 /// Whether `stream` still exists, is replicated, and has a quorum online.
 pub(crate) fn expects_leader(dispatcher: &Dispatcher, stream: &Assigned) -> bool {
     let expects = || {
-        let jetstream = dispatcher.server.jetstream()?;
+        let jetstream = dispatcher.broker.jetstream()?;
         jetstream.account(&stream.account).filter(|a| a.is_enabled())?;
         let meta = jetstream.meta_group()?;
         let stream = meta.read(|registry| {

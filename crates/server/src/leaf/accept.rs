@@ -39,7 +39,7 @@ use crate::unauthenticated::Slot;
 use crate::{clock, log, system};
 
 /// Accepts leaf nodes until the server shuts down.
-pub(super) async fn accept(server: Arc<Broker>, leafs: Arc<LeafNodes>, mut listener: Listener) {
+pub(super) async fn accept(broker: Arc<Broker>, leafs: Arc<LeafNodes>, mut listener: Listener) {
     loop {
         let Incoming {
             stream,
@@ -51,40 +51,40 @@ pub(super) async fn accept(server: Arc<Broker>, leafs: Arc<LeafNodes>, mut liste
             listener.back_off_for_reserved_fd().await;
             continue;
         }
-        let limits = &server.options.limits;
-        if !server.unauthenticated.has_capacity(address.ip(), limits) {
+        let limits = &broker.options.limits;
+        if !broker.unauthenticated.has_capacity(address.ip(), limits) {
             continue;
         }
         let _unsupported = stream.set_nodelay(true);
-        admit(&server, &leafs, Io::tcp(stream), address);
+        admit(&broker, &leafs, Io::tcp(stream), address);
     }
 }
 
 /// Serves a leaf node at `address`.
-pub(super) fn admit(server: &Arc<Broker>, leafs: &Arc<LeafNodes>, io: Io, address: SocketAddr) {
-    if server.lame_duck.load(Ordering::Relaxed) {
+pub(super) fn admit(broker: &Arc<Broker>, leafs: &Arc<LeafNodes>, io: Io, address: SocketAddr) {
+    if broker.lame_duck.load(Ordering::Relaxed) {
         return io.shutdown();
     }
-    let (server, leafs) = (Arc::clone(server), Arc::clone(leafs));
-    spawn_isolated(serve(server, leafs, io, address), || {});
+    let (broker, leafs) = (Arc::clone(broker), Arc::clone(leafs));
+    spawn_isolated(serve(broker, leafs, io, address), || {});
 }
 
-async fn serve(server: Arc<Broker>, leafs: Arc<LeafNodes>, io: Io, address: SocketAddr) {
-    let slot = Slot::take(&server, address.ip());
-    let mut link = open_link(&server, io, address, leafs.options.auth_timeout_ns);
+async fn serve(broker: Arc<Broker>, leafs: Arc<LeafNodes>, io: Io, address: SocketAddr) {
+    let slot = Slot::take(&broker, address.ip());
+    let mut link = open_link(&broker, io, address, leafs.options.auth_timeout_ns);
     let label = link.conn.label();
     tracing::info!("{label} - Leafnode connection created");
-    link.handshake_bytes_max = server.options.limits.pre_auth_bytes_max;
+    link.handshake_bytes_max = broker.options.limits.pre_auth_bytes_max;
     let nonce = natterjack_auth::nkey::nonce(rand::random());
-    let terms = Box::pin(handshake(&server, &leafs, &mut link, &nonce)).await;
+    let terms = Box::pin(handshake(&broker, &leafs, &mut link, &nonce)).await;
     drop(slot);
     match terms {
         // Boxed, so that an unauthenticated connection holds no memory for this future.
-        Ok(terms) => drop(Box::pin(task::run(server, leafs, link, terms, None)).await),
+        Ok(terms) => drop(Box::pin(task::run(broker, leafs, link, terms, None)).await),
         Err(refused) => {
             link.refuse(refused);
             task::log_closed(&link.conn, None);
-            Box::pin(link.finish(&server)).await;
+            Box::pin(link.finish(&broker)).await;
         }
     }
 }
@@ -128,7 +128,7 @@ async fn tls_handshake(leafs: &LeafNodes, link: &ServerLink, is_first: bool) -> 
 }
 
 async fn handshake(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     leafs: &LeafNodes,
     link: &mut ServerLink,
     nonce: &str,
@@ -138,7 +138,7 @@ async fn handshake(
     if is_first {
         Box::pin(tls_handshake(leafs, link, true)).await?;
     }
-    let mut info = leafs.info(server, link.conn.io.local_address());
+    let mut info = leafs.info(broker, link.conn.io.local_address());
     info.client_id = link.conn.id;
     nonce.clone_into(&mut info.nonce);
     if link.conn.io.websocket().is_some() {
@@ -160,7 +160,7 @@ async fn handshake(
                 let theirs = LeafInfo::parse(&json).map_err(violation)?.compression;
                 let own = match link.conn.io.websocket() {
                     Some(_) => Compression::Off,
-                    None => compression(&server.config.load().leafnodes, None),
+                    None => compression(&broker.config.load().leafnodes, None),
                 };
                 let mode = own.agreed(&theirs);
                 let mut line = Vec::new();
@@ -175,8 +175,8 @@ async fn handshake(
         }
     };
     let connect = LeafConnect::parse(&connect).map_err(violation)?;
-    validate_connect(server, leafs, link, &connect)?;
-    Box::pin(authenticate(server, leafs, link, &connect, info)).await
+    validate_connect(broker, leafs, link, &connect)?;
+    Box::pin(authenticate(broker, leafs, link, &connect, info)).await
 }
 
 fn send_info(link: &ServerLink, info: &LeafInfo) {
@@ -188,7 +188,7 @@ fn send_info(link: &ServerLink, info: &LeafInfo) {
 
 /// Rejects clients, gateways, and leaf nodes with an invalid or identical cluster name or too old a version.
 fn validate_connect(
-    server: &Broker,
+    broker: &Broker,
     leafs: &LeafNodes,
     link: &ServerLink,
     connect: &LeafConnect,
@@ -206,7 +206,7 @@ fn validate_connect(
         let text = "cluster name cannot contain spaces";
         return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
     }
-    let own = server.cluster.get().map(|cluster| cluster.name());
+    let own = broker.cluster.get().map(|cluster| cluster.name());
     if !connect.cluster.is_empty() && own.as_ref() == Some(&connect.cluster) {
         return Err(Refused::with_error(
             SAME_CLUSTER,
@@ -219,7 +219,7 @@ fn validate_connect(
     {
         // Old nats-server versions apply the right reconnect delay only if an INFO has identified the sender of the
         // error.
-        send_info(link, &leafs.info(server, link.conn.io.local_address()));
+        send_info(link, &leafs.info(broker, link.conn.io.local_address()));
         let text = format!("connection rejected since minimum version required is {min_version:?}");
         return Err(Refused::with_error(text, CloseReason::MinimumVersionRequired));
     }
@@ -227,10 +227,10 @@ fn validate_connect(
 }
 
 /// Whether `account` has reached its limit of leaf nodes, counted over all servers.
-fn is_at_leaf_limit(server: &Broker, account: &Account) -> bool {
+fn is_at_leaf_limit(broker: &Broker, account: &Account) -> bool {
     let limit = account.limits.lock().max_leaf_nodes;
     let count = || {
-        (account.leafs.all().len() as u64).saturating_add(account.remote_connections.count(server).leaf_nodes)
+        (account.leafs.all().len() as u64).saturating_add(account.remote_connections.count(broker).leaf_nodes)
     };
     limit.is_some_and(|limit| count() >= limit)
 }
@@ -253,21 +253,21 @@ fn credentials(connect: &LeafConnect) -> Connect {
 }
 
 /// Reports a failed login to the log, the leaf node and the system account.
-fn refuse(server: &Arc<Broker>, link: &ServerLink, client: Connect, denied: &Denied) -> Refused {
+fn refuse(broker: &Arc<Broker>, link: &ServerLink, client: Connect, denied: &Denied) -> Refused {
     let conn = &link.conn;
     let who = log::client::credentials(&client);
     tracing::error!("{} - authentication error{who}", conn.label());
     conn.state.lock().connect = client;
     link.send(b"-ERR 'Authorization Violation'\r\n");
-    denied.notify_callout(server, conn);
-    system::on_auth_error(server, conn, denied.reason);
-    system::on_closed_without_account(server, conn, denied.reason);
+    denied.notify_callout(broker, conn);
+    system::on_auth_error(broker, conn, denied.reason);
+    system::on_closed_without_account(broker, conn, denied.reason);
     Refused::silent(denied.reason)
 }
 
 /// Authenticates the leaf node into its user's account, and sends it its permissions.
 async fn authenticate(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     leafs: &LeafNodes,
     link: &mut ServerLink,
     connect: &LeafConnect,
@@ -275,12 +275,12 @@ async fn authenticate(
 ) -> Result<Terms, Refused> {
     link.conn.set_supports_tracing(supports_tracing(connect.protocol));
     link.conn.set_headers(connect.headers && info.headers);
-    let mut login = Login::new(server, &link.conn, credentials(connect), &info.nonce);
+    let mut login = Login::new(broker, &link.conn, credentials(connect), &info.nonce);
     let Admitted { grant, account } = match login.run(None).await {
         Ok(admitted) => admitted,
-        Err(denied) => return Err(refuse(server, link, login.credentials(), &denied)),
+        Err(denied) => return Err(refuse(broker, link, login.credentials(), &denied)),
     };
-    if is_at_leaf_limit(server, &account) {
+    if is_at_leaf_limit(broker, &account) {
         let text = "maximum account active connections exceeded";
         return Err(Refused::with_error(
             text,
@@ -292,9 +292,9 @@ async fn authenticate(
     info.compression.clear();
     info.connect_info = true;
     info.remote_account = account.name.to_string();
-    info.acc_is_sys = *account.name == *server.system_account();
+    info.acc_is_sys = *account.name == *broker.system_account();
     (info.import, info.export) = rules.encode();
-    info.nj_extends = extension::accepts(server, &account, connect);
+    info.nj_extends = extension::accepts(broker, &account, connect);
     info.nj_queue_permissions = rules.has_queue_entries();
     send_info(link, &info);
     {

@@ -83,18 +83,18 @@ impl Urls {
 }
 
 /// Maintains the connection to the hub of `remote` until shutdown.
-pub(super) async fn reconnect_loop(server: Arc<Broker>, leafs: Arc<LeafNodes>, remote: Remote) {
+pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
     let tls_names = TlsNames::default();
     let (mut failures, mut is_reconnect) = (0, false);
     let mut outage = HubOutage::default();
-    leafs.extension.await_decision(&server, &remote).await;
+    leafs.extension.await_decision(&broker, &remote).await;
     loop {
         let url = urls.lock().next();
         let Some(url) = url else { return };
         let remote = leafs.current(&remote).unwrap_or_else(|| remote.clone());
         let mut attempt = Attempt {
-            server: &server,
+            broker: &broker,
             leafs: &leafs,
             remote: &remote,
             urls: &urls,
@@ -108,9 +108,9 @@ pub(super) async fn reconnect_loop(server: Arc<Broker>, leafs: Arc<LeafNodes>, r
                 delay
             }
             Err(error) => {
-                outage.begin(&server, &remote);
+                outage.begin(&broker, &remote);
                 failures += 1;
-                if server
+                if broker
                     .config
                     .load()
                     .presentation
@@ -142,14 +142,14 @@ struct HubOutage {
 }
 
 impl HubOutage {
-    fn begin(&mut self, server: &Arc<Broker>, remote: &Remote) {
+    fn begin(&mut self, broker: &Arc<Broker>, remote: &Remote) {
         let Some(delay_ns) = remote.migrate_after_ns.filter(|_| self.task.is_empty()) else {
             return;
         };
-        let (server, account) = (Arc::clone(server), remote.local_account().to_owned());
+        let (broker, account) = (Arc::clone(broker), remote.local_account().to_owned());
         self.task.spawn(async move {
             clock::pause(Duration::from_nanos(delay_ns)).await;
-            let Some(peers) = server.peers.get() else { return };
+            let Some(peers) = broker.peers.get() else { return };
             let _guard = peers.mark_hub_lost(&account);
             tracing::info!("Lost the hub of account {account:?}: moving its stream leaders to other servers");
             pending::<()>().await;
@@ -211,7 +211,7 @@ async fn cluster_renamed(renames: Option<watch::Receiver<()>>) {
 
 /// One attempt to connect to a hub.
 struct Attempt<'a> {
-    server: &'a Arc<Broker>,
+    broker: &'a Arc<Broker>,
     leafs: &'a Arc<LeafNodes>,
     remote: &'a Remote,
     urls: &'a Arc<Mutex<Urls>>,
@@ -223,10 +223,10 @@ impl Attempt<'_> {
     /// Connects to `url` and serves the connection until it closes. Returns the reconnect delay if it differs from the
     /// default.
     async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, String> {
-        let (server, remote) = (self.server, self.remote);
+        let (broker, remote) = (self.broker, self.remote);
         let name = remote.local_account();
-        operator::ensure_account(server, name).await;
-        let Some(account) = server.accounts.get(name) else {
+        operator::ensure_account(broker, name).await;
+        let Some(account) = broker.accounts.get(name) else {
             return Err(format!(
                 "Unable to lookup account {name} for solicited leafnode connection"
             ));
@@ -242,7 +242,7 @@ impl Attempt<'_> {
             None => connect_tcp(&address, timeout_ns).await?,
             Some(proxy) => connect_via_proxy(proxy, &address, timeout_ns).await?,
         };
-        let mut link = open_link(server, io, peer, u64::MAX / 2);
+        let mut link = open_link(broker, io, peer, u64::MAX / 2);
         link.rtt_thresholds = remote.rtt_thresholds;
         tracing::info!(
             "{} - Leafnode connection created for account: {name}",
@@ -250,7 +250,7 @@ impl Attempt<'_> {
         );
         link.conn.state.lock().account = Arc::clone(&account);
         let mut solicited = Solicited {
-            server,
+            broker,
             remote,
             extension: &self.leafs.extension,
             url,
@@ -259,7 +259,7 @@ impl Attempt<'_> {
             link: &mut link,
             reconnect_delay: None,
         };
-        let renames = server.cluster.get().map(|cluster| cluster.renamed.subscribe());
+        let renames = broker.cluster.get().map(|cluster| cluster.renamed.subscribe());
         let extension_watch = self.leafs.extension.watch();
         let handshake = solicited.handshake().await;
         let delay = solicited.reconnect_delay;
@@ -269,22 +269,22 @@ impl Attempt<'_> {
                 let on_info = self.discovery_callback();
                 on_info(&info);
                 let (leafs, hub) = (Arc::clone(self.leafs), remote.clone());
-                link.watch = RevalidationTask::dialled(server, &link.conn, move || {
+                link.watch = RevalidationTask::dialled(broker, &link.conn, move || {
                     Some(leafs.current(&hub)?.tls?.pinned)
                 });
-                let (server, leafs) = (Arc::clone(server), Arc::clone(self.leafs));
+                let (broker, leafs) = (Arc::clone(broker), Arc::clone(self.leafs));
                 tokio::select! {
-                    delay = task::run(server, leafs, link, terms, Some(on_info)) => Ok(delay),
+                    delay = task::run(broker, leafs, link, terms, Some(on_info)) => Ok(delay),
                     // Reconnect: the hub suppresses echoes by the cluster name in CONNECT.
                     () = cluster_renamed(renames) => Ok(None),
                     () = extension_watch.wait_until_outdated(&info) => Ok(Some(Duration::ZERO)),
                 }
             }
             Err(refused) => {
-                self.outage.begin(server, remote);
+                self.outage.begin(broker, remote);
                 link.refuse(refused);
                 task::log_closed(&link.conn, None);
-                link.finish(server).await;
+                link.finish(broker).await;
                 Ok(delay)
             }
         }

@@ -68,16 +68,16 @@ impl ExtensionWatch {
     }
 }
 
-fn has_hint(server: &Broker, hint: &str) -> bool {
-    server.options.jetstream.extension_hint.eq_ignore_ascii_case(hint)
+fn has_hint(broker: &Broker, hint: &str) -> bool {
+    broker.options.jetstream.extension_hint.eq_ignore_ascii_case(hint)
 }
 
 /// Whether `server` can be part of a JetStream cluster. A server without JetStream opts in with a domain or
 /// `extension_hint`, and only forwards requests.
-fn can_share(server: &Broker) -> bool {
-    let jetstream = &server.options.jetstream;
+fn can_share(broker: &Broker) -> bool {
+    let jetstream = &broker.options.jetstream;
     let has_members = if jetstream.enabled {
-        server
+        broker
             .cluster
             .get()
             .is_some_and(|cluster| cluster.options.port != 0)
@@ -85,28 +85,28 @@ fn can_share(server: &Broker) -> bool {
         !jetstream.domain.is_empty()
     };
     // An empty default domain lets the API through to a separate JetStream, which would answer as well.
-    let uses_default_domain = server.options.default_domains.values().any(String::is_empty);
-    (has_members || has_hint(server, "will_extend")) && !uses_default_domain
+    let uses_default_domain = broker.options.default_domains.values().any(String::is_empty);
+    (has_members || has_hint(broker, "will_extend")) && !uses_default_domain
 }
 
 /// Whether this server, as a hub, lets leaf nodes extend its JetStream.
-pub(super) fn offers(server: &Broker) -> bool {
-    can_share(server) && (server.peers.get().is_some() || !server.options.jetstream.enabled)
+pub(super) fn offers(broker: &Broker) -> bool {
+    can_share(broker) && (broker.peers.get().is_some() || !broker.options.jetstream.enabled)
 }
 
 /// Whether the link that `connect` opens to this hub carries the JetStream API. Streams belong to accounts by name, so
 /// the account must have the same name on both sides.
-pub(super) fn accepts(server: &Broker, account: &Account, connect: &LeafConnect) -> bool {
+pub(super) fn accepts(broker: &Broker, account: &Account, connect: &LeafConnect) -> bool {
     connect.nj_extends
-        && offers(server)
-        && connect.domain == server.options.jetstream.domain
+        && offers(broker)
+        && connect.domain == broker.options.jetstream.domain
         && *connect.remote_account == *account.name
 }
 
 /// Whether this server is a voter of a meta group, which it must not leave for the hub's. `None` until the store is
 /// loaded.
-fn is_voter(server: &Broker) -> Option<bool> {
-    let Some(jetstream) = server.jetstream() else {
+fn is_voter(broker: &Broker) -> Option<bool> {
+    let Some(jetstream) = broker.jetstream() else {
         return Some(false);
     };
     let group = jetstream.meta_group()?;
@@ -116,11 +116,11 @@ fn is_voter(server: &Broker) -> Option<bool> {
 }
 
 impl Extension {
-    pub(super) fn new(server: &Broker, remotes: &[Remote]) -> Self {
+    pub(super) fn new(broker: &Broker, remotes: &[Remote]) -> Self {
         let links_system = remotes
             .iter()
-            .any(|remote| !remote.disabled && remote.local_account() == server.system_account());
-        let is_configured = links_system && can_share(server) && !has_hint(server, "no_extend");
+            .any(|remote| !remote.disabled && remote.local_account() == broker.system_account());
+        let is_configured = links_system && can_share(broker) && !has_hint(broker, "no_extend");
         let state = if is_configured {
             State::Undecided
         } else {
@@ -148,11 +148,11 @@ impl Extension {
     }
 
     /// Waits until it is known whether the handshake with `remote` should request the extension.
-    pub(super) async fn await_decision(&self, server: &Broker, remote: &Remote) {
+    pub(super) async fn await_decision(&self, broker: &Broker, remote: &Remote) {
         if *self.state.borrow() != State::Undecided {
             return;
         }
-        if remote.local_account() != server.system_account() {
+        if remote.local_account() != broker.system_account() {
             let mut state = self.state.subscribe();
             let _timed_out = timeout(
                 DECISION_TIMEOUT,
@@ -162,14 +162,14 @@ impl Extension {
             return;
         }
         let store_loaded = async {
-            while is_voter(server).is_none() {
+            while is_voter(broker).is_none() {
                 clock::pause(STORE_POLL_INTERVAL).await;
             }
         };
         let _timed_out = timeout(STORE_TIMEOUT, store_loaded).await;
-        if is_voter(server) == Some(true) {
+        if is_voter(broker) == Some(true) {
             self.state.send_replace(State::Separate);
-        } else if server.jetstream().is_some() {
+        } else if broker.jetstream().is_some() {
             tracing::info!(
                 "JetStream waits for the hub of the system account; \"extension_hint: no_extend\" starts it without the hub"
             );
@@ -177,14 +177,14 @@ impl Extension {
     }
 
     /// Whether to request the JetStream API of `account` from the hub that sent `offer`.
-    pub(super) fn requests(&self, server: &Broker, account: &Account, offer: &LeafInfo) -> bool {
-        if !self.is_configured || !offer.nj_extends || offer.domain != server.options.jetstream.domain {
+    pub(super) fn requests(&self, broker: &Broker, account: &Account, offer: &LeafInfo) -> bool {
+        if !self.is_configured || !offer.nj_extends || offer.domain != broker.options.jetstream.domain {
             return false;
         }
-        if *account.name != *server.system_account() {
+        if *account.name != *broker.system_account() {
             return self.state.borrow().extends(&offer.cluster);
         }
-        let is_voter = is_voter(server) == Some(true);
+        let is_voter = is_voter(broker) == Some(true);
         if is_voter {
             tracing::warn!(
                 "JetStream not extended: the store belongs to a cluster of its own. Set \"extension_hint: no_extend\" to keep \
@@ -195,12 +195,12 @@ impl Extension {
     }
 
     /// Updates the state from a hub's `response` on a link of the system account.
-    pub(super) fn decide(&self, server: &Broker, response: &LeafInfo) {
+    pub(super) fn decide(&self, broker: &Broker, response: &LeafInfo) {
         let has_changed = self.state.send_if_modified(|state| {
             let next = state.after(response.nj_extends.then_some(&response.cluster));
             std::mem::replace(state, next.clone()) != next
         });
-        if has_changed && !self.may_extend() && has_hint(server, "will_extend") {
+        if has_changed && !self.may_extend() && has_hint(broker, "will_extend") {
             tracing::error!(
                 "JetStream cannot follow \"extension_hint: will_extend\": the hub must be a Natterjack cluster with the same \
                  domain and the same name for the system account"

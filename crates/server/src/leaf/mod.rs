@@ -80,28 +80,28 @@ struct Hubs {
 }
 
 /// Sets up leaf nodes and hubs of `server` from `options`.
-pub(crate) fn init(server: &Broker, options: leafnodes::LeafNodes, tls: Option<Endpoint>) {
+pub(crate) fn init(broker: &Broker, options: leafnodes::LeafNodes, tls: Option<Endpoint>) {
     let leafs = LeafNodes {
         hubs: Mutex::new(Hubs {
             remotes: options.remotes.clone(),
             compression: options.compression.clone(),
             tasks: Vec::new(),
         }),
-        extension: Extension::new(server, &options.remotes),
+        extension: Extension::new(broker, &options.remotes),
         options,
         listening: OnceLock::new(),
         tls: ArcSwapOption::from_pointee(tls),
         links: Mutex::default(),
     };
-    let _already_set = server.leafnodes.set(Arc::new(leafs));
+    let _already_set = broker.leafnodes.set(Arc::new(leafs));
 }
 
 /// Starts the leaf node listener and dials the hubs.
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
-    let Some(leafs) = server.leafnodes.get() else {
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+    let Some(leafs) = broker.leafnodes.get() else {
         return Ok(());
     };
     let (host, port) = (&leafs.options.host, leafs.options.port);
@@ -111,11 +111,11 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
         let _already_set = leafs.listening.set(listener.address);
         let address = listen::join_host_port(host, listener.address.port());
         tracing::info!("Listening for leafnode connections on {address}");
-        tokio::spawn(accept::accept(Arc::clone(server), Arc::clone(leafs), listener));
+        tokio::spawn(accept::accept(Arc::clone(broker), Arc::clone(leafs), listener));
     }
     warn_if_insecure(&leafs.options);
     let remotes = leafs.remotes().into_iter();
-    leafs.connect(server, remotes.filter(|remote| !remote.disabled));
+    leafs.connect(broker, remotes.filter(|remote| !remote.disabled));
     Ok(())
 }
 
@@ -125,18 +125,18 @@ fn warn_if_insecure(options: &leafnodes::LeafNodes) {
 }
 
 /// Serves a leaf node at `address` after its WebSocket handshake.
-pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr) {
-    let leafs = server.leafnodes.get();
+pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr) {
+    let leafs = broker.leafnodes.get();
     let Some(leafs) = leafs.filter(|leafs| leafs.listening.get().is_some()) else {
         tracing::error!("Not configured to accept leaf node connections");
         return io.shutdown();
     };
-    accept::admit(server, leafs, io, address);
+    accept::admit(broker, leafs, io, address);
 }
 
 /// Applies the reloaded `leafnodes` block `fresh`: updates compression, disconnects removed hubs, and dials new ones.
-pub(crate) fn reload(server: &Arc<Broker>, fresh: leafnodes::LeafNodes, changes: &leafnodes::Hubs) {
-    let Some(leafs) = server.leafnodes.get() else {
+pub(crate) fn reload(broker: &Arc<Broker>, fresh: leafnodes::LeafNodes, changes: &leafnodes::Hubs) {
+    let Some(leafs) = broker.leafnodes.get() else {
         return;
     };
     warn_if_insecure(&fresh);
@@ -168,7 +168,7 @@ pub(crate) fn reload(server: &Arc<Broker>, fresh: leafnodes::LeafNodes, changes:
     drop(hubs);
     // Dropping a task closes its connection and removes its subscriptions.
     removed.iter().for_each(|(_, task)| task.abort());
-    leafs.connect(server, changes.added.iter().cloned());
+    leafs.connect(broker, changes.added.iter().cloned());
 }
 
 impl LeafNodes {
@@ -194,9 +194,9 @@ impl LeafNodes {
         now.changes(fresh)
     }
 
-    fn connect(self: &Arc<Self>, server: &Arc<Broker>, remotes: impl Iterator<Item = Remote>) {
+    fn connect(self: &Arc<Self>, broker: &Arc<Broker>, remotes: impl Iterator<Item = Remote>) {
         let start = |remote: Remote| {
-            let dialing = dial::reconnect_loop(Arc::clone(server), Arc::clone(self), remote.clone());
+            let dialing = dial::reconnect_loop(Arc::clone(broker), Arc::clone(self), remote.clone());
             (remote, tokio::spawn(dialing).abort_handle())
         };
         let started: Vec<_> = remotes.map(start).collect();
@@ -232,37 +232,37 @@ impl LeafNodes {
     }
 
     /// Sends the cluster's current addresses to its leaf nodes.
-    pub(crate) fn send_addresses(&self, server: &Broker) {
+    pub(crate) fn send_addresses(&self, broker: &Broker) {
         for leaf in self.links().iter().filter(|leaf| !leaf.is_spoke) {
             let mut line = Vec::new();
-            self.info(server, leaf.conn.io.local_address()).encode(&mut line);
+            self.info(broker, leaf.conn.io.local_address()).encode(&mut line);
             send_protocol(&leaf.conn, &line);
         }
     }
 
     /// The `INFO` for a leaf node; `local` is this server's end of the connection.
-    fn info(&self, server: &Broker, local: Option<SocketAddr>) -> LeafInfo {
-        let config = server.config.load();
-        let mut info = LeafInfo::new(server.id.clone(), server.name.clone());
+    fn info(&self, broker: &Broker, local: Option<SocketAddr>) -> LeafInfo {
+        let config = broker.config.load();
+        let mut info = LeafInfo::new(broker.id.clone(), broker.name.clone());
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
         (info.git_commit, info.go) = (GIT_COMMIT.into(), GO_VERSION.into());
         (info.host, info.port) = self.address(local);
-        info.headers = !server.options.no_header_support;
+        info.headers = !broker.options.no_header_support;
         // A leaf node must always send CONNECT first.
         info.auth_required = true;
         let tls = self.tls.load();
         info.tls_required = tls.is_some();
         info.tls_verify = tls.as_ref().is_some_and(|tls| tls.options.verify);
         info.max_payload = i64::try_from(config.options.limits.max_payload_bytes).unwrap_or(i64::MAX);
-        info.jetstream = server.jetstream().is_some();
-        info.cluster = server.cluster_name();
+        info.jetstream = broker.jetstream().is_some();
+        info.cluster = broker.cluster_name();
         info.domain.clone_from(&config.options.jetstream.domain);
-        let cluster = server.cluster.get();
+        let cluster = broker.cluster.get();
         info.ws_connect_urls = cluster.map_or_else(Vec::new, |cluster| cluster.websocket_urls());
         info.compression = compression(&config.leafnodes, None).name().into();
         info.api_lvl = API_LEVEL.unsigned_abs();
         info.info_on_connect = true;
-        info.nj_extends = extension::offers(server);
+        info.nj_extends = extension::offers(broker);
         let address = listen::join_host_port(&info.host, info.port);
         info.ip.clone_from(&address);
         let own = Some(address).filter(|_| !self.options.no_advertise);

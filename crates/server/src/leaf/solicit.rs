@@ -33,7 +33,7 @@ const RESPONSE_TIMEOUT_NS: u64 = 2_000_000_000;
 
 /// A handshake in progress.
 pub(super) struct Solicited<'a> {
-    pub(super) server: &'a Arc<Broker>,
+    pub(super) broker: &'a Arc<Broker>,
     pub(super) remote: &'a Remote,
     pub(super) extension: &'a Extension,
     /// The URL this server dialled.
@@ -83,7 +83,7 @@ impl Solicited<'_> {
         };
         let default = Tls::default();
         let endpoint =
-            renewal::remote(self.server, self.remote.tls.as_ref().unwrap_or(&default)).map_err(failed)?;
+            renewal::remote(self.broker, self.remote.tls.as_ref().unwrap_or(&default)).map_err(failed)?;
         tracing::debug!("{} - Starting TLS leafnode client handshake", conn.label());
         let name = self
             .tls_names
@@ -125,19 +125,19 @@ impl Solicited<'_> {
     }
 
     fn build_connect(&self, nonce: &str) -> Result<LeafConnect, String> {
-        let (server, remote) = (self.server, self.remote);
-        let options = &server.config.load().options;
-        let cluster = server.cluster.get().map(|cluster| cluster.name());
+        let (broker, remote) = (self.broker, self.remote);
+        let options = &broker.config.load().options;
+        let cluster = broker.cluster.get().map(|cluster| cluster.name());
         let mut connect = LeafConnect::default();
         connect.version = NATS_SERVER_VERSION.into();
-        connect.server_id.clone_from(&server.id);
+        connect.server_id.clone_from(&broker.id);
         connect.domain.clone_from(&options.jetstream.domain);
-        connect.name.clone_from(&server.name);
+        connect.name.clone_from(&broker.name);
         connect.is_hub = remote.hub;
         // A server without a cluster sends its own name.
-        connect.cluster = cluster.unwrap_or_else(|| server.name.clone());
+        connect.cluster = cluster.unwrap_or_else(|| broker.name.clone());
         connect.headers = self.link.conn.headers();
-        connect.jetstream = server.jetstream().is_some();
+        connect.jetstream = broker.jetstream().is_some();
         connect.deny_pub.clone_from(&remote.deny_imports);
         connect.isolate = remote.request_isolation;
         let mode = self.link.compression.and_then(initial_level);
@@ -197,13 +197,13 @@ impl Solicited<'_> {
             }
             self.negotiate_compression(first).await?
         };
-        let has_headers = first.headers && !self.server.options.no_header_support;
+        let has_headers = first.headers && !self.broker.options.no_header_support;
         self.link.conn.set_headers(has_headers);
         let mut connect = self.build_connect(&first.nonce).map_err(|text| {
             tracing::error!("{} - {text}", self.link.conn.label());
             Refused::silent(CloseReason::AuthenticationFailure)
         })?;
-        connect.nj_extends = self.extension.requests(self.server, self.account, &first);
+        connect.nj_extends = self.extension.requests(self.broker, self.account, &first);
         let mut line = Vec::new();
         connect.encode(&mut line);
         // The log must not show CONNECT: it may hold a password.
@@ -216,8 +216,8 @@ impl Solicited<'_> {
             first
         };
         info.nj_extends &= connect.nj_extends;
-        if *self.account.name == *self.server.system_account() {
-            self.extension.decide(self.server, &info);
+        if *self.account.name == *self.broker.system_account() {
+            self.extension.decide(self.broker, &info);
         }
         self.link.conn.set_supports_tracing(supports_tracing(info.proto));
         Ok((self.terms(&info), info))
@@ -225,7 +225,7 @@ impl Solicited<'_> {
 
     /// Turns compression on if both sides want it. The hub then repeats its INFO.
     async fn negotiate_compression(&mut self, first: LeafInfo) -> Result<LeafInfo, Refused> {
-        let own = compression(&self.server.config.load().leafnodes, Some(self.remote));
+        let own = compression(&self.broker.config.load().leafnodes, Some(self.remote));
         let mode = own.agreed(&first.compression);
         if initial_level(mode).is_none() {
             return Ok(first);
@@ -277,7 +277,7 @@ impl Solicited<'_> {
             remote: Some(self.remote.clone()),
             is_spoke: !self.remote.hub,
             shares_jetstream: info.nj_extends,
-            is_isolated: self.remote.isolate || self.server.config.load().leafnodes.isolate,
+            is_isolated: self.remote.isolate || self.broker.config.load().leafnodes.isolate,
             rules: rules.denying(
                 exports.iter().map(String::as_str),
                 imports.iter().map(String::as_str),

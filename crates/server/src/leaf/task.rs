@@ -56,7 +56,7 @@ pub(super) struct Terms {
 pub(super) type DiscoveryCallback = Box<dyn Fn(&LeafInfo) + Send>;
 
 struct Task {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     leafs: Arc<LeafNodes>,
     link: ServerLink,
     leaf: Arc<Leaf>,
@@ -72,16 +72,16 @@ struct Task {
 }
 
 /// Creates the link for a new leaf node connection, whose handshake may take `timeout_ns`.
-pub(super) fn open_link(server: &Arc<Broker>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
-    let limits = &server.options.limits;
-    let block = Arc::clone(&server.config.load().leafnodes);
+pub(super) fn open_link(broker: &Arc<Broker>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
+    let limits = &broker.options.limits;
+    let block = Arc::clone(&broker.config.load().leafnodes);
     let timers = remote::Timers {
         ping_interval_ns: limits.ping_interval_ns,
         ping_max: limits.ping_max,
         handshake_ns: timeout_ns,
         writes: block.write_policy,
     };
-    let mut link = remote::open_link(server, io, address, Kind::Leaf, timers);
+    let mut link = remote::open_link(broker, io, address, Kind::Leaf, timers);
     link.rtt_thresholds = block.rtt_thresholds;
     link.parser.scope = Scope::LeafNode;
     link
@@ -108,11 +108,11 @@ fn strip_gateway_prefixes(mut reply: &[u8]) -> &[u8] {
 
 /// Adds the deny rules that isolate the two servers' JetStream systems, unless JetStream is extended or the account
 /// uses that of the remote side.
-fn isolate_jetstream(server: &Broker, conn: &Conn, terms: &Terms) -> Rules {
-    let config = server.config.load();
+fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
+    let config = broker.config.load();
     let (account, label) = (&*terms.account.name, conn.label());
     let mut rules = terms.rules.clone();
-    let is_system = account == server.system_account();
+    let is_system = account == broker.system_account();
     if terms.shares_jetstream {
         if is_system {
             let (domain, name) = (&terms.domain, &terms.name);
@@ -124,7 +124,7 @@ fn isolate_jetstream(server: &Broker, conn: &Conn, terms: &Terms) -> Rules {
     }
     let local = JetStreamSide {
         domain: &config.options.jetstream.domain,
-        has_jetstream: server.jetstream().is_some(),
+        has_jetstream: broker.jetstream().is_some(),
     };
     if is_system {
         rules = rules.denying([tunnel::SUBJECTS], [tunnel::SUBJECTS]);
@@ -182,13 +182,13 @@ fn isolate_jetstream(server: &Broker, conn: &Conn, terms: &Terms) -> Rules {
 
 /// Serves the connection until it closes. Returns the reconnect delay if it is longer than the default.
 pub(super) async fn run(
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     leafs: Arc<LeafNodes>,
     mut link: ServerLink,
     terms: Terms,
     on_info: Option<DiscoveryCallback>,
 ) -> Option<Duration> {
-    let rules = isolate_jetstream(&server, &link.conn, &terms);
+    let rules = isolate_jetstream(&broker, &link.conn, &terms);
     link.deadline = None;
     link.send_first_ping();
     let leaf = Arc::new(Leaf {
@@ -199,7 +199,7 @@ pub(super) async fn run(
         remote_account: terms.remote_account,
         is_spoke: terms.is_spoke,
         is_isolated: terms.is_isolated,
-        compression: compression(&server.config.load().leafnodes, terms.remote.as_ref()).into(),
+        compression: compression(&broker.config.load().leafnodes, terms.remote.as_ref()).into(),
         remote: terms.remote,
         rules,
         subscriptions: 0.into(),
@@ -208,15 +208,15 @@ pub(super) async fn run(
     leaf.conn.is_logged_in.store(true, Ordering::Relaxed);
     terms.account.leafs.attach(&terms.account, &leaf);
     link.flush();
-    system::on_connected(&server, &leaf.conn);
+    system::on_connected(&broker, &leaf.conn);
     let admission = leaf.conn.state.lock().admission.clone();
     let mut task = Task {
         admission,
-        dispatcher: Dispatcher::new(&server, &terms.account),
+        dispatcher: Dispatcher::new(&broker, &terms.account),
         subs: HashMap::new(),
         reconnect_delay: None,
         is_unregistered: false,
-        server,
+        broker,
         leafs,
         link,
         leaf,
@@ -224,7 +224,7 @@ pub(super) async fn run(
     };
     read_loop(&mut task).await;
     task.unregister();
-    task.link.finish(&task.server).await;
+    task.link.finish(&task.broker).await;
     task.reconnect_delay
 }
 
@@ -334,7 +334,7 @@ impl Task {
 
     /// Whether a leaf node has reached the subscription limit of the server, its account or its token.
     fn is_at_subscription_limit(&self) -> bool {
-        let server = self.server.options.limits.max_subscriptions;
+        let server = self.broker.options.limits.max_subscriptions;
         let limit = max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref());
         !self.leaf.is_spoke && limit.is_some_and(|limit| self.subs.len() as u64 >= limit)
     }
@@ -345,7 +345,7 @@ impl Task {
         if self.leaf.is_spoke {
             return Ok(());
         }
-        let server = self.server.config.load().options.limits.max_payload_bytes;
+        let server = self.broker.config.load().options.limits.max_payload_bytes;
         let limit = max_payload(server, &self.dispatcher.account, self.admission.as_deref());
         if len <= limit {
             return Ok(());
@@ -422,9 +422,9 @@ impl Task {
         let conn = &self.link.conn;
         log_closed(conn, Some(&self.leaf.remote_name));
         let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
-        system::on_closed(&self.server, conn, reason);
+        system::on_closed(&self.broker, conn, reason);
         subs.retain(|sub| is_counted(sub));
-        self.server.record_closed(conn, subs);
+        self.broker.record_closed(conn, subs);
     }
 }
 

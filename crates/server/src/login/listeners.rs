@@ -215,8 +215,8 @@ fn leaf_proxies(config: &ActiveConfig, users: &Users) -> Proxies {
 }
 
 /// The account of a connection that logs in without a user, if that is not the global one.
-pub(super) fn default_account(server: &Broker, conn: &Conn) -> Option<String> {
-    let leafs = server.leafnodes.get().filter(|_| conn.kind() == Kind::Leaf)?;
+pub(super) fn default_account(broker: &Broker, conn: &Conn) -> Option<String> {
+    let leafs = broker.leafnodes.get().filter(|_| conn.kind() == Kind::Leaf)?;
     Some(leafs.options.account.clone()).filter(|account| !account.is_empty())
 }
 
@@ -233,7 +233,7 @@ pub(super) struct ListenerSettings<'a> {
 }
 
 impl<'a> ListenerSettings<'a> {
-    pub(super) fn for_conn(server: &Broker, config: &'a ActiveConfig, conn: &Conn) -> Self {
+    pub(super) fn for_conn(broker: &Broker, config: &'a ActiveConfig, conn: &Conn) -> Self {
         let listeners = config.listeners();
         let mut settings = Self {
             users: Arc::clone(config.users()),
@@ -242,14 +242,14 @@ impl<'a> ListenerSettings<'a> {
             client_tls: config.tls_for(conn),
             server_tls: None,
         };
-        match (conn.kind(), server.cluster.get(), server.gateways.get()) {
+        match (conn.kind(), broker.cluster.get(), broker.gateways.get()) {
             (Kind::Mqtt, ..) => settings.users = Arc::clone(&listeners.mqtt),
             (Kind::Leaf, ..) => {
                 if conn.io.websocket().is_some() {
                     settings.users = Arc::clone(&listeners.leaf_websocket);
                 } else {
                     settings.users = Arc::clone(&listeners.leaf);
-                    settings.server_tls = server.leafnodes.get().and_then(|leafs| leafs.tls.load_full());
+                    settings.server_tls = broker.leafnodes.get().and_then(|leafs| leafs.tls.load_full());
                 }
                 if let Some(listener) = &listeners.leaf_proxies {
                     (settings.proxies, settings.uses_server_auth) = (Cow::Borrowed(listener), false);

@@ -38,7 +38,7 @@ use listeners::ListenerSettings;
 /// A connection with the credentials that it presented.
 #[derive(Debug)]
 pub(crate) struct Login {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     conn: Arc<Conn>,
     pub(crate) presented: Connect,
     /// The nonce that the connection was asked to sign.
@@ -91,9 +91,9 @@ impl Denied {
     }
 
     /// Publishes an authentication error event in the auth callout's account, if there is one.
-    pub(crate) fn notify_callout(&self, server: &Arc<Broker>, conn: &Conn) {
+    pub(crate) fn notify_callout(&self, broker: &Arc<Broker>, conn: &Conn) {
         if let Some((account, reason)) = &self.callout {
-            system::on_callout_auth_error(server, conn, account, reason);
+            system::on_callout_auth_error(broker, conn, account, reason);
         }
     }
 }
@@ -113,9 +113,9 @@ fn non_empty(text: &Option<String>) -> Option<&str> {
 }
 
 impl Login {
-    pub(crate) fn new(server: &Arc<Broker>, conn: &Arc<Conn>, presented: Connect, nonce: &str) -> Self {
+    pub(crate) fn new(broker: &Arc<Broker>, conn: &Arc<Conn>, presented: Connect, nonce: &str) -> Self {
         Self {
-            server: Arc::clone(server),
+            broker: Arc::clone(broker),
             conn: Arc::clone(conn),
             presented,
             nonce: nonce.to_owned(),
@@ -139,7 +139,7 @@ impl Login {
             match step {
                 Step::Admit(grant) => return self.admit(grant),
                 Step::CheckPassword(check) => {
-                    let result = self.server.password_checks.submit(check.clone());
+                    let result = self.broker.password_checks.submit(check.clone());
                     let identity = with_deadline(deadline, result)
                         .await?
                         .map_err(|_| Denied::timeout())?;
@@ -156,7 +156,7 @@ impl Login {
                         _ => None,
                     };
                     let missing = missing.filter(|account| fetched.as_deref() != Some(*account));
-                    let Some(fetch) = missing.and_then(|account| operator::fetch(&self.server, account))
+                    let Some(fetch) = missing.and_then(|account| operator::fetch(&self.broker, account))
                     else {
                         return Err(self.deny(&denial));
                     };
@@ -168,8 +168,8 @@ impl Login {
     }
 
     fn step(&mut self) -> Result<Step, Denied> {
-        let config = self.server.config_for(&self.conn);
-        let settings = ListenerSettings::for_conn(&self.server, &config, &self.conn);
+        let config = self.broker.config_for(&self.conn);
+        let settings = ListenerSettings::for_conn(&self.broker, &config, &self.conn);
         let peer = self.conn.io.tls().map(|tls| tls.peer.as_ref());
         let endpoint = settings.endpoint();
         if let (Some(endpoint), Some(peer)) = (endpoint, peer)
@@ -219,13 +219,13 @@ impl Login {
         if grant.approval.is_some() && identity.user.is_none() {
             identity.user = user_name(&self.credentials(), None);
         } else if identity.user.is_none()
-            && let Some(account) = listeners::default_account(&self.server, &self.conn)
+            && let Some(account) = listeners::default_account(&self.broker, &self.conn)
         {
             identity.account = account;
         }
         // Old clients may name an account in CONNECT, which current nats-server versions reject.
         let names_account = !self.presented.account.is_empty() || self.presented.new_account;
-        match self.server.accounts.get_configured(&identity.account) {
+        match self.broker.accounts.get_configured(&identity.account) {
             Some(account) if !names_account => Ok(Admitted { grant, account }),
             _ => Err(Denied::violation(CloseReason::AuthenticationFailure)),
         }
@@ -287,7 +287,7 @@ impl Login {
             .as_ref()
             .err()
             .and_then(|rejection| rejection.missing_account.as_deref());
-        if let Some(fetch) = missing.and_then(|account| operator::fetch(&self.server, account)) {
+        if let Some(fetch) = missing.and_then(|account| operator::fetch(&self.broker, account)) {
             operator::wait_for_fetch(fetch).await;
             result = validate();
         }
@@ -303,10 +303,10 @@ impl Login {
     }
 
     fn with_callout_client<T>(&self, action: impl FnOnce(&CalloutClient<'_>) -> T) -> T {
-        let config = self.server.config_for(&self.conn);
-        let settings = ListenerSettings::for_conn(&self.server, &config, &self.conn);
+        let config = self.broker.config_for(&self.conn);
+        let settings = ListenerSettings::for_conn(&self.broker, &config, &self.conn);
         action(&CalloutClient {
-            server: &self.server,
+            broker: &self.broker,
             config: &config,
             conn: &self.conn,
             nonce: &self.nonce,
@@ -324,7 +324,7 @@ impl Login {
             _ => tracing::debug!("{label} - {denial}"),
         }
         if matches!(denial, Denial::Token(Refusal::Pinned(_))) {
-            self.server
+            self.broker
                 .counters
                 .pinned_account_failures
                 .fetch_add(1, Ordering::Relaxed);
@@ -345,7 +345,7 @@ impl Login {
             }
             _ => Denied::violation(CloseReason::AuthenticationFailure),
         };
-        let config = self.server.config_for(&self.conn);
+        let config = self.broker.config_for(&self.conn);
         if let Some(account) = self.callout_account(&config) {
             let reason = match denial {
                 Denial::ProxyRequired => "Proxy connection required",
@@ -359,7 +359,7 @@ impl Login {
     /// The account of the configured auth callout, if this connection's listener uses it.
     fn callout_account(&self, config: &ActiveConfig) -> Option<String> {
         let callout = config.logins.callout.as_ref()?;
-        let is_used = ListenerSettings::for_conn(&self.server, config, &self.conn).uses_server_auth;
+        let is_used = ListenerSettings::for_conn(&self.broker, config, &self.conn).uses_server_auth;
         is_used.then(|| callout.account.clone())
     }
 }

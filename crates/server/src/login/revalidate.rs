@@ -24,11 +24,11 @@ use crate::tls::passes_pins;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Revalidates all connections against the active configuration. Call it after the whole change is applied.
-pub(crate) fn all(server: &Broker) {
-    for conn in server.connections() {
+pub(crate) fn all(broker: &Broker) {
+    for conn in broker.connections() {
         conn.outbound.wake.notify_one();
     }
-    server.revalidations.send_replace(());
+    broker.revalidations.send_replace(());
 }
 
 /// The task that revalidates a connection to another server. Dropping this aborts the task.
@@ -49,7 +49,7 @@ impl RevalidationTask {
         let task = tokio::spawn(async move {
             let denied = until_denied(&mut login, &identity).await;
             close(&login.conn, &denied);
-            denied.notify_callout(&login.server, &login.conn);
+            denied.notify_callout(&login.broker, &login.conn);
         });
         Self(task.abort_handle())
     }
@@ -57,12 +57,12 @@ impl RevalidationTask {
     /// Closes an outbound connection once its certificate is no longer in the current `pinned_certs`, which `pinned`
     /// returns.
     pub(crate) fn dialled(
-        server: &Broker,
+        broker: &Broker,
         conn: &Arc<Conn>,
         pinned: impl Fn() -> Option<BTreeSet<String>> + Send + 'static,
     ) -> Option<Self> {
         conn.io.tls()?;
-        let (conn, mut changes) = (Arc::clone(conn), server.revalidations.subscribe());
+        let (conn, mut changes) = (Arc::clone(conn), broker.revalidations.subscribe());
         let task = tokio::spawn(async move {
             loop {
                 let peer = conn.io.tls().and_then(|tls| tls.peer.as_ref());
@@ -79,7 +79,7 @@ impl RevalidationTask {
 }
 
 async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
-    let mut changes = login.server.revalidations.subscribe();
+    let mut changes = login.broker.revalidations.subscribe();
     // The first iteration catches a change made during the handshake.
     loop {
         let grant = match login.run(None).await {
@@ -128,7 +128,7 @@ pub(super) fn deny_unpinned(conn: &Conn) -> Denied {
 /// # Errors
 /// The login is denied.
 pub(crate) async fn admit_server(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     link: &mut ServerLink,
     connect: &RouteConnect,
 ) -> Result<(), Refused> {
@@ -138,7 +138,7 @@ pub(crate) async fn admit_server(
         auth_token: Some(connect.pass.clone()),
         ..Connect::default()
     };
-    let mut login = Login::new(server, &link.conn, presented, "");
+    let mut login = Login::new(broker, &link.conn, presented, "");
     match login.run(None).await {
         Ok(admitted) => {
             link.watch = Some(RevalidationTask::accepted(login, admitted.grant.identity));

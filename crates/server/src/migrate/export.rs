@@ -52,11 +52,11 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
         export.write_replicas(&from, options.clone()).await?;
     }
     if !accounts.is_empty() {
-        let server = start_server(&from, options, accounts.into_iter().collect()).await?;
-        if let Some(jetstream) = server.jetstream() {
+        let broker = start_server(&from, options, accounts.into_iter().collect()).await?;
+        if let Some(jetstream) = broker.jetstream() {
             export.write_standalone(&jetstream).await;
         }
-        stop_server(&server).await;
+        stop_server(&broker).await;
     }
     Ok(export.finish())
 }

@@ -57,12 +57,12 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
     let to = store_dir(&args.to);
     let catalog = read_catalog(&to, &options)?;
     let existing = catalog.streams().map(|assignment| assignment.account.clone());
-    let server = start_server(&to, options, accounts.into_iter().chain(existing).collect()).await?;
-    let result = match server.jetstream() {
+    let broker = start_server(&to, options, accounts.into_iter().chain(existing).collect()).await?;
+    let result = match broker.jetstream() {
         Some(jetstream) => import_all(&jetstream, found, roots.len() > 1).await,
         None => Err("JetStream is off".into()),
     };
-    stop_server(&server).await;
+    stop_server(&broker).await;
     let mut report = result?;
     let after: Vec<_> = folders
         .iter()

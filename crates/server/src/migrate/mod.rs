@@ -191,8 +191,8 @@ async fn start_server(dir: &Path, options: Options, accounts: Vec<String>) -> Re
     Ok(server)
 }
 
-async fn stop_server(server: &Broker) {
-    shutdown::stop_jetstream(server).await;
+async fn stop_server(broker: &Broker) {
+    shutdown::stop_jetstream(broker).await;
 }
 
 /// Formats a count with its noun in the singular or plural.

@@ -25,17 +25,17 @@ const SYSTEM_IMPORTS: [(&str, bool); 4] = [
 ];
 
 /// The accounts sorted by name, without those that a reload removed or that only other servers have.
-fn visible_accounts(server: &Broker) -> Vec<Arc<Account>> {
-    let config = server.config.load();
+fn visible_accounts(broker: &Broker) -> Vec<Arc<Account>> {
+    let config = broker.config.load();
     let configured = config
         .options
         .accounts
         .iter()
         .map(|account| account.name.as_str());
     let known: HashSet<&str> = configured
-        .chain([GLOBAL_ACCOUNT, server.system_account()])
+        .chain([GLOBAL_ACCOUNT, broker.system_account()])
         .collect();
-    let mut accounts = server.accounts.all();
+    let mut accounts = broker.accounts.all();
     accounts.retain(|account| known.contains(&*account.name) || has_connections(account));
     accounts.sort_by(|a, b| a.name.cmp(&b.name));
     accounts
@@ -47,30 +47,30 @@ pub(crate) fn has_connections(account: &Account) -> bool {
 }
 
 /// Builds `/accountz`.
-pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let mut rest = Map::new();
-    if !server.options.no_system_account {
-        rest.insert("system_account".into(), server.system_account().into());
+    if !broker.options.no_system_account {
+        rest.insert("system_account".into(), broker.system_account().into());
     }
     match query.text("acc") {
-        Some(wanted) => rest.insert("account_detail".into(), detail(server, wanted)?),
+        Some(wanted) => rest.insert("account_detail".into(), detail(broker, wanted)?),
         None => rest.insert(
             "accounts".into(),
-            visible_accounts(server).iter().map(|a| &*a.name).collect(),
+            visible_accounts(broker).iter().map(|a| &*a.name).collect(),
         ),
     };
-    Ok(with_server_id(server, rest.into()))
+    Ok(with_server_id(broker, rest.into()))
 }
 
 /// The `account_detail` of one account.
-pub(crate) fn detail(server: &Broker, name: &str) -> Result<Value, HttpError> {
-    let Some(account) = server.accounts.get(name) else {
+pub(crate) fn detail(broker: &Broker, name: &str) -> Result<Value, HttpError> {
+    let Some(account) = broker.accounts.get(name) else {
         return Err(bad_request(format!("Account {name} does not exist")));
     };
-    let jetstream = server.jetstream().and_then(|j| j.account(name));
+    let jetstream = broker.jetstream().and_then(|j| j.account(name));
     let has_jetstream = jetstream.is_some_and(|j| j.is_enabled());
-    let is_system = name == server.system_account();
-    let trust = server.config.load().trust.clone();
+    let is_system = name == broker.system_account();
+    let trust = broker.config.load().trust.clone();
     let trusted = trust
         .as_ref()
         .and_then(|trust| Some((trust, trust.tenant(name)?.as_ref())));
@@ -79,7 +79,7 @@ pub(crate) fn detail(server: &Broker, name: &str) -> Result<Value, HttpError> {
     detail.insert("account_name".into(), name.into());
     detail.insert(
         "update_time".into(),
-        server.config_time.load_full().to_string().into(),
+        broker.config_time.load_full().to_string().into(),
     );
     if is_system {
         detail.insert("is_system".into(), true.into());
@@ -118,8 +118,8 @@ pub(crate) fn detail(server: &Broker, name: &str) -> Result<Value, HttpError> {
         detail.insert("exports".into(), exports.into());
     }
     let mut imports = configured_imports(&account);
-    if !is_system && !server.options.no_system_account {
-        imports.extend(system_imports(server, name));
+    if !is_system && !broker.options.no_system_account {
+        imports.extend(system_imports(broker, name));
     }
     if !imports.is_empty() {
         detail.insert("imports".into(), imports.into());
@@ -224,13 +224,13 @@ fn configured_imports(account: &Account) -> Vec<Value> {
 }
 
 /// The implicit imports from the system account.
-fn system_imports(server: &Broker, account: &str) -> Vec<Value> {
+fn system_imports(broker: &Broker, account: &str) -> Vec<Value> {
     // Whether or not the account has JetStream.
-    let api = server.jetstream().map(|_| ("$JS.API.>", true));
+    let api = broker.jetstream().map(|_| ("$JS.API.>", true));
     let list = SYSTEM_IMPORTS.into_iter().chain(api).map(|(subject, share)| {
         json!({
             "subject": system::system_subject(account, subject.as_bytes()),
-            "account": server.system_account(),
+            "account": broker.system_account(),
             "to": subject,
             "local_subject": subject,
             "type": "service",
@@ -243,9 +243,9 @@ fn system_imports(server: &Broker, account: &str) -> Vec<Value> {
 }
 
 /// Messages and bytes that the server sent and received, summed over clients and other servers.
-pub(crate) fn server_traffic(server: &Broker) -> [(u64, u64); 2] {
-    let mut totals = [server.counters.sent.get(), server.counters.received.get()];
-    for account in server.accounts.all() {
+pub(crate) fn server_traffic(broker: &Broker) -> [(u64, u64); 2] {
+    let mut totals = [broker.counters.sent.get(), broker.counters.received.get()];
+    for account in broker.accounts.all() {
         let gateways = account.gateways.get().map(|g| [&g.sent, &g.received]);
         let links = [
             [&account.to_routes, &account.from_routes],
@@ -296,15 +296,15 @@ pub(crate) fn stat(account: &Account) -> Map<String, Value> {
 
 /// The statistics of the `wanted` accounts, or of all if that is empty. Accounts without connections are included only
 /// with `unused`.
-pub(crate) fn stats_of(server: &Broker, wanted: &[String], unused: bool) -> Value {
-    let mut accounts = visible_accounts(server);
+pub(crate) fn stats_of(broker: &Broker, wanted: &[String], unused: bool) -> Value {
+    let mut accounts = visible_accounts(broker);
     accounts.retain(|a| wanted.is_empty() || wanted.iter().any(|w| **w == *a.name));
     accounts.retain(|a| unused || has_connections(a));
     let stats: Vec<Value> = accounts.iter().map(|a| stat(a).into()).collect();
-    with_server_id(server, json!({"account_statz": stats}))
+    with_server_id(broker, json!({"account_statz": stats}))
 }
 
 /// Builds `/accstatz`.
-pub(super) fn stats(server: &Broker, query: &Query) -> Result<Value, HttpError> {
-    Ok(stats_of(server, &[], query.flag("unused")?))
+pub(super) fn stats(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
+    Ok(stats_of(broker, &[], query.flag("unused")?))
 }

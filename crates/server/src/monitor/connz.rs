@@ -42,10 +42,10 @@ struct Include {
 }
 
 /// The open connections to leaf nodes and hubs, with their subscriptions if `query` needs them.
-fn leaf_nodes(server: &Broker, query: &Query) -> Vec<ConnEntry> {
+fn leaf_nodes(broker: &Broker, query: &Query) -> Vec<ConnEntry> {
     let mut subs: HashMap<u64, Vec<Arc<Sub>>> = HashMap::new();
     if query.text("subs").is_some() || query.text(FILTER_SUBJECT).is_some() {
-        for account in server
+        for account in broker
             .accounts
             .all()
             .iter()
@@ -62,7 +62,7 @@ fn leaf_nodes(server: &Broker, query: &Query) -> Vec<ConnEntry> {
             });
         }
     }
-    let links = server
+    let links = broker
         .leafnodes
         .get()
         .map_or_else(Vec::new, |leafs| leafs.links());
@@ -75,7 +75,7 @@ fn leaf_nodes(server: &Broker, query: &Query) -> Vec<ConnEntry> {
 }
 
 /// The connections that match `query`, sorted.
-fn select(server: &Broker, query: &Query) -> Result<Vec<ConnEntry>, HttpError> {
+fn select(broker: &Broker, query: &Query) -> Result<Vec<ConnEntry>, HttpError> {
     let state = &*query.text("state").unwrap_or("open").to_lowercase();
     let (open, closed) = match state {
         _ if query.text(NO_STATE).is_some() => (false, false),
@@ -89,7 +89,7 @@ fn select(server: &Broker, query: &Query) -> Result<Vec<ConnEntry>, HttpError> {
     };
     let mut found = Vec::new();
     if open {
-        found.extend(server.connections().into_iter().map(|conn| {
+        found.extend(broker.connections().into_iter().map(|conn| {
             let subs: Vec<_> = conn.state.lock().subs.values().cloned().collect();
             ConnEntry {
                 conn,
@@ -99,10 +99,10 @@ fn select(server: &Broker, query: &Query) -> Result<Vec<ConnEntry>, HttpError> {
         }));
     }
     if open {
-        found.extend(leaf_nodes(server, query));
+        found.extend(leaf_nodes(broker, query));
     }
     if closed {
-        server.for_each_closed(|e| {
+        broker.for_each_closed(|e| {
             found.push(ConnEntry {
                 conn: Arc::clone(&e.conn),
                 subscriptions: e.subscriptions,
@@ -352,7 +352,7 @@ pub(crate) fn empty_page(query: &Query) -> Result<Value, HttpError> {
 }
 
 /// Builds `/connz`.
-pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let detail = query
         .text("subs")
         .is_some_and(|subs| subs.eq_ignore_ascii_case("detail"));
@@ -362,10 +362,10 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
         detail,
     };
     let (offset, limit) = pagination(query)?;
-    let found = select(server, query)?;
+    let found = select(broker, query)?;
     if query
         .text("acc")
-        .is_some_and(|name| server.accounts.get(name).is_none())
+        .is_some_and(|name| broker.accounts.get(name).is_none())
     {
         return empty_page(query);
     }
@@ -383,5 +383,5 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
         "limit": limit,
         "connections": entries,
     });
-    Ok(with_server_id(server, rest))
+    Ok(with_server_id(broker, rest))
 }

@@ -20,7 +20,7 @@ pub(super) struct File {
 }
 
 /// The file at `path`, if the console is enabled.
-pub(super) fn file(server: &Broker, path: &str) -> Option<File> {
+pub(super) fn file(broker: &Broker, path: &str) -> Option<File> {
     let (content_type, text) = match path {
         "/ui" => ("text/html; charset=utf-8", include_str!("console/console.html")),
         "/ui/console.css" => ("text/css; charset=utf-8", include_str!("console/console.css")),
@@ -30,7 +30,7 @@ pub(super) fn file(server: &Broker, path: &str) -> Option<File> {
         ),
         _ => return None,
     };
-    server
+    broker
         .config
         .load()
         .presentation

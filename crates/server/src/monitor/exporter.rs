@@ -285,10 +285,10 @@ impl Metrics {
 }
 
 /// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`.
-pub(super) async fn put(page: &mut Metrics, server: &Broker, each_connection: bool) -> Result<(), HttpError> {
-    let id = server.id.as_str();
+pub(super) async fn put(page: &mut Metrics, broker: &Broker, each_connection: bool) -> Result<(), HttpError> {
+    let id = broker.id.as_str();
     let none = Query::parse("");
-    let read = |path: &str, query: &Query| json_page(server, path, query).unwrap_or(Ok(Value::Null));
+    let read = |path: &str, query: &Query| json_page(broker, path, query).unwrap_or(Ok(Value::Null));
     for name in ["varz", "subsz", "routez"] {
         let value = read(&format!("/{name}"), &none)?;
         page.put_fields(&format!("gnatsd_{name}"), "", &value, id);
@@ -298,7 +298,7 @@ pub(super) async fn put(page: &mut Metrics, server: &Broker, each_connection: bo
         ("healthz_js_enabled_only", "js-enabled-only=true"),
         ("healthz_js_server_only", "js-server-only=true"),
     ] {
-        let (_, health) = healthz::check(server, &Query::parse(query), false);
+        let (_, health) = healthz::check(broker, &Query::parse(query), false);
         let status = text(&health["status"]);
         let (is_ok, name) = (status == "ok", format!("gnatsd_{name}_status"));
         page.begin_unprefixed(&name, "gauge");
@@ -307,22 +307,22 @@ pub(super) async fn put(page: &mut Metrics, server: &Broker, each_connection: bo
         page.begin_unprefixed(&name, "gauge");
         page.sample(&name, &[("server_id", id), ("value", &status)], u8::from(is_ok));
     }
-    put_connections(page, server, each_connection)?;
-    put_accounts(page, server)?;
+    put_connections(page, broker, each_connection)?;
+    put_accounts(page, broker)?;
     put_links(page, id, &read("/leafz", &none)?, &read("/gatewayz", &none)?);
-    if server.jetstream().is_some() {
+    if broker.jetstream().is_some() {
         let all = Query::parse("consumers=true&config=true&raft=true");
-        put_jetstream(page, server, &jsz::page(server, &all).await?);
+        put_jetstream(page, broker, &jsz::page(broker, &all).await?);
     }
     Ok(())
 }
 
-fn put_connections(page: &mut Metrics, server: &Broker, each: bool) -> Result<(), HttpError> {
+fn put_connections(page: &mut Metrics, broker: &Broker, each: bool) -> Result<(), HttpError> {
     const LABELS: [&str; 9] = [
         "cid", "kind", "type", "ip", "port", "name", "name_tag", "account", "lang",
     ];
-    let connections = connz::page(server, &Query::parse("auth=true"))?;
-    let id = || ("server_id", server.id.clone());
+    let connections = connz::page(broker, &Query::parse("auth=true"))?;
+    let id = || ("server_id", broker.id.clone());
     page.put_metrics("gnatsd_connz", &[(vec![id()], &connections)], CONNECTIONS);
     let single = list(&connections["connections"]).filter(|_| each).map(|conn| {
         let mut labels = vec![id()];
@@ -343,7 +343,7 @@ fn put_connections(page: &mut Metrics, server: &Broker, each: bool) -> Result<()
         let of = |conn: &Value| conn[metric].as_f64().unwrap_or(0.0);
         page.begin_unprefixed(&name, kind);
         let sum: f64 = list(&connections["connections"]).map(of).sum();
-        page.sample(&name, &[("server_id", &server.id)], sum);
+        page.sample(&name, &[("server_id", &broker.id)], sum);
         for (labels, conn) in &single {
             let labels: Vec<_> = labels.iter().map(|(k, v)| (*k, v.as_str())).collect();
             page.sample(&name, &labels, of(conn));
@@ -353,9 +353,9 @@ fn put_connections(page: &mut Metrics, server: &Broker, each: bool) -> Result<()
     Ok(())
 }
 
-fn put_accounts(page: &mut Metrics, server: &Broker) -> Result<(), HttpError> {
-    let id = || ("server_id", server.id.clone());
-    let traffic = accountz::stats(server, &Query::parse("unused=1"))?;
+fn put_accounts(page: &mut Metrics, broker: &Broker) -> Result<(), HttpError> {
+    let id = || ("server_id", broker.id.clone());
+    let traffic = accountz::stats(broker, &Query::parse("unused=1"))?;
     let items = list(&traffic["account_statz"]).map(|account| {
         let (name, tag) = (text(&account["acc"]), text(&account["name"]));
         let labels = vec![
@@ -368,10 +368,10 @@ fn put_accounts(page: &mut Metrics, server: &Broker) -> Result<(), HttpError> {
     });
     let items: Vec<Item<'_>> = items.collect();
     page.put_metrics("gnatsd_accstatz", &items, ACCOUNT_TRAFFIC);
-    let accounts = accountz::page(server, &Query::parse(""))?;
+    let accounts = accountz::page(broker, &Query::parse(""))?;
     let mut details = Vec::new();
     for name in list(&accounts["accounts"]) {
-        details.push(accountz::detail(server, &text(name))?);
+        details.push(accountz::detail(broker, &text(name))?);
     }
     let items = details.iter().map(|detail| {
         let labels = vec![
@@ -422,18 +422,18 @@ fn put_links(page: &mut Metrics, id: &str, leafs: &Value, gateways: &Value) {
 }
 
 /// Returns the leader's name, and whether that is this server, as label values.
-fn leader(server: &Broker, cluster: &Value) -> (String, String) {
+fn leader(broker: &Broker, cluster: &Value) -> (String, String) {
     let leader = text(&cluster["leader"]);
-    let is_own = cluster.is_null() || leader == server.name;
+    let is_own = cluster.is_null() || leader == broker.name;
     (leader, is_own.to_string())
 }
 
-fn put_jetstream(page: &mut Metrics, server: &Broker, jetstream: &Value) {
+fn put_jetstream(page: &mut Metrics, broker: &Broker, jetstream: &Value) {
     let meta = &jetstream["meta_cluster"];
-    let (meta_leader, is_leader) = leader(server, meta);
+    let (meta_leader, is_leader) = leader(broker, meta);
     let own = vec![
-        ("server_id", server.id.clone()),
-        ("server_name", server.name.clone()),
+        ("server_id", broker.id.clone()),
+        ("server_name", broker.name.clone()),
         ("cluster", text(&meta["name"])),
         ("domain", text(&jetstream["config"]["domain"])),
         ("meta_leader", meta_leader),
@@ -455,7 +455,7 @@ fn put_jetstream(page: &mut Metrics, server: &Broker, jetstream: &Value) {
         accounts.push((labels.clone(), account));
         for stream in list(&account["stream_detail"]) {
             let mut labels = labels.clone();
-            let (leader_name, is_leader) = leader(server, &stream["cluster"]);
+            let (leader_name, is_leader) = leader(broker, &stream["cluster"]);
             labels.push(("stream_name", text(&stream["name"])));
             labels.push(("stream_leader", leader_name));
             labels.push(("is_stream_leader", is_leader));
@@ -470,7 +470,7 @@ fn put_jetstream(page: &mut Metrics, server: &Broker, jetstream: &Value) {
             }
             for consumer in list(&stream["consumer_detail"]) {
                 let mut labels = labels.clone();
-                let (leader_name, is_leader) = leader(server, &consumer["cluster"]);
+                let (leader_name, is_leader) = leader(broker, &consumer["cluster"]);
                 labels.push(("consumer_name", text(&consumer["name"])));
                 labels.push(("consumer_leader", leader_name));
                 labels.push(("is_consumer_leader", is_leader));

@@ -29,8 +29,8 @@ struct Include<'a> {
 
 impl Include<'_> {
     /// The accounts to report.
-    fn accounts(&self, server: &Broker) -> Vec<Arc<Account>> {
-        let mut accounts = server.accounts.all();
+    fn accounts(&self, broker: &Broker) -> Vec<Arc<Account>> {
+        let mut accounts = broker.accounts.all();
         accounts.retain(|account| match self.account {
             Some(name) => *account.name == *name,
             None => self.accounts,
@@ -41,7 +41,7 @@ impl Include<'_> {
 }
 
 /// Builds `/gatewayz`.
-pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let detail = query.text("subs") == Some("detail");
     let subs = !detail && query.flag("subs")?;
     let include = Include {
@@ -52,9 +52,9 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     };
     let wanted = query.text("gw_name").or_else(|| query.text("name"));
     let is_wanted = |cluster: &str| wanted.is_none_or(|wanted| wanted == cluster);
-    let Some(gateways) = server.gateways.get() else {
+    let Some(gateways) = broker.gateways.get() else {
         let none = json!({"outbound_gateways": {}, "inbound_gateways": {}});
-        return Ok(with_server_id(server, none));
+        return Ok(with_server_id(broker, none));
     };
     let mut outbound = Map::new();
     for gateway in gateways
@@ -62,7 +62,7 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
         .iter()
         .filter(|gateway| is_wanted(&gateway.cluster))
     {
-        let accounts = include.accounts(server);
+        let accounts = include.accounts(broker);
         let accounts = accounts
             .iter()
             .map(|account| account_interest(account, gateway, &include));
@@ -73,7 +73,7 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     }
     let mut inbound: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for link in gateways.inbound().iter().filter(|link| is_wanted(&link.cluster)) {
-        let accounts = include.accounts(server);
+        let accounts = include.accounts(broker);
         let accounts = accounts.iter().map(|account| mode(account, false));
         let gateway_entry = entry(false, &link.conn, 0, accounts.map(Into::into).collect());
         inbound
@@ -90,7 +90,7 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
         "outbound_gateways": outbound,
         "inbound_gateways": inbound,
     });
-    Ok(with_server_id(server, page))
+    Ok(with_server_id(broker, page))
 }
 
 fn entry(is_configured: bool, conn: &Arc<Conn>, subscriptions: usize, accounts: Vec<Value>) -> Value {
@@ -154,8 +154,8 @@ fn account_interest(account: &Account, gateway: &Arc<Gateway>, include: &Include
 }
 
 /// The `gateway` section of `/varz`.
-pub(super) fn settings(server: &Broker) -> Value {
-    let Some(gateways) = server.gateways.get() else {
+pub(super) fn settings(broker: &Broker) -> Value {
+    let Some(gateways) = broker.gateways.get() else {
         return json!({});
     };
     let options = &gateways.options;

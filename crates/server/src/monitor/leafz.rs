@@ -17,17 +17,17 @@ use crate::router::sub::Target;
 use crate::server::Broker;
 
 /// Builds `/leafz`.
-pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let with_subs = query.flag("subs")?;
     let wanted = query.text("acc");
-    let mut leafs = server
+    let mut leafs = broker
         .leafnodes
         .get()
         .map_or_else(Vec::new, |leafs| leafs.links());
     leafs.retain(|leaf| wanted.is_none_or(|name| *leaf.account.name == *name));
     let entries: Vec<Value> = leafs.iter().map(|leaf| entry(leaf, with_subs)).collect();
     Ok(with_server_id(
-        server,
+        broker,
         json!({"leafnodes": entries.len(), "leafs": entries}),
     ))
 }
@@ -112,9 +112,9 @@ fn remote(remote: &Remote) -> Value {
 }
 
 /// The `leaf` section of `/varz`.
-pub(super) fn settings(server: &Broker) -> Value {
+pub(super) fn settings(broker: &Broker) -> Value {
     let mut out = Map::new();
-    let Some(leafs) = server.leafnodes.get() else {
+    let Some(leafs) = broker.leafnodes.get() else {
         return out.into();
     };
     if leafs.listening.get().is_some() {
@@ -126,7 +126,7 @@ pub(super) fn settings(server: &Broker) -> Value {
         out.insert("remotes".into(), remotes.into());
     }
     let mut out = out.into();
-    put_writes(&mut out, server.config.load().leafnodes.write_policy);
+    put_writes(&mut out, broker.config.load().leafnodes.write_policy);
     out
 }
 

@@ -104,18 +104,18 @@ fn escape(text: &str) -> String {
 }
 
 /// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
-pub(super) async fn page(server: &Broker, query: &Query) -> Result<String, HttpError> {
+pub(super) async fn page(broker: &Broker, query: &Query) -> Result<String, HttpError> {
     let mut page = Metrics::default();
-    put_process(&mut page, server);
-    put_server(&mut page, server);
-    if let Some(jetstream) = server.jetstream() {
+    put_process(&mut page, broker);
+    put_server(&mut page, broker);
+    if let Some(jetstream) = broker.jetstream() {
         put_store(&mut page, &jetstream);
-        put_timings(&mut page, &server.timings);
+        put_timings(&mut page, &broker.timings);
         put_streams(&mut page, &jetstream);
         put_consumers(&mut page, &jetstream).await;
     }
     if query.text("names") != Some("own") {
-        exporter::put(&mut page, server, query.flag("connz_detailed")?).await?;
+        exporter::put(&mut page, broker, query.flag("connz_detailed")?).await?;
     }
     Ok(page.0)
 }
@@ -156,14 +156,14 @@ fn put_timings(page: &mut Metrics, timings: &Timings) {
     }
 }
 
-fn put_process(page: &mut Metrics, server: &Broker) {
+fn put_process(page: &mut Metrics, broker: &Broker) {
     page.begin("build_info", "Always 1; the labels carry the version.");
     let versions = [
         ("version", env!("CARGO_PKG_VERSION")),
         ("nats_server_version", NATS_SERVER_VERSION),
     ];
     page.value("build_info", &versions, 1);
-    let started = Duration::from_nanos(server.started.0.unsigned_abs());
+    let started = Duration::from_nanos(broker.started.0.unsigned_abs());
     page.single(
         "start_time_seconds",
         "When the server started, in seconds since 1970.",
@@ -176,21 +176,21 @@ fn put_process(page: &mut Metrics, server: &Broker) {
     );
 }
 
-fn put_server(page: &mut Metrics, server: &Broker) {
-    let counters = &server.counters;
+fn put_server(page: &mut Metrics, broker: &Broker) {
+    let counters = &broker.counters;
     let ((in_msgs, in_bytes), (out_msgs, out_bytes)) = (counters.received.get(), counters.sent.get());
     page.single("resident_memory_bytes", "Resident memory.", varz::memory());
     page.single(
         "connections",
         "Open client connections.",
-        server.connection_count(),
+        broker.connection_count(),
     );
     page.single(
         "accepted_connections_total",
         "Client connections accepted.",
         counters.connections.load(Relaxed),
     );
-    page.single("subscriptions", "Subscriptions.", server.accounts.subscriptions());
+    page.single("subscriptions", "Subscriptions.", broker.accounts.subscriptions());
     page.single("received_messages_total", "Messages from clients.", in_msgs);
     page.single(
         "received_bytes_total",

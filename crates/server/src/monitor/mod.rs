@@ -91,8 +91,8 @@ enum Page {
 ///
 /// # Errors
 /// Returns the message to log.
-pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
-    let (http, config) = (server.options.http_port, server.config.load_full());
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+    let (http, config) = (broker.options.http_port, broker.config.load_full());
     let https = config.tls.encryption.https_port;
     let refused = |reason: String| Err(format!("Can't start monitoring: {reason}"));
     let (scheme, port) = match (http, https) {
@@ -108,19 +108,19 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
             ));
         }
     };
-    let host = host(server);
+    let host = host(broker);
     let listener = listen::bind("Monitor", host, port)
         .map_err(|e| format!("Can't start monitoring: can't listen to the monitor port: {e}"))?;
-    let _already_set = server.monitoring.set(listener.address);
+    let _already_set = broker.monitoring.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Starting {scheme} monitor on {address}");
-    tokio::spawn(accept(Arc::clone(server), listener, scheme == "https"));
+    tokio::spawn(accept(Arc::clone(broker), listener, scheme == "https"));
     Ok(())
 }
 
 /// The configured host of the monitoring port.
-pub(crate) fn host(server: &Broker) -> &str {
-    let options = &server.options;
+pub(crate) fn host(broker: &Broker) -> &str {
+    let options = &broker.options;
     if options.http_host.is_empty() {
         &options.host
     } else {
@@ -128,53 +128,53 @@ pub(crate) fn host(server: &Broker) -> &str {
     }
 }
 
-async fn accept(server: Arc<Broker>, mut listener: Listener, is_encrypted: bool) {
+async fn accept(broker: Arc<Broker>, mut listener: Listener, is_encrypted: bool) {
     loop {
         // Monitoring may use the reserved file descriptors, so that it can show why clients are refused.
         let Incoming { stream, address, .. } = listener.next().await;
-        let server = Arc::clone(&server);
+        let broker = Arc::clone(&broker);
         let client = HttpClient {
             address,
             is_encrypted,
         };
         if is_encrypted {
-            tokio::spawn(serve_encrypted(server, stream, client));
+            tokio::spawn(serve_encrypted(broker, stream, client));
         } else {
-            tokio::spawn(serve(server, stream, client));
+            tokio::spawn(serve(broker, stream, client));
         }
     }
 }
 
 /// Serves an HTTPS connection, with the certificate of the client port.
-async fn serve_encrypted(server: Arc<Broker>, stream: TcpStream, client: HttpClient) {
-    let config = server.config.load_full();
+async fn serve_encrypted(broker: Arc<Broker>, stream: TcpStream, client: HttpClient) {
+    let config = broker.config.load_full();
     let Some(endpoint) = config.client_tls() else {
         return;
     };
     let acceptor = TlsAcceptor::from(Arc::clone(&endpoint.material().monitoring));
     if let Ok(Ok(stream)) = timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
-        serve(server, stream, client).await;
+        serve(broker, stream, client).await;
     }
 }
 
 /// Serves the requests of one connection, and closes it if the first does not arrive in time.
-async fn serve(server: Arc<Broker>, stream: impl AsyncRead + AsyncWrite + Unpin, client: HttpClient) {
+async fn serve(broker: Arc<Broker>, stream: impl AsyncRead + AsyncWrite + Unpin, client: HttpClient) {
     let requested = Notify::new();
     let service = service_fn(|request| {
         requested.notify_one();
-        let server = Arc::clone(&server);
+        let broker = Arc::clone(&broker);
         async move {
-            let page = match path(&server, &request) {
-                "/ui/messages" if !server.config.load().presentation.console => not_found(),
+            let page = match path(&broker, &request) {
+                "/ui/messages" if !broker.config.load().presentation.console => not_found(),
                 "/ui/messages" => {
                     let (status, value) = if request.method() == Method::POST {
-                        peek::handle(&server, request, client).await
+                        peek::handle(&broker, request, client).await
                     } else {
-                        peek::availability(&server, client)
+                        peek::availability(&broker, client)
                     };
                     Page::Private(status, value)
                 }
-                _ => handle(&server, &request).await,
+                _ => handle(&broker, &request).await,
             };
             Ok::<_, Infallible>(respond(page))
         }
@@ -193,8 +193,8 @@ async fn serve(server: Arc<Broker>, stream: impl AsyncRead + AsyncWrite + Unpin,
 }
 
 /// The request path without `http_base_path`. A path outside that prefix matches no endpoint.
-fn path<'a, B>(server: &Broker, request: &'a Request<B>) -> &'a str {
-    let base = server.options.http_base_path.trim_matches('/');
+fn path<'a, B>(broker: &Broker, request: &'a Request<B>) -> &'a str {
+    let base = broker.options.http_base_path.trim_matches('/');
     let path = request.uri().path();
     if base.is_empty() {
         return path;
@@ -203,38 +203,38 @@ fn path<'a, B>(server: &Broker, request: &'a Request<B>) -> &'a str {
     rest.unwrap_or("/..")
 }
 
-async fn handle(server: &Arc<Broker>, request: &Request<hyper::body::Incoming>) -> Page {
-    let path = path(server, request);
+async fn handle(broker: &Arc<Broker>, request: &Request<hyper::body::Incoming>) -> Page {
+    let path = path(broker, request);
     let counted = if path == "/subscriptionsz" { "/subsz" } else { path };
     if COUNTED_PATHS.contains(&counted) {
-        *server.http_requests.lock().entry(counted.to_owned()).or_default() += 1;
+        *broker.http_requests.lock().entry(counted.to_owned()).or_default() += 1;
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
-    if let (Some(jetstream), "/varz" | "/metrics") = (server.jetstream(), path) {
+    if let (Some(jetstream), "/varz" | "/metrics") = (broker.jetstream(), path) {
         jetstream.wait_for_state().await;
     }
     let page = match path {
-        "/" | "" => Ok(Page::Html(index::page(server.config.load().presentation.console))),
-        "/jsz" => jsz::page(server, &query).await.map(Page::Json),
+        "/" | "" => Ok(Page::Html(index::page(broker.config.load().presentation.console))),
+        "/jsz" => jsz::page(broker, &query).await.map(Page::Json),
         "/healthz" => match healthz::check_query(&query) {
             Ok(()) => {
-                let (status, body) = healthz::check_with_consumer(server, &query, is_probe(request)).await;
+                let (status, body) = healthz::check_with_consumer(broker, &query, is_probe(request)).await;
                 Ok(Page::Compact(status, body))
             }
             Err(error) => Err(error),
         },
-        "/metrics" => metrics::page(server, &query).await.map(Page::Metrics),
-        "/slowz" => slowz::page(server, &query).await.map(Page::Json),
-        "/ipqueuesz" => queues::page(server, &query).map(Page::Json),
-        "/raftz" => Ok(match raftz::page(server, &query) {
+        "/metrics" => metrics::page(broker, &query).await.map(Page::Metrics),
+        "/slowz" => slowz::page(broker, &query).await.map(Page::Json),
+        "/ipqueuesz" => queues::page(broker, &query).map(Page::Json),
+        "/raftz" => Ok(match raftz::page(broker, &query) {
             (StatusCode::OK, page) => Page::Json(page),
             (status, _) => Page::Text(status, "No Raft nodes registered".into()),
         }),
         // The console's links are relative, so it works under one path only.
-        "/ui/" if server.config.load().presentation.console => Ok(Page::Redirect("../ui")),
+        "/ui/" if broker.config.load().presentation.console => Ok(Page::Redirect("../ui")),
         "/stacksz" => Ok(Page::Json(json!({"error": "no stacks: see /varz"}))),
         "/debug/vars" => Ok(Page::Json(varz::expvars())),
-        _ => match (json_page(server, path, &query), console::file(server, path)) {
+        _ => match (json_page(broker, path, &query), console::file(broker, path)) {
             (Some(page), _) => page.map(Page::Json),
             (None, Some(file)) => Ok(Page::Console(file)),
             (None, None) => Ok(not_found()),
@@ -254,16 +254,16 @@ fn is_probe(request: &Request<hyper::body::Incoming>) -> bool {
 }
 
 /// Builds the JSON endpoints that need no `await`, by path.
-pub(crate) fn json_page(server: &Broker, path: &str, query: &Query) -> Option<Result<Value, HttpError>> {
+pub(crate) fn json_page(broker: &Broker, path: &str, query: &Query) -> Option<Result<Value, HttpError>> {
     Some(match path {
-        "/varz" => Ok(varz::page(server)),
-        "/connz" => connz::page(server, query),
-        "/subsz" | "/subscriptionsz" => subsz::page(server, query),
-        "/accountz" => accountz::page(server, query),
-        "/accstatz" => accountz::stats(server, query),
-        "/routez" => routez::page(server, query),
-        "/gatewayz" => gatewayz::page(server, query),
-        "/leafz" => leafz::page(server, query),
+        "/varz" => Ok(varz::page(broker)),
+        "/connz" => connz::page(broker, query),
+        "/subsz" | "/subscriptionsz" => subsz::page(broker, query),
+        "/accountz" => accountz::page(broker, query),
+        "/accstatz" => accountz::stats(broker, query),
+        "/routez" => routez::page(broker, query),
+        "/gatewayz" => gatewayz::page(broker, query),
+        "/leafz" => leafz::page(broker, query),
         _ => return None,
     })
 }
@@ -283,9 +283,9 @@ fn bad_request(text: String) -> HttpError {
 }
 
 /// Prepends `server_id` and `now` to the JSON object `rest`.
-fn with_server_id(server: &Broker, rest: Value) -> Value {
+fn with_server_id(broker: &Broker, rest: Value) -> Value {
     let mut all = Map::new();
-    all.insert("server_id".into(), server.id.clone().into());
+    all.insert("server_id".into(), broker.id.clone().into());
     all.insert("now".into(), crate::clock::wall().to_string().into());
     extend(&mut all, rest);
     Value::Object(all)

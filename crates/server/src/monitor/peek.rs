@@ -51,8 +51,8 @@ fn http_error<T>(status: StatusCode, text: impl Into<String>) -> Result<T, HttpE
 }
 
 /// Why the console accepts no logins, or `None` if it does.
-fn unavailable_reason(server: &Broker, http_client: HttpClient) -> Option<&'static str> {
-    let config = server.config.load();
+fn unavailable_reason(broker: &Broker, http_client: HttpClient) -> Option<&'static str> {
+    let config = broker.config.load();
     if !config.presentation.console || !config.presentation.console_messages {
         return Some("Messages are not shown here: http_console_messages is off.");
     }
@@ -71,8 +71,8 @@ fn unavailable_reason(server: &Broker, http_client: HttpClient) -> Option<&'stat
 }
 
 /// Reports whether the console can show messages, and if not, why.
-pub(super) fn availability(server: &Broker, http_client: HttpClient) -> (StatusCode, Value) {
-    let reason = unavailable_reason(server, http_client);
+pub(super) fn availability(broker: &Broker, http_client: HttpClient) -> (StatusCode, Value) {
+    let reason = unavailable_reason(broker, http_client);
     (
         StatusCode::OK,
         json!({"available": reason.is_none(), "reason": reason.unwrap_or_default()}),
@@ -81,11 +81,11 @@ pub(super) fn availability(server: &Broker, http_client: HttpClient) -> (StatusC
 
 /// Answers a request for messages.
 pub(super) async fn handle(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     request: Request<Incoming>,
     http_client: HttpClient,
 ) -> (StatusCode, Value) {
-    let found = match timeout(REQUEST_TIMEOUT, fetch_messages(server, request, http_client)).await {
+    let found = match timeout(REQUEST_TIMEOUT, fetch_messages(broker, request, http_client)).await {
         Ok(found) => found,
         Err(_) => http_error(StatusCode::GATEWAY_TIMEOUT, "The request timed out."),
     };
@@ -96,11 +96,11 @@ pub(super) async fn handle(
 }
 
 async fn fetch_messages(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     request: Request<Incoming>,
     http_client: HttpClient,
 ) -> Result<Vec<Value>, HttpError> {
-    if let Some(reason) = unavailable_reason(server, http_client) {
+    if let Some(reason) = unavailable_reason(broker, http_client) {
         return http_error(StatusCode::FORBIDDEN, reason);
     }
     // A cross-origin page cannot send this content type without a CORS preflight, which is not granted.
@@ -131,7 +131,7 @@ async fn fetch_messages(
     if text("password").is_empty() && text("token").is_empty() {
         return http_error(StatusCode::UNAUTHORIZED, "Log in with a password or a token.");
     }
-    let mut client = Client::open(server, http_client.address)?;
+    let mut client = Client::open(broker, http_client.address)?;
     let mut connect = json!({
         "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1,
         "name": "Console", "lang": "console", "version": env!("CARGO_PKG_VERSION"),
@@ -181,7 +181,7 @@ fn connection_error(error: impl std::fmt::Display) -> HttpError {
 
 impl Client {
     /// Opens an in-process connection that is treated as coming from `address`.
-    fn open(server: &Arc<Broker>, address: SocketAddr) -> Result<Self, HttpError> {
+    fn open(broker: &Arc<Broker>, address: SocketAddr) -> Result<Self, HttpError> {
         let open = || {
             let (console_end, server_end) = Pair::pair()?;
             console_end.set_nonblocking(true)?;
@@ -193,17 +193,17 @@ impl Client {
         };
         let (console_end, server_end, is_surplus) =
             open().map_err(|error: std::io::Error| connection_error(error))?;
-        let limits = &server.options.limits;
+        let limits = &broker.options.limits;
         let conn = Conn::new(
-            server.next_conn_id(),
+            broker.next_conn_id(),
             Io::tcp(server_end),
             address,
-            server.global_account(),
+            broker.global_account(),
             limits.max_pending_bytes,
             limits.write_retry,
         );
         let conn = Arc::new(conn.into_console());
-        serve_or_refuse(server, Arc::clone(&conn), is_surplus);
+        serve_or_refuse(broker, Arc::clone(&conn), is_surplus);
         Ok(Self {
             stream: BufReader::new(console_end),
             conn,

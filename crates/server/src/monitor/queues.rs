@@ -8,7 +8,7 @@ use super::query::Query;
 use crate::server::Broker;
 
 /// Builds `/ipqueuesz`. Lists non-empty queues, or every queue with `all`; `queues` filters by a substring of the name.
-pub(crate) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(crate) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let (all, wanted) = (query.flag("all")?, query.text("queues"));
     let mut page = Map::new();
     let mut list = |name: String, pending: usize| {
@@ -16,7 +16,7 @@ pub(crate) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
             page.insert(name, json!({"pending": pending}));
         }
     };
-    let accounts = server.jetstream().map(|j| j.accounts()).unwrap_or_default();
+    let accounts = broker.jetstream().map(|j| j.accounts()).unwrap_or_default();
     let requests = accounts.iter().map(|account| account.queued_requests()).sum();
     list("JetStream API queue".into(), requests);
     for account in &accounts {

@@ -160,11 +160,11 @@ fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String
 }
 
 /// Builds `/raftz`: the groups of the account `acc`, by default the system account. `group` selects one by name.
-pub(crate) fn page(server: &Broker, query: &Query) -> (StatusCode, Value) {
+pub(crate) fn page(broker: &Broker, query: &Query) -> (StatusCode, Value) {
     let account = query.text("acc").filter(|account| !account.is_empty());
-    let system = server.system_account();
+    let system = broker.system_account();
     let account = account.unwrap_or(system);
-    let found = server
+    let found = broker
         .jetstream()
         .and_then(|jetstream| Some(groups(jetstream.meta_group()?, account, system)));
     let Some(mut found) = found else {

@@ -19,9 +19,9 @@ use crate::server::Broker;
 use crate::server_link::encode_permissions;
 
 /// Builds `/routez`.
-pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let now = clock::wall();
-    let cluster = server.cluster.get();
+    let cluster = broker.cluster.get();
     let mut routes = cluster.map_or_else(Vec::new, |cluster| cluster.routes());
     routes.sort_unstable_by_key(|route| route.conn.id);
     let detail = query.text("subs") == Some("detail");
@@ -38,7 +38,7 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
                 route,
                 now,
                 key,
-                with_subs.then(|| interest(server, route, detail)),
+                with_subs.then(|| interest(broker, route, detail)),
             );
             if let Some(info) = cluster.and_then(|cluster| cluster.info_of(&route.remote_id)) {
                 add_permissions(&mut route_entry, info.import, info.export);
@@ -47,8 +47,8 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
         })
         .collect();
     let mut page = Map::new();
-    page.insert("server_id".into(), server.id.clone().into());
-    page.insert("server_name".into(), server.name.clone().into());
+    page.insert("server_id".into(), broker.id.clone().into());
+    page.insert("server_name".into(), broker.name.clone().into());
     page.insert("now".into(), now.to_string().into());
     extend(&mut page, json!({"num_routes": entries.len(), "routes": entries}));
     let mut page = Value::from(page);
@@ -79,9 +79,9 @@ fn detailed(account: &str, sub: &Sub, route: &Route) -> Value {
 }
 
 /// The remote server's interest over `route`: subjects, or full subscriptions with `detail`.
-fn interest(server: &Broker, route: &Arc<Route>, detail: bool) -> Vec<Value> {
+fn interest(broker: &Broker, route: &Arc<Route>, detail: bool) -> Vec<Value> {
     let mut subjects = Vec::new();
-    for account in server.accounts.all() {
+    for account in broker.accounts.all() {
         account.sublist.read().all(&mut |sub| {
             if let Target::Route(remote) = &sub.0.target
                 && Arc::ptr_eq(&remote.route, route)
@@ -132,8 +132,8 @@ fn entry(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) ->
 }
 
 /// The `cluster` section of `/varz`.
-pub(super) fn settings(server: &Broker) -> Value {
-    let Some(cluster) = server.cluster.get() else {
+pub(super) fn settings(broker: &Broker) -> Value {
+    let Some(cluster) = broker.cluster.get() else {
         return json!({});
     };
     let address = cluster.listening.get();

@@ -54,11 +54,11 @@ fn connection(conn: &Conn) -> Map<String, Value> {
 }
 
 /// Describes a client that does not read its backlog.
-fn client(conn: &Conn, since: Instant, server: &Broker) -> Value {
+fn client(conn: &Conn, since: Instant, broker: &Broker) -> Value {
     let behind = since.elapsed();
     let pending = conn.outbound.pending();
     let blocked = conn.outbound.blocked_since().map(|since| since.elapsed());
-    let config = server.config.load();
+    let config = broker.config.load();
     let limits = &config.options.limits;
     let deadline = Duration::from_nanos(limits.write_deadline_ns);
     let behind_ns = i64::try_from(behind.as_nanos()).unwrap_or(i64::MAX);
@@ -133,13 +133,13 @@ fn consumer(account: &str, waiting: &BackloggedConsumer, now: GoTime) -> Option<
 }
 
 /// Open connections of all kinds.
-fn connections(server: &Broker) -> Vec<Arc<Conn>> {
-    let mut all = server.connections();
-    let routes = server.cluster.get().map(|cluster| cluster.routes());
+fn connections(broker: &Broker) -> Vec<Arc<Conn>> {
+    let mut all = broker.connections();
+    let routes = broker.cluster.get().map(|cluster| cluster.routes());
     all.extend(routes.into_iter().flatten().map(|route| Arc::clone(&route.conn)));
-    let leafs = server.leafnodes.get().map(|leafnodes| leafnodes.links());
+    let leafs = broker.leafnodes.get().map(|leafnodes| leafnodes.links());
     all.extend(leafs.into_iter().flatten().map(|leaf| Arc::clone(&leaf.conn)));
-    let gateways = server.gateways.get().map(|gateways| gateways.outbound());
+    let gateways = broker.gateways.get().map(|gateways| gateways.outbound());
     all.extend(
         gateways
             .into_iter()
@@ -150,21 +150,21 @@ fn connections(server: &Broker) -> Vec<Arc<Conn>> {
 }
 
 /// Builds `/slowz`.
-pub(crate) async fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let limit = query.number("limit", DEFAULT_LIMIT)?;
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
     let limit = limit.unwrap_or(1024);
-    let mut clients: Vec<(Instant, Arc<Conn>)> = connections(server)
+    let mut clients: Vec<(Instant, Arc<Conn>)> = connections(broker)
         .into_iter()
         .filter_map(|conn| Some((conn.outbound.backlog_since()?, conn)))
         .filter(|(since, _)| since.elapsed() >= SLOW_CLIENT_THRESHOLD)
         .collect();
     clients.sort_unstable_by_key(|(since, conn)| (*since, conn.id));
     let slow = clients.iter().take(limit);
-    let slow: Vec<Value> = slow.map(|(since, conn)| client(conn, *since, server)).collect();
+    let slow: Vec<Value> = slow.map(|(since, conn)| client(conn, *since, broker)).collect();
 
     let mut closed_clients = Vec::new();
-    server.for_each_closed(|e| {
+    broker.for_each_closed(|e| {
         let state = e.conn.state.lock();
         if let (Some(reason), Some(stopped)) = (state.reason.filter(|r| r.is_slow()), state.stopped) {
             closed_clients.push((stopped, reason, Arc::clone(&e.conn)));
@@ -176,7 +176,7 @@ pub(crate) async fn page(server: &Broker, query: &Query) -> Result<Value, HttpEr
         .collect();
 
     let mut consumers = Vec::new();
-    let accounts = server.jetstream().map(|jetstream| jetstream.accounts());
+    let accounts = broker.jetstream().map(|jetstream| jetstream.accounts());
     for account in accounts.unwrap_or_default() {
         for stream in account.streams() {
             if stream.consumers.read().is_empty() || consumers.len() >= limit {
@@ -190,5 +190,5 @@ pub(crate) async fn page(server: &Broker, query: &Query) -> Result<Value, HttpEr
     }
     consumers.truncate(limit);
     let rest = json!({"clients": slow, "consumers": consumers, "closed_clients": closed_clients});
-    Ok(with_server_id(server, rest))
+    Ok(with_server_id(broker, rest))
 }

@@ -58,7 +58,7 @@ pub(super) fn stats_json(stats: &Stats) -> Value {
 }
 
 /// Builds `/subsz`.
-pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
     let (subs, test) = (query.flag("subs")?, query.text("test"));
     let offset = query.number("offset", 0)?.max(0);
     let limit = Some(query.number("limit", DEFAULT_LIMIT)?)
@@ -71,7 +71,7 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     let wanted = query.text("acc");
     let mut totals = Stats::default();
     let (mut hits, mut fanout, mut list) = (0.0, 0.0, Vec::new());
-    let accounts = server.accounts.all();
+    let accounts = broker.accounts.all();
     for account in accounts.iter().filter(|a| wanted.is_none_or(|w| &*a.name == w)) {
         let stats = stats(account);
         totals.num_subscriptions += stats.num_subscriptions;
@@ -119,5 +119,5 @@ pub(super) fn page(server: &Broker, query: &Query) -> Result<Value, HttpError> {
     if !entries.is_empty() {
         page.insert("subscriptions_list".into(), entries.into());
     }
-    Ok(with_server_id(server, page.into()))
+    Ok(with_server_id(broker, page.into()))
 }

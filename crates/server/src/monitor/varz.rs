@@ -66,16 +66,16 @@ pub(super) fn cpu_seconds() -> f64 {
 }
 
 /// CPU usage of this process, in percent of one core.
-pub(crate) fn cpu(server: &Broker) -> Value {
+pub(crate) fn cpu(broker: &Broker) -> Value {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let ticks = cpu::ticks(&stat).unwrap_or(0);
     let per_second = rustix::param::clock_ticks_per_second();
-    server.cpu.percent(ticks, per_second, clock::mono())
+    broker.cpu.percent(ticks, per_second, clock::mono())
 }
 
 /// The state of the meta group, in a cluster.
-pub(crate) fn meta(server: &Broker) -> Option<Value> {
-    jsz::meta_cluster(server)
+pub(crate) fn meta(broker: &Broker) -> Option<Value> {
+    jsz::meta_cluster(broker)
 }
 
 /// Number of available cores.
@@ -84,9 +84,9 @@ pub(crate) fn cores() -> usize {
 }
 
 /// JetStream's configuration and usage.
-pub(crate) fn jetstream(server: &Broker) -> Option<(Value, Value)> {
-    let jetstream = server.jetstream()?;
-    let active = server.config.load();
+pub(crate) fn jetstream(broker: &Broker) -> Option<(Value, Value)> {
+    let jetstream = broker.jetstream()?;
+    let active = broker.config.load();
     let options = &active.options.jetstream;
     let mut config = json!({
         "max_memory": jetstream.memory_max(),
@@ -141,8 +141,8 @@ pub(crate) fn jetstream(server: &Broker) -> Option<(Value, Value)> {
 }
 
 /// Configured limits of JetStream.
-pub(crate) fn jetstream_limits(server: &Broker) -> Value {
-    let config = server.config.load();
+pub(crate) fn jetstream_limits(broker: &Broker) -> Value {
+    let config = broker.config.load();
     let (options, default) = (
         &config.options.jetstream,
         natterjack_config::options::JetStream::default(),
@@ -189,9 +189,9 @@ pub(crate) fn verifies_ocsp(endpoint: Option<&Endpoint>) -> bool {
 }
 
 /// Whether any listener or leaf node remote checks certificates with OCSP.
-fn any_verifies_ocsp(server: &Broker) -> bool {
-    let config = server.config.load();
-    let leafs = server.leafnodes.get();
+fn any_verifies_ocsp(broker: &Broker) -> bool {
+    let config = broker.config.load();
+    let leafs = broker.leafnodes.get();
     let hubs = leafs.map_or_else(Vec::new, |leafs| leafs.remotes());
     let mut hubs = hubs.iter().filter_map(|remote| remote.tls.as_ref());
     verifies_ocsp(config.client_tls())
@@ -207,11 +207,11 @@ pub(super) fn expiry(endpoint: &Endpoint) -> Option<Value> {
     Some(GoTime(seconds.saturating_mul(1_000_000_000)).to_string().into())
 }
 
-fn put_settings(page: &mut Map<String, Value>, server: &Broker) {
-    let config = server.config.load();
+fn put_settings(page: &mut Map<String, Value>, broker: &Broker) {
+    let config = broker.config.load();
     let options = &config.options;
     let limits = &options.limits;
-    let http = server.monitoring.get();
+    let http = broker.monitoring.get();
     let (port, https) = (
         http.map_or(0, std::net::SocketAddr::port),
         config.tls.encryption.https_port,
@@ -220,7 +220,7 @@ fn put_settings(page: &mut Map<String, Value>, server: &Broker) {
         "max_connections": i64::try_from(limits.max_connections).ok().filter(|n| *n > 0).unwrap_or(-1),
         "ping_interval": limits.ping_interval_ns,
         "ping_max": limits.ping_max,
-        "http_host": http.map_or("", |_| super::host(server)),
+        "http_host": http.map_or("", |_| super::host(broker)),
         "http_port": if https == 0 { port } else { 0 },
         "http_base_path": options.http_base_path.trim_end_matches('/'),
         "https_port": if https == 0 { 0 } else { port },
@@ -228,14 +228,14 @@ fn put_settings(page: &mut Map<String, Value>, server: &Broker) {
         "max_control_line": limits.max_control_line_bytes,
         "max_payload": limits.max_payload_bytes,
         "max_pending": limits.max_pending_bytes,
-        "cluster": routez::settings(server),
-        "gateway": gatewayz::settings(server),
-        "leaf": leafz::settings(server),
-        "mqtt": mqtt::settings(server),
-        "websocket": websocket::settings(server),
+        "cluster": routez::settings(broker),
+        "gateway": gatewayz::settings(broker),
+        "leaf": leafz::settings(broker),
+        "mqtt": mqtt::settings(broker),
+        "websocket": websocket::settings(broker),
     });
     extend(page, settings);
-    if let (None, Some(gateways)) = (server.cluster.get(), server.gateways.get()) {
+    if let (None, Some(gateways)) = (broker.cluster.get(), broker.gateways.get()) {
         page["cluster"]["name"] = gateways.name().into();
     }
     if limits.max_subscriptions > 0 {
@@ -252,23 +252,23 @@ fn put_settings(page: &mut Map<String, Value>, server: &Broker) {
     }
 }
 
-fn put_traffic(page: &mut Map<String, Value>, server: &Broker) {
+fn put_traffic(page: &mut Map<String, Value>, broker: &Broker) {
     use std::sync::atomic::Ordering::Relaxed;
-    let counters = &server.counters;
-    let [(out_msgs, out_bytes), (in_msgs, in_bytes)] = accountz::server_traffic(server);
+    let counters = &broker.counters;
+    let [(out_msgs, out_bytes), (in_msgs, in_bytes)] = accountz::server_traffic(broker);
     let (from_clients, to_clients) = (counters.received.get(), counters.sent.get());
     let (slow, slow_by_kind) = counters.links.slow.report(counters.slow_consumers.load(Relaxed));
     let (stale, stale_by_kind) = counters
         .links
         .stale
         .report(counters.stale_connections.load(Relaxed));
-    let cluster = server.cluster.get();
+    let cluster = broker.cluster.get();
     let traffic = json!({
-        "connections": server.connection_count(),
+        "connections": broker.connection_count(),
         "total_connections": counters.connections.load(Relaxed),
         "routes": cluster.map_or(0, |cluster| cluster.routes().len()),
         "remotes": cluster.map_or(0, |cluster| cluster.remotes()),
-        "leafnodes": server.leafnodes.get().map_or(0, |leafs| leafs.links().len()),
+        "leafnodes": broker.leafnodes.get().map_or(0, |leafs| leafs.links().len()),
         "in_msgs": in_msgs,
         "in_bytes": in_bytes,
         "in_client_msgs": from_clients.0,
@@ -280,25 +280,25 @@ fn put_traffic(page: &mut Map<String, Value>, server: &Broker) {
         "slow_consumers": slow,
         "stale_connections": stale,
         "stalled_clients": counters.stalled_clients.load(Relaxed),
-        "subscriptions": server.accounts.subscriptions(),
-        "http_req_stats": *server.http_requests.lock(),
-        "config_load_time": server.config_time.load_full().to_string(),
-        "config_digest": server.config.load().options.config_digest,
-        "feature_flags": feature_flags(&server.options),
-        "system_account": server.system_account(),
+        "subscriptions": broker.accounts.subscriptions(),
+        "http_req_stats": *broker.http_requests.lock(),
+        "config_load_time": broker.config_time.load_full().to_string(),
+        "config_digest": broker.config.load().options.config_digest,
+        "feature_flags": feature_flags(&broker.options),
+        "system_account": broker.system_account(),
         "slow_consumer_stats": slow_by_kind,
         "stale_connection_stats": stale_by_kind,
         "natterjack": env!("CARGO_PKG_VERSION"),
     });
     extend(page, traffic);
-    if server.options.no_system_account {
+    if broker.options.no_system_account {
         page.shift_remove("system_account");
     }
 }
 
 /// Adds the trusted operators, and the number of logins rejected because their account is not pinned.
-fn put_operators(page: &mut Map<String, Value>, server: &Broker) {
-    let config = server.config.load();
+fn put_operators(page: &mut Map<String, Value>, broker: &Broker) {
+    let config = broker.config.load();
     let tokens = config
         .trust
         .as_ref()
@@ -308,7 +308,7 @@ fn put_operators(page: &mut Map<String, Value>, server: &Broker) {
         page.insert("trusted_operators_jwt".into(), tokens.into());
         page.insert("trusted_operators_claim".into(), claims.collect());
     }
-    let unpinned = server
+    let unpinned = broker
         .counters
         .pinned_account_failures
         .load(std::sync::atomic::Ordering::Relaxed);
@@ -317,10 +317,10 @@ fn put_operators(page: &mut Map<String, Value>, server: &Broker) {
     }
 }
 
-fn put_connect_urls(page: &mut Map<String, Value>, server: &Broker, urls: &[String]) {
+fn put_connect_urls(page: &mut Map<String, Value>, broker: &Broker, urls: &[String]) {
     for (key, urls) in [
         ("connect_urls", urls),
-        ("ws_connect_urls", &server.websocket_connect_urls()),
+        ("ws_connect_urls", &broker.websocket_connect_urls()),
     ] {
         if !urls.is_empty() {
             page.insert(key.into(), urls.into());
@@ -329,12 +329,12 @@ fn put_connect_urls(page: &mut Map<String, Value>, server: &Broker, urls: &[Stri
 }
 
 /// Builds `/varz`.
-pub(super) fn page(server: &Broker) -> Value {
-    let info = server.info();
+pub(super) fn page(broker: &Broker) -> Value {
+    let info = broker.info();
     let mut page = Map::new();
     let head = json!({
-        "server_id": server.id,
-        "server_name": server.name,
+        "server_id": broker.id,
+        "server_name": broker.name,
         "version": info.version,
         "proto": info.proto,
         "git_commit": info.git_commit,
@@ -343,50 +343,50 @@ pub(super) fn page(server: &Broker) -> Value {
         "port": info.port,
     });
     extend(&mut page, head);
-    if server.config.load().requires_auth() {
+    if broker.config.load().requires_auth() {
         page.insert("auth_required".into(), true.into());
     }
-    put_connect_urls(&mut page, server, &info.connect_urls);
+    put_connect_urls(&mut page, broker, &info.connect_urls);
     for (key, is_set) in [
         ("tls_required", info.tls_required),
         ("tls_verify", info.tls_verify),
         (
             "tls_ocsp_peer_verify",
-            verifies_ocsp(server.config.load().client_tls()),
+            verifies_ocsp(broker.config.load().client_tls()),
         ),
     ] {
         if is_set {
             page.insert(key.into(), true.into());
         }
     }
-    put_settings(&mut page, server);
-    put_operators(&mut page, server);
-    let mut js = jetstream(server).map_or_else(
+    put_settings(&mut page, broker);
+    put_operators(&mut page, broker);
+    let mut js = jetstream(broker).map_or_else(
         || json!({}),
-        |(config, stats)| json!({"config": config, "stats": stats, "limits": jetstream_limits(server)}),
+        |(config, stats)| json!({"config": config, "stats": stats, "limits": jetstream_limits(broker)}),
     );
-    if let Some(cluster) = jsz::meta_cluster(server) {
+    if let Some(cluster) = jsz::meta_cluster(broker) {
         js["meta"] = cluster;
     }
     page.insert("jetstream".into(), js);
     let now = clock::wall();
     let cores = cores();
-    let config = server.config.load();
+    let config = broker.config.load();
     let process = json!({
         "tls_timeout": config.client_tls().map_or_else(|| 2.into(), |tls| seconds(tls.options.timeout_ns())),
-        "write_deadline": server.config.load().options.limits.write_deadline_ns,
-        "start": server.started.to_string(),
+        "write_deadline": broker.config.load().options.limits.write_deadline_ns,
+        "start": broker.started.to_string(),
         "now": now.to_string(),
-        "uptime": format_duration(now.0 - server.started.0),
+        "uptime": format_duration(now.0 - broker.started.0),
         "mem": memory(),
         "cores": cores,
         "gomaxprocs": cores,
-        "cpu": cpu(server),
+        "cpu": cpu(broker),
     });
     extend(&mut page, process);
-    put_traffic(&mut page, server);
-    if any_verifies_ocsp(server)
-        && let Some(cache) = server.ocsp.varz()
+    put_traffic(&mut page, broker);
+    if any_verifies_ocsp(broker)
+        && let Some(cache) = broker.ocsp.varz()
     {
         page.insert("ocsp_peer_cache".into(), cache);
     }

@@ -6,9 +6,9 @@ use super::varz::{expiry, seconds, verifies_ocsp};
 use crate::server::Broker;
 
 /// The WebSocket settings, without those that are empty, zero or `false`.
-pub(super) fn settings(server: &Broker) -> Value {
-    let config = server.config.load();
-    let (Some(port), Some(address)) = (&config.tls.websocket, server.websockets.get()) else {
+pub(super) fn settings(broker: &Broker) -> Value {
+    let config = broker.config.load();
+    let (Some(port), Some(address)) = (&config.tls.websocket, broker.websockets.get()) else {
         return Value::Object(Map::new());
     };
     let (options, tls) = (&port.options, port.endpoint());

@@ -65,7 +65,7 @@ pub(super) struct PendingStore {
 /// The state of an MQTT client connection.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) server: Arc<Broker>,
+    pub(super) broker: Arc<Broker>,
     pub(super) conn: Arc<Conn>,
     pub(super) login: MqttLogin,
     pub(super) clients: Option<Arc<MqttClients>>,
@@ -101,8 +101,8 @@ enum Event {
 }
 
 /// Serves one client until its connection closes.
-pub(super) async fn serve(server: Arc<Broker>, conn: Arc<Conn>) {
-    let mut client = Client::new(&server, &conn);
+pub(super) async fn serve(broker: Arc<Broker>, conn: Arc<Conn>) {
+    let mut client = Client::new(&broker, &conn);
     Box::pin(tls_handshake(
         Arc::clone(client.login.config()),
         Arc::clone(&conn),
@@ -113,12 +113,12 @@ pub(super) async fn serve(server: Arc<Broker>, conn: Arc<Conn>) {
 }
 
 impl Client {
-    fn new(server: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
-        let mqtt = server.mqtt.get();
+    fn new(broker: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
+        let mqtt = broker.mqtt.get();
         Self {
-            server: Arc::clone(server),
+            broker: Arc::clone(broker),
             conn: Arc::clone(conn),
-            login: MqttLogin::new(server, conn),
+            login: MqttLogin::new(broker, conn),
             clients: None,
             origin: mqtt.map(|mqtt| mqtt.hash.clone()).unwrap_or_default(),
             session: None,

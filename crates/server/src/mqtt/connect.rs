@@ -83,7 +83,7 @@ impl Client {
     async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), String> {
         let conn = Arc::clone(&self.conn);
         let account = Arc::clone(&self.login.dispatcher().account);
-        let mqtt = self.server.mqtt.get().ok_or("not listening")?;
+        let mqtt = self.broker.mqtt.get().ok_or("not listening")?;
         let clients = mqtt.clients(&account, &self.session_prefix());
         clients.register_inbox(conn.id, &self.inbox);
         self.clients = Some(Arc::clone(&clients));

@@ -60,7 +60,7 @@ impl Markers {
 
 /// Schedules the removal of the marker that is stored on `subject`.
 pub(super) fn remove_later(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     account: &Arc<Account>,
     clients: &MqttClients,
     subject: &[u8],
@@ -75,7 +75,7 @@ pub(super) fn remove_later(
     }
     let has_task = std::mem::replace(&mut pending.has_task, true);
     drop(pending);
-    if !has_task && let Some(requester) = Requester::new(server, account) {
+    if !has_task && let Some(requester) = Requester::new(broker, account) {
         spawn_isolated(remove_pending(requester), || {});
     }
 }

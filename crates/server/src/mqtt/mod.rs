@@ -87,8 +87,8 @@ impl Mqtt {
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
-    let config = server.config.load_full();
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+    let config = broker.config.load_full();
     let options = &config.mqtt;
     if options.port == 0 {
         return Ok(());
@@ -99,16 +99,16 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     let scheme = if options.tls.is_some() { "tls" } else { "mqtt" };
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for MQTT clients on {scheme}://{address}");
-    let _already_set = server.mqtt.set(Mqtt {
+    let _already_set = broker.mqtt.set(Mqtt {
         address: listener.address,
-        hash: name_hash(&server.name, HASH_LEN),
+        hash: name_hash(&broker.name, HASH_LEN),
         accounts: Mutex::default(),
     });
-    tokio::spawn(accept(Arc::clone(server), listener));
+    tokio::spawn(accept(Arc::clone(broker), listener));
     Ok(())
 }
 
-async fn accept(server: Arc<Broker>, mut listener: Listener) {
+async fn accept(broker: Arc<Broker>, mut listener: Listener) {
     loop {
         let Incoming {
             stream,
@@ -116,7 +116,7 @@ async fn accept(server: Arc<Broker>, mut listener: Listener) {
             uses_reserved_fd: is_surplus,
         } = listener.next().await;
         let _unsupported = stream.set_nodelay(true);
-        admit(&server, Io::tcp(stream), address, is_surplus);
+        admit(&broker, Io::tcp(stream), address, is_surplus);
         if is_surplus {
             listener.back_off_for_reserved_fd().await;
         }
@@ -124,22 +124,22 @@ async fn accept(server: Arc<Broker>, mut listener: Listener) {
 }
 
 /// Serves a client at `address`, unless the connection limit is reached or the server is in lame duck mode.
-pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr, is_surplus: bool) {
-    let limits = &server.options.limits;
+pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, is_surplus: bool) {
+    let limits = &broker.options.limits;
     let conn = Conn::new(
-        server.next_conn_id(),
+        broker.next_conn_id(),
         io,
         address,
-        server.global_account(),
+        broker.global_account(),
         limits.max_pending_bytes,
         limits.write_retry,
     );
     let conn = Arc::new(conn.into_mqtt());
     tracing::debug!("{} - Client connection created", conn.label());
-    let is_lame_duck = server.lame_duck.load(Ordering::Relaxed);
-    if server.on_opened(&conn) && !is_surplus && !is_lame_duck {
-        let (owner, failed_conn) = (Arc::clone(server), Arc::clone(&conn));
-        spawn_isolated(client::serve(Arc::clone(server), conn), move || {
+    let is_lame_duck = broker.lame_duck.load(Ordering::Relaxed);
+    if broker.on_opened(&conn) && !is_surplus && !is_lame_duck {
+        let (owner, failed_conn) = (Arc::clone(broker), Arc::clone(&conn));
+        spawn_isolated(client::serve(Arc::clone(broker), conn), move || {
             failed_conn.clean_up_after_panic();
             owner.on_closed(&failed_conn, CloseReason::ProtocolViolation, Vec::new());
         });
@@ -148,15 +148,15 @@ pub(crate) fn admit(server: &Arc<Broker>, io: Io, address: SocketAddr, is_surplu
     tracing::error!("{} - maximum connections exceeded", conn.label());
     conn.close(CloseReason::MaxConnectionsExceeded);
     conn.io.shutdown();
-    server.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
+    broker.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
 }
 
 /// The `mqtt` section of `/varz`. Settings at their defaults are omitted.
-pub(crate) fn settings(server: &Broker) -> Value {
-    let Some(mqtt) = server.mqtt.get() else {
+pub(crate) fn settings(broker: &Broker) -> Value {
+    let Some(mqtt) = broker.mqtt.get() else {
         return json!({});
     };
-    let config = server.config.load();
+    let config = broker.config.load();
     let (options, default) = (&config.mqtt, natterjack_config::mqtt::Mqtt::default());
     let timeout_ns = options.tls.as_ref().map_or(TLS_TIMEOUT_NS, Tls::timeout_ns);
     let mut settings = json!({

@@ -18,7 +18,7 @@ use crate::server::Broker;
 
 /// Sends requests in one account, one at a time.
 pub(super) struct Requester {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     pub(super) clients: Arc<MqttClients>,
     dispatcher: Dispatcher,
     /// Hash of this server's name.
@@ -31,18 +31,18 @@ pub(super) struct Requester {
 
 impl Requester {
     /// Returns `None` if MQTT is off.
-    pub(super) fn new(server: &Arc<Broker>, account: &Arc<Account>) -> Option<Self> {
-        let mqtt = server.mqtt.get()?;
+    pub(super) fn new(broker: &Arc<Broker>, account: &Arc<Account>) -> Option<Self> {
+        let mqtt = broker.mqtt.get()?;
         let clients = mqtt.clients(
             account,
-            &domain::session_prefix(&server.config.load(), &account.name),
+            &domain::session_prefix(&broker.config.load(), &account.name),
         );
-        let (id, inbox) = (server.next_conn_id(), Arc::new(Inbox::new(usize::MAX)));
+        let (id, inbox) = (broker.next_conn_id(), Arc::new(Inbox::new(usize::MAX)));
         clients.register_inbox(id, &inbox);
         Some(Self {
-            server: Arc::clone(server),
+            broker: Arc::clone(broker),
             clients,
-            dispatcher: Dispatcher::new(server, account),
+            dispatcher: Dispatcher::new(broker, account),
             origin: mqtt.hash.clone(),
             id,
             inbox,
@@ -57,7 +57,7 @@ impl Requester {
     /// Sends the API request `verb` for the stream of retained messages.
     pub(super) async fn retained_api(&mut self, verb: &str, request: &Value) -> Result<Value, ApiError> {
         let endpoint = format!("{verb}.{}", record::RETAINED);
-        let subject = domain::api_subject(&self.server.config.load(), self.account(), &endpoint);
+        let subject = domain::api_subject(&self.broker.config.load(), self.account(), &endpoint);
         self.request(&subject, b"", request.to_string().as_bytes()).await
     }
 
@@ -77,7 +77,7 @@ impl Requester {
             payload,
         );
         self.dispatcher.flush();
-        let wait = Duration::from_nanos(self.server.config.load().mqtt.api_timeout_ns.unsigned_abs());
+        let wait = Duration::from_nanos(self.broker.config.load().mqtt.api_timeout_ns.unsigned_abs());
         timeout(wait, wait_for_response(self.last_request_id, &self.inbox))
             .await
             .unwrap_or_else(|_| Err(ApiError::local("timeout")))

@@ -25,8 +25,8 @@ use crate::spawn::spawn_isolated;
 type Changed = HashMap<String, Option<Permissions>>;
 
 /// Starts a review of each account in which a user has changed since the configuration `before`.
-pub(crate) fn review_retained(server: &Arc<Broker>, before: &ActiveConfig) {
-    let config = server.config.load_full();
+pub(crate) fn review_retained(broker: &Arc<Broker>, before: &ActiveConfig) {
+    let config = broker.config.load_full();
     let publish = |permissions: &Option<Arc<Permissions>>| {
         permissions
             .as_ref()
@@ -45,15 +45,15 @@ pub(crate) fn review_retained(server: &Arc<Broker>, before: &ActiveConfig) {
         }
     }
     for (name, changed) in accounts {
-        let Some(account) = server.accounts.get(name) else {
+        let Some(account) = broker.accounts.get(name) else {
             continue;
         };
-        let Some(requester) = Requester::new(server, &account) else {
+        let Some(requester) = Requester::new(broker, &account) else {
             return;
         };
-        let server = Arc::clone(server);
+        let broker = Arc::clone(broker);
         let review = Review {
-            server,
+            broker,
             account,
             requester,
         };
@@ -63,7 +63,7 @@ pub(crate) fn review_retained(server: &Arc<Broker>, before: &ActiveConfig) {
 
 /// The review of one account.
 struct Review {
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     account: Arc<Account>,
     requester: Requester,
 }
@@ -120,7 +120,7 @@ impl Review {
             .request(stored, &markers::headers(topic, 1), b"")
             .await?;
         markers::remove_later(
-            &self.server,
+            &self.broker,
             &self.account,
             &self.requester.clients,
             stored.as_bytes(),

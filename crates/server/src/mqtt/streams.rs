@@ -142,15 +142,15 @@ impl Client {
         if let Some(configured) = usize::try_from(configured).ok().filter(|n| *n > 0) {
             return configured;
         }
-        let cluster = self.server.cluster.get();
+        let cluster = self.broker.cluster.get();
         let routes = cluster.map_or(1, |cluster| cluster.options.routes.len());
         let peers = self
-            .server
+            .broker
             .peers
             .get()
             .map(|peers| peers.all())
             .unwrap_or_default();
-        let own = self.server.cluster_name();
+        let own = self.broker.cluster_name();
         let servers = peers
             .iter()
             .filter(|peer| peer.is_online && peer.has_jetstream && peer.cluster == own);

@@ -86,12 +86,12 @@ impl OcspState {
 }
 
 /// Saves the cache periodically, until the server is dropped.
-async fn save_periodically(server: Weak<Broker>) {
-    while let Some(running) = server.upgrade() {
+async fn save_periodically(broker: Weak<Broker>) {
+    while let Some(running) = broker.upgrade() {
         let pause = Duration::from_nanos(running.ocsp.cache.lock().options().save_interval_ns);
         drop(running);
         clock::pause(pause).await;
-        let Some(running) = server.upgrade() else { return };
+        let Some(running) = broker.upgrade() else { return };
         let _panicked = tokio::task::spawn_blocking(move || running.ocsp.save()).await;
     }
 }
@@ -102,7 +102,7 @@ pub(crate) type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), &'stati
 /// Checks the revocation status of certificates for one kind of connection.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
-    server: Weak<Broker>,
+    broker: Weak<Broker>,
     kind: &'static str,
     options: PeerCheck,
     /// Responder URLs that replace those in a certificate.
@@ -114,12 +114,12 @@ pub(crate) struct PeerVerifier {
 }
 
 /// Enables OCSP peer verification on `endpoint`, if its configuration requires that.
-pub(crate) fn install_verifier(server: &Arc<Broker>, kind: &'static str, endpoint: &Endpoint) {
-    install_verifier_with(server, kind, endpoint, &server.config.load().tls.encryption);
+pub(crate) fn install_verifier(broker: &Arc<Broker>, kind: &'static str, endpoint: &Endpoint) {
+    install_verifier_with(broker, kind, endpoint, &broker.config.load().tls.encryption);
 }
 
 fn install_verifier_with(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     kind: &'static str,
     endpoint: &Endpoint,
     encryption: &Encryption,
@@ -130,10 +130,10 @@ fn install_verifier_with(
         return;
     }
     if options.verify {
-        enable_cache(server, &encryption.ocsp_cache);
+        enable_cache(broker, &encryption.ocsp_cache);
     }
     let _already_set = endpoint.material().ocsp_verifier.set(PeerVerifier {
-        server: Arc::downgrade(server),
+        broker: Arc::downgrade(broker),
         kind,
         options: if options.verify {
             options
@@ -156,19 +156,19 @@ pub(super) fn is_for_servers(kind: &str) -> bool {
 }
 
 /// Calls [`install_verifier_with`] for every endpoint in `tls`.
-pub(crate) fn install_verifiers(server: &Arc<Broker>, tls: &LoadedTls) {
+pub(crate) fn install_verifiers(broker: &Arc<Broker>, tls: &LoadedTls) {
     for (kind, endpoint) in tls.endpoints() {
-        install_verifier_with(server, kind, endpoint, &tls.clients.encryption);
+        install_verifier_with(broker, kind, endpoint, &tls.clients.encryption);
     }
 }
 
 /// Loads the response cache, and starts the task that saves it.
-fn enable_cache(server: &Arc<Broker>, options: &Options) {
-    server.ocsp.cache.lock().configure(options);
-    if !server.ocsp.has_save_task.swap(true, Ordering::Relaxed) {
+fn enable_cache(broker: &Arc<Broker>, options: &Options) {
+    broker.ocsp.cache.lock().configure(options);
+    if !broker.ocsp.has_save_task.swap(true, Ordering::Relaxed) {
         let kind = if options.is_on { "local" } else { "none" };
         tracing::info!("OCSP peer cache online, type [{kind}]");
-        tokio::spawn(save_periodically(Arc::downgrade(server)));
+        tokio::spawn(save_periodically(Arc::downgrade(broker)));
     }
 }
 
@@ -212,7 +212,7 @@ impl PeerVerifier {
         } else {
             "client not OCSP valid"
         };
-        let Some(server) = self.server.upgrade() else {
+        let Some(broker) = self.broker.upgrade() else {
             return Err(rejection);
         };
         let Some(peer) = chain.first() else {
@@ -223,19 +223,19 @@ impl PeerVerifier {
         for (at, link) in certificate::links(chain).iter().take(count).enumerate() {
             // A staple, and the responders configured for staples, cover only the server's own certificate.
             let is_stapled = self.is_mutual && at == 0;
-            let Err(reason) = self.check_link(&server, link, is_stapled).await else {
+            let Err(reason) = self.check_link(&broker, link, is_stapled).await else {
                 continue;
             };
             tracing::debug!("{reason}");
             let (link, peer) = (certificate_json(&link.certificate), certificate_json(peer));
-            system::on_revoked_link(&server, &link, &peer, &reason);
-            system::on_revoked_peer(&server, self.kind, &peer, rejection);
+            system::on_revoked_link(&broker, &link, &peer, &reason);
+            system::on_revoked_peer(&broker, self.kind, &peer, rejection);
             return Err(rejection);
         }
         Ok(())
     }
 
-    async fn check_link(&self, server: &Broker, link: &ChainLink, is_stapled: bool) -> Result<(), String> {
+    async fn check_link(&self, broker: &Broker, link: &ChainLink, is_stapled: bool) -> Result<(), String> {
         let (urls, subject) = {
             let cert = certificate::parse(&link.certificate).ok_or("Empty chainlink found")?;
             (certificate::responders(&cert), subject_text(cert.subject()))
@@ -251,7 +251,7 @@ impl PeerVerifier {
                 false => Ok(()),
             };
         }
-        let result = match self.get_response(server, link, &urls, &subject).await {
+        let result = match self.get_response(broker, link, &urls, &subject).await {
             Ok(Some(parsed)) => self.check_status(parsed, &subject),
             Ok(None) => Ok(()),
             Err(reason) => Err(reason),
@@ -282,12 +282,12 @@ impl PeerVerifier {
     /// Returns the response for `link`, from the cache or a responder. `None` if the check may pass without one.
     async fn get_response(
         &self,
-        server: &Broker,
+        broker: &Broker,
         link: &ChainLink,
         urls: &[HttpUrl],
         subject: &str,
     ) -> Result<Option<Response>, String> {
-        let (ocsp, key) = (&server.ocsp, cache::fingerprint(&link.certificate));
+        let (ocsp, key) = (&broker.ocsp, cache::fingerprint(&link.certificate));
         let cached = ocsp.cache.lock().get(&key);
         let cached = cached.map(|response| parse_response(&response, link));
         if let Some(Some(parsed)) =

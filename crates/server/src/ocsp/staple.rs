@@ -263,11 +263,11 @@ pub(crate) async fn enable(options: &Options, tls: &LoadedTls) -> Result<Vec<Sta
 }
 
 /// Spawns a refresh task for each stapler.
-pub(crate) fn spawn_refresh_tasks(server: &Broker, staplers: Vec<Stapler>) {
+pub(crate) fn spawn_refresh_tasks(broker: &Broker, staplers: Vec<Stapler>) {
     for stapler in staplers {
         tracing::info!("OCSP Stapling enabled for {} connections", stapler.kind);
         let certificates = Weak::clone(&stapler.certificates);
         let task = tokio::spawn(stapler.run()).abort_handle();
-        server.ocsp.add_staple_task(certificates, task);
+        broker.ocsp.add_staple_task(certificates, task);
     }
 }

@@ -22,13 +22,13 @@ use crate::{clock, reload};
 /// # Errors
 /// The first JWT is invalid or cannot be stored.
 pub(super) async fn update(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     tokens: &[(String, String)],
     folder: Option<&Folder>,
 ) -> Result<(), String> {
-    let _guard = server.reload_lock.lock().await;
-    let mut trust = current_trust(server);
-    let is_cache = matches!(server.resolver.get(), Some(Resolver::Cache(_)));
+    let _guard = broker.reload_lock.lock().await;
+    let mut trust = current_trust(broker);
+    let is_cache = matches!(broker.resolver.get(), Some(Resolver::Cache(_)));
     for (at, (key, token)) in tokens.iter().enumerate() {
         let mut result = apply_jwt(&mut trust, key, token);
         if let (Ok(()), Some(folder)) = (&result, folder) {
@@ -43,7 +43,7 @@ pub(super) async fn update(
             Ok(()) => {}
         }
     }
-    activate(server, trust);
+    activate(broker, trust);
     Ok(())
 }
 
@@ -61,9 +61,9 @@ fn apply_jwt(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
 }
 
 /// Removes accounts and disconnects their clients. Returns the errors.
-pub(super) async fn delete(server: &Arc<Broker>, keys: &[String], folder: &Folder) -> Vec<String> {
-    let _guard = server.reload_lock.lock().await;
-    let mut trust = current_trust(server);
+pub(super) async fn delete(broker: &Arc<Broker>, keys: &[String], folder: &Folder) -> Vec<String> {
+    let _guard = broker.reload_lock.lock().await;
+    let mut trust = current_trust(broker);
     let mut errors = Vec::new();
     for key in keys {
         match jwt_store::remove(folder.dir.as_ref(), key, folder.hard_delete) {
@@ -73,27 +73,27 @@ pub(super) async fn delete(server: &Arc<Broker>, keys: &[String], folder: &Folde
             Err(reason) => errors.push(reason),
         }
     }
-    for conn in server.connections() {
+    for conn in broker.connections() {
         let account = conn.state.lock().account.name.to_string();
         if keys.contains(&account) && trust.tenant(&account).is_none() {
             let error = ServerError::AccountAuthenticationExpired;
             reload::close_with_error(&conn, &error, CloseReason::AuthenticationExpired);
         }
     }
-    activate(server, trust);
+    activate(broker, trust);
     errors
 }
 
-fn current_trust(server: &Broker) -> Trust {
-    let trust = server.config.load().trust.clone();
+fn current_trust(broker: &Broker) -> Trust {
+    let trust = broker.config.load().trust.clone();
     trust.map_or_else(Trust::default, |trust| (*trust).clone())
 }
 
-fn activate(server: &Arc<Broker>, trust: Trust) {
-    let before = server.config.load_full();
+fn activate(broker: &Arc<Broker>, trust: Trust) {
+    let before = broker.config.load_full();
     let mut settings = Settings::from(before.options.clone());
     settings.apply_trust(Arc::new(trust), clock::unix_s());
-    for account in server.accounts.all() {
+    for account in broker.accounts.all() {
         let is_known = |known: &Account| *known.name == *account.name;
         // A removed account may have streams, which are suspended.
         let was_configured = !account.is_placeholder.load(Ordering::Acquire);
@@ -106,6 +106,6 @@ fn activate(server: &Arc<Broker>, trust: Trust) {
     }
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
     let config = before.with_options(settings.options).with_trust(settings.trust);
-    reload::activate(server, config, &settings.links);
-    reload::revalidate_connections(server);
+    reload::activate(broker, config, &settings.links);
+    reload::revalidate_connections(broker);
 }

@@ -52,15 +52,15 @@ impl Default for Fetches {
 
 /// Fetches and applies the account `key` for a login. Other JetStream servers then fetch it too, since they handle its
 /// requests. Returns `None` if there is no source to query.
-pub(crate) fn account(server: &Arc<Broker>, key: &str) -> Option<FetchHandle> {
-    start(server, key, true)
+pub(crate) fn account(broker: &Arc<Broker>, key: &str) -> Option<FetchHandle> {
+    start(broker, key, true)
 }
 
 /// Fetches the account `key` for this server only, unless it is already loaded.
-pub(crate) async fn ensure_account(server: &Arc<Broker>, key: &str) {
-    let trust = server.config.load().trust.clone();
+pub(crate) async fn ensure_account(broker: &Arc<Broker>, key: &str) {
+    let trust = broker.config.load().trust.clone();
     if trust.is_some_and(|trust| trust.tenant(key).is_none())
-        && let Some(handle) = start(server, key, false)
+        && let Some(handle) = start(broker, key, false)
     {
         wait_for_fetch(handle).await;
     }
@@ -71,28 +71,28 @@ pub(crate) async fn wait_for_fetch(mut handle: FetchHandle) {
     let _finished = handle.wait_for(Option::is_some).await.is_ok();
 }
 
-fn start(server: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
-    let has_source = match server.resolver.get()? {
+fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
+    let has_source = match broker.resolver.get()? {
         Resolver::Url(_) => true,
         Resolver::Full(_) | Resolver::Cache(_) => {
-            lookup_targets(server).count > 0 || stored(server, key).is_some()
+            lookup_targets(broker).count > 0 || stored(broker, key).is_some()
         }
         _ => false,
     };
     if !has_source || !is_account(key) {
         return None;
     }
-    let mut running = server.fetches.running.lock();
+    let mut running = broker.fetches.running.lock();
     if let Some(handle) = running.get(key) {
         return Some(handle.clone());
     }
     let (done, handle) = watch::channel(None);
     running.insert(key.to_owned(), handle.clone());
     drop(running);
-    let (server, key) = (Arc::clone(server), key.to_owned());
+    let (broker, key) = (Arc::clone(broker), key.to_owned());
     tokio::spawn(async move {
         let started = Instant::now();
-        let outcome = fetch(&server, &key).await;
+        let outcome = fetch(&broker, &key).await;
         let took = started.elapsed();
         if took > Duration::from_secs(1) {
             tracing::warn!("Account [{key}] fetch took {took:?}");
@@ -102,10 +102,10 @@ fn start(server: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
         if let Err(reason) = &outcome {
             tracing::warn!("Account fetch failed: {reason}");
         }
-        if let Some(jetstream) = server.jetstream().filter(|_| is_shared && outcome.is_ok()) {
+        if let Some(jetstream) = broker.jetstream().filter(|_| is_shared && outcome.is_ok()) {
             jetstream.prefetch_account_on_peers(&key).await;
         }
-        server.fetches.running.lock().remove(&key);
+        broker.fetches.running.lock().remove(&key);
         let _ignored = done.send(Some(outcome));
     });
     Some(handle)
@@ -119,34 +119,34 @@ struct LookupTargets {
     may_be_more: bool,
 }
 
-fn lookup_targets(server: &Broker) -> LookupTargets {
-    let system = server.accounts.get(server.system_account());
+fn lookup_targets(broker: &Broker) -> LookupTargets {
+    let system = broker.accounts.get(broker.system_account());
     let links = system.map(|system| system.leafs.all()).unwrap_or_default();
     let hubs = links.iter().filter(|link| link.is_spoke).count();
     let clusters = hubs
-        + server
+        + broker
             .gateways
             .get()
             .map_or(0, |gateways| gateways.outbound().len());
     LookupTargets {
-        count: clusters + server.cluster.get().map_or(0, |cluster| cluster.remotes()),
+        count: clusters + broker.cluster.get().map_or(0, |cluster| cluster.remotes()),
         may_be_more: clusters > 0,
     }
 }
 
 /// A valid JWT for the account `key` that was placed in the resolver's directory and is not applied yet.
-fn stored(server: &Broker, key: &str) -> Option<String> {
-    let folder = server.resolver.get()?.folder().filter(|_| is_account(key))?;
+fn stored(broker: &Broker, key: &str) -> Option<String> {
+    let folder = broker.resolver.get()?.folder().filter(|_| is_account(key))?;
     let token = jwt_store::token(folder.dir.as_ref(), key)?;
-    let trust = server.config.load().trust.clone()?;
+    let trust = broker.config.load().trust.clone()?;
     let is_new = trust.tenant(key).is_none_or(|tenant| tenant.token != token);
     (is_new && trust.read(&token).is_ok()).then_some(token)
 }
 
 /// Fetches the account `key`, and those that it imports from.
-async fn fetch(server: &Arc<Broker>, key: &str) -> Result<(), String> {
-    let resolver = server.resolver.get().ok_or("no account resolver defined")?;
-    let _permit = server
+async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
+    let resolver = broker.resolver.get().ok_or("no account resolver defined")?;
+    let _permit = broker
         .fetches
         .permits
         .acquire()
@@ -157,7 +157,7 @@ async fn fetch(server: &Arc<Broker>, key: &str) -> Result<(), String> {
         if tokens.len() == ACCOUNTS_PER_FETCH_MAX || !seen.insert(next.clone()) {
             continue;
         }
-        let token = match fetch_one(server, resolver, &next).await {
+        let token = match fetch_one(broker, resolver, &next).await {
             Ok(token) => token,
             Err(reason) if next == key => return Err(reason),
             // The import stays inactive until its exporter is loaded.
@@ -166,16 +166,16 @@ async fn fetch(server: &Arc<Broker>, key: &str) -> Result<(), String> {
                 continue;
             }
         };
-        pending.extend(missing_exporters(server, &token));
+        pending.extend(missing_exporters(broker, &token));
         tokens.push((next, token));
     }
-    change::update(server, &tokens, resolver.folder()).await
+    change::update(broker, &tokens, resolver.folder()).await
 }
 
 /// Returns the accounts that the account of `token` imports from and that are not loaded.
-pub(super) fn missing_exporters(server: &Broker, token: &str) -> Vec<String> {
+pub(super) fn missing_exporters(broker: &Broker, token: &str) -> Vec<String> {
     let claims: Option<Claims<AccountClaims>> = decode(token).ok();
-    let trust = server.config.load().trust.clone();
+    let trust = broker.config.load().trust.clone();
     let is_loaded = |key: &str| trust.as_ref().is_some_and(|trust| trust.tenant(key).is_some());
     let imports = claims.into_iter().flat_map(|claims| claims.body.imports);
     let exporters = imports.map(|import| import.account);
@@ -184,24 +184,24 @@ pub(super) fn missing_exporters(server: &Broker, token: &str) -> Vec<String> {
         .collect()
 }
 
-async fn fetch_one(server: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, String> {
+async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, String> {
     let timeout_ns = resolver
         .folder()
         .map_or(FETCH_TIMEOUT_NS, |folder| folder.timeout_ns);
     let time_limit = Duration::from_nanos(timeout_ns);
     if let Resolver::Url(url) = resolver {
         let failed = |reason: &str| format!("could not fetch <{}>: {reason}", url.redacted(key));
-        let tls = server.resolver_tls.load_full();
+        let tls = broker.resolver_tls.load_full();
         let response = timeout(time_limit, http::get(url, tls.as_deref(), key, JWT_BYTES_MAX)).await;
         let body = response
             .map_err(|_| failed("timeout"))?
             .map_err(|reason| failed(&reason))?;
         return Ok(extract_token(&String::from_utf8_lossy(&body)).to_owned());
     }
-    if let Some(token) = stored(server, key) {
+    if let Some(token) = stored(broker, key) {
         return Ok(token);
     }
-    timeout(time_limit, look_up(server, key))
+    timeout(time_limit, look_up(broker, key))
         .await
         .map_err(|_| "fetching jwt timed out".to_owned())?
 }
@@ -218,13 +218,13 @@ impl Service for ResponseHandler {
 }
 
 /// Asks all other servers for the account `key`. Servers without it send an empty response.
-async fn look_up(server: &Arc<Broker>, key: &str) -> Result<String, String> {
+async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
     let not_found = || "account jwt not found".to_owned();
-    let system = server
+    let system = broker
         .accounts
-        .get(server.system_account())
+        .get(broker.system_account())
         .ok_or_else(not_found)?;
-    let inbox = format!("{}.{}", sync::inbox(server), nuid(&mut rand::random));
+    let inbox = format!("{}.{}", sync::inbox(broker), nuid(&mut rand::random));
     let (sender, mut responses) = mpsc::channel(RESPONSES_MAX);
     let sub = Sub::service(inbox.as_bytes(), Arc::new(ResponseHandler(sender)));
     system.subscribe(&sub);
@@ -232,7 +232,7 @@ async fn look_up(server: &Arc<Broker>, key: &str) -> Result<String, String> {
     let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
     // The dispatcher must not live across an await.
     {
-        let mut dispatcher = Dispatcher::new(server, &system);
+        let mut dispatcher = Dispatcher::new(broker, &system);
         dispatcher.route(&Routed {
             subject: subject.as_bytes(),
             reply: Some(inbox.as_bytes()),
@@ -240,7 +240,7 @@ async fn look_up(server: &Arc<Broker>, key: &str) -> Result<String, String> {
         });
         dispatcher.flush();
     }
-    let targets = lookup_targets(server);
+    let targets = lookup_targets(broker);
     let mut remaining = targets.count;
     loop {
         let response = match remaining {

@@ -72,11 +72,11 @@ pub(crate) fn load_accounts(settings: &mut Settings) -> Result<(), String> {
 }
 
 /// Copies fetched accounts into the `settings` of a reload, since no file holds them, or the cache has evicted theirs.
-pub(crate) fn retain_fetched_accounts(server: &Broker, settings: &mut Settings) {
-    if !matches!(server.resolver.get(), Some(Resolver::Url(_) | Resolver::Cache(_))) {
+pub(crate) fn retain_fetched_accounts(broker: &Broker, settings: &mut Settings) {
+    if !matches!(broker.resolver.get(), Some(Resolver::Url(_) | Resolver::Cache(_))) {
         return;
     }
-    let before = server.config.load().trust.clone();
+    let before = broker.config.load().trust.clone();
     let (Some(before), Some(trust)) = (before, settings.trust.as_deref()) else {
         return;
     };
@@ -117,7 +117,7 @@ pub(crate) fn store_preloaded(trust: &Trust, resolver: &Resolver) -> Result<(), 
 /// # Errors
 /// The reload is not supported; the text matches nats-server's.
 pub(crate) fn check_reload(
-    server: &Broker,
+    broker: &Broker,
     trust: Option<&Trust>,
     resolver: Option<&Resolver>,
 ) -> Result<(), String> {
@@ -126,7 +126,7 @@ pub(crate) fn check_reload(
             "config reload not supported for {name}: old={old:?}, new={new:?}"
         ))
     };
-    let before = server.config.load().trust.clone();
+    let before = broker.config.load().trust.clone();
     let is_same = match (&before, trust) {
         (None, None) => true,
         (Some(before), Some(after)) => before.has_same_operators(after),
@@ -142,8 +142,8 @@ pub(crate) fn check_reload(
         return unsupported("TrustedOperators", &keys(before.as_deref()), &keys(trust));
     }
     let Some(trust) = trust else { return Ok(()) };
-    if server.resolver.get() != resolver {
-        return unsupported("AccountResolver", &server.resolver.get(), &resolver);
+    if broker.resolver.get() != resolver {
+        return unsupported("AccountResolver", &broker.resolver.get(), &resolver);
     }
     // Skipped for a cache resolver, which would get back the accounts that it has evicted.
     let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
@@ -151,11 +151,11 @@ pub(crate) fn check_reload(
 }
 
 /// Fetches the JWT of the system account if it is missing.
-pub(crate) fn fetch_system_account(server: &Arc<Broker>) {
-    let system = server.system_account();
-    let trust = server.config.load().trust.clone();
+pub(crate) fn fetch_system_account(broker: &Arc<Broker>) {
+    let system = broker.system_account();
+    let trust = broker.config.load().trust.clone();
     if trust.is_some_and(|trust| trust.tenant(system).is_none()) {
-        drop(fetch(server, system));
+        drop(fetch(broker, system));
     }
 }
 
@@ -170,11 +170,11 @@ pub(crate) fn tiers(config: &ActiveConfig, account: &str) -> Option<BTreeMap<Str
 }
 
 /// Removes imports as soon as their activation token expires.
-pub(crate) async fn expire_imports(server: Arc<Broker>) {
+pub(crate) async fn expire_imports(broker: Arc<Broker>) {
     loop {
-        let changed = server.accounts_changed.notified();
+        let changed = broker.accounts_changed.notified();
         let now_s = clock::unix_s();
-        let trust = server.config.load().trust.clone();
+        let trust = broker.config.load().trust.clone();
         let next_s = trust.and_then(|trust| trust.drafts(now_s).changes_s);
         let Some(next_s) = next_s else {
             changed.await;
@@ -193,10 +193,10 @@ pub(crate) async fn expire_imports(server: Arc<Broker>) {
             () = changed => continue,
             () = expiry => {}
         }
-        let _guard = server.reload_lock.lock().await;
-        if let Some(trust) = &server.config.load().trust {
+        let _guard = broker.reload_lock.lock().await;
+        if let Some(trust) = &broker.config.load().trust {
             let (links, _) = Links::gather(&trust.drafts(clock::unix_s()).drafts);
-            server.accounts.apply_imports(&links);
+            broker.accounts.apply_imports(&links);
         }
     }
 }

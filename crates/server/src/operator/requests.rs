@@ -36,8 +36,8 @@ const CACHE_RESOLVER_SUBJECTS: [&str; 3] = [
 pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
 
 /// Subscribes in the system account to the requests that the resolver of `server` supports.
-pub(crate) fn subscribe(server: &Broker, account: &Account) {
-    let Some(resolver) = server.resolver.get() else {
+pub(crate) fn subscribe(broker: &Broker, account: &Account) {
+    let Some(resolver) = broker.resolver.get() else {
         return;
     };
     let subjects = match resolver {
@@ -61,19 +61,19 @@ impl Service for RequestHandler {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         if message
             .reply
-            .is_some_and(|reply| sync::is_own_inbox(&dispatcher.server, reply))
+            .is_some_and(|reply| sync::is_own_inbox(&dispatcher.broker, reply))
         {
             return false;
         }
         let subject = String::from_utf8_lossy(message.subject).into_owned();
         let body = message.payload().to_vec();
         let reply = message.reply.map(<[u8]>::to_vec);
-        let (server, account) = (Arc::clone(&dispatcher.server), Arc::clone(&dispatcher.account));
+        let (broker, account) = (Arc::clone(&dispatcher.broker), Arc::clone(&dispatcher.account));
         // In a separate task, since it reads and writes files.
         tokio::spawn(async move {
-            let responses = handle(&server, &subject, &body).await;
+            let responses = handle(&broker, &subject, &body).await;
             let Some(reply) = reply else { return };
-            let mut dispatcher = Dispatcher::new(&server, &account);
+            let mut dispatcher = Dispatcher::new(&broker, &account);
             for response in responses {
                 match response {
                     Response::Json(body) => publish_json(&mut dispatcher, &reply, Some(b""), &body, None),
@@ -100,12 +100,12 @@ enum Response {
 }
 
 /// Logs the outcome of a change to `account`, and builds the response.
-fn outcome_response(server: &Broker, account: &str, message: &str, error: Option<&str>) -> Vec<Response> {
+fn outcome_response(broker: &Broker, account: &str, message: &str, error: Option<&str>) -> Vec<Response> {
     let mut result = json!({});
     if !account.is_empty() {
         result["account"] = account.into();
     }
-    let mut body = json!({"server": server_info(server)});
+    let mut body = json!({"server": server_info(broker)});
     if let Some(error) = error {
         let parts = [message, account, error]
             .into_iter()
@@ -123,18 +123,18 @@ fn outcome_response(server: &Broker, account: &str, message: &str, error: Option
     vec![Response::Json(body)]
 }
 
-async fn handle(server: &Arc<Broker>, subject: &str, body: &[u8]) -> Vec<Response> {
+async fn handle(broker: &Arc<Broker>, subject: &str, body: &[u8]) -> Vec<Response> {
     let tokens: Vec<&str> = subject.split('.').collect();
     let text = String::from_utf8_lossy(body);
     let text = text.trim();
-    let folder = server.resolver.get().and_then(Resolver::folder);
+    let folder = broker.resolver.get().and_then(Resolver::folder);
     match (tokens.as_slice(), folder) {
         (
             ["$SYS", "REQ", "ACCOUNT", key, "CLAIMS", "UPDATE"]
             | ["$SYS", "ACCOUNT", key, "CLAIMS", "UPDATE"],
             _,
-        ) => update(server, Some(key), text, folder).await,
-        (["$SYS", "REQ", "CLAIMS", "UPDATE"], _) => update(server, None, text, folder).await,
+        ) => update(broker, Some(key), text, folder).await,
+        (["$SYS", "REQ", "CLAIMS", "UPDATE"], _) => update(broker, None, text, folder).await,
         (["$SYS", "REQ", "ACCOUNT", key, "CLAIMS", "LOOKUP"], Some(folder)) => {
             if !is_account(key) {
                 tracing::error!("DirResolver - Error looking up account {key:?}: invalid public key");
@@ -146,11 +146,11 @@ async fn handle(server: &Arc<Broker>, subject: &str, body: &[u8]) -> Vec<Respons
         (["$SYS", "REQ", "CLAIMS", "LIST"], Some(folder)) => {
             let keys: Vec<String> = valid_jwts(folder).into_iter().map(|(key, _)| key).collect();
             vec![Response::Json(
-                json!({"data": keys, "server": server_info(server)}),
+                json!({"data": keys, "server": server_info(broker)}),
             )]
         }
         (["$SYS", "REQ", "CLAIMS", "PACK"], Some(folder)) => pack(folder, body),
-        (["$SYS", "REQ", "CLAIMS", "DELETE"], Some(folder)) => delete(server, text, folder).await,
+        (["$SYS", "REQ", "CLAIMS", "DELETE"], Some(folder)) => delete(broker, text, folder).await,
         _ => Vec::new(),
     }
 }
@@ -208,51 +208,51 @@ fn validation_error(claims: &Claims<AccountClaims>) -> Option<String> {
 
 /// Applies a new JWT, which must be for the account `key` if that is given.
 async fn update(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     key: Option<&str>,
     token: &str,
     folder: Option<&Folder>,
 ) -> Vec<Response> {
-    let is_cache = matches!(server.resolver.get(), Some(Resolver::Cache(_)));
+    let is_cache = matches!(broker.resolver.get(), Some(Resolver::Cache(_)));
     let cache = if is_cache { " cache" } else { "" };
     let failed = &format!("jwt update{cache} resulted in error");
     if let (None, "", Some(key)) = (folder, token, key) {
-        return outcome_response(server, key, "jwt update error", Some("request body is empty"));
+        return outcome_response(broker, key, "jwt update error", Some("request body is empty"));
     }
     let claims: Claims<AccountClaims> = match decode(token) {
         Ok(claims) => claims,
         Err(error) => {
             let named = key.filter(|_| folder.is_none() || is_cache);
-            return outcome_response(server, named.unwrap_or("n/a"), failed, Some(&error.to_string()));
+            return outcome_response(broker, named.unwrap_or("n/a"), failed, Some(&error.to_string()));
         }
     };
     let subject = claims.subject.as_str();
     // The subject is used as a file name.
     if !is_account(subject) {
-        return outcome_response(server, subject, failed, Some("invalid public key"));
+        return outcome_response(broker, subject, failed, Some("invalid public key"));
     }
     if let Some(key) = key.filter(|key| *key != subject) {
-        return outcome_response(server, key, failed, Some("subject does not match jwt content"));
+        return outcome_response(broker, key, failed, Some("subject does not match jwt content"));
     }
-    let trust = server.config.load().trust.clone().unwrap_or_default();
+    let trust = broker.config.load().trust.clone().unwrap_or_default();
     let is_by_operator = trust
         .operators()
         .iter()
         .any(|operator| operator.subject == claims.issuer);
     if folder.is_some() && is_by_operator && !trust.has_issuer(&claims.issuer) {
         return outcome_response(
-            server,
+            broker,
             subject,
             failed,
             Some("operator requires issuer to be a signing key"),
         );
     }
     if (folder.is_none() || is_cache) && trust.tenant(subject).is_none() {
-        return outcome_response(server, subject, &format!("jwt update{cache} skipped"), None);
+        return outcome_response(broker, subject, &format!("jwt update{cache} skipped"), None);
     }
     if folder.is_none() {
         if trust.read(token).is_err() || claims.time_error(clock::unix_s()).is_some() {
-            return outcome_response(server, subject, failed, Some("account validation failed"));
+            return outcome_response(broker, subject, failed, Some("account validation failed"));
         }
     } else if let Some(error) = validation_error(&claims) {
         let message = if is_cache {
@@ -260,28 +260,28 @@ async fn update(
         } else {
             "jwt validation failed"
         };
-        return outcome_response(server, subject, message, Some(&error));
+        return outcome_response(broker, subject, message, Some(&error));
     }
-    match change::update(server, &[(subject.to_owned(), token.to_owned())], folder).await {
+    match change::update(broker, &[(subject.to_owned(), token.to_owned())], folder).await {
         Ok(()) => {
             // Fetched in the background: an import starts when its exporter is known.
-            fetch::missing_exporters(server, token)
+            fetch::missing_exporters(broker, token)
                 .iter()
-                .for_each(|key| drop(fetch::account(server, key)));
-            outcome_response(server, subject, &format!("jwt updated{cache}"), None)
+                .for_each(|key| drop(fetch::account(broker, key)));
+            outcome_response(broker, subject, &format!("jwt updated{cache}"), None)
         }
-        Err(error) => outcome_response(server, subject, failed, Some(&error)),
+        Err(error) => outcome_response(broker, subject, failed, Some(&error)),
     }
 }
 
 /// Deletes the accounts that are listed in a JWT signed by the operator.
-async fn delete(server: &Arc<Broker>, token: &str, folder: &Folder) -> Vec<Response> {
+async fn delete(broker: &Arc<Broker>, token: &str, folder: &Folder) -> Vec<Response> {
     let (mut operator, mut accounts) = (String::new(), Vec::new());
     let mut read = || {
         let request = decode_any(token).map_err(|error| error.to_string())?;
         operator.clone_from(&request.subject);
         let refuse = |reason: &str| Err(reason.to_owned());
-        let trust = server.config.load().trust.clone();
+        let trust = broker.config.load().trust.clone();
         if !folder.allow_delete {
             return refuse("delete must be enabled in server config");
         } else if request.subject != request.issuer {
@@ -295,7 +295,7 @@ async fn delete(server: &Arc<Broker>, token: &str, folder: &Folder) -> Vec<Respo
         for key in listed {
             match key.as_str().filter(|key| is_account(key)) {
                 None => return refuse("malformed request"),
-                Some(key) if key == server.system_account() => {
+                Some(key) if key == broker.system_account() => {
                     return refuse("not allowed to delete system account");
                 }
                 Some(key) => accounts.push(key.to_owned()),
@@ -305,13 +305,13 @@ async fn delete(server: &Arc<Broker>, token: &str, folder: &Folder) -> Vec<Respo
     };
     if let Err(reason) = read() {
         let message = format!("delete accounts request by {operator} failed");
-        return outcome_response(server, "", &message, Some(&reason));
+        return outcome_response(broker, "", &message, Some(&reason));
     }
-    let errors = change::delete(server, &accounts, folder).await;
+    let errors = change::delete(broker, &accounts, folder).await;
     let message = format!("deleted {} accounts", accounts.len() - errors.len());
     if errors.is_empty() {
-        return outcome_response(server, "", &message, None);
+        return outcome_response(broker, "", &message, None);
     }
     let message = format!("{message}, failed for {}", errors.len());
-    outcome_response(server, "", &message, Some(&errors.join("\n")))
+    outcome_response(broker, "", &message, Some(&errors.join("\n")))
 }

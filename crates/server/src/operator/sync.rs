@@ -18,24 +18,24 @@ use crate::server::Broker;
 const INBOX: &str = "_INBOX.CLAIMS.";
 
 /// Reply subject of `server`.
-pub(super) fn inbox(server: &Broker) -> String {
-    format!("{INBOX}{}", server.id)
+pub(super) fn inbox(broker: &Broker) -> String {
+    format!("{INBOX}{}", broker.id)
 }
 
 /// Whether `reply` is `server`'s own inbox, so that another server must respond.
-pub(super) fn is_own_inbox(server: &Broker, reply: &[u8]) -> bool {
+pub(super) fn is_own_inbox(broker: &Broker, reply: &[u8]) -> bool {
     let rest = reply
         .strip_prefix(INBOX.as_bytes())
-        .and_then(|rest| rest.strip_prefix(server.id.as_bytes()));
+        .and_then(|rest| rest.strip_prefix(broker.id.as_bytes()));
     rest.is_some_and(|rest| matches!(rest, [] | [b'.', ..]))
 }
 
 /// Requests the other servers' JWTs at the sync interval of `folder`.
-pub(crate) async fn sync_periodically(server: Arc<Broker>, folder: Folder) {
-    let Some(account) = server.accounts.get(server.system_account()) else {
+pub(crate) async fn sync_periodically(broker: Arc<Broker>, folder: Folder) {
+    let Some(account) = broker.accounts.get(broker.system_account()) else {
         return;
     };
-    let inbox = inbox(&server);
+    let inbox = inbox(&broker);
     let handler = PackHandler(folder.clone());
     account.subscribe(&Sub::service(inbox.as_bytes(), Arc::new(handler)));
     let mut ticks = interval(Duration::from_nanos(folder.interval_ns.max(1)));
@@ -43,7 +43,7 @@ pub(crate) async fn sync_periodically(server: Arc<Broker>, folder: Folder) {
     loop {
         ticks.tick().await;
         let local_digest = digest(&folder);
-        let mut dispatcher = Dispatcher::new(&server, &account);
+        let mut dispatcher = Dispatcher::new(&broker, &account);
         dispatcher.route(&Routed {
             subject: PACK.as_bytes(),
             reply: Some(inbox.as_bytes()),
@@ -61,7 +61,7 @@ struct PackHandler(Folder);
 impl Service for PackHandler {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let line = String::from_utf8_lossy(message.payload()).into_owned();
-        let (server, folder) = (Arc::clone(&dispatcher.server), self.0.clone());
+        let (broker, folder) = (Arc::clone(&dispatcher.broker), self.0.clone());
         // In a separate task, since it reads and writes files.
         tokio::spawn(async move {
             let Some((key, token)) = line.split_once('|') else {
@@ -69,7 +69,7 @@ impl Service for PackHandler {
             };
             if is_newer(&folder, key, token)
                 && let Err(reason) =
-                    change::update(&server, &[(key.into(), token.into())], Some(&folder)).await
+                    change::update(&broker, &[(key.into(), token.into())], Some(&folder)).await
             {
                 tracing::error!("Merging resulted in error: {reason}");
             }

@@ -130,7 +130,7 @@ fn mark_stopped(peers: &Peers, peer: ServerId) {
 
 /// Opens a channel to `peer` over `path`.
 async fn open(peers: &Arc<Peers>, peer: ServerId, kind: Channel, path: &Path) -> io::Result<ChannelFuture> {
-    let server = peers.server.upgrade().ok_or(ErrorKind::NotConnected)?;
+    let broker = peers.broker.upgrade().ok_or(ErrorKind::NotConnected)?;
     let check = |info: &RouteInfo| {
         if server_id(&info.server_name) == peer {
             return Ok(());
@@ -146,13 +146,13 @@ async fn open(peers: &Arc<Peers>, peer: ServerId, kind: Channel, path: &Path) ->
             return Ok(channel.run().boxed());
         }
         Path::Route { url, address } => {
-            let (link, info) = route::channel::request(&server, connect(address).await?, url).await?;
+            let (link, info) = route::channel::request(&broker, connect(address).await?, url).await?;
             check(&info)?;
             (link, Identity::new(&info, &peers.local.cluster))
         }
         Path::Gateway { url, cluster } => {
             let stream = connect(&url.address()).await?;
-            let (link, info) = gateway::channel::begin_handshake(&server, stream, cluster, url).await?;
+            let (link, info) = gateway::channel::begin_handshake(&broker, stream, cluster, url).await?;
             check(&info)?;
             let identity = Identity::new(&info, cluster);
             if legacy::is_needed_for(&info) {
@@ -162,7 +162,7 @@ async fn open(peers: &Arc<Peers>, peer: ServerId, kind: Channel, path: &Path) ->
                     .run()
                     .boxed());
             }
-            gateway::channel::request(&server, &link, cluster, url);
+            gateway::channel::request(&broker, &link, cluster, url);
             (link, identity)
         }
     };

@@ -61,14 +61,14 @@ pub(crate) struct NewConnection {
 /// Sends `greeting`, which may be empty, and waits up to `limit` for the first byte. Serves a legacy connection until
 /// it closes. Returns any other connection with nothing consumed.
 pub(crate) async fn divert(
-    server: &Broker,
+    broker: &Broker,
     mut connection: NewConnection,
     greeting: &[u8],
     limit: Duration,
 ) -> Option<NewConnection> {
     // If the connection is closed already, the caller notices that.
     let _lost = connection.stream.write_all(greeting).await;
-    let Some(peers) = server.peers.get() else {
+    let Some(peers) = broker.peers.get() else {
         return Some(connection);
     };
     let mut first = [0];

@@ -130,7 +130,7 @@ struct LocalInfo {
 pub(crate) struct Peers {
     local: LocalInfo,
     /// Needed to open channels with the handshake of a route or gateway.
-    server: Weak<Broker>,
+    broker: Weak<Broker>,
     cluster: Option<Arc<Cluster>>,
     me: ServerId,
     incarnation: u64,
@@ -194,20 +194,20 @@ pub(crate) struct RegistrationGuard {
 ///
 /// # Errors
 /// A message for the log.
-pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
-    if server.extends_hub() && server.options.server_name.is_empty() {
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+    if broker.extends_hub() && broker.options.server_name.is_empty() {
         return Err("jetstream cluster requires `server_name` to be set".into());
     }
     let mut local = LocalInfo {
-        name: server.name.clone(),
-        server_id: server.id.clone(),
+        name: broker.name.clone(),
+        server_id: broker.id.clone(),
         // A hub treats a leaf node without a cluster as a cluster with the server's name.
-        cluster: server.name.clone(),
-        tags: server.options.tags.clone(),
+        cluster: broker.name.clone(),
+        tags: broker.options.tags.clone(),
         ..LocalInfo::default()
     };
     let mut listener = None;
-    match server.cluster.get() {
+    match broker.cluster.get() {
         Some(cluster) => {
             let address = cluster.options.raft_address();
             listener = address
@@ -217,16 +217,16 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
             local.host.clone_from(&cluster.options.raft_host);
             local.election_timeout = Duration::from_nanos(cluster.options.election_timeout_ns);
         }
-        None if !server.extends_hub() => return Ok(()),
+        None if !broker.extends_hub() => return Ok(()),
         None => {}
     }
     disable_huge_pages();
     let listen_address = listener.as_ref().map(|listener| listener.address);
-    let peers = Peers::start(local, listen_address, Some(server));
-    tunnel::start(server, &peers);
-    let _already_set = server.peers.set(peers);
-    if let Some((listener, cluster)) = listener.zip(server.cluster.get()) {
-        tokio::spawn(route::accept(Arc::clone(server), Arc::clone(cluster), listener));
+    let peers = Peers::start(local, listen_address, Some(broker));
+    tunnel::start(broker, &peers);
+    let _already_set = broker.peers.set(peers);
+    if let Some((listener, cluster)) = listener.zip(broker.cluster.get()) {
+        tokio::spawn(route::accept(Arc::clone(broker), Arc::clone(cluster), listener));
     }
     Ok(())
 }
@@ -254,14 +254,14 @@ impl Peers {
     fn start(
         local: LocalInfo,
         listen_address: Option<SocketAddr>,
-        server: Option<&Arc<Broker>>,
+        broker: Option<&Arc<Broker>>,
     ) -> Arc<Self> {
         let peers = Arc::new(Self {
             me: server_id(&local.name),
             directory: Mutex::new(Directory::new(local.election_timeout)),
             local,
-            server: server.map(Arc::downgrade).unwrap_or_default(),
-            cluster: server.and_then(|server| server.cluster.get().cloned()),
+            broker: broker.map(Arc::downgrade).unwrap_or_default(),
+            cluster: broker.and_then(|broker| broker.cluster.get().cloned()),
             incarnation: rand::random::<u64>().max(1),
             cluster_id: AtomicU64::default(),
             started: Instant::now(),
@@ -511,8 +511,8 @@ impl Peers {
     }
 
     fn extension_is(&self, test: fn(&Extension) -> bool) -> bool {
-        let server = self.server.upgrade();
-        server.is_some_and(|server| server.leafnodes.get().is_some_and(|leafs| test(&leafs.extension)))
+        let broker = self.broker.upgrade();
+        broker.is_some_and(|broker| broker.leafnodes.get().is_some_and(|leafs| test(&leafs.extension)))
     }
 
     /// Builds a heartbeat. With `with_leads` it lists the groups that this server leads.

@@ -27,11 +27,11 @@ const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// The handshake fails.
 pub(crate) async fn request(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     stream: TcpStream,
     url: &RouteUrl,
 ) -> io::Result<(ServerLink, RouteInfo)> {
-    let cluster = server.cluster.get().ok_or(io::ErrorKind::NotConnected)?;
+    let cluster = broker.cluster.get().ok_or(io::ErrorKind::NotConnected)?;
     let origin = Origin::Dialled {
         url: url.clone(),
         slot: Slot::AllAccounts,
@@ -40,7 +40,7 @@ pub(crate) async fn request(
     };
     let (address, settings) = (stream.peer_addr()?, cluster.begin_handshake());
     let mut task = Task::new(
-        Arc::clone(server),
+        Arc::clone(broker),
         Arc::clone(cluster),
         stream,
         address,
@@ -51,7 +51,7 @@ pub(crate) async fn request(
         return Err(Refused::silent(CloseReason::TlsHandshakeFailure).into());
     }
     let mut connect = task.build_connect(url);
-    connect.nj_raft_name.clone_from(&server.name);
+    connect.nj_raft_name.clone_from(&broker.name);
     let mut line = Vec::new();
     connect.encode(&mut line);
     task.link.send(&line);
@@ -65,7 +65,7 @@ pub(crate) async fn request(
 impl Task {
     /// Registers the server that sent `info` in a route handshake as a raft peer, with the paths to reach it.
     pub(super) fn register_peer(&self, info: &RouteInfo) {
-        let Some(peers) = self.server.peers.get().filter(|_| !info.nj_raft.is_empty()) else {
+        let Some(peers) = self.broker.peers.get().filter(|_| !info.nj_raft.is_empty()) else {
             return;
         };
         let paths = match &self.origin {
@@ -95,7 +95,7 @@ impl Task {
     pub(super) async fn serve_channel(&mut self, connect: RouteConnect) -> Result<(), Refused> {
         let refused = |text| Refused::with_error(text, CloseReason::ProtocolViolation);
         let peers = self
-            .server
+            .broker
             .peers
             .get()
             .ok_or_else(|| refused("JetStream is not enabled"))?;
@@ -130,7 +130,7 @@ impl Task {
     /// Refuses a route on the port of `cluster.raft`.
     pub(super) fn check_route_port(&self) -> Result<(), Refused> {
         let port = self.link.conn.io.local_address().map(|address| address.port());
-        if port.is_some() && port == self.server.peers.get().and_then(|peers| peers.raft_port()) {
+        if port.is_some() && port == self.broker.peers.get().and_then(|peers| peers.raft_port()) {
             let text = "attempted to connect a route to the raft port";
             return Err(Refused::with_error(text, CloseReason::IncorrectPort));
         }

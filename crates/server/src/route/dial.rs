@@ -49,59 +49,59 @@ pub(super) enum UrlSource {
 }
 
 /// Accepts route connections until shutdown.
-pub(crate) async fn accept(server: Arc<Broker>, cluster: Arc<Cluster>, mut listener: Listener) {
+pub(crate) async fn accept(broker: Arc<Broker>, cluster: Arc<Cluster>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
         let Some(unauthenticated_slot) =
-            unauthenticated::Slot::try_take(&server, ListenerGroup::Routes, address.ip())
+            unauthenticated::Slot::try_take(&broker, ListenerGroup::Routes, address.ip())
         else {
             continue;
         };
-        let (server, cluster) = (Arc::clone(&server), Arc::clone(&cluster));
+        let (broker, cluster) = (Arc::clone(&broker), Arc::clone(&cluster));
         let arrival = NewConnection {
             stream,
             address,
             unauthenticated_slot,
         };
-        spawn_isolated(admit(server, cluster, arrival), || {});
+        spawn_isolated(admit(broker, cluster, arrival), || {});
     }
 }
 
 /// Serves an accepted connection, which is a route or a raft channel.
-async fn admit(server: Arc<Broker>, cluster: Arc<Cluster>, arrival: NewConnection) {
+async fn admit(broker: Arc<Broker>, cluster: Arc<Cluster>, arrival: NewConnection) {
     let settings = cluster.begin_handshake();
     let mut info = Vec::new();
     if cluster.tls.load().is_none() {
         cluster
-            .info(&server, arrival.stream.local_addr().ok(), settings.pool_size)
+            .info(&broker, arrival.stream.local_addr().ok(), settings.pool_size)
             .encode(&mut info);
     }
     let at_ns = clock::mono();
     let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
-    if let Some(arrival) = legacy::divert(&server, arrival, &info, limit).await {
+    if let Some(arrival) = legacy::divert(&broker, arrival, &info, limit).await {
         let unauthenticated_slot = Some(arrival.unauthenticated_slot);
         let origin = Origin::Accepted {
             at_ns,
             unauthenticated_slot,
         };
-        task::serve(server, cluster, arrival.stream, arrival.address, origin, settings).await;
+        task::serve(broker, cluster, arrival.stream, arrival.address, origin, settings).await;
     }
 }
 
 /// Dials a gossiped server, unless it is already connected or being dialled.
-pub(super) fn discover(server: &Arc<Broker>, cluster: &Arc<Cluster>, info: &RouteInfo) {
+pub(super) fn discover(broker: &Arc<Broker>, cluster: &Arc<Cluster>, info: &RouteInfo) {
     let Some(url) = RouteUrl::parse(&info.ip) else {
         return;
     };
-    let is_known = info.server_id == server.id || cluster.members.lock().contains(&info.server_id);
+    let is_known = info.server_id == broker.id || cluster.members.lock().contains(&info.server_id);
     if is_known || !cluster.dialling.lock().insert(info.server_id.clone()) {
         return;
     }
-    let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
+    let (broker, cluster) = (Arc::clone(broker), Arc::clone(cluster));
     let id = info.server_id.clone();
     tokio::spawn(async move {
         let source = UrlSource::Gossip { id: id.clone() };
-        reconnect_loop(server, Arc::clone(&cluster), url, source).await;
+        reconnect_loop(broker, Arc::clone(&cluster), url, source).await;
         cluster.dialling.lock().remove(&id);
     });
 }
@@ -212,7 +212,7 @@ impl Cluster {
 /// Maintains all routes to the servers at `url`. Returns if `url` is this server's own IP address, or belongs to a
 /// gossiped server that is gone. A configured host name is retried forever, since its addresses may change.
 pub(super) async fn reconnect_loop(
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     cluster: Arc<Cluster>,
     url: RouteUrl,
     source: UrlSource,
@@ -233,7 +233,7 @@ pub(super) async fn reconnect_loop(
         let mut delay = RETRY_DELAY;
         let mut retries = cluster.current().connect_retries;
         let outcome = match targets.dial(&cluster, &url, pinned).await {
-            Ok(Some(stream)) => handshake(&server, &cluster, stream, &url, slot, is_configured, settings)
+            Ok(Some(stream)) => handshake(&broker, &cluster, stream, &url, slot, is_configured, settings)
                 .await
                 .map(Some),
             other => other.map(|_| None),
@@ -269,7 +269,7 @@ pub(super) async fn reconnect_loop(
             // Not every address of a name needs to have a server, as with `localhost` and IPv6.
             Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failures = 0,
             Err(error)
-                if server
+                if broker
                     .config
                     .load()
                     .presentation
@@ -303,7 +303,7 @@ fn backoff(failures: u32) -> Duration {
 
 /// Starts a route on `stream`, and returns its remote address with the outcome of the handshake.
 async fn handshake(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     cluster: &Arc<Cluster>,
     stream: TcpStream,
     url: &RouteUrl,
@@ -321,7 +321,7 @@ async fn handshake(
     };
     spawn_isolated(
         task::serve(
-            Arc::clone(server),
+            Arc::clone(broker),
             Arc::clone(cluster),
             stream,
             address,

@@ -50,15 +50,15 @@ fn parse_connect(json: &[u8]) -> Result<RouteConnect, Refused> {
 impl Task {
     /// This server's INFO for the handshake.
     fn own_info(&self, local: Option<SocketAddr>) -> RouteInfo {
-        self.cluster.info(&self.server, local, self.settings.pool_size)
+        self.cluster.info(&self.broker, local, self.settings.pool_size)
     }
 
     /// The CONNECT for the server at `url`.
     pub(super) fn build_connect(&self, url: &RouteUrl) -> RouteConnect {
         let options = self.cluster.current();
-        let mut connect = RouteConnect::new(self.server.id.clone(), self.cluster.name());
+        let mut connect = RouteConnect::new(self.broker.id.clone(), self.cluster.name());
         connect.cluster_dynamic = options.name.is_empty();
-        connect.headers = !self.server.options.no_header_support;
+        connect.headers = !self.broker.options.no_header_support;
         connect.tls_required = options.tls.is_some();
         let own = url.user.is_none();
         let user = if own { &options.user } else { &url.user };
@@ -93,13 +93,13 @@ impl Task {
             return Ok(None);
         };
         let _unauthenticated_slot = unauthenticated_slot.take();
-        self.link.handshake_bytes_max = self.server.config.load().options.limits.pre_auth_bytes_max;
+        self.link.handshake_bytes_max = self.broker.config.load().options.limits.pre_auth_bytes_max;
         let deadline = self.link.deadline.unwrap_or_default();
         let on_timeout = Refused::with_error("Authentication Timeout", CloseReason::AuthenticationTimeout);
         match self.link.read_handshake_op(deadline, &on_timeout).await? {
             HandshakeOp::Connect(json) => {
                 let connect = parse_connect(&json)?;
-                Box::pin(admit_server(&self.server, &mut self.link, &connect)).await?;
+                Box::pin(admit_server(&self.broker, &mut self.link, &connect)).await?;
                 self.check_cluster(&connect)?;
                 if connect.nj_raft_name.is_empty() {
                     return self.check_route_port().map(|()| None);
@@ -148,8 +148,8 @@ impl Task {
             return Err(violation);
         };
         if !info.gateway.is_empty() {
-            if let Some(gateways) = self.server.gateways.get() {
-                gateways.on_gossip(&self.server, &info);
+            if let Some(gateways) = self.broker.gateways.get() {
+                gateways.on_gossip(&self.broker, &info);
             } else if let Some(route) = &self.route {
                 let (name, id) = (quote(info.gateway.as_bytes()), &route.remote_id);
                 tracing::error!(
@@ -160,9 +160,9 @@ impl Task {
         }
         if let Some(route) = &self.route {
             if route.remote_id == info.server_id {
-                self.cluster.update(&self.server, &info);
+                self.cluster.update(&self.broker, &info);
             } else {
-                dial::discover(&self.server, &self.cluster, &info);
+                dial::discover(&self.broker, &self.cluster, &info);
             }
             return Ok(());
         }
@@ -202,7 +202,7 @@ impl Task {
     /// Registers the route, which carries interest and messages from now on.
     fn register(&mut self, info: &RouteInfo) -> Result<(), Refused> {
         let silent = |reason| Refused { text: None, reason };
-        if info.server_id == self.server.id {
+        if info.server_id == self.broker.id {
             self.report(DialOutcome::SelfConnect);
             return Err(silent(CloseReason::DuplicateRoute));
         }
@@ -225,7 +225,7 @@ impl Task {
             own.encode(&mut line);
             self.link.send(&line);
         }
-        record_features(&self.server, &self.link.conn, info);
+        record_features(&self.broker, &self.link.conn, info);
         let route = Arc::new(Route {
             conn: Arc::clone(&self.link.conn),
             remote_id: info.server_id.clone(),
@@ -244,10 +244,10 @@ impl Task {
             permissions: Some(self.cluster.permissions.load_full())
                 .filter(|own| **own != Permissions::default()),
         });
-        let added = if info.server_name == self.server.name {
+        let added = if info.server_name == self.broker.name {
             Err(Rejection::SameName)
         } else {
-            self.cluster.add(&self.server, &route, info, pool, self.settings)
+            self.cluster.add(&self.broker, &route, info, pool, self.settings)
         };
         if added != Err(Rejection::SameName) {
             self.register_peer(info);
@@ -310,7 +310,7 @@ impl Task {
             let name = &info.route_account;
             // A resolver may not have fetched a listed account yet.
             let is_listed = self.cluster.current().accounts.contains(name);
-            if !is_listed && self.server.accounts.get(name).is_none() {
+            if !is_listed && self.broker.accounts.get(name).is_none() {
                 let name = quote(name.as_bytes());
                 return reject(
                     format!("No route for account {name}"),

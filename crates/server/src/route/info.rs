@@ -21,8 +21,8 @@ const PROTOCOL: i32 = 3;
 impl Cluster {
     /// This server's INFO; `local` is its end of the connection. The caller passes `pool_size`, since a handshake must
     /// use one size throughout, even during a reload.
-    pub(super) fn info(&self, server: &Broker, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
-        let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
+    pub(super) fn info(&self, broker: &Broker, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
+        let mut info = RouteInfo::new(broker.id.clone(), broker.name.clone());
         let (name, options) = (self.name.lock().clone(), self.current());
         info.version = NATS_SERVER_VERSION.into();
         info.proto = PROTOCOL;
@@ -44,15 +44,15 @@ impl Cluster {
         }
         info.nj_first = true;
         info.nj_trace = true;
-        if let Some(peers) = server.peers.get() {
+        if let Some(peers) = broker.peers.get() {
             info.nj_raft = peers.advertised_address(&info.host, info.port);
             info.nj_raft_channels = true;
         }
-        info.headers = !server.options.no_header_support;
+        info.headers = !broker.options.no_header_support;
         info.auth_required = options.user.is_some();
         info.tls_required = self.options.tls.is_some();
         info.max_payload =
-            i64::try_from(server.config.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
+            i64::try_from(broker.config.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
         info.cluster = name.text;
         info.cluster_dynamic = name.is_dynamic;
         info.compression = self.compression().name().into();
@@ -64,16 +64,16 @@ impl Cluster {
         info.route_pool_size = i64::try_from(pool_size).unwrap_or(0);
         info.nj_accounts.clone_from(&options.accounts);
         if !options.no_advertise {
-            info.connect_urls = server.own_connect_urls(local);
-            info.ws_connect_urls = server.own_websocket_urls(local);
+            info.connect_urls = broker.own_connect_urls(local);
+            info.ws_connect_urls = broker.own_websocket_urls(local);
         }
-        if let Some(gateways) = server.gateways.get() {
+        if let Some(gateways) = broker.gateways.get() {
             info.gateway_url = gateways.url(local);
         }
-        if let Some(leafs) = server.leafnodes.get() {
+        if let Some(leafs) = broker.leafnodes.get() {
             info.leafnode_urls.extend(leafs.url(local));
         }
-        info.ldm = server.lame_duck.load(Ordering::Relaxed);
+        info.ldm = broker.lame_duck.load(Ordering::Relaxed);
         info
     }
 }

@@ -89,9 +89,9 @@ struct HandshakeSettings {
 }
 
 /// The accounts with a dedicated route.
-fn dedicated(server: &Broker, options: &cluster::Cluster) -> Vec<Box<str>> {
-    let has_system = !server.options.no_system_account || !server.options.system_account.is_empty();
-    let mut names: Vec<Box<str>> = Vec::from_iter(has_system.then(|| server.system_account().into()));
+fn dedicated(broker: &Broker, options: &cluster::Cluster) -> Vec<Box<str>> {
+    let has_system = !broker.options.no_system_account || !broker.options.system_account.is_empty();
+    let mut names: Vec<Box<str>> = Vec::from_iter(has_system.then(|| broker.system_account().into()));
     names.extend(options.accounts.iter().map(|name| name.as_str().into()));
     names.dedup();
     names
@@ -146,7 +146,7 @@ impl Cluster {
 }
 
 /// Sets up the cluster of `server` from `options`. Call it before the first subscription.
-pub(crate) fn init(server: &Broker, options: cluster::Cluster, tls: Option<Endpoint>) {
+pub(crate) fn init(broker: &Broker, options: cluster::Cluster, tls: Option<Endpoint>) {
     let name = Name {
         is_dynamic: options.name.is_empty(),
         text: match options.name.as_str() {
@@ -154,7 +154,7 @@ pub(crate) fn init(server: &Broker, options: cluster::Cluster, tls: Option<Endpo
             name => name.to_owned(),
         },
     };
-    let members = Members::new(dedicated(server, &options));
+    let members = Members::new(dedicated(broker, &options));
     let cluster = Arc::new(Cluster {
         config: ArcSwap::from_pointee(ClusterConfig::new(&options)),
         generation: AtomicU64::new(0),
@@ -171,18 +171,18 @@ pub(crate) fn init(server: &Broker, options: cluster::Cluster, tls: Option<Endpo
         tls: ArcSwapOption::from_pointee(tls),
         tls_names: TlsNames::default(),
     });
-    for account in server.accounts.all() {
-        cluster.register_account(server, &account);
+    for account in broker.accounts.all() {
+        cluster.register_account(broker, &account);
     }
-    let _already_set = server.cluster.set(cluster);
+    let _already_set = broker.cluster.set(cluster);
 }
 
 /// Starts the route listener and dials the configured routes.
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
-    let Some(cluster) = server.cluster.get() else {
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+    let Some(cluster) = broker.cluster.get() else {
         return Ok(());
     };
     if cluster.options.port == 0 {
@@ -200,11 +200,11 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
     let _already_set = cluster.listening.set(address);
     tracing::info!("Listening for route connections on {address}");
     warn_if_insecure("routes", &cluster.options.tls);
-    tokio::spawn(accept(Arc::clone(server), Arc::clone(cluster), listener));
+    tokio::spawn(accept(Arc::clone(broker), Arc::clone(cluster), listener));
     for url in &cluster.options.routes {
-        let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
+        let (broker, cluster) = (Arc::clone(broker), Arc::clone(cluster));
         tokio::spawn(dial::reconnect_loop(
-            server,
+            broker,
             cluster,
             url.clone(),
             dial::UrlSource::Configured,
@@ -214,19 +214,19 @@ pub(crate) fn start(server: &Arc<Broker>) -> Result<(), String> {
 }
 
 /// Replaces the TLS settings of routes. A change of `pinned_certs` also closes open legacy raft connections.
-pub(crate) fn reload_tls(server: &Broker, cluster: &Cluster, tls: Option<Endpoint>) {
+pub(crate) fn reload_tls(broker: &Broker, cluster: &Cluster, tls: Option<Endpoint>) {
     let tls = tls.map(Arc::new);
     let before = cluster.tls.swap(tls.clone());
     let pins_changed = before
         .zip(tls)
         .is_some_and(|(before, now)| before.options.pinned != now.options.pinned);
-    if let Some(peers) = server.peers.get().filter(|_| pins_changed) {
+    if let Some(peers) = broker.peers.get().filter(|_| pins_changed) {
         peers.close_legacy_channels();
     }
 }
 
 /// Applies reloadable options of the cluster. Affected routes reconnect.
-pub(crate) fn reload(server: &Arc<Broker>, cluster: &Arc<Cluster>, fresh: &cluster::Cluster) {
+pub(crate) fn reload(broker: &Arc<Broker>, cluster: &Arc<Cluster>, fresh: &cluster::Cluster) {
     let before = cluster.config.swap(Arc::new(ClusterConfig::new(fresh)));
     let now = cluster.config.load_full();
     let permissions = permissions(fresh);
@@ -244,7 +244,7 @@ pub(crate) fn reload(server: &Arc<Broker>, cluster: &Arc<Cluster>, fresh: &clust
     }
     if !is_same {
         cluster.permissions.store(Arc::new(permissions));
-        cluster.members.lock().set_dedicated(dedicated(server, fresh));
+        cluster.members.lock().set_dedicated(dedicated(broker, fresh));
         for route in cluster.invalidate_handshakes() {
             // The other server drops its state and gets the new interest.
             route.conn.close(CloseReason::ClientClosed);
@@ -252,14 +252,14 @@ pub(crate) fn reload(server: &Arc<Broker>, cluster: &Arc<Cluster>, fresh: &clust
     }
     warn_if_insecure("routes", &fresh.tls);
     if (before.options.user != fresh.user || before.options.password != fresh.password)
-        && let Some(peers) = server.peers.get()
+        && let Some(peers) = broker.peers.get()
     {
         peers.close_legacy_channels();
     }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
-        let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
+        let (broker, cluster) = (Arc::clone(broker), Arc::clone(cluster));
         tokio::spawn(dial::reconnect_loop(
-            server,
+            broker,
             cluster,
             url.clone(),
             dial::UrlSource::Configured,
@@ -305,8 +305,8 @@ impl Cluster {
     }
 
     /// Starts announcing the interest of `account` to other servers.
-    pub(crate) fn register_account(&self, server: &Broker, account: &Arc<Account>) {
-        let is_system = *account.name == *server.system_account();
+    pub(crate) fn register_account(&self, broker: &Broker, account: &Arc<Account>) {
+        let is_system = *account.name == *broker.system_account();
         let interest = Interest::new(&account.name, is_system, &self.permissions);
         if account.interest.set(interest).is_ok()
             && let Some(interest) = account.interest.get()
@@ -419,16 +419,16 @@ impl Cluster {
     /// Adds `route` after its handshake; it carries its accounts from now on.
     fn add(
         &self,
-        server: &Arc<Broker>,
+        broker: &Arc<Broker>,
         route: &Arc<Route>,
         info: &RouteInfo,
         pool: usize,
         settings: HandshakeSettings,
     ) -> Result<(), Rejection> {
-        let accounts = server.accounts.all();
+        let accounts = broker.accounts.all();
         // When two servers dial each other at the same time, both must keep the same route, or each would close the
         // other's.
-        let is_preferred = info.nj_first && route.is_solicited == (server.id < info.server_id);
+        let is_preferred = info.nj_first && route.is_solicited == (broker.id < info.server_id);
         let should_replace = |existing: &Arc<Route>| {
             let age_ns = clock::wall().0.saturating_sub(existing.conn.started.0);
             is_preferred && existing.is_solicited != route.is_solicited && age_ns < SIMULTANEOUS_DIAL_NS
@@ -451,7 +451,7 @@ impl Cluster {
                 |account: &&Arc<Account>| members.carries(&info.server_id, &route.slot, &account.name);
             (added, accounts.iter().filter(carries).collect())
         };
-        if added.is_first && info.jetstream && info.nj_raft.is_empty() && server.peers.get().is_some() {
+        if added.is_first && info.jetstream && info.nj_raft.is_empty() && broker.peers.get().is_some() {
             tracing::warn!(
                 "Server {:?} is a nats-server with JetStream: it shares subjects with this server, but no streams. \
                  Enable JetStream on one kind of server only",
@@ -461,8 +461,8 @@ impl Cluster {
         for other in &added.replaces {
             other.conn.close(CloseReason::DuplicateRoute);
         }
-        if let Some(gateways) = server.gateways.get().filter(|_| added.is_first) {
-            gateways.on_cluster_server_added(server, info, &route.conn);
+        if let Some(gateways) = broker.gateways.get().filter(|_| added.is_first) {
+            gateways.on_cluster_server_added(broker, info, &route.conn);
         }
         for interest in carried.into_iter().filter_map(|account| account.interest.get()) {
             interest.attach(route);
@@ -472,43 +472,43 @@ impl Cluster {
             self.has_advertised.store(true, Ordering::Relaxed);
         }
         if added.is_first {
-            server.notify_cluster_change();
+            broker.notify_cluster_change();
         }
         Ok(())
     }
 
     /// Removes a closed route.
-    fn remove(&self, server: &Arc<Broker>, route: &Arc<Route>) {
+    fn remove(&self, broker: &Arc<Broker>, route: &Arc<Route>) {
         let is_same = |existing: &Arc<Route>| Arc::ptr_eq(existing, route);
         let was_last = self.members.lock().remove(&route.remote_id, &route.slot, is_same);
-        for account in server.accounts.all() {
+        for account in broker.accounts.all() {
             if let Some(interest) = account.interest.get() {
                 interest.detach(route);
             }
         }
         self.changed.notify_waiters();
         if was_last {
-            if let Some(gateways) = server.gateways.get() {
-                gateways.set_local_url(server, &route.remote_id, None);
+            if let Some(gateways) = broker.gateways.get() {
+                gateways.set_local_url(broker, &route.remote_id, None);
             }
-            server.notify_cluster_change();
+            broker.notify_cluster_change();
         }
     }
 
     /// Updates the INFO of a connected server.
-    fn update(&self, server: &Arc<Broker>, info: &RouteInfo) {
+    fn update(&self, broker: &Arc<Broker>, info: &RouteInfo) {
         let Some(before) = self.members.lock().update(info) else {
             return;
         };
         if before.export != info.export {
             // nats-server keeps its routes across a reload, and has discarded the interest that it did not export
             // before.
-            let accounts = server.accounts.all();
+            let accounts = broker.accounts.all();
             for interest in accounts.iter().filter_map(|account| account.interest.get()) {
                 interest.resend(&info.server_id);
             }
         }
-        server.notify_cluster_change();
+        broker.notify_cluster_change();
     }
 
     /// The last INFO of the connected server `id`.
@@ -519,9 +519,9 @@ impl Cluster {
     }
 
     /// Sends INFO to all servers, to announce that this one is about to stop.
-    pub(crate) fn announce_lame_duck(&self, server: &Broker) {
+    pub(crate) fn announce_lame_duck(&self, broker: &Broker) {
         let mut line = Vec::new();
-        self.info(server, None, self.pool_size()).encode(&mut line);
+        self.info(broker, None, self.pool_size()).encode(&mut line);
         self.broadcast(&line);
     }
 

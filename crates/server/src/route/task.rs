@@ -61,7 +61,7 @@ pub(super) enum DialOutcome {
 }
 
 pub(super) struct Task {
-    pub(super) server: Arc<Broker>,
+    pub(super) broker: Arc<Broker>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) link: ServerLink,
     pub(super) origin: Origin,
@@ -74,7 +74,7 @@ pub(super) struct Task {
 
 /// Serves one route until it ends.
 pub(super) async fn serve(
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     cluster: Arc<Cluster>,
     stream: TcpStream,
     address: SocketAddr,
@@ -82,7 +82,7 @@ pub(super) async fn serve(
     settings: HandshakeSettings,
 ) {
     let local = stream.local_addr().ok();
-    let mut task = Task::new(server, cluster, stream, address, origin, settings);
+    let mut task = Task::new(broker, cluster, stream, address, origin, settings);
     // Boxed, like `read_loop` below, so that an idle connection holds no memory for these futures.
     if Box::pin(task.tls_handshake()).await {
         task.send_greeting(local);
@@ -98,7 +98,7 @@ pub(super) async fn serve(
         }
     }
     task.unregister();
-    task.link.finish(&task.server).await;
+    task.link.finish(&task.broker).await;
 }
 
 /// The account of a protocol line: that of a dedicated route, or else the one `named` in the line.
@@ -146,7 +146,7 @@ impl LinkHandler for Task {
 
 impl Task {
     pub(super) fn new(
-        server: Arc<Broker>,
+        broker: Arc<Broker>,
         cluster: Arc<Cluster>,
         stream: TcpStream,
         address: SocketAddr,
@@ -154,10 +154,10 @@ impl Task {
         settings: HandshakeSettings,
     ) -> Self {
         let options = cluster.current();
-        let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
+        let ping_max = options.ping_max.unwrap_or(broker.options.limits.ping_max);
         // Without `cluster.ping_interval`, a shorter top-level `ping_interval` applies.
         let interval_ns = match options.ping_interval_ns {
-            PING_INTERVAL_NS_MAX => server.options.limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
+            PING_INTERVAL_NS_MAX => broker.options.limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
             own => own,
         };
         let waited_ns = match origin {
@@ -170,7 +170,7 @@ impl Task {
             handshake_ns: options.auth_timeout_ns.saturating_sub(waited_ns),
             writes: options.write_policy(),
         };
-        let mut link = open_tcp_link(&server, stream, address, Kind::Route, timers);
+        let mut link = open_tcp_link(&broker, stream, address, Kind::Route, timers);
         link.rtt_thresholds = options.rtt_thresholds;
         Self {
             link,
@@ -178,7 +178,7 @@ impl Task {
             route: None,
             dispatchers: Dispatchers::default(),
             subs: RemoteSubs::default(),
-            server,
+            broker,
             cluster,
             origin,
         }
@@ -219,7 +219,7 @@ impl Task {
             return;
         }
         let (conn, name) = (&self.link.conn, account_name(Some(&route.slot), interest.account));
-        let Some(account) = remote::account_or_placeholder(&self.server, conn, name, interest.subject) else {
+        let Some(account) = remote::account_or_placeholder(&self.broker, conn, name, interest.subject) else {
             return;
         };
         let sub = Sub::remote(
@@ -253,10 +253,10 @@ impl Task {
             return Ok(());
         }
         let slot = Some(&route.slot);
-        let (server, conn) = (&self.server, &self.link.conn);
+        let (broker, conn) = (&self.broker, &self.link.conn);
         let find =
-            || remote::lookup_account(server, conn, account_name(slot, message.account), message.subject);
-        let Some(dispatcher) = self.dispatchers.get_or_create(server, message.account, find) else {
+            || remote::lookup_account(broker, conn, account_name(slot, message.account), message.subject);
+        let Some(dispatcher) = self.dispatchers.get_or_create(broker, message.account, find) else {
             return Ok(());
         };
         let via = Via::Route {
@@ -276,7 +276,7 @@ impl Task {
             .reason
             .unwrap_or(CloseReason::ClientClosed);
         if let Some(route) = self.route.take() {
-            self.cluster.remove(&self.server, &route);
+            self.cluster.remove(&self.broker, &route);
             let name = &route.remote_name;
             tracing::info!(
                 "{} - Router connection closed: {} - Remote: {name}",

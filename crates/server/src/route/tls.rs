@@ -36,7 +36,7 @@ impl Task {
                 if matches!(self.origin, Origin::Dialled { .. }) {
                     let cluster = Arc::clone(&self.cluster);
                     let pinned = move || Some(cluster.tls.load_full()?.options.pinned.clone());
-                    self.link.watch = RevalidationTask::dialled(&self.server, &conn, pinned);
+                    self.link.watch = RevalidationTask::dialled(&self.broker, &conn, pinned);
                 }
                 self.link.deadline = Some(clock::mono() + self.cluster.current().auth_timeout_ns);
                 true

@@ -66,7 +66,7 @@ impl Mapped {
 /// Routes messages for one task in one account, and batches the flushes of their receivers.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    pub(crate) server: Arc<Broker>,
+    pub(crate) broker: Arc<Broker>,
     /// The account in which messages are routed.
     pub(crate) account: Arc<Account>,
     cache: Cache,
@@ -112,7 +112,7 @@ impl Dispatcher {
             return Mapped::Unchanged;
         };
         // Getting the cluster name takes a lock and allocates, so do it only if needed.
-        let cluster = mapping.names_clusters().then(|| self.server.cluster_name());
+        let cluster = mapping.names_clusters().then(|| self.broker.cluster_name());
         let cluster = cluster.unwrap_or_default();
         match mapping.apply(subject, &cluster, &mut || self.random()) {
             // A function such as `split` may yield an empty subject.
@@ -124,9 +124,9 @@ impl Dispatcher {
     }
 
     /// Creates a dispatcher for `account`.
-    pub(crate) fn new(server: &Arc<Broker>, account: &Arc<Account>) -> Self {
+    pub(crate) fn new(broker: &Arc<Broker>, account: &Arc<Account>) -> Self {
         Self {
-            server: Arc::clone(server),
+            broker: Arc::clone(broker),
             account: Arc::clone(account),
             cache: Cache::default(),
             cached_generation: 0,
@@ -238,7 +238,7 @@ impl Dispatcher {
         }
         if self.sent.messages > 0 {
             let sent = std::mem::take(&mut self.sent);
-            self.server.counters.sent.add(sent);
+            self.broker.counters.sent.add(sent);
             self.account.sent.add(sent);
         }
         if self.to_routes.messages > 0 {
@@ -251,7 +251,7 @@ impl Dispatcher {
         }
         if self.received.messages > 0 {
             let received = std::mem::take(&mut self.received);
-            self.server.counters.received.add(received);
+            self.broker.counters.received.add(received);
             self.account.received.add(received);
         }
     }

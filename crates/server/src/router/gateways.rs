@@ -67,7 +67,7 @@ impl Dispatcher {
             &*recorded
         };
         let origin = GatewayReply::parse(gateway_reply)?;
-        if let Some(gateways) = self.server.gateways.get().cloned() {
+        if let Some(gateways) = self.broker.gateways.get().cloned() {
             if *origin.cluster == *gateways.hash {
                 let is_local = *origin.server == *gateways.server_hash;
                 return Some(self.deliver_gateway_reply(to, gateway_reply, origin, is_local, message));
@@ -138,7 +138,7 @@ impl Dispatcher {
     pub(crate) fn cluster_of(&self, message: &Routed<'_>) -> Option<String> {
         match (message.gateway_reply, message.via) {
             (Some(reply), _) => self
-                .server
+                .broker
                 .gateways
                 .get()?
                 .cluster_name_by_hash(GatewayReply::parse(reply)?.cluster),
@@ -152,7 +152,7 @@ impl Dispatcher {
     /// Requests that carry `Nats-Request-Info` are meant for that cluster.
     pub(super) fn stays_in_cluster(&self, gateway: &Gateway, to: &[u8], message: &Routed<'_>) -> bool {
         let is_local = !message.has_request_info && is_meta_request(to);
-        let jetstream = is_local.then(|| self.server.jetstream()).flatten();
+        let jetstream = is_local.then(|| self.broker.jetstream()).flatten();
         jetstream.is_some_and(|jetstream| {
             let group = jetstream.meta_group();
             !group.is_some_and(|group| group.includes_cluster(&gateway.cluster))
@@ -170,7 +170,7 @@ impl Dispatcher {
         if is_routable || !needs_prefix {
             return None;
         }
-        let gateways = self.server.gateways.get()?;
+        let gateways = self.broker.gateways.get()?;
         Some([&gateways.reply_prefix, reply].concat())
     }
 

@@ -138,7 +138,7 @@ impl Dispatcher {
             .position(|dispatcher| Arc::ptr_eq(&dispatcher.account, account));
         let mut dispatcher = match cached {
             Some(at) => self.other_accounts.swap_remove(at),
-            None => Self::new(&self.server, account),
+            None => Self::new(&self.broker, account),
         };
         dispatcher.trace = self.trace.take();
         let result = route(&mut dispatcher);
@@ -177,7 +177,7 @@ impl Dispatcher {
     /// subjects.
     fn has_jetstream(&mut self, to: &[u8]) -> bool {
         let is_gateway = |sub: &SubRef| matches!(sub.0.target, Target::Gateway(_));
-        self.server.jetstream().is_some() || self.matches(to).plain.iter().any(is_gateway)
+        self.broker.jetstream().is_some() || self.matches(to).plain.iter().any(is_gateway)
     }
 
     /// Sends a request to the service of another account.
@@ -207,7 +207,7 @@ impl Dispatcher {
         let previous = message.import_path;
         let original = previous.and_then(|import_path| import_path.requester);
         let requester = match original {
-            None => requester_info(&self.server, &self.account, message, service),
+            None => requester_info(&self.broker, &self.account, message, service),
             Some(original) => ClientInfo {
                 svc: self.account.name.to_string(),
                 ..original.clone()
@@ -217,7 +217,7 @@ impl Dispatcher {
         if matches!(crossing, Crossing::Stopped) {
             return false;
         }
-        let info = request_info(&self.server, &requester, message.from.map(Arc::as_ref));
+        let info = request_info(&self.broker, &requester, message.from.map(Arc::as_ref));
         let (headers_len, body) = with_request_info(message, &info, crossing.dest());
         let reply = self.create_service_reply(service, message, &requester);
         let mut import_path = ImportPath {
@@ -295,7 +295,7 @@ impl Dispatcher {
         let is_tracked = pending.latency.is_some();
         let reply = service.exporter.add_pending_request(pending);
         if is_tracked {
-            latency::spawn_timeout_monitor(&self.server, &service.exporter);
+            latency::spawn_timeout_monitor(&self.broker, &service.exporter);
         }
         Some(reply)
     }
@@ -357,7 +357,7 @@ impl Dispatcher {
             // The requester has stopped waiting.
             let is_abandoned = sample.had_interest && !delivered;
             if let Some(conn) = message.from.filter(|_| !is_abandoned) {
-                sample.responder = Some(latency::responder(&self.server, conn));
+                sample.responder = Some(latency::responder(&self.broker, conn));
             }
             sample.publish(
                 self,

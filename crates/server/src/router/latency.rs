@@ -200,9 +200,9 @@ impl LatencySample {
 }
 
 /// Describes the client `conn` as the responder of a result.
-pub(super) fn responder(server: &Broker, conn: &Conn) -> ClientInfo {
+pub(super) fn responder(broker: &Broker, conn: &Conn) -> ClientInfo {
     ClientInfo {
-        server: server.name.clone(),
+        server: broker.name.clone(),
         rtt: conn.round_trip_ns.load(Ordering::Relaxed),
         ..system::client_info(conn)
     }
@@ -224,7 +224,7 @@ impl Dispatcher {
     /// Identifies `conn` as the responder to the server that tracks the request on `reply`. The response follows the
     /// same path, so it arrives afterwards.
     pub(crate) fn send_responder_info(&mut self, reply: &[u8], conn: &Conn) {
-        let responder = to_vec(&responder(&self.server, conn));
+        let responder = to_vec(&responder(&self.broker, conn));
         self.route_untraced(&[reply, RESPONDER_SUFFIX].concat(), &responder);
     }
 
@@ -242,16 +242,16 @@ impl Dispatcher {
 
 /// Reports the tracked requests to `account`'s services that get no response. One task per account runs while any are
 /// pending.
-pub(super) fn spawn_timeout_monitor(server: &Arc<Broker>, account: &Arc<Account>) {
+pub(super) fn spawn_timeout_monitor(broker: &Arc<Broker>, account: &Arc<Account>) {
     if !account.responses.start_monitor() {
         return;
     }
-    let (server, account) = (Arc::clone(server), Arc::clone(account));
+    let (broker, account) = (Arc::clone(broker), Arc::clone(account));
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         while account.responses.keep_monitoring() {
             ticks.tick().await;
-            let mut dispatcher = Dispatcher::new(&server, &account);
+            let mut dispatcher = Dispatcher::new(&broker, &account);
             for (sample, status) in account.responses.take_overdue() {
                 sample.publish(&mut dispatcher, status);
             }

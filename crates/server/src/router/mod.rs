@@ -286,7 +286,7 @@ impl Dispatcher {
     fn pick_queue_member(&mut self, queue: &QueueMatch<SubRef>, message: &Routed<'_>) -> usize {
         let random = self.random();
         let below = |n: usize| usize::try_from(random % (n.max(1) as u64)).unwrap_or(0);
-        if self.server.cluster.get().is_none()
+        if self.broker.cluster.get().is_none()
             && !self.account.leafs.has_links()
             && self.account.gateways.get().is_none()
         {
@@ -391,7 +391,7 @@ impl Dispatcher {
         *sub.subject == *b"$JS.API.>"
             && sub.queue.is_none()
             && !is_meta_request(to)
-            && self.server.jetstream().is_some()
+            && self.broker.jetstream().is_some()
     }
 
     /// Delivers `message` to an MQTT client.

@@ -18,8 +18,8 @@ use crate::system;
 
 /// Encodes `requester` as JSON. If it describes the connection `from`, adds the fields of its JWT. If it names this
 /// server, `alts` lists the other clusters, nearest first.
-pub(super) fn request_info(server: &Broker, requester: &ClientInfo, from: Option<&Conn>) -> Vec<u8> {
-    let gateways = server.gateways.get().filter(|_| requester.server == server.name);
+pub(super) fn request_info(broker: &Broker, requester: &ClientInfo, from: Option<&Conn>) -> Vec<u8> {
+    let gateways = broker.gateways.get().filter(|_| requester.server == broker.name);
     let mut alternates = gateways.map_or_else(Vec::new, |gateways| gateways.outbound());
     let shared = from.filter(|conn| conn.id == requester.id && conn.state.lock().admission.is_some());
     let mut info = match shared {
@@ -66,12 +66,12 @@ pub(super) fn with_request_info(
 
 /// Describes the requester: the account, and the client if the import shares it.
 pub(super) fn requester_info(
-    server: &Broker,
+    broker: &Broker,
     account: &Account,
     message: &Routed<'_>,
     service: &Service,
 ) -> ClientInfo {
-    let is_system = *service.exporter.name == *server.system_account();
+    let is_system = *service.exporter.name == *broker.system_account();
     let mut requester = ClientInfo {
         acc: account.name.to_string(),
         ..ClientInfo::default()
@@ -88,8 +88,8 @@ pub(super) fn requester_info(
         requester.rtt = leaf.conn.round_trip_ns.load(Ordering::Relaxed);
     }
     if service.import.share || is_system {
-        requester.server.clone_from(&server.name);
-        requester.cluster = server.cluster_name();
+        requester.server.clone_from(&broker.name);
+        requester.cluster = broker.cluster_name();
     }
     requester
 }

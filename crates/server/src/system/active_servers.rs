@@ -30,9 +30,9 @@ pub(crate) struct ActiveServers {
 }
 
 /// The number of servers, this one included.
-pub(super) fn count(server: &Broker) -> usize {
-    let cluster = server.cluster.get();
-    let last_seen = server.active_servers.last_seen.lock().clone();
+pub(super) fn count(broker: &Broker) -> usize {
+    let cluster = broker.cluster.get();
+    let last_seen = broker.active_servers.last_seen.lock().clone();
     let is_unrouted = |id: &str| !cluster.is_some_and(|cluster| cluster.has_route_to(id));
     let unrouted = last_seen
         .iter()
@@ -41,9 +41,9 @@ pub(super) fn count(server: &Broker) -> usize {
 }
 
 /// Subscribes to the reports of other servers. Skipped without gateways and leaf nodes, to save that traffic.
-pub(super) fn subscribe(server: &Broker, system: &Account) {
-    let leafnodes = &server.config.load().leafnodes;
-    if server.gateways.get().is_some() || leafnodes.port != 0 || !leafnodes.remotes.is_empty() {
+pub(super) fn subscribe(broker: &Broker, system: &Account) {
+    let leafnodes = &broker.config.load().leafnodes;
+    if broker.gateways.get().is_some() || leafnodes.port != 0 || !leafnodes.remotes.is_empty() {
         for subject in ["$SYS.SERVER.*.STATSZ", "$SYS.SERVER.*.SHUTDOWN"] {
             system.subscribe(&Sub::service(subject.as_bytes(), Arc::new(ReportHandler)));
         }
@@ -55,14 +55,14 @@ struct ReportHandler;
 
 impl Service for ReportHandler {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
-        let (server, subject) = (&dispatcher.server, String::from_utf8_lossy(message.subject));
+        let (broker, subject) = (&dispatcher.broker, String::from_utf8_lossy(message.subject));
         let id = subject.split('.').nth(2).unwrap_or_default();
-        let is_routed = server
+        let is_routed = broker
             .cluster
             .get()
             .is_some_and(|cluster| cluster.has_route_to(id));
-        let mut last_seen = server.active_servers.last_seen.lock();
-        if subject.ends_with("SHUTDOWN") || is_routed || id == server.id || id.len() != ID_BYTES {
+        let mut last_seen = broker.active_servers.last_seen.lock();
+        if subject.ends_with("SHUTDOWN") || is_routed || id == broker.id || id.len() != ID_BYTES {
             last_seen.remove(id);
         } else if let Some(at) = last_seen.get_mut(id) {
             *at = Instant::now();
@@ -70,7 +70,7 @@ impl Service for ReportHandler {
             last_seen.retain(|_, at| at.elapsed() < REPORT_TIMEOUT);
             if last_seen.len() < SERVERS_MAX {
                 last_seen.insert(id.to_owned(), Instant::now());
-                server.active_servers.new_server.notify_one();
+                broker.active_servers.new_server.notify_one();
             }
         }
         true

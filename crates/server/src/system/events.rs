@@ -20,13 +20,13 @@ use crate::server::Broker;
 const AUTH_ERROR: &[u8] = b"$SYS.ACCOUNT.CLIENT.AUTH.ERR";
 
 /// First fields of every event.
-fn event(server: &Broker, kind: &str) -> Map<String, Value> {
+fn event(broker: &Broker, kind: &str) -> Map<String, Value> {
     let mut event = Map::new();
     let head = json!({
         "type": format!("io.nats.server.advisory.v1.{kind}"),
         "id": nuid(&mut rand::random),
         "timestamp": clock::wall().to_string(),
-        "server": server_info(server),
+        "server": server_info(broker),
     });
     extend(&mut event, head);
     event
@@ -70,14 +70,14 @@ pub(crate) fn with_jwt_fields(client: &ClientInfo, conn: &Conn) -> Value {
 }
 
 /// Number of connections of `account`, and its traffic.
-pub(super) fn connections(server: &Broker, account: &Account) -> Value {
-    let mut event = event(server, "account_connections");
+pub(super) fn connections(broker: &Broker, account: &Account) -> Value {
+    let mut event = event(broker, "account_connections");
     event.extend(accountz::stat(account));
     event.into()
 }
 
 /// Publishes the number of connections of `account`. `$G` is skipped.
-pub(crate) fn publish_account_connections(server: &Arc<Broker>, account: &Account) {
+pub(crate) fn publish_account_connections(broker: &Arc<Broker>, account: &Account) {
     let name = &account.name;
     if **name == *GLOBAL_ACCOUNT {
         return;
@@ -86,23 +86,23 @@ pub(crate) fn publish_account_connections(server: &Arc<Broker>, account: &Accoun
         format!("$SYS.SERVER.ACCOUNT.{name}.CONNS"),
         format!("$SYS.ACCOUNT.{name}.SERVER.CONNS"),
     ] {
-        publish_event(server, &subject, || connections(server, account));
+        publish_event(broker, &subject, || connections(broker, account));
     }
 }
 
 /// Publishes that a client has joined an account.
-pub(crate) fn on_connected(server: &Arc<Broker>, conn: &Conn) {
+pub(crate) fn on_connected(broker: &Arc<Broker>, conn: &Conn) {
     let account = Arc::clone(&conn.state.lock().account);
-    publish_account_connections(server, &account);
-    publish_event(server, &format!("$SYS.ACCOUNT.{}.CONNECT", account.name), || {
-        let mut event = event(server, "client_connect");
+    publish_account_connections(broker, &account);
+    publish_event(broker, &format!("$SYS.ACCOUNT.{}.CONNECT", account.name), || {
+        let mut event = event(broker, "client_connect");
         event.insert("client".into(), with_jwt_fields(&client(conn), conn));
         event.into()
     });
 }
 
-fn disconnect_event(server: &Broker, conn: &Conn, reason: &str) -> Value {
-    let mut event = event(server, "client_disconnect");
+fn disconnect_event(broker: &Broker, conn: &Conn, reason: &str) -> Value {
+    let mut event = event(broker, "client_disconnect");
     let stopped = conn.state.lock().stopped;
     let client = ClientInfo {
         rtt: conn.round_trip_ns.load(Relaxed),
@@ -126,64 +126,64 @@ fn disconnect_event(server: &Broker, conn: &Conn, reason: &str) -> Value {
 }
 
 /// Publishes that a client of an account has disconnected.
-pub(crate) fn on_closed(server: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
+pub(crate) fn on_closed(broker: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
     let account = Arc::clone(&conn.state.lock().account);
-    publish_account_connections(server, &account);
+    publish_account_connections(broker, &account);
     publish_event(
-        server,
+        broker,
         &format!("$SYS.ACCOUNT.{}.DISCONNECT", account.name),
-        || disconnect_event(server, conn, reason.text()),
+        || disconnect_event(broker, conn, reason.text()),
     );
 }
 
 /// Publishes that the login of a client or leaf node was rejected for `reason`.
-pub(crate) fn on_auth_error(server: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
-    let subject = format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", server.id);
-    publish_event(server, &subject, || disconnect_event(server, conn, reason.text()));
+pub(crate) fn on_auth_error(broker: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
+    let subject = format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", broker.id);
+    publish_event(broker, &subject, || disconnect_event(broker, conn, reason.text()));
 }
 
 /// Publishes the disconnect of a connection that never joined an account. nats-server attributes it to `$G`.
-pub(crate) fn on_closed_without_account(server: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
+pub(crate) fn on_closed_without_account(broker: &Arc<Broker>, conn: &Conn, reason: CloseReason) {
     let subject = format!("$SYS.ACCOUNT.{GLOBAL_ACCOUNT}.DISCONNECT");
-    publish_event(server, &subject, || disconnect_event(server, conn, reason.text()));
+    publish_event(broker, &subject, || disconnect_event(broker, conn, reason.text()));
 }
 
 /// Publishes why a client was rejected, in the auth callout's `account`.
-pub(crate) fn on_callout_auth_error(server: &Arc<Broker>, conn: &Conn, account: &str, reason: &str) {
-    let Some(account) = server.accounts.get(account) else {
+pub(crate) fn on_callout_auth_error(broker: &Arc<Broker>, conn: &Conn, account: &str, reason: &str) {
+    let Some(account) = broker.accounts.get(account) else {
         return;
     };
     if !account.has_interest(AUTH_ERROR, None) {
         return;
     }
-    let mut event = disconnect_event(server, conn, reason);
+    let mut event = disconnect_event(broker, conn, reason);
     event["client"]["acc"] = account.name.to_string().into();
-    let mut dispatcher = Dispatcher::new(server, &account);
+    let mut dispatcher = Dispatcher::new(broker, &account);
     publish_json(&mut dispatcher, AUTH_ERROR, Some(b""), &event, None);
     dispatcher.flush();
 }
 
 /// Publishes that a certificate in the chain of `peer` is revoked, or has no valid OCSP response.
-pub(crate) fn on_revoked_link(server: &Arc<Broker>, link: &Value, peer: &Value, reason: &str) {
-    let subject = format!("$SYS.SERVER.{}.OCSP.PEER.LINK.INVALID", server.id);
-    publish_event(server, &subject, || {
+pub(crate) fn on_revoked_link(broker: &Arc<Broker>, link: &Value, peer: &Value, reason: &str) {
+    let subject = format!("$SYS.SERVER.{}.OCSP.PEER.LINK.INVALID", broker.id);
+    publish_event(broker, &subject, || {
         let fields = [("link", link.clone()), ("peer", peer.clone())];
-        ocsp_event(server, "ocsp_peer_link_invalid", fields, reason)
+        ocsp_event(broker, "ocsp_peer_link_invalid", fields, reason)
     });
 }
 
 /// Publishes that a connection with the certificate `peer` failed OCSP verification.
-pub(crate) fn on_revoked_peer(server: &Arc<Broker>, kind: &str, peer: &Value, reason: &str) {
-    let subject = format!("$SYS.SERVER.{}.OCSP.PEER.CONN.REJECT", server.id);
-    publish_event(server, &subject, || {
+pub(crate) fn on_revoked_peer(broker: &Arc<Broker>, kind: &str, peer: &Value, reason: &str) {
+    let subject = format!("$SYS.SERVER.{}.OCSP.PEER.CONN.REJECT", broker.id);
+    publish_event(broker, &subject, || {
         let fields = [("kind", kind.into()), ("peer", peer.clone())];
-        ocsp_event(server, "ocsp_peer_reject", fields, reason)
+        ocsp_event(broker, "ocsp_peer_reject", fields, reason)
     });
 }
 
 /// An OCSP event, in which `fields` precede `server`.
-fn ocsp_event(server: &Broker, kind: &str, fields: [(&str, Value); 2], reason: &str) -> Value {
-    let mut event = event(server, kind);
+fn ocsp_event(broker: &Broker, kind: &str, fields: [(&str, Value); 2], reason: &str) -> Value {
+    let mut event = event(broker, kind);
     let this = event.remove("server").unwrap_or_default();
     let rest = [("server", this), ("reason", reason.into())];
     let fields = fields.into_iter().chain(rest);
@@ -192,15 +192,15 @@ fn ocsp_event(server: &Broker, kind: &str, fields: [(&str, Value); 2], reason: &
 }
 
 /// Publishes the start of lame duck mode.
-pub(crate) fn on_lame_duck(server: &Arc<Broker>) {
-    publish_event(server, &format!("$SYS.SERVER.{}.LAMEDUCK", server.id), || {
-        server_info(server)
+pub(crate) fn on_lame_duck(broker: &Arc<Broker>) {
+    publish_event(broker, &format!("$SYS.SERVER.{}.LAMEDUCK", broker.id), || {
+        server_info(broker)
     });
 }
 
 /// Publishes the server's shutdown.
-pub(crate) fn on_shutdown(server: &Arc<Broker>) {
-    publish_event(server, &format!("$SYS.SERVER.{}.SHUTDOWN", server.id), || {
-        server_info(server)
+pub(crate) fn on_shutdown(broker: &Arc<Broker>) {
+    publish_event(broker, &format!("$SYS.SERVER.{}.SHUTDOWN", broker.id), || {
+        server_info(broker)
     });
 }

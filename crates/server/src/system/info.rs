@@ -22,15 +22,15 @@ const FEATURES: [(&str, bool); 4] = [
 static SEQUENCE: AtomicU64 = AtomicU64::new(1);
 
 /// Describes the server.
-pub(crate) fn server_info(server: &Broker) -> Value {
-    let config = server.config.load();
+pub(crate) fn server_info(broker: &Broker) -> Value {
+    let config = broker.config.load();
     let options = &config.options;
-    let jetstream = server.jetstream().is_some();
+    let jetstream = broker.jetstream().is_some();
     let mut info = Map::new();
-    info.insert("name".into(), server.name.clone().into());
-    info.insert("host".into(), server.advertised().0.into());
-    info.insert("id".into(), server.id.clone().into());
-    let cluster = server.cluster_name();
+    info.insert("name".into(), broker.name.clone().into());
+    info.insert("host".into(), broker.advertised().0.into());
+    info.insert("id".into(), broker.id.clone().into());
+    let cluster = broker.cluster_name();
     if !cluster.is_empty() {
         info.insert("cluster".into(), cluster.into());
     }

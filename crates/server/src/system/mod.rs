@@ -33,26 +33,26 @@ pub(crate) use info::{client_info, feature_flags, reported_user, server_info};
 use user_info::UserInfo;
 
 /// Subscribes to the system requests that clients of `account` may send.
-pub(crate) fn subscribe(server: &Broker, account: &Arc<Account>) {
-    if server.options.no_system_account {
+pub(crate) fn subscribe(broker: &Broker, account: &Arc<Account>) {
+    if broker.options.no_system_account {
         return;
     }
     let sub = Sub::service(user_info::SUBJECT, Arc::new(UserInfo));
     account.subscribe(&sub);
-    if *account.name == *server.system_account() {
-        requests::subscribe_system_account(server, account);
+    if *account.name == *broker.system_account() {
+        requests::subscribe_system_account(broker, account);
         subscribers::subscribe(account);
-        active_servers::subscribe(server, account);
-        operator::subscribe(server, account);
+        active_servers::subscribe(broker, account);
+        operator::subscribe(broker, account);
     } else {
         requests::subscribe_regular_account(account);
     }
 }
 
 /// Starts periodic events.
-pub(crate) fn start(server: &Arc<Broker>) {
-    if !server.options.no_system_account {
-        tokio::spawn(stats::publish_periodically(Arc::clone(server)));
+pub(crate) fn start(broker: &Arc<Broker>) {
+    if !broker.options.no_system_account {
+        tokio::spawn(stats::publish_periodically(Arc::clone(broker)));
     }
 }
 
@@ -94,29 +94,29 @@ fn with_message(
 }
 
 /// Publishes the result of `body` on `subject` in the system account, if there is interest.
-fn publish_event(server: &Arc<Broker>, subject: &str, body: impl FnOnce() -> Value) {
-    let Some(account) = server.accounts.get(server.system_account()) else {
+fn publish_event(broker: &Arc<Broker>, subject: &str, body: impl FnOnce() -> Value) {
+    let Some(account) = broker.accounts.get(broker.system_account()) else {
         return;
     };
     if account.has_interest(subject.as_bytes(), None) {
-        let mut dispatcher = Dispatcher::new(server, &account);
+        let mut dispatcher = Dispatcher::new(broker, &account);
         publish_json(&mut dispatcher, subject.as_bytes(), Some(b""), &body(), None);
         dispatcher.flush();
     }
 }
 
 /// Whether the system account has interest in `subject`.
-pub(crate) fn has_interest(server: &Broker, subject: &[u8]) -> bool {
-    let account = server.accounts.get(server.system_account());
+pub(crate) fn has_interest(broker: &Broker, subject: &[u8]) -> bool {
+    let account = broker.accounts.get(broker.system_account());
     account.is_some_and(|account| account.has_interest(subject, None))
 }
 
 /// Publishes `json` in the system account, with an empty reply subject like nats-server.
-pub(crate) fn publish(server: &Arc<Broker>, subject: &[u8], json: &[u8]) {
-    let Some(account) = server.accounts.get(server.system_account()) else {
+pub(crate) fn publish(broker: &Arc<Broker>, subject: &[u8], json: &[u8]) {
+    let Some(account) = broker.accounts.get(broker.system_account()) else {
         return;
     };
-    let mut dispatcher = Dispatcher::new(server, &account);
+    let mut dispatcher = Dispatcher::new(broker, &account);
     dispatcher.route(&Routed {
         subject,
         reply: Some(b""),

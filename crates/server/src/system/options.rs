@@ -73,8 +73,8 @@ impl Options {
     }
 
     /// Whether the request is for `server`.
-    pub(super) fn is_for(&self, server: &Broker) -> bool {
-        let config = server.config.load();
+    pub(super) fn is_for(&self, broker: &Broker) -> bool {
+        let config = broker.config.load();
         let options = &config.options;
         let matches_filter = |name: &str, actual: &str| {
             let wanted = self.text(name);
@@ -85,9 +85,9 @@ impl Options {
             }
         };
         let domain = self.text("domain");
-        matches_filter("server_name", &server.name)
-            && matches_filter("host", &server.advertised().0)
-            && matches_filter("cluster", &server.cluster_name())
+        matches_filter("server_name", &broker.name)
+            && matches_filter("host", &broker.advertised().0)
+            && matches_filter("cluster", &broker.cluster_name())
             && (domain.is_empty() || domain == options.jetstream.domain)
             && self
                 .texts("tags")

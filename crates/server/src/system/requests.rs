@@ -24,11 +24,11 @@ const ACCOUNT_SUBJECTS: [&str; 3] = [
 ];
 
 /// Subscribes to requests of the system account.
-pub(super) fn subscribe_system_account(server: &Broker, account: &Account) {
+pub(super) fn subscribe_system_account(broker: &Broker, account: &Account) {
     for subject in [
         "$SYS.REQ.SERVER.PING".to_owned(),
         "$SYS.REQ.SERVER.PING.*".to_owned(),
-        format!("$SYS.REQ.SERVER.{}.*", server.id),
+        format!("$SYS.REQ.SERVER.{}.*", broker.id),
         "$SYS.REQ.ACCOUNT.*.*".to_owned(),
     ] {
         account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(SystemRequests)));
@@ -68,7 +68,7 @@ impl Requester<'_> {
     }
 
     fn send_page(&mut self, page: Result<Value, HttpError>) {
-        let server = server_info(&self.dispatcher.server);
+        let server = server_info(&self.dispatcher.broker);
         match page {
             Ok(data) => self.send_compressed(&json!({"server": server, "data": data})),
             Err((_, text)) => self.send(&json!({
@@ -81,7 +81,7 @@ impl Requester<'_> {
 
     /// Responds to an administrative request with its outcome.
     fn send_outcome(&mut self, outcome: Result<(), String>) {
-        let mut body = json!({"server": server_info(&self.dispatcher.server)});
+        let mut body = json!({"server": server_info(&self.dispatcher.broker)});
         match outcome {
             Ok(()) => self.send_compressed(&body),
             Err(text) => {
@@ -92,7 +92,7 @@ impl Requester<'_> {
     }
 
     fn send_bad_request(&mut self, text: &str) {
-        let server = server_info(&self.dispatcher.server);
+        let server = server_info(&self.dispatcher.broker);
         let body = json!({"server": server, "error": {"code": 400, "description": text}});
         self.send(&body);
     }
@@ -103,7 +103,7 @@ impl Requester<'_> {
         make: impl FnOnce(Arc<Broker>) -> F + Send + 'static,
     ) {
         let (server, account) = (
-            Arc::clone(&self.dispatcher.server),
+            Arc::clone(&self.dispatcher.broker),
             Arc::clone(&self.dispatcher.account),
         );
         let (reply, no_reply, encoding) = (self.reply.to_vec(), self.no_reply, self.encoding);
@@ -140,8 +140,8 @@ impl Service for SystemRequests {
             encoding: Encoding::accepted(message.headers()),
         };
         if endpoint == "IDZ" {
-            let server = &requester.dispatcher.server;
-            let body = json!({"name": server.name, "host": server.advertised().0, "id": server.id});
+            let broker = &requester.dispatcher.broker;
+            let body = json!({"name": broker.name, "host": broker.advertised().0, "id": broker.id});
             requester.send(&body);
             return true;
         }
@@ -159,7 +159,7 @@ impl Service for SystemRequests {
                 return true;
             }
         };
-        if !options.is_for(&requester.dispatcher.server) {
+        if !options.is_for(&requester.dispatcher.broker) {
             return true;
         }
         if scope == Some("ACCOUNT") {
@@ -183,12 +183,12 @@ fn health(status: u16, body: &Value) -> Value {
 
 /// Handles a request about the server. Returns `false` for an unknown endpoint.
 fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options: &Options) -> bool {
-    let server = Arc::clone(&requester.dispatcher.server);
+    let broker = Arc::clone(&requester.dispatcher.broker);
     let query = options.query(endpoint, None);
     match endpoint {
-        "STATSZ" => requester.send(&stats::statsz(&server)),
+        "STATSZ" => requester.send(&stats::statsz(&broker)),
         // Only the meta leader responds to a `leader_only` request.
-        "JSZ" if jsz::is_filtered_by_leader_only(&server, &query).is_ok_and(|passes| passes) => {}
+        "JSZ" if jsz::is_filtered_by_leader_only(&broker, &query).is_ok_and(|passes| passes) => {}
         "JSZ" => requester.spawn_response(async move |server| jsz::page(&server, &query).await),
         "SLOWZ" => requester.spawn_response(async move |server| slowz::page(&server, &query).await),
         "HEALTHZ" if query.text("consumer").is_some() => requester.spawn_response(async move |server| {
@@ -196,7 +196,7 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
             Ok::<_, HttpError>(health(status.as_u16(), &body))
         }),
         "HEALTHZ" => {
-            let (status, body) = healthz::check(&server, &query, false);
+            let (status, body) = healthz::check(&broker, &query, false);
             requester.send_page(Ok(health(status.as_u16(), &body)));
         }
         "PROFILEZ" => {
@@ -207,9 +207,9 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
             requester.send_page(Ok(json!({"profile": null, "error": error})));
         }
         "EXPVARZ" => requester.send_page(Ok(varz::expvars())),
-        "IPQUEUESZ" => requester.send_page(queues::page(&server, &query)),
-        "RAFTZ" => requester.send_page(Ok(raftz::page(&server, &query).1)),
-        _ => match json_page(&server, &format!("/{}", endpoint.to_lowercase()), &query) {
+        "IPQUEUESZ" => requester.send_page(queues::page(&broker, &query)),
+        "RAFTZ" => requester.send_page(Ok(raftz::page(&broker, &query).1)),
+        _ => match json_page(&broker, &format!("/{}", endpoint.to_lowercase()), &query) {
             Some(page) => requester.send_page(page),
             None => return false,
         },
@@ -219,13 +219,13 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
 
 /// Runs an administrative request; returns `false` if it is unknown.
 fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: &Options) -> bool {
-    let server = Arc::clone(&requester.dispatcher.server);
-    let client = server.connection(options.number("cid"));
+    let broker = Arc::clone(&requester.dispatcher.broker);
+    let client = broker.connection(options.number("cid"));
     let lookup = |error: &str| client.ok_or_else(|| error.to_owned());
     match endpoint {
         "KICK" => {
             let leaf = |error: String| {
-                let links = server.leafnodes.get().map(|leafs| leafs.links());
+                let links = broker.leafnodes.get().map(|leafs| leafs.links());
                 let mut conns = links.into_iter().flatten().map(|leaf| Arc::clone(&leaf.conn));
                 conns.find(|conn| conn.id == options.number("cid")).ok_or(error)
             };
@@ -234,7 +234,7 @@ fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: 
         }
         "LDM" => {
             let lookup = lookup("no such client id");
-            requester.send_outcome(lookup.map(|conn| lame_duck::notify_client(&server, &conn)));
+            requester.send_outcome(lookup.map(|conn| lame_duck::notify_client(&broker, &conn)));
         }
         "RELOAD" => {
             let (account, reply) = (
@@ -244,8 +244,8 @@ fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: 
             let encoding = requester.encoding;
             // A reload reads files, which must not block the publisher's task.
             tokio::spawn(async move {
-                let outcome = reload::reload(&server).await;
-                let mut dispatcher = Dispatcher::new(&server, &account);
+                let outcome = reload::reload(&broker).await;
+                let mut dispatcher = Dispatcher::new(&broker, &account);
                 Requester {
                     dispatcher: &mut dispatcher,
                     reply: &reply,
@@ -268,12 +268,12 @@ fn handle_account_request(
     endpoint: &str,
     options: &Options,
 ) -> bool {
-    let server = Arc::clone(&requester.dispatcher.server);
-    let account = server.accounts.get(name);
+    let broker = Arc::clone(&requester.dispatcher.broker);
+    let account = broker.accounts.get(name);
     match (endpoint, account) {
         ("STATZ", _) if name == "PING" => {
             let (names, unused) = (options.texts("accounts"), options.flag("include_unused"));
-            let page = accountz::stats_of(&server, &names, unused);
+            let page = accountz::stats_of(&broker, &names, unused);
             if unused || page["account_statz"][0].is_object() {
                 requester.send_page(Ok(page));
             }
@@ -281,17 +281,17 @@ fn handle_account_request(
         // Accounts without connections are skipped.
         ("STATZ", Some(account)) => {
             if accountz::has_connections(&account) || options.flag("include_unused") {
-                requester.send_page(Ok(accountz::stats_of(&server, &[name.to_owned()], true)));
+                requester.send_page(Ok(accountz::stats_of(&broker, &[name.to_owned()], true)));
             }
         }
         ("CONNS", Some(account)) => {
             let other = options.text("acc");
             if (other.is_empty() || other == name) && accountz::has_connections(&account) {
-                requester.send(&events::connections(&server, &account));
+                requester.send(&events::connections(&broker, &account));
             }
         }
         ("STATZ" | "CONNS", None) => {}
-        ("INFO", _) => requester.send_page(accountz::detail(&server, name)),
+        ("INFO", _) => requester.send_page(accountz::detail(&broker, name)),
         ("JSZ", _) => {
             let (query, name) = (options.query(endpoint, Some(name)), name.to_owned());
             requester.spawn_response(async move |server| jsz::account_page(&server, &name, &query).await);
@@ -306,7 +306,7 @@ fn handle_account_request(
             if endpoint == "SUBSZ" {
                 query.add("subs", "true");
             }
-            if let Some(page) = json_page(&server, &format!("/{}", endpoint.to_lowercase()), &query) {
+            if let Some(page) = json_page(&broker, &format!("/{}", endpoint.to_lowercase()), &query) {
                 requester.send_page(page);
             }
         }

@@ -28,8 +28,8 @@ fn traffic(msgs: u64, bytes: u64) -> Value {
 }
 
 /// Traffic with other clusters.
-fn gateway_stats(server: &Broker) -> Vec<Value> {
-    let Some(gateways) = server.gateways.get() else {
+fn gateway_stats(broker: &Broker) -> Vec<Value> {
+    let Some(gateways) = broker.gateways.get() else {
         return Vec::new();
     };
     let inbound = gateways.inbound();
@@ -66,9 +66,9 @@ fn route_stats(route: &Route) -> Value {
 }
 
 /// Statistics of the server.
-pub(super) fn statsz(server: &Broker) -> Value {
-    let counters = &server.counters;
-    let accounts = server.accounts.all();
+pub(super) fn statsz(broker: &Broker) -> Value {
+    let counters = &broker.counters;
+    let accounts = broker.accounts.all();
     let active = accounts.iter().filter(|a| accountz::has_connections(a)).count();
     let (slow, slow_by_kind) = counters.links.slow.report(counters.slow_consumers.load(Relaxed));
     let (stale, stale_by_kind) = counters
@@ -76,19 +76,19 @@ pub(super) fn statsz(server: &Broker) -> Value {
         .stale
         .report(counters.stale_connections.load(Relaxed));
     let cores = varz::cores();
-    let [sent, received] = accountz::server_traffic(server);
+    let [sent, received] = accountz::server_traffic(broker);
     let all = [sent, received, counters.sent.get(), counters.received.get()];
     let [sent, received, to_clients, from_clients] = all.map(|(msgs, bytes)| traffic(msgs, bytes));
     let mut fields = Map::new();
     let head = json!({
-        "start": server.started.to_string(),
+        "start": broker.started.to_string(),
         "mem": varz::memory(),
         "cores": cores,
-        "cpu": varz::cpu(server),
-        "connections": server.connection_count(),
+        "cpu": varz::cpu(broker),
+        "connections": broker.connection_count(),
         "total_connections": counters.connections.load(Relaxed),
         "active_accounts": active,
-        "subscriptions": server.accounts.subscriptions(),
+        "subscriptions": broker.accounts.subscriptions(),
         "sent": sent,
         "sent_to_clients": to_clients,
         "received": received,
@@ -107,28 +107,28 @@ pub(super) fn statsz(server: &Broker) -> Value {
     if stalled > 0 {
         fields.insert("stalled_clients".into(), stalled.into());
     }
-    let cluster = server.cluster.get();
+    let cluster = broker.cluster.get();
     let mut routes = cluster.map_or_else(Vec::new, |cluster| cluster.routes());
     if !routes.is_empty() {
         routes.sort_unstable_by_key(|route| route.conn.id);
         let routes: Vec<Value> = routes.iter().map(|route| route_stats(route)).collect();
         fields.insert("routes".into(), routes.into());
     }
-    let gateways = gateway_stats(server);
+    let gateways = gateway_stats(broker);
     if !gateways.is_empty() {
         fields.insert("gateways".into(), gateways.into());
     }
-    fields.insert("active_servers".into(), active_servers::count(server).into());
-    if let Some((mut config, stats)) = varz::jetstream(server) {
+    fields.insert("active_servers".into(), active_servers::count(broker).into());
+    if let Some((mut config, stats)) = varz::jetstream(broker) {
         if let Some(config) = config.as_object_mut() {
             config.shift_remove("store_dir");
         }
-        let limits = varz::jetstream_limits(server);
+        let limits = varz::jetstream_limits(broker);
         let mut all = json!({"config": config, "stats": stats});
-        if let Some(mut meta) = varz::meta(server) {
+        if let Some(mut meta) = varz::meta(broker) {
             meta["name"] = "_meta_".into();
             // Only the leader lists the replicas, so that aggregating all responses counts each once.
-            let is_leader = meta["leader"] == *server.name;
+            let is_leader = meta["leader"] == *broker.name;
             if let Some(meta) = meta.as_object_mut().filter(|_| !is_leader) {
                 meta.shift_remove("replicas");
             }
@@ -138,27 +138,27 @@ pub(super) fn statsz(server: &Broker) -> Value {
         fields.insert("jetstream".into(), all);
     }
     fields.insert("gomaxprocs".into(), cores.into());
-    json!({"server": server_info(server), "statsz": fields})
+    json!({"server": server_info(broker), "statsz": fields})
 }
 
 /// Publishes statistics periodically.
-pub(super) async fn publish_periodically(server: Arc<Broker>) {
+pub(super) async fn publish_periodically(broker: Arc<Broker>) {
     let mut wait = INITIAL_INTERVAL;
     let mut connections_at = Instant::now() + CONNECTIONS_INTERVAL;
     loop {
         tokio::select! {
             () = clock::pause(wait) => wait = (wait * 2).min(STATS_INTERVAL),
             // The pause lets one report serve all servers that appear together.
-            () = server.active_servers.new_server.notified() => clock::pause(INITIAL_INTERVAL).await,
+            () = broker.active_servers.new_server.notified() => clock::pause(INITIAL_INTERVAL).await,
         }
-        publish_event(&server, &format!("$SYS.SERVER.{}.STATSZ", server.id), || {
-            statsz(&server)
+        publish_event(&broker, &format!("$SYS.SERVER.{}.STATSZ", broker.id), || {
+            statsz(&broker)
         });
         if Instant::now() >= connections_at {
             connections_at = Instant::now() + CONNECTIONS_INTERVAL;
-            for account in server.accounts.all() {
+            for account in broker.accounts.all() {
                 if accountz::has_connections(&account) {
-                    publish_account_connections(&server, &account);
+                    publish_account_connections(&broker, &account);
                 }
             }
         }

@@ -94,7 +94,7 @@ impl Service for LocalCountHandler {
         if let Some(reply) = message.reply
             && let Ok(request) = serde_json::from_slice::<CountRequest>(message.payload())
             && let Some(account) = dispatcher
-                .server
+                .broker
                 .accounts
                 .get(&request.acc)
                 .filter(|account| has_connections(account))
@@ -133,7 +133,7 @@ impl Service for TotalCountHandler {
             subject: String::from_utf8_lossy(words.next().unwrap_or_default()).into_owned(),
             queue: words.next().map(|queue| STANDARD.encode(queue)),
         };
-        if active_servers::count(&dispatcher.server) == 1 {
+        if active_servers::count(&dispatcher.broker) == 1 {
             respond(dispatcher, reply, request.count(&account));
         } else {
             collect(dispatcher, reply.to_vec(), &request);
@@ -147,7 +147,7 @@ fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
     let Ok(permit) = COLLECTING.try_acquire() else {
         return;
     };
-    let (server, system) = (Arc::clone(&dispatcher.server), Arc::clone(&dispatcher.account));
+    let (broker, system) = (Arc::clone(&dispatcher.broker), Arc::clone(&dispatcher.account));
     let body = serde_json::to_vec(request).unwrap_or_default();
     tokio::spawn(async move {
         let (inbox, sum) = (
@@ -158,7 +158,7 @@ fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
         system.subscribe(&sub);
         // The dispatcher must not live across an await.
         {
-            let mut dispatcher = Dispatcher::new(&server, &system);
+            let mut dispatcher = Dispatcher::new(&broker, &system);
             dispatcher.route(&Routed {
                 subject: NSUBS_SUBJECT,
                 reply: Some(inbox.as_bytes()),
@@ -169,7 +169,7 @@ fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
         }
         clock::pause(RESPONSE_TIMEOUT).await;
         system.unsubscribe(&sub);
-        let mut dispatcher = Dispatcher::new(&server, &system);
+        let mut dispatcher = Dispatcher::new(&broker, &system);
         respond(&mut dispatcher, &reply, sum.0.load(Ordering::Relaxed));
         dispatcher.flush();
         drop(permit);

@@ -20,7 +20,7 @@ impl Service for UserInfo {
         let (Some(reply), Some(conn)) = (message.reply, message.from) else {
             return true;
         };
-        let body = json!({"server": server_info(&dispatcher.server), "data": data(conn)}).to_string();
+        let body = json!({"server": server_info(&dispatcher.broker), "data": data(conn)}).to_string();
         dispatcher.route_response(&Routed {
             subject: reply,
             body: body.as_bytes(),

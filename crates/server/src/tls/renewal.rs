@@ -88,25 +88,25 @@ impl Remotes {
 ///
 /// # Errors
 /// A file cannot be used; the text names the file and the cause.
-pub(crate) fn remote(server: &Arc<Broker>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
-    let mut remotes = server.remote_tls.0.lock();
+pub(crate) fn remote(broker: &Arc<Broker>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
+    let mut remotes = broker.remote_tls.0.lock();
     if let Some(known) = remotes.iter().find(|known| known.options == *tls) {
         return Ok(Arc::clone(known));
     }
     let endpoint = Arc::new(Endpoint::for_outbound(tls)?);
-    ocsp::peer::install_verifier(server, "Leafnode", &endpoint);
+    ocsp::peer::install_verifier(broker, "Leafnode", &endpoint);
     remotes.push(Arc::clone(&endpoint));
     Ok(endpoint)
 }
 
 /// Watches the files of all `tls` blocks until the server is gone.
-pub(crate) fn start(server: &Arc<Broker>) {
-    let server: Weak<Broker> = Arc::downgrade(server);
+pub(crate) fn start(broker: &Arc<Broker>) {
+    let broker: Weak<Broker> = Arc::downgrade(broker);
     tokio::spawn(async move {
         loop {
             clock::pause(POLL_INTERVAL).await;
-            let Some(server) = server.upgrade() else { return };
-            poll_all(&server).await;
+            let Some(broker) = broker.upgrade() else { return };
+            poll_all(&broker).await;
         }
     });
 }
@@ -120,32 +120,32 @@ enum Role {
     Resolver,
 }
 
-async fn poll_all(server: &Arc<Broker>) {
-    let clients = Arc::clone(&server.config.load().tls);
+async fn poll_all(broker: &Arc<Broker>) {
+    let clients = Arc::clone(&broker.config.load().tls);
     let websocket = clients.websocket.as_ref().and_then(WebSocketPort::endpoint);
     for endpoint in [clients.endpoint.as_ref(), clients.mqtt.as_ref(), websocket]
         .into_iter()
         .flatten()
     {
-        poll(server, Role::Port("Client"), endpoint).await;
+        poll(broker, Role::Port("Client"), endpoint).await;
     }
     let mut others = Vec::new();
     let mut add = |role, endpoint: Option<Arc<Endpoint>>| others.extend(endpoint.map(|one| (role, one)));
     add(
         Role::Port("Router"),
-        server.cluster.get().and_then(|cluster| cluster.tls.load_full()),
+        broker.cluster.get().and_then(|cluster| cluster.tls.load_full()),
     );
     add(
         Role::Port("Leafnode"),
-        server.leafnodes.get().and_then(|leafs| leafs.tls.load_full()),
+        broker.leafnodes.get().and_then(|leafs| leafs.tls.load_full()),
     );
-    add(Role::Resolver, server.resolver_tls.load_full());
-    if let Some(gateways) = server.gateways.get().map(|gateways| gateways.tls.load_full()) {
+    add(Role::Resolver, broker.resolver_tls.load_full());
+    if let Some(gateways) = broker.gateways.get().map(|gateways| gateways.tls.load_full()) {
         let all = gateways.default.iter().chain(gateways.by_cluster.values());
         others.extend(all.map(|one| (Role::Port("Gateway"), Arc::clone(one))));
     }
     others.extend(
-        server
+        broker
             .remote_tls
             .0
             .lock()
@@ -153,11 +153,11 @@ async fn poll_all(server: &Arc<Broker>) {
             .map(|one| (Role::Remote, Arc::clone(one))),
     );
     for (role, endpoint) in others {
-        poll(server, role, &endpoint).await;
+        poll(broker, role, &endpoint).await;
     }
 }
 
-async fn poll(server: &Arc<Broker>, role: Role, endpoint: &Endpoint) {
+async fn poll(broker: &Arc<Broker>, role: Role, endpoint: &Endpoint) {
     let tls = endpoint.options.clone();
     let Ok(current) = spawn_blocking(move || fingerprint(&tls)).await else {
         return;
@@ -167,7 +167,7 @@ async fn poll(server: &Arc<Broker>, role: Role, endpoint: &Endpoint) {
         return;
     };
     let files = paths(&endpoint.options).collect::<Vec<_>>().join(", ");
-    match renew(server, role, endpoint, current).await {
+    match renew(broker, role, endpoint, current).await {
         Ok(true) => tracing::info!("Reloaded changed TLS files ({files})"),
         Err(reason) if attempt == Attempt::First => {
             tracing::error!("Changed TLS files cannot be used, keeping the previous ones: {reason}");
@@ -190,7 +190,7 @@ fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option
 
 /// Loads and applies the changed files. Returns `false` if they changed again while loading.
 async fn renew(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     role: Role,
     endpoint: &Endpoint,
     expected: Fingerprint,
@@ -203,16 +203,16 @@ async fn renew(
     let mut staple = None;
     match role {
         Role::Port(kind) => {
-            let config = server.config.load_full();
+            let config = broker.config.load_full();
             staple = Stapler::new(&config.tls.encryption.ocsp, &config.options, kind, &renewed).await?;
-            ocsp::peer::install_verifier(server, kind, &renewed);
+            ocsp::peer::install_verifier(broker, kind, &renewed);
         }
-        Role::Remote => ocsp::peer::install_verifier(server, "Leafnode", &renewed),
+        Role::Remote => ocsp::peer::install_verifier(broker, "Leafnode", &renewed),
         Role::Resolver => {}
     }
     renewed.log_warnings();
     endpoint.material.store(renewed.material());
-    ocsp::staple::spawn_refresh_tasks(server, staple.into_iter().collect());
+    ocsp::staple::spawn_refresh_tasks(broker, staple.into_iter().collect());
     Ok(true)
 }
 

@@ -154,17 +154,17 @@ impl Service for Collector {
 
 /// Sends a request inside `server`, and waits for `count` replies.
 pub(in crate::jetstream) async fn request(
-    server: &Arc<Broker>,
+    broker: &Arc<Broker>,
     subject: &str,
     payload: &str,
     count: usize,
 ) -> Vec<(String, String)> {
     let collector = Arc::new(Collector::default());
-    let account = server.jetstream().unwrap().account("$G").unwrap();
+    let account = broker.jetstream().unwrap().account("$G").unwrap();
     let reply = format!("_INBOX.{}", rand::random::<u64>());
     let sub = Sub::service(reply.as_bytes(), Arc::clone(&collector) as Arc<dyn Service>);
     account.account.subscribe(&sub);
-    let host: Arc<dyn Host> = Arc::clone(server) as _;
+    let host: Arc<dyn Host> = Arc::clone(broker) as _;
     let mut outbox = Outbox::new(&host, &account.account);
     outbox.send(
         subject.as_bytes(),
@@ -182,7 +182,7 @@ pub(in crate::jetstream) async fn request(
 /// A server with its store.
 struct Node {
     id: ServerId,
-    server: Arc<Broker>,
+    broker: Arc<Broker>,
     net: MemoryNetwork,
     _folder: tempfile::TempDir,
 }
@@ -196,22 +196,22 @@ impl Node {
         };
         options.jetstream.enabled = true;
         options.jetstream.store_dir = Some(folder.path().to_string_lossy().into_owned());
-        let server = Broker::new(options).unwrap();
-        start_jetstream(&server).unwrap();
+        let broker = Broker::new(options).unwrap();
+        start_jetstream(&broker).unwrap();
         Self {
             id,
-            server,
+            broker,
             net: net.clone(),
             _folder: folder,
         }
     }
 
     fn account(&self) -> Arc<JsAccount> {
-        self.server.jetstream().unwrap().account("$G").unwrap()
+        self.broker.jetstream().unwrap().account("$G").unwrap()
     }
 
     fn stream(&self) -> Option<Arc<Stream>> {
-        self.server.jetstream()?.account("$G")?.stream("S")
+        self.broker.jetstream()?.account("$G")?.stream("S")
     }
 
     async fn start_replica(&self) {
@@ -242,14 +242,14 @@ impl Node {
     }
 
     async fn set_jetstream_enabled(&self, enabled: bool) {
-        let mut options = self.server.config.load().options.clone();
+        let mut options = self.broker.config.load().options.clone();
         options.jetstream.enabled = enabled;
-        self.server.config.store(Arc::new(ActiveConfig::new(options)));
-        restart_jetstream(&self.server).await;
+        self.broker.config.store(Arc::new(ActiveConfig::new(options)));
+        restart_jetstream(&self.broker).await;
     }
 
     async fn request(&self, subject: &str, payload: &str, count: usize) -> Vec<(String, String)> {
-        request(&self.server, subject, payload, count).await
+        request(&self.broker, subject, payload, count).await
     }
 
     async fn publish(&self, numbers: std::ops::Range<u32>) {
@@ -329,7 +329,7 @@ async fn a_stream_survives_the_loss_of_its_leader() {
 
     nodes[other].set_jetstream_enabled(false).await;
     nodes[other].set_jetstream_enabled(true).await;
-    let jetstream = nodes[other].server.jetstream().unwrap();
+    let jetstream = nodes[other].broker.jetstream().unwrap();
     assert_eq!(jetstream.stored_replicas(), [77]);
     let decide = |created| {
         assert_eq!(created, Some(GoTime(1)));

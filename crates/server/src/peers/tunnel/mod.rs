@@ -81,23 +81,23 @@ fn publish(dispatcher: &mut Dispatcher, subject: &[u8], message: &impl Message) 
     has_interest
 }
 
-fn system_dispatcher(server: &Arc<Broker>) -> io::Result<Dispatcher> {
-    let account = server.accounts.get(server.system_account());
-    Ok(Dispatcher::new(server, &account.ok_or(ErrorKind::NotConnected)?))
+fn system_dispatcher(broker: &Arc<Broker>) -> io::Result<Dispatcher> {
+    let account = broker.accounts.get(broker.system_account());
+    Ok(Dispatcher::new(broker, &account.ok_or(ErrorKind::NotConnected)?))
 }
 
 /// Subscribes to announcements and packets, and announces this server while it extends a hub.
-pub(super) fn start(server: &Arc<Broker>, peers: &Arc<Peers>) {
-    let Ok(mut dispatcher) = system_dispatcher(server) else {
+pub(super) fn start(broker: &Arc<Broker>, peers: &Arc<Peers>) {
+    let Ok(mut dispatcher) = system_dispatcher(broker) else {
         return;
     };
     let service = Arc::new(TunnelService(Arc::downgrade(peers)));
-    for subject in [ANNOUNCE_SUBJECT, &inbox_subject(&server.id)] {
+    for subject in [ANNOUNCE_SUBJECT, &inbox_subject(&broker.id)] {
         dispatcher
             .account
             .subscribe(&Sub::service(subject, Arc::clone(&service) as _));
     }
-    let Some(leafs) = server
+    let Some(leafs) = broker
         .leafnodes
         .get()
         .filter(|leafs| leafs.extension.is_configured())

@@ -88,9 +88,9 @@ pub(super) fn start(
     to: &str,
     introduction: Option<Introduction>,
 ) -> io::Result<DuplexStream> {
-    let server = peers.server.upgrade().ok_or(ErrorKind::NotConnected)?;
+    let broker = peers.broker.upgrade().ok_or(ErrorKind::NotConnected)?;
     let new_sender = || {
-        system_dispatcher(&server).map(|dispatcher| PacketSender {
+        system_dispatcher(&broker).map(|dispatcher| PacketSender {
             dispatcher,
             subject: inbox_subject(to),
             tunnel,
@@ -119,7 +119,7 @@ pub(super) fn start(
         peers.tunnels.lock().remove(&tunnel);
         return Err(ErrorKind::ConnectionRefused.into());
     }
-    let max_payload = server.config.load().options.limits.max_payload_bytes;
+    let max_payload = broker.config.load().options.limits.max_payload_bytes;
     let packet_bytes = max_payload.saturating_sub(ENVELOPE_BYTES).clamp(1, PACKET_BYTES);
     let (stream, local_end) = duplex(4 * PACKET_BYTES);
     let peers = Arc::clone(peers);

@@ -130,7 +130,7 @@ impl Deferrals {
     /// Enables deferring for the account of `dispatcher`.
     pub(crate) fn enable(dispatcher: &Dispatcher) {
         let owner = (
-            Arc::downgrade(&dispatcher.server),
+            Arc::downgrade(&dispatcher.broker),
             Arc::downgrade(&dispatcher.account),
         );
         let _already_set = dispatcher.account.deferrals.owner.set(owner);
@@ -146,8 +146,8 @@ impl Deferrals {
     }
 
     fn dispatcher(&self) -> Option<Dispatcher> {
-        let (server, account) = self.owner.get()?;
-        Some(Dispatcher::new(&server.upgrade()?, &account.upgrade()?))
+        let (broker, account) = self.owner.get()?;
+        Some(Dispatcher::new(&broker.upgrade()?, &account.upgrade()?))
     }
 
     /// Releases the messages of a stream if `sub` is the marker of its new leader.
@@ -249,7 +249,7 @@ impl Dispatcher {
         let mut state = deferrals.state.lock();
         deferrals.begin(
             &mut state,
-            Self::new(&self.server, &self.account),
+            Self::new(&self.broker, &self.account),
             stream,
             Vec::new(),
         );

@@ -146,19 +146,19 @@ fn messages_leave_their_account_by_allowed_imports_only() {
             continue;
         }
         linked += 1;
-        let server = Broker::new(Options::default()).unwrap();
+        let broker = Broker::new(Options::default()).unwrap();
         let deliveries = Arc::new(Mutex::new(Deliveries::new()));
         for account in ACCOUNTS {
             let recorder = Recorder {
                 account,
                 deliveries: Arc::clone(&deliveries),
             };
-            let account = server.accounts.add(Account::new(account, true));
+            let account = broker.accounts.add(Account::new(account, true));
             account.subscribe(&Sub::service(b">", Arc::new(recorder)));
         }
-        server.accounts.apply_imports(&links);
+        broker.accounts.apply_imports(&links);
         for account in ACCOUNTS {
-            let mut dispatcher = Dispatcher::new(&server, &server.accounts.get(account).unwrap());
+            let mut dispatcher = Dispatcher::new(&broker, &broker.accounts.get(account).unwrap());
             for subject in MESSAGES {
                 dispatcher.route(&Routed {
                     subject: subject.as_bytes(),
@@ -171,8 +171,8 @@ fn messages_leave_their_account_by_allowed_imports_only() {
             }
         }
         // Without imports, the accounts are isolated again.
-        server.accounts.apply_imports(&Links::default());
-        let mut dispatcher = Dispatcher::new(&server, &server.accounts.get("A").unwrap());
+        broker.accounts.apply_imports(&Links::default());
+        let mut dispatcher = Dispatcher::new(&broker, &broker.accounts.get("A").unwrap());
         dispatcher.route(&Routed {
             subject: b"a.b",
             ..Routed::default()

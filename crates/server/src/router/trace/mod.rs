@@ -153,7 +153,7 @@ impl Dispatcher {
 
     fn allows_dest(&self, dest: &[u8], may_publish: &dyn Fn(&[u8]) -> bool) -> bool {
         // No connection can have an event sent to a subject that is reserved for servers.
-        let party = Party::client(*self.account.name == *self.server.system_account());
+        let party = Party::client(*self.account.name == *self.broker.system_account());
         decide(party, None, access::Action::Publish, dest, None).is_allowed() && may_publish(dest)
     }
 
@@ -176,7 +176,7 @@ impl Dispatcher {
         };
         // nats-server imports its APIs from the system account, on the publisher's server. Pulls and direct gets go to
         // streams without that import.
-        let (system, subject) = (self.server.system_account(), message.subject);
+        let (system, subject) = (self.broker.system_account(), message.subject);
         let is_for_stream = subject.starts_with(b"$JS.API.") && !is_meta_request(subject);
         let is_imported =
             *self.account.name != *system && !message.is_from_route_or_gateway() && !is_for_stream;

@@ -235,7 +235,7 @@ impl Report {
         };
         let Progress { hops, events } = shared.progress.into_inner();
         let mut body = Map::new();
-        body.insert("server".into(), json!(system::server_info(&dispatcher.server)));
+        body.insert("server".into(), json!(system::server_info(&dispatcher.broker)));
         body.insert("request".into(), shared.request);
         if hops > 0 {
             body.insert("hops".into(), hops.into());

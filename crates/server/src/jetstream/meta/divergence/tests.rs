@@ -80,8 +80,8 @@ async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Broker> {
 }
 
 /// A server's only replica, with its group id.
-fn replica(server: &Broker) -> Option<(u64, OpenReplica)> {
-    server.jetstream()?.meta_group()?.local_replicas.all().pop()
+fn replica(broker: &Broker) -> Option<(u64, OpenReplica)> {
+    broker.jetstream()?.meta_group()?.local_replicas.all().pop()
 }
 
 async fn digests(servers: &[Arc<Broker>]) -> Option<Vec<ReplicaDigest>> {
@@ -98,8 +98,8 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let servers = start_cluster(folder.path(), 3).await;
     // Send the request through the meta leader, which may not know the other servers' subscriptions yet.
     let meta_leader = wait_until("a leader of the cluster", || async {
-        let leads = |server: &&Arc<Broker>| {
-            let jetstream = server.jetstream();
+        let leads = |broker: &&Arc<Broker>| {
+            let jetstream = broker.jetstream();
             jetstream.is_some_and(|jetstream| jetstream.meta_group().is_some_and(|meta| meta.is_leader()))
         };
         servers.iter().find(leads)
@@ -129,11 +129,11 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let (group_id, replica) = replica(diverged).unwrap();
     let remove_message = |task: &mut StreamTask| task.group.store().remove(Seq(3), false, &mut IgnoreRemoved);
     assert_eq!(replica.stream.execute(remove_message).await, Some(true));
-    for server in &servers {
-        let meta = Arc::clone(server.jetstream().unwrap().meta_group().unwrap());
-        let (group_id, replica) = self::replica(server).unwrap();
+    for broker in &servers {
+        let meta = Arc::clone(broker.jetstream().unwrap().meta_group().unwrap());
+        let (group_id, replica) = self::replica(broker).unwrap();
         compare(&meta, group_id, &replica).await;
-        if Arc::ptr_eq(server, diverged) {
+        if Arc::ptr_eq(broker, diverged) {
             assert!(
                 !meta.local_replicas.mark_diverged(group_id),
                 "it is marked already"

@@ -1,4 +1,4 @@
-//! `account` and `rtt`: the account of the connection, its use and its limits, and how far away the server is.
+//! `account` and `rtt`: usage and limits of the connection's account, and the round-trip time to each server.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
 }
 
-/// A duration as the API has it.
+/// Converts a duration to the API's nanoseconds, saturating at `i64::MAX`.
 pub(crate) fn nanos(time: Duration) -> Nanos {
     Nanos(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }
@@ -117,7 +117,7 @@ fn permissions(sheet: &mut Sheet, permissions: &Value) {
     }
 }
 
-/// Something used of a limit.
+/// Formats usage as `USED of LIMIT`. A negative limit is unlimited.
 fn used(used: u64, limit: i64, show: impl Fn(u64) -> String) -> Cell {
     let limit = u64::try_from(limit)
         .ok()
@@ -222,7 +222,7 @@ async fn statistics(session: &Session) -> anyhow::Result<()> {
     session.out.table(&table)
 }
 
-/// `rtt`: measures each server that is named.
+/// `rtt`: measures the average round-trip time to each configured server URL.
 pub(crate) async fn rtt(session: &Session) -> anyhow::Result<()> {
     let iterations = session.args.count("iterations")?.unwrap_or(5).clamp(1, 1000);
     let mut servers = Vec::new();

@@ -1,5 +1,5 @@
-//! Arguments by name, from the command line, the environment and the defaults. Values were checked when the line was read;
-//! an error here names the argument and its value.
+//! Looks up arguments by name in the command line, the environment and the defaults. Command-line values are validated
+//! during parsing; errors from the typed getters name the argument.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -14,20 +14,20 @@ use serde_json::{Map, Value};
 use crate::tree;
 use crate::values;
 
-/// The arguments and flags of the command that runs.
+/// The arguments and flags of the running command.
 #[derive(Debug)]
 pub(crate) struct Args {
-    /// Names of the command, e.g. `stream add`.
+    /// Full name of the command, e.g. `stream add`.
     pub(crate) path: &'static str,
     given: HashMap<String, Vec<String>>,
     otherwise: HashMap<&'static str, String>,
 }
 
 impl Args {
-    /// Reads the command line, without the name of the program.
+    /// Parses the command line, excluding the program name.
     ///
     /// # Errors
-    /// clap's message, which may also be the help.
+    /// clap's usage error, which also carries the output of `--help`.
     pub(crate) fn read(line: Vec<OsString>) -> Result<Self, clap::Error> {
         let words: Vec<String> = line.iter().map(|w| w.to_string_lossy().into_owned()).collect();
         let path = tree::resolve(&words);
@@ -46,38 +46,38 @@ impl Args {
         })
     }
 
-    /// Whether the command line has it.
+    /// Whether `name` was given on the command line.
     pub(crate) fn given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// Its value, from the command line, the environment, or the default.
+    /// The value of `name` from the command line, else the environment, else the default.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let given = self.given.get(name).and_then(|values| values.last());
         given.or_else(|| self.otherwise.get(name)).map(String::as_str)
     }
 
-    /// Its value, and nothing for an empty one.
+    /// Like `text`, but an empty value counts as absent.
     pub(crate) fn filled(&self, name: &str) -> Option<&str> {
         self.text(name).filter(|text| !text.is_empty())
     }
 
-    /// Its value as an owned text, empty if there is none.
+    /// The value as a `String`, empty if absent.
     pub(crate) fn owned(&self, name: &str) -> String {
         self.text(name).unwrap_or_default().to_owned()
     }
 
-    /// A value the command cannot do without.
+    /// The value of a required argument. Fails if it is absent or empty.
     pub(crate) fn need(&self, name: &str) -> anyhow::Result<&str> {
         self.filled(name).ok_or_else(|| anyhow!("{name} is missing"))
     }
 
-    /// All its values.
+    /// All values given on the command line for `name`.
     pub(crate) fn all(&self, name: &str) -> &[String] {
         self.given.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// All its values, each of which may be several separated by commas or spaces.
+    /// Like `all`, but also splits each value at commas and whitespace.
     pub(crate) fn list(&self, name: &str) -> Vec<String> {
         self.all(name)
             .iter()
@@ -85,12 +85,12 @@ impl Args {
             .collect()
     }
 
-    /// Whether a switch is on.
+    /// Whether a boolean flag is on.
     pub(crate) fn on(&self, name: &str) -> bool {
         self.switch(name).unwrap_or(false)
     }
 
-    /// A switch, if anybody said something about it.
+    /// The value of a boolean flag, honoring `--no-NAME`. `None` if it is unset and has no default.
     pub(crate) fn switch(&self, name: &str) -> Option<bool> {
         if self.given(&format!("no-{name}")) {
             return Some(false);
@@ -98,37 +98,35 @@ impl Args {
         self.text(name).map(|text| text != "false")
     }
 
-    /// A whole number.
+    /// The value as an integer.
     pub(crate) fn number(&self, name: &str) -> anyhow::Result<Option<i64>> {
         self.parsed(name, values::number)
     }
 
-    /// A whole number that counts something; negative ones count nothing.
+    /// The value as an unsigned integer. Negative values become 0.
     pub(crate) fn count(&self, name: &str) -> anyhow::Result<Option<u64>> {
         Ok(self.number(name)?.map(|n| u64::try_from(n).unwrap_or(0)))
     }
 
-    /// A number.
     pub(crate) fn float(&self, name: &str) -> anyhow::Result<Option<f64>> {
         self.parsed(name, values::float)
     }
 
-    /// Bytes.
+    /// The value as a size in bytes.
     pub(crate) fn size(&self, name: &str) -> anyhow::Result<Option<i64>> {
         self.parsed(name, values::size)
     }
 
-    /// A duration.
     pub(crate) fn duration(&self, name: &str) -> anyhow::Result<Option<Nanos>> {
         self.parsed(name, values::duration)
     }
 
-    /// A point in time, given as such or as a duration before now.
+    /// The value as a timestamp. A duration means that long ago.
     pub(crate) fn when(&self, name: &str) -> anyhow::Result<Option<GoTime>> {
         self.parsed(name, |text| values::when(text, -1))
     }
 
-    /// Pairs of keys and values, as an object.
+    /// The `Key=Value` values as a JSON object.
     pub(crate) fn pairs(&self, name: &str) -> anyhow::Result<Map<String, Value>> {
         let pair = |text: &String| values::pair(text).map(|(k, v)| (k.to_owned(), Value::from(v)));
         let pairs: Result<_, _> = self.all(name).iter().map(pair).collect();
@@ -140,7 +138,7 @@ impl Args {
         self.headers_with(str::to_owned)
     }
 
-    /// The headers given with `--header`, each as `fill` makes it.
+    /// The headers given with `--header`, each passed through `expand` before it is parsed.
     pub(crate) fn headers_with(&self, fill: impl Fn(&str) -> String) -> anyhow::Result<HeaderBlock> {
         let mut block = HeaderBlock::new();
         for header in self.all("header").iter().map(|header| fill(header)) {
@@ -159,7 +157,7 @@ impl Args {
     }
 }
 
-/// Adds what one level of the command line said.
+/// Adds the values given on the command line at one subcommand level.
 fn collect(matches: &ArgMatches, given: &mut HashMap<String, Vec<String>>) {
     for id in matches.ids() {
         if matches.value_source(id.as_str()) != Some(ValueSource::CommandLine) {
@@ -173,7 +171,7 @@ fn collect(matches: &ArgMatches, given: &mut HashMap<String, Vec<String>>) {
     }
 }
 
-/// Values where the command line has none.
+/// Fallback values for the command's flags and arguments: environment variables, then defaults.
 fn otherwise(path: &str) -> HashMap<&'static str, String> {
     let mut values = HashMap::new();
     for flag in tree::flags_of(path) {

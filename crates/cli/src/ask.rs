@@ -1,4 +1,4 @@
-//! Questions on a terminal. Never asks where nobody can answer: callers look at [`possible`] first.
+//! Interactive prompts. Callers check [`is_interactive`] first, so that a script is never prompted.
 
 use std::io::{self, BufRead, IsTerminal};
 
@@ -6,12 +6,12 @@ use anyhow::bail;
 
 use crate::view::output::aside;
 
-/// Whether a person can answer.
+/// Whether both stdin and stdout are terminals.
 pub(crate) fn possible() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
-/// Asks for a line; an empty one takes `default`, and without a default it is asked again.
+/// Prompts for a line. Empty input selects `default`, or repeats the prompt if there is no default.
 pub(crate) fn line(question: &str, default: &str) -> anyhow::Result<String> {
     loop {
         let hint = if default.is_empty() {
@@ -34,7 +34,7 @@ pub(crate) fn line(question: &str, default: &str) -> anyhow::Result<String> {
     }
 }
 
-/// Asks until `parse` takes the value, and shows its errors.
+/// Prompts until `parse` accepts the input, printing each parse error.
 pub(crate) fn value<T>(
     question: &str,
     default: &str,
@@ -48,7 +48,7 @@ pub(crate) fn value<T>(
     }
 }
 
-/// Asks for yes or no.
+/// Prompts for yes or no.
 pub(crate) fn yes(question: &str, default: bool) -> anyhow::Result<bool> {
     value(
         question,
@@ -61,7 +61,7 @@ pub(crate) fn yes(question: &str, default: bool) -> anyhow::Result<bool> {
     )
 }
 
-/// Lets the person choose one of `all`, by number or name.
+/// Prompts for one of `choices`, by number or by name.
 pub(crate) fn choose(question: &str, all: &[String]) -> anyhow::Result<String> {
     for (at, name) in (1..).zip(all) {
         aside(format_args!("  {at}) {name}\n"));
@@ -76,7 +76,7 @@ pub(crate) fn choose(question: &str, all: &[String]) -> anyhow::Result<String> {
     })
 }
 
-/// Asks for a line that the terminal does not show.
+/// Prompts for a line with terminal echo turned off.
 pub(crate) fn secret(question: &str) -> anyhow::Result<String> {
     use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
     let before = tcgetattr(io::stdin())?;

@@ -1,5 +1,5 @@
-//! `stream cluster balance`, `consumer cluster balance` and `server cluster balance`: spreads leaders and connections evenly.
-//! Decides first, in one place, and asks servers afterwards.
+//! `stream cluster balance`, `consumer cluster balance` and `server cluster balance`: spreads leaders and connections
+//! evenly. All moves are planned before any is requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,18 +14,18 @@ use crate::server::system::{one, only};
 use crate::session::{Session, pause};
 use crate::view::{human, say};
 
-/// A group whose leader may move.
+/// A raft group whose leader can be moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Group {
-    /// How the API calls it: `STREAM` or `STREAM.CONSUMER`.
+    /// Name in API subjects: `STREAM` or `STREAM.CONSUMER`.
     name: String,
     leader: String,
-    /// Servers that could take over at once.
+    /// Followers that are online and current, and so can take over immediately.
     followers: Vec<String>,
 }
 
 impl Group {
-    /// `None` for what has no replicas.
+    /// Returns `None` if the group has no leader or is not replicated.
     pub(crate) fn new(name: String, cluster: Option<&ClusterInfo>) -> Option<Self> {
         let cluster = cluster.filter(|cluster| !cluster.leader.is_empty() && !cluster.replicas.is_empty())?;
         let able = cluster
@@ -40,7 +40,8 @@ impl Group {
     }
 }
 
-/// Which groups get which leader, so that no server leads two groups more than another that could take one.
+/// Plans leader moves as (group, from, to). A group moves if its leader leads at least two more groups than one of its
+/// followers.
 fn moves(mut groups: Vec<Group>) -> Vec<(String, String, String)> {
     let mut loads: BTreeMap<String, usize> = BTreeMap::new();
     for group in &groups {
@@ -51,7 +52,7 @@ fn moves(mut groups: Vec<Group>) -> Vec<(String, String, String)> {
     }
     let mut moves = Vec::new();
     let mut moved = BTreeSet::new();
-    // Each group moves once at most, so this ends.
+    // Each group moves at most once, so the loop terminates.
     loop {
         let load = |server: &String| loads.get(server).copied().unwrap_or(0);
         let mut best: Option<(usize, usize, String)> = None;
@@ -94,7 +95,7 @@ pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -
     Ok(say!(session, "Balanced {} leaders", moves.len())?)
 }
 
-/// Disconnects clients of servers that have more than their share; they connect again elsewhere.
+/// Kicks clients from servers with more than their share of connections, so that they reconnect elsewhere.
 pub(crate) async fn clients(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     session.confirm("disconnect clients to rebalance them, which may interrupt their work")?;
@@ -175,7 +176,7 @@ mod tests {
         let moved = moves(groups);
         assert_eq!(moved.len(), 4);
         assert_eq!(moved.iter().filter(|(_, _, to)| to == "b").count(), 2);
-        // No server that could take the stream has less load.
+        // No follower has a lower load than the leader.
         assert!(moves(vec![group("S", "a", &["b"]), group("T", "b", &["a"])]).is_empty());
         assert!(
             moves(vec![

@@ -1,4 +1,4 @@
-//! `account tls`: the certificates of the server of the connection, and whether they expire soon.
+//! `account tls`: shows the connected server's certificate chain and checks its expiry.
 
 use anyhow::{Context as _, bail};
 use base64::Engine;
@@ -12,7 +12,7 @@ use crate::values::now;
 use crate::view::output::note;
 use crate::view::{human, say};
 
-/// Runs the command. Fails if a certificate is expired or soon will be.
+/// Runs the command. Fails if a certificate has expired or expires soon.
 pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let warn = args.duration("expire-warn")?.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Opens the connection a context describes, and tells what happens to it. Sends nothing.
+//! Opens the connection that a context describes, and logs its events to stderr.
 
 use anyhow::Context as _;
 use natterjack_client::{Client, ConnectOptions, Event};
@@ -6,14 +6,14 @@ use natterjack_client::{Client, ConnectOptions, Event};
 use crate::context::Context;
 use crate::view::output::note;
 
-/// Connects as `context` says.
+/// Connects with the URL, credentials and TLS settings of `context`.
 pub(crate) async fn open(context: &Context, options: ConnectOptions) -> anyhow::Result<Client> {
     let options = credentials(context, options)?;
     let connected = options.connect(&context.url).await;
     let client =
         connected.with_context(|| format!("cannot connect to {}", without_password(&context.url)))?;
     let mut events = client.events();
-    // Ends with the connection.
+    // The task ends when the connection closes.
     drop(tokio::spawn(async move {
         while let Some(event) = events.next().await {
             match event {
@@ -78,7 +78,7 @@ fn credentials(context: &Context, mut options: ConnectOptions) -> anyhow::Result
     })
 }
 
-/// The text of a file, or what a context has in place of one.
+/// Reads credentials from a path, a `file://` URL or an embedded `data:` URL.
 fn contents(place: &str) -> anyhow::Result<String> {
     if let Some(data) = place.strip_prefix("data:") {
         let data = data.rsplit(',').next().unwrap_or_default();
@@ -89,7 +89,7 @@ fn contents(place: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| path.to_owned())
 }
 
-/// The name of a file, but nothing a context has in place of one.
+/// Names the credentials for error messages, without exposing embedded data.
 fn shown(place: &str) -> String {
     if place.starts_with("data:") {
         "the credentials of the context".to_owned()
@@ -98,7 +98,7 @@ fn shown(place: &str) -> String {
     }
 }
 
-/// A secret, or where it is: `env://NAME`, `file://PATH`.
+/// Resolves a secret given as `env://NAME`, as `file://PATH` or literally.
 fn literal(text: &str) -> anyhow::Result<String> {
     if let Some(name) = text.strip_prefix("env://") {
         return std::env::var(name).with_context(|| format!("environment variable {name}"));
@@ -110,7 +110,7 @@ fn literal(text: &str) -> anyhow::Result<String> {
     Ok(text.to_owned())
 }
 
-/// Addresses as they may be shown.
+/// Strips credentials from a list of URLs, for display.
 pub(crate) fn without_password(urls: &str) -> String {
     let shown = |url: &str| match url.rsplit_once('@') {
         None => url.to_owned(),

@@ -1,5 +1,5 @@
-//! Saved connections, in the files and folders of the official tool, and what the command line and the environment say over
-//! them. Opens no connection.
+//! Contexts: saved connection settings, in the same files as the official `nats` CLI. Flags and environment variables
+//! override them.
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +10,9 @@ use crate::args::Args;
 
 /// Default server URL.
 const DEFAULT_SERVER: &str = "nats://127.0.0.1:4222";
-/// Holds the name of the context in use.
+/// File with the name of the selected context.
 const SELECTED: &str = "context.txt";
-/// Holds the name of the context used before.
+/// File with the name of the previously selected context.
 const PREVIOUS: &str = "previous-context.txt";
 
 /// Server address and credentials of a connection.
@@ -48,7 +48,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// The context in use, changed by what the command line and the environment say.
+    /// The selected context, with overrides from flags and environment variables.
     pub(crate) fn in_use(args: &Args) -> anyhow::Result<Self> {
         let mut context = Self::default();
         if !args.on("no-context") {
@@ -58,7 +58,7 @@ impl Context {
             } else if let Ok(store) = store
                 && let Some(name) = store.selected()
             {
-                // A selection whose file is gone selects nothing.
+                // A selected context that cannot be loaded is ignored.
                 context = store.load(&name).unwrap_or_default();
             }
         }
@@ -69,7 +69,7 @@ impl Context {
         Ok(context)
     }
 
-    /// Takes over what `args` says about the connection.
+    /// Overrides connection settings with the values in `args`.
     pub(crate) fn apply(&mut self, args: &Args) {
         let fields: [(&str, &mut String); 15] = [
             ("server", &mut self.url),
@@ -130,7 +130,7 @@ impl Context {
     }
 }
 
-/// The folder with the contexts.
+/// The directory that holds the contexts.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     root: PathBuf,
@@ -152,7 +152,7 @@ impl Store {
         })
     }
 
-    /// Where the context `name` is.
+    /// Path of the context `name`.
     pub(crate) fn path(&self, name: &str) -> anyhow::Result<PathBuf> {
         if name.is_empty() || name.contains(['/', '\\']) || name.contains("..") {
             bail!("{name:?} is not a valid context name");
@@ -160,7 +160,7 @@ impl Store {
         Ok(self.root.join("context").join(format!("{name}.json")))
     }
 
-    /// Names of all contexts, in order.
+    /// Sorted names of all contexts.
     pub(crate) fn names(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.root.join("context"))
             .into_iter()
@@ -198,7 +198,7 @@ impl Store {
         Ok(context)
     }
 
-    /// Writes a context, readable for its owner only.
+    /// Writes a context file that only its owner can read.
     pub(crate) fn save(&self, name: &str, context: &Context) -> anyhow::Result<()> {
         let path = self.path(name)?;
         let text = serde_json::to_vec_pretty(&Context {
@@ -215,12 +215,12 @@ impl Store {
         std::fs::remove_file(self.path(name)?).with_context(|| format!("unknown context {name:?}"))
     }
 
-    /// Name of the context in use.
+    /// Name of the selected context.
     pub(crate) fn selected(&self) -> Option<String> {
         self.word(SELECTED)
     }
 
-    /// Name of the context used before.
+    /// Name of the previously selected context.
     pub(crate) fn previous(&self) -> Option<String> {
         self.word(PREVIOUS)
     }
@@ -230,7 +230,7 @@ impl Store {
         Some(text.trim().to_owned()).filter(|name| !name.is_empty())
     }
 
-    /// Uses `name` from now on, or no context.
+    /// Selects `name`, or clears the selection.
     pub(crate) fn select(&self, name: Option<&str>) -> anyhow::Result<()> {
         if let Some(name) = name {
             self.load(name)?;
@@ -243,7 +243,7 @@ impl Store {
     }
 }
 
-/// Replaces a file in one step, with its folders.
+/// Atomically replaces a file, creating its parent directories.
 fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
     let folder = path.parent().context("the path has no parent directory")?;
     std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;

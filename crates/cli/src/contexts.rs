@@ -1,4 +1,4 @@
-//! `context`: shows, saves and chooses contexts. Their files are the concern of `context.rs`.
+//! `context`: shows, saves and selects contexts. `context.rs` handles their files.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::view::output::note;
 use crate::view::{Cell, Sheet, Table, say};
 use crate::{ask, edit};
 
-/// Longest wait for a server when a context is tried.
+/// Timeout for testing a context's connection.
 const TRY: Duration = Duration::from_secs(5);
 
 /// Runs the command `path`.
@@ -82,7 +82,7 @@ fn chosen(session: &Session, store: &Store) -> anyhow::Result<String> {
         .context("no context is selected; specify one by name")
 }
 
-/// Saves `context` with what the command line says over it.
+/// Saves `context` with the command-line overrides applied.
 fn save(session: &Session, store: &Store, name: &str, mut context: Context) -> anyhow::Result<()> {
     let args = &session.args;
     context.apply(args);

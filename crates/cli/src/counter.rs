@@ -1,4 +1,4 @@
-//! `counter`: numbers that streams add up.
+//! `counter`: reads and updates counters in JetStream counter streams.
 
 use anyhow::{Context as _, bail};
 use base64::Engine;
@@ -41,7 +41,7 @@ async fn stream_of(session: &Session, subject: &str) -> anyhow::Result<String> {
     }
 }
 
-/// Value of a counter, and what each of its sources added.
+/// Returns the value of a counter and the contribution of each source.
 async fn value(session: &Session, subject: &str) -> anyhow::Result<(String, Value)> {
     let stream = stream_of(session, subject).await?;
     let stored = session

@@ -1,4 +1,4 @@
-//! `dev`: servers for trying things out, gone with their data when the command ends.
+//! `dev`: runs a temporary server or cluster, which is removed with its data when the command exits.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::session::{self, Session};
 use crate::view::say;
 
-/// Servers of a cluster at most.
+/// Maximum cluster size.
 const SERVERS_MAX: u64 = 9;
-/// Most attempts to find free ports.
+/// Maximum attempts to start a cluster on free ports.
 const TRIES: u32 = 3;
-/// Longest wait for the cluster to form.
+/// Maximum wait for the cluster to form.
 const FORMING: Duration = Duration::from_secs(30);
 /// Stream that is created and deleted to find out whether the cluster has formed.
 const PROBE: &str = "DEV_PROBE";
@@ -74,7 +74,7 @@ fn single(session: &Session) -> anyhow::Result<Server> {
     Ok(builder.start()?)
 }
 
-/// Servers that know each other. Another program may take a port before its server does; then others are tried.
+/// Starts a cluster. Retries with new ports, because another process may take a port before its server binds it.
 fn cluster(count: u64) -> anyhow::Result<Vec<Server>> {
     let mut tries = 1;
     loop {
@@ -85,7 +85,7 @@ fn cluster(count: u64) -> anyhow::Result<Vec<Server>> {
     }
 }
 
-/// Ports nobody listens on, all different.
+/// Returns `count` distinct unused ports.
 fn free_ports(count: u64) -> anyhow::Result<Vec<u16>> {
     let listeners: Result<Vec<_>, _> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     let ports: Result<_, _> = listeners?
@@ -111,8 +111,8 @@ fn start(ports: &[u16]) -> anyhow::Result<Vec<Server>> {
     ports.iter().enumerate().map(server).collect()
 }
 
-/// Waits until each server answers for JetStream, and the cluster has placed a stream with the most replicas it can
-/// have. A leader may be elected before all servers are members, and only the system account may ask for those.
+/// Waits until every server answers JetStream requests and a stream with the highest possible replica count can be
+/// placed. A leader may be elected before all servers have joined, and only the system account can list the members.
 async fn await_members(urls: &[String]) -> anyhow::Result<()> {
     let deadline = Instant::now() + FORMING;
     for url in urls {
@@ -135,7 +135,8 @@ async fn await_members(urls: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Repeats a request to the API until it succeeds. A missing stream is a success: a deletion may have lost its answer.
+/// Retries an API request until it succeeds. "Stream not found" counts as success, because the reply to an earlier
+/// delete may have been lost.
 async fn insist(client: &Client, request: &str, body: &str, deadline: Instant) -> anyhow::Result<()> {
     let subject = format!("$JS.API.{request}");
     loop {

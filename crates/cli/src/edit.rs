@@ -1,4 +1,4 @@
-//! Lets a person edit JSON with the editor `EDITOR` names.
+//! Edits files and JSON values in `$EDITOR`.
 
 use std::process::Command;
 
@@ -21,7 +21,7 @@ pub(crate) fn file(file: &std::path::Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens `value` in the editor, again if the result is no JSON.
+/// Edits `value` in the editor, and offers to reopen it if the result is not valid JSON.
 pub(crate) fn json(value: &Value) -> anyhow::Result<Value> {
     let copy = tempfile::Builder::new().suffix(".json").tempfile()?;
     std::fs::write(copy.path(), serde_json::to_vec_pretty(value)?)?;

@@ -1,4 +1,4 @@
-//! `errors`: what the error codes of `JetStream` mean. Asks no server.
+//! `errors`: lists, looks up, edits and validates `JetStream` error codes, offline.
 
 use anyhow::{Context as _, bail};
 use natterjack_jsapi::ERROR_TABLE;
@@ -86,7 +86,7 @@ fn lookup(session: &Session) -> anyhow::Result<()> {
     session.out.sheet(&sheet)
 }
 
-/// Finds faults in the definition of an error code.
+/// Returns the problems in the definition of an error code.
 fn faults(code: &Value) -> Vec<&'static str> {
     let (description, constant) = (text(code, "description"), text(code, "constant"));
     let is_only_token = description.starts_with('{') && description.find('}') == Some(description.len() - 1);
@@ -142,7 +142,7 @@ fn validate(session: &Session) -> anyhow::Result<()> {
     Ok(say!(session, "Validated {} errors", codes.len())?)
 }
 
-/// Lets a person change an error code of a file, or add one behind the highest.
+/// Edits an error code of a file in `$EDITOR`, or adds one after the highest code.
 fn edit(session: &Session) -> anyhow::Result<()> {
     let file = session.args.need("file")?;
     let mut codes = read(file)?;

@@ -1,4 +1,4 @@
-//! `events`: advisories and metrics as they happen.
+//! `events`: prints advisories and metrics as they arrive.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::session::{Session, refusal};
 use crate::view::output::note;
 use crate::view::{Sheet, human, say};
 
-/// Events on their way to the printer.
+/// Capacity of the channel from the subscriptions to the printer.
 const QUEUE: usize = 1024;
 /// Indentation of an event's lines.
 const INDENT: &str = "  ";
@@ -56,7 +56,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     bail!("the connection was lost")
 }
 
-/// Subjects for the flags.
+/// The subjects that the flags select.
 fn subjects(session: &Session) -> Vec<String> {
     let args = &session.args;
     let prefix = session.context.event_prefix();
@@ -77,7 +77,7 @@ fn subjects(session: &Session) -> Vec<String> {
     subjects
 }
 
-/// Events that a stream has kept.
+/// Prints events stored in a stream.
 async fn stored(session: &Session, stream: &str, filter: &Regex) -> anyhow::Result<()> {
     let config = match session.args.when("since")? {
         Some(time) => json!({"deliver_policy": "by_start_time", "opt_start_time": time.to_string()}),
@@ -129,7 +129,7 @@ fn cloud_event(subject: &str, event: &Value) -> Value {
     })
 }
 
-/// The fields that tell events of a kind apart.
+/// One-line summary of an event's identifying fields.
 fn brief(event: &Value) -> String {
     let fields = [
         "stream",
@@ -154,7 +154,7 @@ fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Rows for all fields; those of objects inside have the object's name before theirs.
+/// Adds a row per field. Nested fields get dotted names.
 fn flatten(sheet: &mut Sheet, prefix: &str, value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         let label = if prefix.is_empty() {

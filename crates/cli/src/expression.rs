@@ -1,5 +1,5 @@
-//! Expressions of `--expression` and `--filter`, such as `config.max_age > 0 && lower(config.name) matches "^orders"`: the
-//! part of the official tool's language that compares fields. A missing field is null.
+//! Expressions for `--expression` and `--filter`, such as `config.max_age > 0 && lower(config.name) matches "^orders"`.
+//! Implements the field-comparison subset of the official `nats` CLI's language. A missing field is null.
 
 use anyhow::{Context as _, anyhow, bail};
 use natterjack_jsapi::json::{self, GoFields};
@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::values::ratio;
 
-/// Deepest nesting.
+/// Maximum nesting depth.
 const DEPTH_MAX: usize = 64;
-/// Words and signs of an expression at most.
+/// Maximum number of tokens in an expression.
 const TOKENS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -20,7 +20,7 @@ enum Token {
     Sign(&'static str),
 }
 
-/// Signs, longer ones before those they begin with.
+/// Operators and punctuation. Longer ones come before their prefixes.
 const SIGNS: [&str; 22] = [
     "==", "!=", "<=", ">=", "&&", "||", "?.", "<", ">", "!", "+", "-", "*", "/", "%", "(", ")", "[", "]",
     ".", ",", "=",
@@ -71,7 +71,7 @@ fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
     Ok(tokens)
 }
 
-/// The text in quotes at the beginning of `rest`, and how long it is with them.
+/// Parses the string literal at the start of `rest`. Returns its value and its length including the quotes.
 fn quoted(rest: &str, quote: char) -> anyhow::Result<(String, usize)> {
     let mut text = String::new();
     let mut letters = rest.char_indices().skip(1);
@@ -101,7 +101,7 @@ enum Node {
     Matches(Box<Self>, Regex),
 }
 
-/// Operators between two values, weakest first.
+/// Binary operators by precedence, lowest first.
 const LEVELS: [&[&str]; 5] = [
     &["||"],
     &["&&"],
@@ -224,7 +224,7 @@ impl Parser {
         }
     }
 
-    /// The way to a field: `a.b["c"][0]`.
+    /// Parses a field path such as `a.b["c"][0]`.
     fn field(&mut self, name: String) -> anyhow::Result<Node> {
         let mut way = vec![Node::Value(name.into())];
         loop {
@@ -244,12 +244,11 @@ impl Parser {
     }
 }
 
-/// An expression that is true or false of fields.
+/// A parsed boolean expression over JSON fields.
 #[derive(Debug)]
 pub(crate) struct Expression(Node);
 
 impl Expression {
-    /// Reads `text`.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut parser = Parser {
             tokens: tokens(text)?,
@@ -263,13 +262,13 @@ impl Expression {
         Ok(Self(node))
     }
 
-    /// Whether the expression is true of `fields`. A value that is not a boolean counts as false.
+    /// Whether the expression is true for `fields`. A non-boolean result counts as false.
     pub(crate) fn holds(&self, fields: &Value) -> bool {
         value(&self.0, fields) == true
     }
 }
 
-/// All about a stream or a consumer, as expressions see it.
+/// The variables `config`, `state` and `info` that an expression sees for a stream or consumer.
 pub(crate) fn fields<T: GoFields>(info: &T) -> Value {
     let info: Value = serde_json::from_slice(&json::to_vec(info)).unwrap_or_default();
     let state = if info["state"].is_object() {

@@ -1,5 +1,5 @@
-//! Flags that set fields of a configuration. Each kind of configuration has a table that maps flags to fields; only the
-//! flags on the command line change anything.
+//! Maps flags to configuration fields, with one table per kind of configuration. Only flags given on the command line
+//! change a field.
 
 use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
@@ -7,26 +7,26 @@ use serde_json::{Value, json};
 use crate::args::Args;
 use crate::values;
 
-/// How the text of a flag becomes the value of a field.
+/// How a flag's value is converted to a field value.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum As {
-    /// As it is.
+    /// An unmodified string.
     Text,
-    /// A whole number.
+    /// An integer.
     Number,
-    /// Bytes.
+    /// A size in bytes.
     Size,
-    /// Nanoseconds; none is 0.
+    /// A duration in nanoseconds; negative values become 0.
     Duration,
-    /// A switch.
+    /// A boolean.
     Switch,
-    /// A switch that turns the field off.
+    /// A boolean, negated.
     Opposite,
-    /// One of the words people use, and the word of the API.
+    /// One of several keywords, as pairs of CLI value and API value.
     Word(&'static [(&'static str, &'static str)]),
-    /// A list of texts.
+    /// An array of strings.
     List,
-    /// An object of texts.
+    /// An object with string values.
     Pairs,
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn apply(config: &mut Value, args: &Args, fields: &[Field]) -> anyhow
     Ok(())
 }
 
-/// Reads `text` as the value of a field.
+/// Parses `text` as a field value.
 pub(crate) fn value(kind: As, text: &str) -> Result<Value, String> {
     Ok(match kind {
         As::Number => values::number(text)?.into(),
@@ -76,7 +76,7 @@ fn choices(words: &[(&str, &str)]) -> String {
     format!("expected one of {}", words.join(", "))
 }
 
-/// Reads a configuration from a JSON file: the configuration itself, or all about the stream or consumer that has it.
+/// Reads a configuration from a JSON file that holds either the configuration itself or a stream or consumer info.
 pub(crate) fn from_file(path: &str) -> anyhow::Result<Value> {
     let text = std::fs::read(path).with_context(|| path.to_owned())?;
     let mut value: Value = serde_json::from_slice(&text).with_context(|| format!("{path} is not valid JSON"))?;
@@ -102,7 +102,7 @@ pub(crate) fn without_server_metadata(config: &mut Value) {
     }
 }
 
-/// Lines `-field: old` and `+field: new` for what differs.
+/// Returns `- field: old` and `+ field: new` lines for the fields that differ.
 pub(crate) fn differences(old: &Value, new: &Value) -> Vec<String> {
     let mut keys: Vec<&String> = Vec::new();
     for key in [old, new]
@@ -129,7 +129,7 @@ pub(crate) fn differences(old: &Value, new: &Value) -> Vec<String> {
     lines
 }
 
-/// Whether two values mean the same: lists in any order, and an absent one as an empty one.
+/// Whether two values are equivalent, ignoring array order and treating absent, zero and empty values as equal.
 fn is_same(old: &Value, new: &Value) -> bool {
     let is_empty = |value: &Value| match value {
         Value::Null | Value::Bool(false) => true,

@@ -1,5 +1,5 @@
-//! `stream graph`, `consumer graph` and `server graph`: numbers of one of them over time, a line each, renewed every second
-//! until the command is interrupted.
+//! `stream graph`, `consumer graph` and `server graph`: plots metrics over time, refreshing every second until
+//! interrupted.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use crate::session::{Session, pause};
 use crate::view::output::{clear, screen};
 use crate::view::{plot, say};
 
-/// Seconds a plot can show.
+/// Number of samples kept per plot, one per second.
 const HISTORY: usize = 500;
 
-/// A number to plot: its title, the value, and whether its growth is what matters.
+/// A metric: title, value, and whether to plot its rate instead of its value.
 pub(crate) type Sample = (&'static str, u64, bool);
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 
-/// Figures that `stream graph` plots.
+/// Metrics that `stream graph` plots.
 pub(crate) fn of_stream(info: &Value) -> Vec<Sample> {
     let state = &info["state"];
     let (stored, last) = (number(&state["messages"]), number(&state["last_seq"]));
@@ -33,7 +33,7 @@ pub(crate) fn of_stream(info: &Value) -> Vec<Sample> {
     ]
 }
 
-/// Figures that `consumer graph` plots.
+/// Metrics that `consumer graph` plots.
 pub(crate) fn of_consumer(info: &Value) -> Vec<Sample> {
     vec![
         ("Unprocessed Messages", number(&info["num_pending"]), false),
@@ -68,7 +68,7 @@ fn of_server(varz: &Value, jetstream: bool) -> Vec<Sample> {
     ]
 }
 
-/// Plots what `look` finds, again and again.
+/// Calls `poll` every second and plots the samples.
 pub(crate) async fn run(
     session: &Session,
     title: &str,

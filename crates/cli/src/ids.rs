@@ -1,8 +1,8 @@
-//! Unique ids, as the official tool makes them: 22 letters and digits.
+//! Unique IDs of 22 alphanumeric characters, like those of the official `nats` CLI.
 
 use rand::RngExt;
 
-/// A new id.
+/// Returns a random ID.
 pub(crate) fn unique() -> String {
     let mut random = rand::rng();
     (0..22)

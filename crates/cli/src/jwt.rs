@@ -1,4 +1,4 @@
-//! `jwt decode`: shows the claims of a NATS token. Checks no signature.
+//! `jwt decode`: prints the claims of a NATS JWT without verifying its signature.
 
 use anyhow::Context as _;
 use base64::Engine;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::session::Session;
 
-/// The claims of a token.
+/// Decodes the claims of a JWT.
 pub(crate) fn claims(token: &str) -> anyhow::Result<Value> {
     let claims = token.trim().split('.').nth(1).context("not a valid JWT")?;
     let claims = URL_SAFE_NO_PAD
@@ -19,7 +19,7 @@ pub(crate) fn claims(token: &str) -> anyhow::Result<Value> {
 /// Runs the command.
 pub(crate) fn decode(session: &Session) -> anyhow::Result<()> {
     let given = session.args.need("encoded")?;
-    // A file may hold credentials, of which the token is one line.
+    // The argument may name a credentials file, in which the JWT is one line.
     let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
     let token = text
         .lines()

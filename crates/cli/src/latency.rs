@@ -1,4 +1,4 @@
-//! `latency`: how long messages take from one server to another.
+//! `latency`: measures message latency from one server to another.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::session::{Session, pause};
 use crate::values::ratio;
 use crate::view::{Cell, Sheet, human, say};
 
-/// Bytes of the sequence number in each message.
+/// Size of the send timestamp at the start of each payload.
 const HEADER: usize = 8;
 
 /// Runs the command.

@@ -1,5 +1,5 @@
-//! The `natterjack` command: reads the command line, runs one command, says what went wrong. Writes results to standard output
-//! and everything else to standard error; holds no command itself.
+//! The `natterjack` CLI: parses the command line, runs one command and reports errors. Results go to standard output,
+//! everything else to standard error.
 #![forbid(unsafe_code)]
 
 mod account;
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
     let args = match Args::read(std::env::args_os().skip(1).collect()) {
         Ok(args) => args,
         Err(usage) => {
-            // Help and version come this way, too; if nobody can read them there is nothing to do.
+            // `--help` and `--version` also arrive here. A failure to print cannot be reported.
             drop(usage.print());
             return if usage.use_stderr() {
                 ExitCode::FAILURE
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     };
     match serve(args) {
         Ok(code) => code,
-        // The program that reads the results, such as `head`, has enough.
+        // The reader of the output, such as `head`, closed the pipe.
         Err(error) if is_closed(&error) => ExitCode::SUCCESS,
         Err(error) => {
             aside(format_args!("{}: {error:#}\n", paint("natterjack", "red")));
@@ -104,7 +104,7 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         }
         done
     });
-    // Results from before a failure are still worth seeing.
+    // Flush on failure too, so that partial results are shown.
     session.out.flush()?;
     done
 }

@@ -1,4 +1,4 @@
-//! `completion` and `man`: completions for shells, and manual pages. Asks no server.
+//! `completion` and `man`: generates shell completions and man pages.
 
 use std::path::Path;
 

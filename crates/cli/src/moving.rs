@@ -1,4 +1,5 @@
-//! `import` and `export`: streams of a stopped server as files. The server's program does the work; this passes it on.
+//! `import` and `export`: converts the store directory of a stopped server, by running the same command of
+//! `natterjack-server`.
 
 use std::process::{Command, ExitCode};
 

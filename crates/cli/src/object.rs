@@ -1,4 +1,4 @@
-//! `object`: files in object stores, cut into messages, with their descriptions beside them.
+//! `object`: object store commands. An object is stored as chunk messages plus one metadata message.
 
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
@@ -78,7 +78,7 @@ impl Store<'_> {
         format!("$O.{}.M.{}", self.name, URL_SAFE.encode(file))
     }
 
-    /// The description of `file`.
+    /// The metadata of object `file`. Fails if it is missing or deleted.
     async fn meta(&self, file: &str) -> anyhow::Result<Value> {
         match self.find(file).await? {
             Some(meta) if meta["deleted"] != true => Ok(meta),
@@ -100,7 +100,7 @@ impl Store<'_> {
         let data = STANDARD.decode(message["data"].as_str().unwrap_or_default())?;
         let mut meta: Value =
             serde_json::from_slice(&data).context("the object's metadata is corrupt")?;
-        // The server's time is what counts.
+        // The server's timestamp is the authoritative modification time.
         meta["mtime"] = message["time"].clone();
         Ok(Some(meta))
     }
@@ -276,7 +276,7 @@ impl Store<'_> {
             .parent()
             .filter(|folder| !folder.as_os_str().is_empty())
             .unwrap_or_else(|| Path::new("."));
-        // A transfer that fails leaves the old file.
+        // Download to a temporary file, so that a failed transfer leaves the old file intact.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o666);
         let mut new = tempfile::Builder::new().permissions(mode).tempfile_in(folder)?;
         self.read(&meta, &mut new).await?;
@@ -292,7 +292,7 @@ impl Store<'_> {
         )?)
     }
 
-    /// Writes the contents of an object and checks them.
+    /// Writes an object's contents to `out` and verifies their digest.
     async fn read(&self, meta: &Value, out: &mut dyn Write) -> anyhow::Result<()> {
         let size = meta["size"].as_u64().unwrap_or(0);
         let mut digest = Sha256::new();
@@ -326,7 +326,7 @@ impl Store<'_> {
         Ok(())
     }
 
-    /// Descriptions of all objects.
+    /// Metadata and timestamps of all objects that are not deleted.
     async fn all(&self) -> anyhow::Result<Vec<(Value, GoTime)>> {
         let subject = format!("$O.{}.M.>", self.name);
         let config = json!({"deliver_policy": "last_per_subject", "filter_subject": subject});

@@ -1,5 +1,4 @@
-//! Payloads on their way to a person, through a command if one is named, and commands that make payloads. Never goes
-//! through a shell.
+//! Prints payloads, and runs the external commands that translate or generate them. Commands never run through a shell.
 
 use std::process::Stdio;
 
@@ -17,7 +16,7 @@ use crate::template::{self, Values};
 use crate::values;
 use crate::view::say;
 
-/// Runs `line` with `input` and returns what it printed.
+/// Runs the command `line` with `input` on stdin, and returns its stdout.
 pub(crate) async fn run(line: &str, input: &[u8], variables: &[(&str, &str)]) -> anyhow::Result<Vec<u8>> {
     let words = values::words(line);
     let Some((program, arguments)) = words.split_first() else {
@@ -45,7 +44,7 @@ pub(crate) async fn run(line: &str, input: &[u8], variables: &[(&str, &str)]) ->
     Ok(output.stdout)
 }
 
-/// `payload` as `--translate` makes it.
+/// Pipes `payload` through the `--translate` command, if there is one.
 pub(crate) async fn translated(
     session: &Session,
     payload: &[u8],
@@ -68,7 +67,7 @@ pub(crate) async fn translated(
     }
 }
 
-/// Prints a payload and ends its line.
+/// Prints a payload, adding a trailing newline if needed.
 pub(crate) async fn print(
     session: &Session,
     payload: &[u8],
@@ -86,7 +85,7 @@ pub(crate) async fn print(
     Ok(())
 }
 
-/// A message as one line of JSON. Its payload is `payload` if it is text, else `data` in base64.
+/// Prints a message as one line of JSON. A UTF-8 payload goes in `payload`, any other in `data` as base64.
 pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::Result<()> {
     let at = delivery(message);
     let subject = message.subject();
@@ -116,7 +115,7 @@ pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::
     Ok(session.out.json_line(&line)?)
 }
 
-/// Prints headers, each on a line, and an empty line behind them.
+/// Prints one header per line, followed by an empty line.
 pub(crate) fn print_headers(session: &Session, message: &Message) -> anyhow::Result<()> {
     let headers: Vec<String> = headers(message.headers().iter());
     for header in &headers {

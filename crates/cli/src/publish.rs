@@ -1,5 +1,5 @@
-//! `publish`: sends messages, to whoever listens or into streams. Says that one was published only when the server has seen
-//! it and did not refuse it.
+//! `publish`: publishes core NATS or JetStream messages. A message is reported as published only after the server has
+//! processed it without an error.
 
 use std::borrow::Cow;
 use std::io::{BufRead, IsTerminal, Read};
@@ -18,12 +18,12 @@ use crate::view::human;
 use crate::view::output::note;
 use crate::view::progress::{Progress, Unit};
 
-/// Beyond so many messages a bar replaces the line for each.
+/// Above this many messages, a progress bar replaces the per-message lines.
 const LINES_MAX: u64 = 20;
-/// Messages of an atomic batch at most.
+/// Maximum messages in an atomic batch.
 const BATCH_MAX: usize = 1000;
 
-/// Where payloads come from: the command line, or standard input.
+/// Reads the payloads from the argument `name` or from standard input.
 pub(crate) fn payloads(session: &Session, name: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let args = &session.args;
     let stdin = std::io::stdin();
@@ -40,7 +40,7 @@ pub(crate) fn payloads(session: &Session, name: &str) -> anyhow::Result<Vec<Vec<
     Ok(vec![payload])
 }
 
-/// Fills placeholders in, unless that is off or the payload is no text.
+/// Expands template placeholders, unless templates are disabled or the payload is not UTF-8.
 pub(crate) fn filled(session: &Session, payload: &[u8], values: &Values<'_>) -> Vec<u8> {
     match std::str::from_utf8(payload) {
         Ok(text) if session.args.switch("templates") != Some(false) => {
@@ -50,7 +50,7 @@ pub(crate) fn filled(session: &Session, payload: &[u8], values: &Values<'_>) -> 
     }
 }
 
-/// The headers of one message: `constant` ones, unless they have placeholders to fill in.
+/// The headers for one message: `constant`, unless the headers contain placeholders to expand.
 pub(crate) fn headers_for<'a>(
     session: &Session,
     constant: &'a HeaderBlock,
@@ -122,7 +122,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Hands a message to the connection.
+/// Publishes a core NATS message without flushing.
 async fn send(session: &Session, subject: &str, headers: &HeaderBlock, payload: &[u8]) -> anyhow::Result<()> {
     let client = session.client().await?;
     match session.args.filled("reply") {
@@ -136,7 +136,7 @@ async fn send(session: &Session, subject: &str, headers: &HeaderBlock, payload: 
     Ok(())
 }
 
-/// Waits until the server has seen all messages, and fails if it refused one.
+/// Flushes the connection, and fails if the server rejected a message.
 async fn confirm(client: &Client, events: &mut Events) -> anyhow::Result<()> {
     client.flush().await?;
     match refusal(events) {
@@ -145,7 +145,7 @@ async fn confirm(client: &Client, events: &mut Events) -> anyhow::Result<()> {
     }
 }
 
-/// Name of the flag for the time between two messages.
+/// Name of the flag for the delay between messages.
 pub(crate) const PAUSE: &str = "sleep";
 
 /// Publishes a message and waits until a stream has stored it.
@@ -169,7 +169,7 @@ async fn store(
     Ok(())
 }
 
-/// Tells that a message was published, and where it was stored.
+/// Reports a published message, and its publish ack if there is one.
 fn tell(session: &Session, subject: &str, bytes: usize, ack: Option<&Value>) -> anyhow::Result<()> {
     if session.out.json {
         let mut told = json!({"subject": subject, "bytes": bytes});
@@ -186,7 +186,7 @@ fn tell(session: &Session, subject: &str, bytes: usize, ack: Option<&Value>) -> 
     Ok(())
 }
 
-/// Text for an acknowledgement.
+/// Formats a publish ack.
 fn stored(ack: &Value) -> String {
     let sequence = human::count(ack["seq"].as_u64().unwrap_or(0).into());
     let mut text = format!(
@@ -205,7 +205,7 @@ fn stored(ack: &Value) -> String {
     text
 }
 
-/// Adds the headers that schedule a message; `false` if none is wanted.
+/// Adds the schedule headers from the `--schedule-*` flags. Returns whether the message is scheduled.
 fn schedule(session: &Session, headers: &mut HeaderBlock) -> anyhow::Result<bool> {
     let args = &session.args;
     let mut patterns: Vec<String> = Vec::new();
@@ -250,7 +250,7 @@ fn schedule(session: &Session, headers: &mut HeaderBlock) -> anyhow::Result<bool
     Ok(true)
 }
 
-/// Stores all payloads or none.
+/// Publishes the payloads as one atomic batch.
 async fn batch(session: &Session, headers: &HeaderBlock, payloads: &[Vec<u8>]) -> anyhow::Result<()> {
     let subject = session.args.need("subject")?;
     if payloads.len() > BATCH_MAX {

@@ -1,4 +1,4 @@
-//! Messages of a pull consumer, batch by batch. Never asks for more than the caller wants.
+//! Fetches messages from a pull consumer in batches, never requesting more than the caller wants.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use serde_json::{Value, json};
 
 use crate::session::{Session, token};
 
-/// Longer than the server waits, so that its answer is what ends a wait.
+/// Added to the pull's expiry, so that the server's status normally ends the wait before the local timeout.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// A consumer that is asked for messages.
+/// Sends pull requests to one consumer and receives the messages.
 #[derive(Debug)]
 pub(crate) struct Pull {
     client: Client,
     subject: String,
     inbox: String,
     replies: Subscription,
-    /// Messages still to come, and when to give up.
+    /// Remaining messages and local deadline of the outstanding pull request.
     open: Option<(u64, tokio::time::Instant)>,
 }
 
-/// The server's facts about a delivered message.
+/// JetStream metadata of a delivered message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Delivery {
     pub(crate) stream: String,
@@ -35,7 +35,7 @@ pub(crate) struct Delivery {
     pub(crate) pending: u64,
 }
 
-/// Reads what the reply subject of a delivery says.
+/// Parses the metadata in a message's ack subject.
 pub(crate) fn delivery(message: &Message) -> Option<Delivery> {
     let reply = message.reply()?;
     let ack = AckSubject::parse(reply.as_bytes())?;
@@ -60,7 +60,7 @@ impl Pull {
         .await
     }
 
-    /// The same over a connection of the caller's.
+    /// Like `new`, but uses the given connection and API prefix.
     pub(crate) async fn on(
         client: &Client,
         prefix: &str,
@@ -81,7 +81,7 @@ impl Pull {
         })
     }
 
-    /// Asks for `batch` messages that come within `wait`, or for stored ones without a wait.
+    /// Requests up to `batch` messages within `wait`. Without `wait`, requests only messages that are available now.
     pub(crate) async fn ask(&mut self, batch: u64, wait: Option<Duration>) -> anyhow::Result<()> {
         let mut request = json!({"batch": batch});
         match wait {
@@ -96,7 +96,7 @@ impl Pull {
         Ok(())
     }
 
-    /// The next message of the request; `None` when it is over.
+    /// The next message of the outstanding request; `None` once the request has ended.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Message>> {
         let Some((left, until)) = self.open.filter(|(left, _)| *left > 0) else {
             return Ok(None);
@@ -131,7 +131,7 @@ impl Pull {
     }
 }
 
-/// Completes the configuration of a consumer that reads stored messages once and goes by itself.
+/// Fills in the defaults for an ephemeral, ack-less consumer that the server deletes when idle.
 pub(crate) fn once(mut config: Value, name: &str) -> Value {
     for (key, value) in [
         ("ack_policy", json!("none")),
@@ -149,7 +149,7 @@ pub(crate) fn once(mut config: Value, name: &str) -> Value {
     config
 }
 
-/// Makes such a consumer. `config` says where it begins and what it takes. Returns its name and how much there is to read.
+/// Creates an ephemeral consumer with the start position and filters in `config`. Returns its name and pending count.
 pub(crate) async fn reader(session: &Session, stream: &str, config: Value) -> anyhow::Result<(String, u64)> {
     let name = crate::ids::unique();
     let body = json!({"stream_name": stream, "config": once(config, &name), "action": "create"});
@@ -159,7 +159,7 @@ pub(crate) async fn reader(session: &Session, stream: &str, config: Value) -> an
     Ok((name, info["num_pending"].as_u64().unwrap_or(0)))
 }
 
-/// Deletes such a consumer. It would go by itself, so a failure does not matter.
+/// Deletes an ephemeral consumer. Errors are ignored, because it expires anyway.
 pub(crate) async fn done(session: &Session, stream: &str, consumer: &str) {
     drop(
         session
@@ -168,7 +168,7 @@ pub(crate) async fn done(session: &Session, stream: &str, consumer: &str) {
     );
 }
 
-/// Filters for a consumer: none, one, or several.
+/// Sets `filter_subject` or `filter_subjects`, depending on the number of subjects.
 pub(crate) fn filters(config: &mut Value, subjects: &[String]) {
     match subjects {
         [] => {}

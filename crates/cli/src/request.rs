@@ -1,4 +1,4 @@
-//! `request` and `reply`: asks services and answers for them.
+//! `request` and `reply`: sends requests and responds to them.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::view::output::note;
 use crate::view::progress::{Progress, Unit};
 use crate::view::say;
 
-/// Beyond so many requests a bar replaces the line for each.
+/// Above this many requests, a progress bar replaces the per-request lines.
 const TOLD_MAX: u64 = 20;
 
 /// Sends requests and prints their replies.
@@ -23,7 +23,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     send(session, session.args.need("subject")?, "body").await
 }
 
-/// The same for a subject of the caller's, with the payload in the argument `body`.
+/// Like `run`, but sends to `subject` and takes the payload from the argument named `body`.
 pub(crate) async fn send(session: &Session, subject: &str, body: &str) -> anyhow::Result<()> {
     let args = &session.args;
     let headers = args.headers()?;
@@ -54,7 +54,7 @@ pub(crate) async fn send(session: &Session, subject: &str, body: &str) -> anyhow
     Ok(())
 }
 
-/// Sends one request and prints as many replies as are wanted.
+/// Sends one request and prints the replies that the flags ask for.
 async fn ask(
     session: &Session,
     subject: &str,
@@ -131,7 +131,7 @@ async fn show(session: &Session, reply: &Message, rtt: Duration, tells: bool) ->
     Ok(())
 }
 
-/// Answers requests until the person has enough.
+/// Replies to requests until `--count` is reached or the command is interrupted.
 pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (subject, queue) = (args.need("subject")?, args.need("queue")?);
@@ -170,7 +170,7 @@ pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Headers and payload of a reply.
+/// Builds the headers and payload of a reply.
 async fn answer(session: &Session, request: &Message, count: u64) -> anyhow::Result<(HeaderBlock, Vec<u8>)> {
     let args = &session.args;
     let (subject, text) = (request.subject(), String::from_utf8_lossy(request.payload()));

@@ -1,4 +1,4 @@
-//! `service`: finds services, shows them, asks them, and runs one that echoes.
+//! `service`: discovers, inspects and calls services, and runs an echo service.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_default()
 }
 
-/// Asks services for what they say under `verb`.
+/// Sends the discovery request `$SRV.<verb>` and collects the responses.
 async fn discover(session: &Session, verb: &str) -> anyhow::Result<Vec<(Value, Duration)>> {
     let args = &session.args;
     let mut subject = format!("$SRV.{verb}");
@@ -140,7 +140,7 @@ async fn stats(session: &Session) -> anyhow::Result<()> {
     session.out.table(&table)
 }
 
-/// Sends a request to the endpoint that is named.
+/// Sends a request to the named endpoint.
 async fn ask(session: &Session) -> anyhow::Result<()> {
     let (name, wanted) = (session.args.need("service")?, session.args.need("endpoint")?);
     let found = system::gather_raw(session, &format!("$SRV.INFO.{name}"), b"").await;
@@ -154,7 +154,7 @@ async fn ask(session: &Session) -> anyhow::Result<()> {
     request::send(session, text(endpoint, "subject"), "payload").await
 }
 
-/// The service that is run, and what it did so far.
+/// Identity and statistics of the echo service.
 #[derive(Debug)]
 struct Echo {
     name: String,
@@ -165,7 +165,7 @@ struct Echo {
 }
 
 impl Echo {
-    /// The service's answer to `verb`.
+    /// The service's response to the discovery request `verb`.
     fn describe(&self, verb: &str) -> Value {
         let subject = format!("{}.echo", self.name);
         let mut answer = json!({

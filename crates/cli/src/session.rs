@@ -1,5 +1,5 @@
-//! A running command's tools: its arguments, the connection, the `JetStream` API, the output. Connects when a command first
-//! asks something; decides nothing.
+//! The shared state of a running command: arguments, output, connection and `JetStream` API access. Connects on first
+//! use.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::view::Output;
 use crate::view::output::note;
 use crate::{ask, connect};
 
-/// Messages of a subscription that may wait for a command to print them.
+/// Maximum messages buffered per subscription.
 const QUEUE: usize = 512 * 1024;
 
 /// A running command.
@@ -44,12 +44,12 @@ impl Session {
         })
     }
 
-    /// The connection.
+    /// Returns the shared connection, opening it on first use.
     pub(crate) async fn client(&self) -> anyhow::Result<&Client> {
         self.client.get_or_try_init(|| self.connect()).await
     }
 
-    /// A further connection like the first.
+    /// Opens a new connection with the session's settings.
     pub(crate) async fn connect(&self) -> anyhow::Result<Client> {
         let name = self.args.filled("connection-name").unwrap_or("natterjack");
         let options = ConnectOptions::new()
@@ -97,7 +97,7 @@ impl Session {
         Ok(reply)
     }
 
-    /// Asks the `JetStream` API, e.g. `STREAM.INFO.ORDERS`; `Value::Null` sends no body.
+    /// Calls the `JetStream` API, e.g. `STREAM.INFO.ORDERS`. `Value::Null` sends no body.
     pub(crate) async fn api(&self, call: &str, body: &Value) -> anyhow::Result<Value> {
         let subject = format!("{}{call}", self.context.api_prefix());
         let body = if body.is_null() {
@@ -115,7 +115,7 @@ impl Session {
         answer(reply.payload())
     }
 
-    /// Asks an API that answers in pages for all entries of `field`.
+    /// Calls a paged API and returns the entries of `field` from all pages.
     pub(crate) async fn pages(&self, call: &str, body: Value, field: &str) -> anyhow::Result<Vec<Value>> {
         let mut all: Vec<Value> = Vec::new();
         loop {
@@ -134,7 +134,7 @@ impl Session {
         }
     }
 
-    /// The argument `name`. On a terminal one that is missing is asked for.
+    /// Returns the argument `name`, prompting for it on a terminal if it is missing.
     pub(crate) fn need(&self, name: &str, question: &str) -> anyhow::Result<String> {
         if let Some(text) = self.args.filled(name) {
             return Ok(text.to_owned());
@@ -145,7 +145,7 @@ impl Session {
         ask::line(question, "")
     }
 
-    /// Lets the person confirm what cannot be undone, unless `--force` does.
+    /// Prompts for confirmation of a destructive action, unless `--force` is set. Fails if there is no terminal.
     pub(crate) fn confirm(&self, what: &str) -> anyhow::Result<()> {
         if self.args.on("force") {
             return Ok(());
@@ -161,7 +161,7 @@ impl Session {
     }
 }
 
-/// Reads an answer of the API; one that refuses becomes the server's error.
+/// Parses an API response. An error response becomes an `ApiError`.
 pub(crate) fn answer(body: &[u8]) -> anyhow::Result<Value> {
     let value: Value = serde_json::from_slice(body).context("the server's response is not valid JSON")?;
     let error = &value["error"];
@@ -186,19 +186,19 @@ pub(crate) fn answer(body: &[u8]) -> anyhow::Result<Value> {
     .into())
 }
 
-/// Whether `error` is the refusal with this `err_code`.
+/// Whether `error` is the API error with this `err_code`.
 pub(crate) fn is_refusal(error: &anyhow::Error, err_code: u16) -> bool {
     error
         .downcast_ref::<ApiError>()
         .is_some_and(|refusal| refusal.err_code == err_code)
 }
 
-/// Reads `value` as one of the types of the API.
+/// Deserializes `value` into an API type.
 pub(crate) fn typed<T: GoFields + Default>(value: &Value) -> anyhow::Result<T> {
     json::from_slice(&serde_json::to_vec(value)?).map_err(|error| anyhow!("{error}"))
 }
 
-/// Checks a name that becomes a token of a subject.
+/// Validates a name that will be used as a subject token.
 pub(crate) fn token(name: &str) -> anyhow::Result<&str> {
     match subjects::check_name(name) {
         Ok(()) => Ok(name),
@@ -208,7 +208,8 @@ pub(crate) fn token(name: &str) -> anyhow::Result<&str> {
     }
 }
 
-/// The error the server sent since `events` was last asked. Call it after a flush: the server answers in order.
+/// Returns the next queued `-ERR` from the server, without waiting. Call it after a flush: the server responds in
+/// order.
 pub(crate) fn refusal(events: &mut Events) -> Option<String> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     loop {
@@ -221,12 +222,12 @@ pub(crate) fn refusal(events: &mut Events) -> Option<String> {
     }
 }
 
-/// Waits.
+/// Sleeps for `time`.
 pub(crate) async fn pause(time: Duration) {
-    // A timer lasts a millisecond at least, even one that is over.
+    // Even an expired timer takes at least a millisecond.
     if time.is_zero() {
         return;
     }
-    // Nothing else ends the wait.
+    // The future never completes, so only the timeout ends the wait.
     drop(tokio::time::timeout(time, std::future::pending::<()>()).await);
 }

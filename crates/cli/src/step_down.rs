@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::session::{Session, pause};
 
-/// Longest wait for the new leader.
+/// Maximum wait for the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Wait for the first answer, doubled for each further request. A request sent during an election may never be answered.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);

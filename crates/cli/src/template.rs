@@ -1,5 +1,5 @@
-//! Placeholders in payloads and subjects: `{{Count}}`, `{{ID}}`, `{{Random 1 10}}` and the like. Leaves alone what it does
-//! not know, so that any text may be published.
+//! Expands placeholders such as `{{Count}}`, `{{ID}}` and `{{Random 1 10}}` in payloads and subjects. Unknown
+//! placeholders are left unchanged, so that any text can be published.
 
 use jiff::Zoned;
 use rand::RngExt;
@@ -7,17 +7,17 @@ use rand::RngExt;
 /// Values of placeholders.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Values<'a> {
-    /// Number of the message.
+    /// Running number of the message.
     pub(crate) count: u64,
-    /// Payload of the request that is answered.
+    /// Payload of the request being answered.
     pub(crate) request: &'a str,
-    /// Subject of the message at hand; its tokens are `{{0}}`, `{{1}}`, …
+    /// Subject of the current message; its tokens are `{{0}}`, `{{1}}`, …
     pub(crate) subject: &'a str,
-    /// Stream of the message at hand.
+    /// Stream of the current message.
     pub(crate) stream: &'a str,
 }
 
-/// Fills `text` in.
+/// Expands the placeholders in `text`.
 pub(crate) fn fill(text: &str, values: &Values<'_>) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut rest = text;
@@ -65,7 +65,7 @@ fn placeholder(text: &str, values: &Values<'_>) -> Option<String> {
     })
 }
 
-/// Longest text `Random` makes.
+/// Maximum length of a `Random` string.
 const RANDOM_MAX: usize = 64 * 1024 * 1024;
 
 fn random(shortest: usize, longest: usize) -> String {

@@ -1,4 +1,4 @@
-//! `top`: the connections of a server, renewed again and again.
+//! `top`: a live view of a server's connections.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::values::whole;
 use crate::view::output::{clear, screen};
 use crate::view::{Cell, Table, csv, human, say};
 
-/// Counters whose growth is shown.
+/// Counters that are shown as rates.
 const COUNTERS: [&str; 4] = ["in_msgs", "out_msgs", "in_bytes", "out_bytes"];
 
 fn number(value: &Value) -> u64 {
@@ -53,7 +53,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
                 "\\t" => '\t',
                 text => text.parse().context("--delimiter must be a single character")?,
             };
-            // The summary has the server's name, so its lines are cells too.
+            // The summary contains the server name, so escape its lines as CSV cells too.
             let summary: String = text.lines().map(|line| csv::line([line], delimiter)).collect();
             return std::fs::write(file, summary + &table.delimited(delimiter))
                 .with_context(|| file.to_owned());
@@ -68,7 +68,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Finds the names of addresses that were not looked up before. One without a name stays as it is.
+/// Resolves addresses that are not yet in `hosts` by reverse DNS. An unresolved address maps to itself.
 async fn look_up(connections: &Value, hosts: &mut HashMap<String, String>) {
     for connection in connections.as_array().into_iter().flatten() {
         let ip = connection["ip"].as_str().unwrap_or_default();
@@ -84,7 +84,7 @@ async fn look_up(connections: &Value, hosts: &mut HashMap<String, String>) {
     }
 }
 
-/// Growth a second since the look before; nothing at the first one.
+/// Per-second rates since the previous poll; zero on the first poll.
 fn grown(before: Option<[u64; 4]>, now: [u64; 4], interval: u64) -> [u64; 4] {
     let before = before.unwrap_or(now);
     std::array::from_fn(|at| now[at].saturating_sub(before[at]) / interval)

@@ -1,4 +1,4 @@
-//! `trace`: the way of a message through servers, as they tell it.
+//! `trace`: shows the route of a message through the servers, from their trace events.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::session::Session;
 use crate::view::{human, say};
 
-/// Longest wait for a further server.
+/// Maximum wait for the next server's trace event.
 const GAP: Duration = Duration::from_millis(500);
 
 /// Runs the command.
@@ -68,7 +68,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     )?)
 }
 
-/// One step of the way.
+/// Formats one trace step.
 fn line(step: &Value, server: &str) -> String {
     let text = |name: &str| step[name].as_str().unwrap_or_default();
     let kind = match step["kind"].as_u64().unwrap_or(0) {

@@ -11,19 +11,19 @@ use crate::session::{Session, refusal};
 use crate::view::output::clear;
 use crate::view::{Cell, Table};
 
-/// Seconds that are shown.
+/// Number of seconds shown, one per row.
 const SECONDS: usize = 11;
 
-/// Messages of one purpose: their column, and beginnings of their subjects.
+/// A traffic category: its column header and subject prefixes.
 type Purpose = (&'static str, &'static [&'static str]);
 
-/// A table: its title, and its columns.
+/// One table of the view.
 struct Section {
     title: &'static str,
     purposes: &'static [Purpose],
 }
 
-/// Sections in the order they are shown. The last also has what belongs to no other.
+/// Sections in display order. The last one also counts unclassified messages.
 static SECTIONS: [Section; 3] = [
     Section {
         title: "Raft Traffic",
@@ -56,13 +56,13 @@ static SECTIONS: [Section; 3] = [
         ],
     },
 ];
-/// Columns of a section.
+/// Number of categories per section.
 const COLUMNS: usize = 5;
 const GENERAL: usize = 2;
 const REQUESTS: usize = 0;
 const REST: usize = 4;
 
-/// Messages of one second, by section and column, and the bytes of their payloads.
+/// Message counts for one second, by section and column, and their total payload size.
 #[derive(Debug, Clone, Copy, Default)]
 struct Second {
     counts: [[u64; COLUMNS]; 3],
@@ -93,7 +93,7 @@ impl Second {
     }
 }
 
-/// The table of a section, with a row for each second; `None` for one that had no messages at all.
+/// The table of a section, with one row per second. `None` for a raft or cluster section without traffic.
 fn table<'a>(section: usize, seconds: impl Iterator<Item = &'a Second> + Clone) -> Option<Table> {
     let has_any = seconds
         .clone()
@@ -112,7 +112,7 @@ fn table<'a>(section: usize, seconds: impl Iterator<Item = &'a Second> + Clone) 
     Some(table)
 }
 
-/// Shows the last seconds; to programs only the last one, on a line.
+/// Shows the recent seconds as tables, or only the latest one as a line of JSON.
 fn show(session: &Session, seconds: &VecDeque<Second>) -> anyhow::Result<()> {
     let sections = 0..SECTIONS.len();
     if session.out.json {

@@ -1,17 +1,16 @@
-//! Parses values as people type them: numbers, sizes, durations, times, lists. Knows no command; an error names the mistake
-//! and the expected form.
+//! Parses command-line values: numbers, sizes, durations, times and lists. Errors describe the expected format.
 
 use natterjack_jsapi::{GoTime, Nanos};
 
 const NANOS_A_DAY: f64 = 86_400e9;
 
-/// A whole number; `_` and `,` may group its digits.
+/// Parses an integer; `_` and `,` may group its digits.
 pub(crate) fn number(text: &str) -> Result<i64, String> {
     let digits: String = text.chars().filter(|c| !matches!(c, '_' | ',')).collect();
     digits.parse().map_err(|_| "not an integer".to_owned())
 }
 
-/// A number.
+/// Parses a finite floating-point number.
 pub(crate) fn float(text: &str) -> Result<f64, String> {
     text.parse()
         .ok()
@@ -19,7 +18,8 @@ pub(crate) fn float(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "not a number".to_owned())
 }
 
-/// Bytes: `4096`, `1.5GB`, `64k`; -1 is no limit. Each unit is 1024 of the one before, as in the official tool.
+/// Parses a size such as `4096`, `1.5GB` or `64k`; -1 is unlimited. Units are powers of 1024, as in the official `nats`
+/// CLI.
 pub(crate) fn size(text: &str) -> Result<i64, String> {
     const UNITS: [(&str, i32); 5] = [("", 0), ("k", 1), ("m", 2), ("g", 3), ("t", 4)];
     let text = text.trim();
@@ -54,7 +54,8 @@ pub(crate) fn size(text: &str) -> Result<i64, String> {
     }
 }
 
-/// A duration: Go's notation with days, weeks, months and years, e.g. `1y`, `2d12h`, `1.5s`. Negative means none.
+/// Parses a Go duration, extended with days, weeks, months and years: `1y`, `2d12h`, `1.5s`. A negative value means
+/// none.
 pub(crate) fn duration(text: &str) -> Result<Nanos, String> {
     let wrong = || "not a duration such as 30s, 2h or 1y".to_owned();
     let text = text.trim();
@@ -105,8 +106,8 @@ fn nanos_of(unit: &str) -> Option<f64> {
     })
 }
 
-/// A point in time as RFC 3339 or `2026-12-18 14:00:00` of the local zone; or a duration, before now if `direction` is -1
-/// and from now on if it is 1.
+/// Parses a timestamp in RFC 3339 or in local time (`2026-12-18 14:00:00`), or a duration relative to now: in the past
+/// if `direction` is -1, in the future if it is 1.
 pub(crate) fn when(text: &str, direction: i64) -> Result<GoTime, String> {
     if let Ok(time) = GoTime::parse(text) {
         return Ok(time);
@@ -124,24 +125,24 @@ pub(crate) fn when(text: &str, direction: i64) -> Result<GoTime, String> {
         .ok_or_else(|| "neither a time such as 2026-12-18T14:00:00Z nor a duration such as 2h".to_owned())
 }
 
-/// The time by this machine's clock.
+/// The current system time.
 pub(crate) fn now() -> GoTime {
     GoTime(i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX))
 }
 
-/// `Key=Value` or `Key:Value`.
+/// Parses `Key=Value` or `Key:Value`.
 pub(crate) fn pair(text: &str) -> Result<(&str, &str), String> {
     let at = text.find(['=', ':']).ok_or_else(|| "not Key=Value".to_owned())?;
     Ok((text[..at].trim(), text[at + 1..].trim()))
 }
 
-/// Parts separated by commas or white space; empty ones are left out.
+/// Splits at commas and whitespace, dropping empty parts.
 pub(crate) fn split(text: &str) -> Vec<String> {
     let parts = text.split(|c: char| c == ',' || c.is_whitespace());
     parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
-/// The words of a command line, with quotes and backslashes as a shell takes them. Expands nothing.
+/// Splits a command line into words, with shell-style quotes and backslashes but no expansion.
 pub(crate) fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -163,7 +164,7 @@ pub(crate) fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// A number without its fraction; the callers have checked its range.
+/// Truncates a float to an integer. Callers check the range.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the callers have checked the range"
@@ -172,7 +173,7 @@ pub(crate) const fn whole(number: f64) -> i64 {
     number as i64
 }
 
-/// A count as a number to calculate with; beyond 2^53 it is rounded.
+/// Converts a count to a float. Values above 2^53 are rounded.
 #[expect(clippy::cast_precision_loss, reason = "the values are only displayed or compared with thresholds")]
 pub(crate) const fn ratio(count: u64) -> f64 {
     count as f64

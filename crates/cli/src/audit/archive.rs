@@ -1,5 +1,5 @@
-//! Archives of `audit gather`, in the format of the official tool: a zip file of servers' answers, and a list that gives each
-//! file its tags, by which it is found.
+//! The archive format of `audit gather`, shared with the official `nats` CLI: a zip file of server responses, plus a
+//! manifest that maps each file to the tags used to look it up.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,15 +12,15 @@ use serde_json::{Map, Value, json};
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, DateTime, ZipArchive, ZipWriter};
 
-/// Folder in which an archive is unpacked.
+/// Top-level directory of the archive.
 const ROOT: &str = "capture";
 const MANIFEST: &str = "capture/misc/manifest.json";
-/// Cluster of a server without one.
+/// Cluster tag of a server that is not clustered.
 const NO_CLUSTER: &str = "unclustered";
-/// Longest file that is read, bytes: a damaged archive may promise more than there is memory.
+/// Maximum size of a file read from an archive, in bytes. A corrupt archive may declare more than fits in memory.
 const FILE_MAX: u64 = 1 << 30;
 
-/// Kinds of files by the question that servers answered.
+/// Monitoring endpoints, each with the artifact type of its responses.
 pub(super) const KINDS: [(&str, &str); 9] = [
     ("VARZ", "variables"),
     ("CONNZ", "connections"),
@@ -33,10 +33,10 @@ pub(super) const KINDS: [(&str, &str); 9] = [
     ("HEALTHZ", "health"),
 ];
 
-/// Tags by which a file is found.
+/// The tags that identify a file in the manifest.
 pub(super) type Tags = BTreeMap<String, String>;
 
-/// Tags of an answer from the server that `info` describes.
+/// Tags for a response of type `kind` from the server that `info` describes.
 pub(super) fn tags_of(info: &Value, kind: &str) -> Tags {
     let text = |key: &str| info[key].as_str().filter(|text| !text.is_empty());
     let mut tags = Tags::from([
@@ -53,7 +53,7 @@ pub(super) fn tags_of(info: &Value, kind: &str) -> Tags {
     tags
 }
 
-/// Path of an answer with these tags, without an ending.
+/// Archive path for an artifact with these tags, without a file extension.
 fn place(tags: &Tags) -> anyhow::Result<String> {
     for (name, value) in tags {
         if value.is_empty() || value == "." || value == ".." || value.contains(['/', '\\']) {
@@ -87,11 +87,11 @@ fn place(tags: &Tags) -> anyhow::Result<String> {
     )
 }
 
-/// An archive that is being written.
+/// Writes an archive.
 pub(super) struct Writer {
     zip: ZipWriter<File>,
     options: SimpleFileOptions,
-    /// Pages each folder has.
+    /// Number of pages written so far, by directory.
     pages: BTreeMap<String, u32>,
     manifest: Map<String, Value>,
 }
@@ -119,7 +119,7 @@ impl Writer {
         })
     }
 
-    /// Adds an answer of a server, as a further page if one with the same tags is there.
+    /// Adds a server response. Responses with the same tags become consecutive pages.
     pub(super) fn add(&mut self, value: &Value, tags: &Tags) -> anyhow::Result<()> {
         let folder = place(tags)?;
         let page = self.pages.entry(folder.clone()).or_default();
@@ -128,7 +128,7 @@ impl Writer {
         self.file(path, &serde_json::to_vec_pretty(value)?, tags)
     }
 
-    /// Adds a file that has no pages.
+    /// Adds an unpaged file.
     pub(super) fn add_file(&mut self, bytes: &[u8], ending: &str, tags: &Tags) -> anyhow::Result<()> {
         self.file(format!("{}.{ending}", place(tags)?), bytes, tags)
     }
@@ -143,7 +143,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the list of files, without which an archive cannot be read.
+    /// Writes the manifest, without which the archive cannot be read, and syncs the file.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
         self.zip.start_file(MANIFEST, self.options)?;
         self.zip.write_all(&serde_json::to_vec_pretty(&self.manifest)?)?;
@@ -152,19 +152,19 @@ impl Writer {
     }
 }
 
-/// A file of an archive.
+/// A JSON file from an archive, with its tags.
 pub(super) struct Artifact {
     tags: Tags,
     body: Value,
 }
 
 impl Artifact {
-    /// A tag; empty if the file has none of this name.
+    /// The value of tag `name`, or an empty string.
     pub(super) fn tag(&self, name: &str) -> &str {
         self.tags.get(name).map(String::as_str).unwrap_or_default()
     }
 
-    /// The server's answer, without the description of the server around it.
+    /// The response data, without the envelope that describes the server.
     pub(super) fn data(&self) -> &Value {
         let data = &self.body["data"];
         if self.body["server"].is_object() && !data.is_null() {
@@ -175,7 +175,7 @@ impl Artifact {
     }
 }
 
-/// An archive that is read.
+/// An archive opened for reading.
 pub(crate) struct Archive {
     zip: ZipArchive<BufReader<File>>,
     files: Vec<(String, Tags)>,
@@ -203,12 +203,12 @@ impl Archive {
         })
     }
 
-    /// All files of this kind, pages in order.
+    /// All artifacts of type `kind`, with pages in order.
     pub(super) fn all(&mut self, kind: &str) -> anyhow::Result<Vec<Artifact>> {
         self.wanted(|tags| tags.get("artifact_type").is_some_and(|found| found == kind))
     }
 
-    /// Facts about the gathering: the person, the time and the server.
+    /// Capture metadata: user, time and connected server.
     pub(super) fn metadata(&mut self) -> anyhow::Result<Value> {
         let found = self.wanted(|tags| {
             tags.get("special")
@@ -233,7 +233,7 @@ impl Archive {
         files.map(artifact).collect()
     }
 
-    /// Answers that servers would give to a question on `subject`.
+    /// The recorded responses to a system request on `subject`.
     pub(crate) fn answers(&mut self, subject: &str) -> anyhow::Result<Vec<Value>> {
         let question = subject.rsplit('.').next().unwrap_or_default();
         let is_statistics = subject.starts_with("$SYS.REQ.SERVER") && matches!(question, "PING" | "STATSZ");
@@ -264,7 +264,7 @@ fn read(zip: &mut ZipArchive<BufReader<File>>, path: &str) -> anyhow::Result<Vec
     Ok(bytes)
 }
 
-/// The statistics of a server, from its variables.
+/// Builds a STATSZ response from a VARZ response.
 fn statistics(varz: &Value) -> Value {
     let data = &varz["data"];
     let list = |key: &str| {

@@ -1,4 +1,4 @@
-//! The checks of `audit analyze`, with the codes, thresholds and texts of the official tool.
+//! The checks of `audit analyze`, with the codes, thresholds and texts of the official `nats` CLI.
 
 use std::fmt;
 
@@ -48,14 +48,14 @@ impl fmt::Display for Setting {
     }
 }
 
-/// How bad it is when a check finds something.
+/// Severity of a check's findings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Grade {
     Warning,
     Failure,
 }
 
-/// Looks for one kind of problem.
+/// An audit check for one kind of problem.
 #[derive(Debug)]
 pub(super) struct Check {
     pub(super) code: &'static str,
@@ -68,7 +68,7 @@ pub(super) struct Check {
 }
 
 impl Check {
-    /// The threshold `key`.
+    /// The value of threshold `key`; infinite if the check has no such setting.
     pub(super) fn limit(&self, key: &str) -> f64 {
         let found = self.settings.iter().find(|setting| setting.key == key);
         found.map_or(f64::INFINITY, |setting| setting.value)
@@ -93,7 +93,7 @@ impl Check {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) examples: Vec<String>,
-    /// One of them is worse than the check is by itself.
+    /// Fails the check even if its severity is only a warning.
     pub(super) is_critical: bool,
 }
 
@@ -103,7 +103,7 @@ impl Findings {
     }
 }
 
-/// Files of a kind without which a check says nothing.
+/// All artifacts of type `kind`. Fails if there are none, which skips the check.
 pub(super) fn need(archive: &mut Archive, kind: &str) -> anyhow::Result<Vec<Artifact>> {
     let found = archive.all(kind)?;
     if found.is_empty() {
@@ -163,7 +163,7 @@ pub(super) fn all() -> impl Iterator<Item = &'static Check> {
     CHECKS.iter()
 }
 
-/// Outcome of a check, as number and word of the official tool.
+/// The outcome of a check, as the numeric code and label of the official `nats` CLI.
 fn outcome(check: &Check, findings: &Findings) -> (u8, &'static str) {
     match (
         findings.examples.is_empty(),
@@ -175,7 +175,8 @@ fn outcome(check: &Check, findings: &Findings) -> (u8, &'static str) {
     }
 }
 
-/// Runs all checks but those whose code or suite `skip` names. The report is in the format of the official tool.
+/// Runs all checks except those whose code or suite is in `skip`. Returns a report in the format of the official `nats`
+/// CLI.
 pub(super) fn analyze(archive: &mut Archive, skip: &[String]) -> anyhow::Result<Value> {
     let names = |name: &str| skip.iter().any(|skipped| skipped.eq_ignore_ascii_case(name));
     if let Some(unknown) = skip.iter().find(|name| {

@@ -1,5 +1,5 @@
-//! `audit gather`: asks all servers of a deployment for their monitoring data and keeps the answers in one file. An answer
-//! that does not come is noted in the log inside the archive, and gathering goes on.
+//! `audit gather`: collects monitoring data from all servers of a deployment into one archive. A failed request is
+//! recorded in the archive's log and does not stop the capture.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -13,7 +13,7 @@ use crate::server::system::gather_raw;
 use crate::session::Session;
 use crate::values::now;
 
-/// Questions about an account, with the kind of their answers.
+/// Per-account monitoring endpoints, each with the artifact type of its responses.
 const OF_ACCOUNTS: [(&str, &str); 5] = [
     ("CONNZ", "account_connections"),
     ("LEAFZ", "account_leafs"),
@@ -30,21 +30,21 @@ const PROFILES: [&str; 7] = [
     "block",
     "cpu",
 ];
-/// Connections or subscriptions asked for at once.
+/// Connections or subscriptions requested per page.
 const PAGE: u64 = 1024;
-/// Pages of one server at most.
+/// Maximum pages per server and endpoint.
 const PAGES_MAX: u64 = 9999;
 
 struct Gatherer<'a> {
     session: &'a Session,
     writer: Writer,
     log: String,
-    /// Descriptions that servers gave of themselves, by their id.
+    /// Server info of the discovered servers, by server ID.
     servers: BTreeMap<String, Value>,
 }
 
 impl Gatherer<'_> {
-    /// Tells the person, and the log in the archive.
+    /// Appends a line to the archive's log, and prints it unless `--no-progress` is set.
     fn note(&mut self, text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
         // Writing to a string cannot fail.
         let _ = writeln!(self.log, "{text}");
@@ -55,7 +55,7 @@ impl Gatherer<'_> {
         Ok(())
     }
 
-    /// Answers of known servers that are no errors.
+    /// Sends a request and returns the successful responses from discovered servers. Errors are logged.
     async fn ask(&mut self, subject: &str, body: &Value) -> anyhow::Result<Vec<Value>> {
         let answers = match gather_raw(self.session, subject, &serde_json::to_vec(body)?).await {
             Ok(answers) => answers,
@@ -97,7 +97,7 @@ impl Gatherer<'_> {
         self.note(format_args!("Discovered {count} servers"))
     }
 
-    /// Accounts that a server knows, without the system account.
+    /// Accounts known to any server, except the system account.
     async fn accounts(&mut self) -> anyhow::Result<Vec<String>> {
         let mut accounts = std::collections::BTreeSet::new();
         for answer in self.ask("$SYS.REQ.SERVER.PING.ACCOUNTZ", &json!({})).await? {
@@ -127,7 +127,7 @@ impl Gatherer<'_> {
         self.note(format_args!("Captured {count} server responses"))
     }
 
-    /// Asks one server one question, page by page where its answer has pages. Returns the number of answers.
+    /// Captures one endpoint of one server, paging if the endpoint supports it. Returns the number of responses.
     async fn endpoint(&mut self, id: &str, question: &str, tags: &Tags) -> anyhow::Result<usize> {
         let has_details = self.session.args.switch("details") != Some(false);
         let mut body = if has_details { details(question) } else { json!({}) };
@@ -228,7 +228,7 @@ impl Gatherer<'_> {
             });
             for answer in self.ask("$SYS.REQ.SERVER.PING.JSZ", &body).await? {
                 let details = answer["data"]["account_details"].as_array().into_iter().flatten();
-                // A server without this account describes others.
+                // A server that does not have this account reports other accounts instead.
                 let details =
                     details.filter(|detail| detail["name"] == **account || detail["id"] == **account);
                 for stream in
@@ -247,7 +247,7 @@ impl Gatherer<'_> {
     }
 }
 
-/// Body that asks for everything a question can tell.
+/// Request body that enables all detail options of `endpoint`.
 fn details(question: &str) -> Value {
     match question {
         "CONNZ" | "ROUTEZ" => json!({"subscriptions": true, "subscriptions_detail": true}),
@@ -259,7 +259,7 @@ fn details(question: &str) -> Value {
     }
 }
 
-/// URLs without users and passwords.
+/// Strips user names and passwords from a list of URLs.
 fn without_password(urls: &str) -> String {
     let shown = |url: &str| {
         let (scheme, rest) = url.split_once("://").unwrap_or(("nats", url));

@@ -1,4 +1,4 @@
-//! `audit`: monitoring data of a whole deployment in one file, and checks that find what is wrong in it.
+//! `audit`: captures the monitoring data of a whole deployment in an archive, and analyzes the archive for problems.
 
 pub(crate) mod archive;
 mod checks;

@@ -1,4 +1,4 @@
-//! The report of an analysis, for people.
+//! Renders an audit report as text or Markdown.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::view::human;
 use crate::view::output::paint;
 
-/// Outcomes, the worst first, with their colours.
+/// Outcomes and their colors, worst first.
 const OUTCOMES: [(&str, &str); 4] = [
     ("FAIL", "red"),
     ("WARN", "yellow"),
@@ -33,7 +33,7 @@ fn results(report: &Value) -> impl Iterator<Item = &Value> {
     report["checks"].as_array().into_iter().flatten()
 }
 
-/// Findings with at most `most` examples each. Checks that found nothing are counted, and listed when `is_verbose`.
+/// Renders findings with up to `max` examples each. Passed checks are only counted, unless `is_verbose`.
 pub(super) fn text(report: &Value, most: usize, is_verbose: bool) -> String {
     let metadata = &report["metadata"];
     let mut text = format!(
@@ -81,7 +81,7 @@ pub(super) fn text(report: &Value, most: usize, is_verbose: bool) -> String {
     text
 }
 
-/// The whole report as Markdown.
+/// Renders the full report as Markdown.
 pub(super) fn markdown(report: &Value, most: usize) -> String {
     let metadata = &report["metadata"];
     let mut text = format!(

@@ -23,7 +23,7 @@ fn has_space(text: &str) -> bool {
     text.contains([' ', '\n'])
 }
 
-/// Files by the cluster of their server.
+/// Groups artifacts by the domain and cluster of their server.
 fn by_cluster(files: &[Artifact]) -> BTreeMap<(&str, &str), Vec<&Artifact>> {
     let mut clusters: BTreeMap<_, Vec<&Artifact>> = BTreeMap::new();
     for file in files {
@@ -64,7 +64,7 @@ pub(super) fn versions(_: &Check, archive: &mut Archive, findings: &mut Findings
 
 pub(super) fn cpu(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
     for file in need(archive, "variables")? {
-        // All cores together: 350 % on four of them is 87.5 %.
+        // CPU usage is summed over all cores: 350% on four cores is 87.5%.
         let share = number(&file.data()["cpu"]) / number(&file.data()["cores"]).max(1.0);
         if share > check.limit("cpu") {
             findings.add(format!(
@@ -158,7 +158,7 @@ pub(super) fn certificates(
             else {
                 continue;
             };
-            // Go's first moment stands for no certificate.
+            // Go's zero time means that there is no certificate.
             if end.0 <= 0 {
                 continue;
             }
@@ -201,7 +201,7 @@ pub(super) fn memory(check: &Check, archive: &mut Archive, findings: &mut Findin
     Ok(())
 }
 
-/// Clusters to which a gateway is configured.
+/// Names of the clusters with an explicitly configured gateway in `direction`.
 fn configured<'a>(file: &'a Artifact, direction: &str) -> BTreeSet<&'a str> {
     let gateways = file.data()[direction].as_object().into_iter().flatten();
     let is_configured = |gateway: &Value| gateway["configured"] == true;

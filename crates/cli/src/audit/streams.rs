@@ -13,7 +13,7 @@ use crate::server::check::thresholds::Thresholds;
 use crate::session::typed;
 use crate::values::ratio;
 
-/// A replica of a stream, as one server described it.
+/// A stream replica, as reported by its server.
 struct Replica {
     file: Artifact,
     info: StreamInfo,
@@ -36,7 +36,7 @@ impl Replica {
         self.file.tag("server")
     }
 
-    /// Whether `leader` of a group is this server, or there is no group.
+    /// Whether this replica's server is `leader`. True if there is no raft group.
     fn leads(&self, leader: Option<&str>) -> bool {
         leader.is_none_or(|leader| leader == self.server())
     }
@@ -123,7 +123,7 @@ pub(super) fn limits(check: &Check, archive: &mut Archive, findings: &mut Findin
     Ok(())
 }
 
-/// Adds the result of a monitoring check on `whom` to `findings`.
+/// Adds the warnings and critical results of a monitoring check on `asset` to `findings`.
 fn take(findings: &mut Findings, outcome: &Outcome, whom: &str) {
     for warning in &outcome.warnings {
         findings.add(format!("WARNING: {whom}: {warning}"));

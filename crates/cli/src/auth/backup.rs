@@ -1,5 +1,5 @@
-//! `auth operator backup` and `restore`: an operator with all its accounts, users and keys in one file, as the official tool
-//! writes it. With `--key` only the owner of that key can read it.
+//! `auth operator backup` and `restore`: an operator with all its accounts, users and keys in one file, in the format
+//! of the official `nats` CLI. `--key` encrypts the file with that curve key.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,7 +16,7 @@ use super::store::{Entry, Store};
 use crate::session::Session;
 use crate::view::say;
 
-/// The secret half of a key, if it is here.
+/// The seed for the key `public` in backup format, or null if the store does not have it.
 fn secret(store: &Store, public: &str) -> Value {
     let seed = store.key(public).ok().and_then(|key| key.seed().ok());
     seed.map_or(Value::Null, |seed| json!({"key": seed}))

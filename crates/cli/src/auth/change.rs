@@ -13,7 +13,7 @@ use crate::session::Session;
 use crate::values::now;
 use crate::view::{Cell, Table, say};
 
-/// Flags of lists, and their place in the permissions of a user.
+/// Permission flags, each with its path in the user claims.
 const PERMISSIONS: [(&str, &str, &str); 4] = [
     ("pub-allow", "pub", "allow"),
     ("pub-deny", "pub", "deny"),
@@ -21,7 +21,7 @@ const PERMISSIONS: [(&str, &str, &str); 4] = [
     ("sub-deny", "sub", "deny"),
 ];
 
-/// Signs the changed claims of an operator.
+/// Signs and saves the modified claims of an operator.
 fn save_operator(store: &Store, operator: &Entry) -> anyhow::Result<()> {
     let claims = &operator.claims;
     let key = store.key(operator.subject())?;
@@ -35,7 +35,7 @@ fn save_operator(store: &Store, operator: &Entry) -> anyhow::Result<()> {
     store.save_operator(&operator.name, &token)
 }
 
-/// Signs the changed claims of an account.
+/// Signs and saves the modified claims of an account.
 pub(super) fn save_account(store: &Store, operator: &Entry, account: &Entry) -> anyhow::Result<()> {
     let claims = &account.claims;
     let signer = signer(store, operator, None)?;
@@ -53,7 +53,7 @@ fn ends(claims: &Value) -> i64 {
     claims["exp"].as_i64().unwrap_or(0)
 }
 
-/// Sets tags, or removes those of `--no-tags`.
+/// Applies `--tags` and `--no-tags`.
 fn tags(args: &Args, nats: &mut Value) {
     if args.given("tags") {
         nats["tags"] = args.list("tags").into();
@@ -106,7 +106,7 @@ pub(super) fn operator(session: &Session, path: &str, store: &Store) -> anyhow::
     show(session, &store.operator(Some(&operator.name))?)
 }
 
-/// Appends to a list that may not be there yet.
+/// Appends to the array `list`, creating it if needed.
 pub(super) fn push(nats: &mut Value, list: &str, entry: Value) {
     match nats[list].as_array_mut() {
         Some(list) => list.push(entry),
@@ -114,7 +114,7 @@ pub(super) fn push(nats: &mut Value, list: &str, entry: Value) {
     }
 }
 
-/// Removes the entries of a list that `is_wanted` knows. There must be one.
+/// Removes the entries of `list` that match `is_wanted`. Fails if none match.
 pub(super) fn remove(nats: &mut Value, list: &str, is_wanted: impl Fn(&Value) -> bool) -> anyhow::Result<()> {
     let entries = nats[list].as_array_mut();
     let entries = entries.context("there are no entries to remove")?;
@@ -190,7 +190,7 @@ pub(super) fn account(
     show(session, &store.account(&operator.name, Some(&account.name))?)
 }
 
-/// Makes the credentials a user has invalid, once the account is pushed.
+/// Revokes the user's existing credentials. Takes effect when the account is pushed.
 pub(super) fn revoke(
     store: &Store,
     operator: &Entry,
@@ -205,7 +205,7 @@ pub(super) fn revoke(
     save_account(store, operator, &account)
 }
 
-/// How tokens call a kind of connection.
+/// Maps a `--connection` value to the connection type used in JWTs.
 fn connection(kind: &str) -> &str {
     match kind {
         "nats" => "STANDARD",
@@ -218,7 +218,7 @@ fn connection(kind: &str) -> &str {
     }
 }
 
-/// Sets what the flags say a user may do.
+/// Applies the flags that set a user's permissions and limits.
 fn permissions(args: &Args, nats: &mut Value) -> anyhow::Result<()> {
     for (flag, kind, list) in PERMISSIONS {
         if args.given(flag) {
@@ -276,7 +276,7 @@ pub(super) fn user(
         .map_or(Ok(()), |file| super::credential(session, store, &user, file))
 }
 
-/// The public half of a signing key, which may have a role.
+/// The public key of a signing key entry, which is either a string or a scoped key object.
 fn public(key: &Value) -> &str {
     key.as_str().or_else(|| key["key"].as_str()).unwrap_or_default()
 }
@@ -343,7 +343,7 @@ pub(super) fn keys(
     }
 }
 
-/// Runs `auth account query`: asks servers for the token of an account.
+/// Runs `auth account query`: fetches an account JWT from the servers.
 pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) -> anyhow::Result<()> {
     let args = &session.args;
     let name = args.need("account")?;
@@ -368,7 +368,7 @@ pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) ->
     show(session, &entry)
 }
 
-/// Runs `auth operator import`: takes over the token of an operator, and its keys.
+/// Runs `auth operator import`: adds an operator JWT and its keys to the store.
 pub(super) fn import(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
     let file = args.need("exported")?;

@@ -1,4 +1,4 @@
-//! `auth nkey` and `auth nuid`: makes keys and ids, signs and encrypts with them. Keeps no key.
+//! `auth nkey` and `auth nuid`: generates keys and IDs; signs, verifies and encrypts files. Does not use the key store.
 
 use anyhow::{Context as _, anyhow, bail};
 use base64::Engine;
@@ -39,13 +39,13 @@ fn contents(session: &Session) -> anyhow::Result<Vec<u8>> {
     std::fs::read(file).with_context(|| file.to_owned())
 }
 
-/// The key in a file, or the text itself.
+/// Extracts a key from the file `given`, or from the argument itself if there is no such file.
 pub(super) fn seed(given: &str) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
     let is_key =
         |line: &&str| line.len() >= 56 && line.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit());
     let key = text.lines().map(str::trim).find(is_key);
-    // A text that is no key may be a secret typed wrongly: it is not repeated.
+    // Do not echo the input in the error: it may be a mistyped secret.
     key.map(str::to_owned).context("no key found")
 }
 
@@ -67,7 +67,7 @@ pub(super) fn curve(key: &str) -> anyhow::Result<XKey> {
     key.map_err(|error| anyhow!("invalid curve key: {error}"))
 }
 
-/// Randomness for a key from a file, such as a hardware source.
+/// Reads 32 bytes of key material from a file, such as a hardware random source.
 fn entropy(file: &str) -> anyhow::Result<[u8; 32]> {
     use std::io::Read as _;
     let mut random = [0; 32];

@@ -1,5 +1,4 @@
-//! Exports and imports of accounts, and the mappings of their subjects. Servers learn of a change by
-//! `auth account push`.
+//! Account exports, imports and subject mappings. Changes reach the servers with `auth account push`.
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
@@ -76,13 +75,13 @@ pub(super) fn run(
     )?)
 }
 
-/// Subjects of a bucket, each with the part behind the prefix that an importer gives it.
+/// Subjects of a KV bucket (`%` is its name), each with the local subject that follows the importer's prefix.
 const BUCKET: [(&str, &str); 5] = [
     ("$JS.API.STREAM.INFO.KV_%", "STREAM.INFO.KV_%"),
     ("$JS.API.DIRECT.GET.KV_%.$KV.%.>", "DIRECT.GET.KV_%.$KV.%.>"),
     ("$JS.API.CONSUMER.CREATE.KV_%.>", "CONSUMER.CREATE.KV_%.>"),
     ("$KV.%.>", "$KV.%.>"),
-    // Replies to watchers, the only ones that are no service.
+    // Deliveries to watchers. The only stream export; the rest are services.
     ("_INBOX.KV_%.>", ""),
 ];
 
@@ -139,7 +138,7 @@ fn bucket(
     Ok(())
 }
 
-/// The key of an account that is named, or is a key itself.
+/// Resolves an account name or public key to the public key.
 fn account_key(store: &Store, operator: &Entry, source: &str) -> anyhow::Result<String> {
     let known = store.account(&operator.name, Some(source));
     let key = known.as_ref().map_or(source, |account| account.subject());
@@ -149,7 +148,7 @@ fn account_key(store: &Store, operator: &Entry, source: &str) -> anyhow::Result<
     Ok(key.to_owned())
 }
 
-/// Sets what both exports and imports have.
+/// Sets the fields common to exports and imports.
 fn common(args: &Args, entry: &mut Value) {
     for flag in ["name", "subject"] {
         if let Some(text) = args.filled(flag) {

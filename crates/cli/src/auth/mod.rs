@@ -1,4 +1,5 @@
-//! `auth`: operators, accounts, users and keys. Tokens are made here and sent to servers by `auth account push`.
+//! `auth`: operators, accounts, users and keys. JWTs are created locally; `auth account push` sends them to the
+//! servers.
 
 mod backup;
 mod change;
@@ -17,7 +18,7 @@ use crate::values::now;
 use crate::view::{Cell, Sheet, Table, say};
 use crate::{ask, ids};
 
-/// Largest message of a user unless told otherwise.
+/// Default maximum payload of a user.
 const PAYLOAD: i64 = 1024 * 1024;
 
 /// Runs the command `path`.
@@ -78,16 +79,16 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
 }
 
-/// An operator as a server's configuration names it.
+/// The operator data needed in a server configuration.
 #[derive(Debug)]
 pub(crate) struct Preload {
     pub(crate) name: String,
     pub(crate) token: String,
-    /// Key and token of the system account.
+    /// Public key and JWT of the system account.
     pub(crate) system: Option<(String, String)>,
 }
 
-/// The tokens of the operator that is named or selected.
+/// Loads the JWTs of the named or selected operator and its system account.
 pub(crate) fn preload(operator: Option<&str>) -> anyhow::Result<Preload> {
     let store = Store::open()?;
     let operator = store.operator(operator)?;
@@ -138,7 +139,7 @@ fn show(session: &Session, entry: &Entry) -> anyhow::Result<()> {
     session.out.sheet(&sheet)
 }
 
-/// Rows for all that a token allows; -1 is no limit.
+/// Adds a row for each claim, flattening nested objects. -1 is shown as unlimited.
 fn rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         let label = if prefix.is_empty() {
@@ -164,7 +165,7 @@ fn rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
     }
 }
 
-/// The name that is given, or one the person types.
+/// Returns the value of `argument`, prompting for it on a terminal if it is missing.
 fn name(session: &Session, argument: &str, question: &str) -> anyhow::Result<String> {
     match session.args.filled(argument) {
         Some(name) => Ok(name.to_owned()),
@@ -173,7 +174,7 @@ fn name(session: &Session, argument: &str, question: &str) -> anyhow::Result<Str
     }
 }
 
-/// Limits of an account without limits.
+/// Default account claims, with all limits disabled.
 fn unlimited() -> Value {
     json!({
         "limits": {
@@ -235,7 +236,7 @@ fn operators(session: &Session, store: &Store) -> anyhow::Result<()> {
     }
 }
 
-/// Time at which something ends that is valid for as long as the flag says; 0 is never.
+/// Expiry in Unix seconds for the validity period in `flag`; 0 means never.
 fn expiry(session: &Session, flag: &str) -> anyhow::Result<i64> {
     let valid = session.args.duration(flag)?.filter(|valid| valid.0 > 0);
     Ok(valid.map_or(0, |valid| now().0.saturating_add(valid.0) / 1_000_000_000))
@@ -305,7 +306,7 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
     show(session, &store.account(&operator.name, Some(&name))?)
 }
 
-/// The key that speaks for `owner`: the one that is named, or its own.
+/// The key that signs on behalf of `owner`: the signing key `key` if given, else the owner's identity key.
 fn signer(store: &Store, owner: &Entry, key: Option<&str>) -> anyhow::Result<KeyPair> {
     let Some(key) = key else {
         return store.key(owner.subject());
@@ -340,7 +341,7 @@ fn accounts(session: &Session, store: &Store, operator: &Entry) -> anyhow::Resul
     }
 }
 
-/// Sends an account's token to all servers.
+/// Sends an account JWT to all servers.
 async fn push(session: &Session, account: &Entry) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(&account.path)?;
     if session.args.on("show") {
@@ -445,7 +446,7 @@ fn users(session: &Session, store: &Store, operator: &Entry, account: &Entry) ->
     }
 }
 
-/// Writes the file a client logs in with.
+/// Writes a credentials file with the user's JWT and seed.
 fn credential(session: &Session, store: &Store, user: &Entry, file: &str) -> anyhow::Result<()> {
     use std::io::Write;
     let args = &session.args;

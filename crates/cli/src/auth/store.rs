@@ -1,4 +1,5 @@
-//! Operators, accounts and users as signed tokens in files, in the layout `nsc` and the official tool share. Asks no server.
+//! Local store of operator, account and user JWTs and their keys, in the layout shared by `nsc` and the official `nats`
+//! CLI.
 
 use std::fs;
 use std::io::Write;
@@ -14,17 +15,17 @@ use sha2::{Digest, Sha512_256};
 
 use crate::values::now;
 
-/// Header of every token.
+/// JOSE header of every JWT.
 const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
 
-/// The folder with tokens and keys.
+/// The directory tree that holds JWTs and keys.
 #[derive(Debug, Clone)]
 pub(super) struct Store {
     root: PathBuf,
     config: PathBuf,
 }
 
-/// A token that was read, and where.
+/// The decoded claims of a stored JWT, and its path.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) name: String,
@@ -33,7 +34,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// The public key it is about.
+    /// The public key that the JWT describes (its `sub` claim).
     pub(super) fn subject(&self) -> &str {
         self.claims["sub"].as_str().unwrap_or_default()
     }
@@ -65,7 +66,7 @@ impl Store {
         self.operator_folder(operator).join("accounts").join(account)
     }
 
-    /// Names of the folders in `folder`, in order.
+    /// Sorted names of the non-hidden entries in `dir` that end in `suffix`, with the suffix removed.
     fn names(folder: &Path, suffix: &str) -> Vec<String> {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let name = |entry: fs::DirEntry| {
@@ -96,7 +97,7 @@ impl Store {
         Self::names(&self.root.join("stores"), "")
     }
 
-    /// The operator that is named, selected, or the only one.
+    /// Loads the named operator, else the selected one, else the only one.
     pub(super) fn operator(&self, name: Option<&str>) -> anyhow::Result<Entry> {
         let selected = || {
             let config: Value = serde_json::from_slice(&fs::read(&self.config).ok()?).ok()?;
@@ -133,7 +134,7 @@ impl Store {
         Self::names(&self.operator_folder(operator).join("accounts"), "")
     }
 
-    /// The account that is named, or the only one beside the system account.
+    /// Loads the named account, else the only one apart from the system account.
     pub(super) fn account(&self, operator: &str, name: Option<&str>) -> anyhow::Result<Entry> {
         let mut accounts = self.accounts(operator);
         accounts.retain(|account| account != "SYSTEM");
@@ -162,7 +163,7 @@ impl Store {
         Self::read(path, name, "user")
     }
 
-    /// Writes an operator's token and the note `nsc` wants beside it.
+    /// Writes an operator JWT and the `.nsc` metadata file that `nsc` expects next to it.
     pub(super) fn save_operator(&self, name: &str, token: &str) -> anyhow::Result<()> {
         let folder = self.operator_folder(checked(name)?);
         let note = json!({"managed": false, "name": name, "kind": "operator", "version": "1"});
@@ -190,7 +191,7 @@ impl Store {
         write(&users.join(format!("{}.jwt", checked(name)?)), token.as_bytes())
     }
 
-    /// Keeps the seed of a key under its public half.
+    /// Saves a seed in a file named after its public key.
     pub(super) fn save_key(&self, key: &KeyPair) -> anyhow::Result<()> {
         let seed = key.seed().map_err(|error| anyhow!("{error}"))?;
         write(&self.key_path(&key.public_key())?, seed.as_bytes())
@@ -207,7 +208,7 @@ impl Store {
             .join(format!("{public}.nk")))
     }
 
-    /// The key whose public half is `public`.
+    /// Loads the key pair for the public key `public`.
     pub(super) fn key(&self, public: &str) -> anyhow::Result<KeyPair> {
         let path = self.key_path(public)?;
         let seed =
@@ -216,7 +217,7 @@ impl Store {
     }
 }
 
-/// Refuses names that would leave their folder.
+/// Rejects names that could escape their directory.
 fn checked(name: &str) -> anyhow::Result<&str> {
     if name.is_empty() || name.contains(['/', '\\']) || name.starts_with('.') {
         bail!("{name:?} is not a valid name");
@@ -224,7 +225,7 @@ fn checked(name: &str) -> anyhow::Result<&str> {
     Ok(name)
 }
 
-/// Writes a file only its owner may read, in one step.
+/// Atomically writes a file that only its owner can read.
 fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
     let folder = path.parent().context("the path has no parent directory")?;
     fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
@@ -234,7 +235,7 @@ fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Signs what `signer` says of `subject`.
+/// Builds a JWT for `subject` with the claims `nats`, signed by `signer`.
 pub(super) fn sign(
     signer: &KeyPair,
     subject: &str,

@@ -1,4 +1,4 @@
-//! `backup edit`: a copy of a backup with some of its messages, which restores like any other.
+//! `backup edit`: copies a subset of a backup's messages into a new, restorable backup.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::session::Session;
 use crate::values::now;
 use crate::view::{Sheet, human, say};
 
-/// Flags that say in `backup.json` how a copy was made.
+/// Flags recorded in `backup.json` to document how the copy was made.
 const RECORDED: [&str; 12] = [
     "subject",
     "exclude-subject",
@@ -32,7 +32,7 @@ const RECORDED: [&str; 12] = [
     "kv-compact",
 ];
 
-/// Numbers of a copy.
+/// Statistics of an edit.
 #[derive(Default)]
 struct Report {
     messages: u64,
@@ -41,7 +41,7 @@ struct Report {
     kept_subjects: HashSet<Box<[u8]>>,
     bytes: u64,
     first: u64,
-    /// Messages that a restore would throw away at once.
+    /// Messages older than `max_age`, which a restore would discard immediately.
     too_old: u64,
     dropped: BTreeMap<Dropped, u64>,
     consumers: [u64; 2],
@@ -49,7 +49,7 @@ struct Report {
     state_ts_ns: i64,
 }
 
-/// Messages that are the newest of their subjects.
+/// Sequences to keep under `--last-per-subject` or `--kv-compact`; `None` if neither is set.
 fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Result<Option<HashSet<u64>>> {
     let args = &session.args;
     let compacts = args.on("kv-compact");
@@ -65,7 +65,7 @@ fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Resu
     if compacts && bucket.is_none_or(|bucket| config["subjects"] != json!([format!("$KV.{bucket}.>")])) {
         bail!("--kv-compact requires a backup of a KV bucket");
     }
-    // Whether a message deletes its key.
+    // Per subject: the newest sequences, and whether each is a KV delete marker.
     let mut newest: HashMap<Box<[u8]>, VecDeque<(u64, bool)>> = HashMap::new();
     backup.read(session, |item| {
         if let Item::Message(entry) = item
@@ -84,7 +84,7 @@ fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Resu
     Ok(Some(kept.map(|(seq, _)| seq).collect()))
 }
 
-/// Whether a message takes a key of a bucket away.
+/// Whether the headers mark a KV delete or purge.
 fn is_deletion(block: &[u8]) -> bool {
     headers(block).any(|(name, value)| match name {
         _ if name.eq_ignore_ascii_case("KV-Operation") => matches!(value, "DEL" | "PURGE"),
@@ -95,7 +95,7 @@ fn is_deletion(block: &[u8]) -> bool {
     })
 }
 
-/// Hashes for names, where the copy is to have them.
+/// Returns the obfuscator if `--obfuscate` is set.
 fn names(args: &Args) -> anyhow::Result<Option<Names>> {
     Ok(match (args.on("obfuscate"), args.filled("obfuscation-key")) {
         (true, Some(file)) => Some(Names::load(Path::new(file))?),
@@ -164,7 +164,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
         if !renumbers {
             head["first_seq"] = report.state["first_seq"].clone();
         }
-        // The key is there before the copy: without it nobody could read the names.
+        // Write the key file first: without it the names in the copy cannot be recovered.
         if let Some(names) = &names {
             names.save(folder, args.filled("obfuscation-key"))?;
         }
@@ -177,7 +177,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     }
 }
 
-/// Says where the file is that leads back to the names.
+/// Prints the location of the key file that maps hashes back to names.
 fn tell_of_names(session: &Session, folder: &Path) -> std::io::Result<()> {
     say!(
         session,
@@ -186,7 +186,7 @@ fn tell_of_names(session: &Session, folder: &Path) -> std::io::Result<()> {
     )
 }
 
-/// State of the stream that the copy restores to.
+/// The stream state that restoring the copy will produce.
 fn restored(report: &Report, meta: &Value, renumbers: bool) -> Value {
     let last = last_seq(report, meta);
     let (first, last) = match () {
@@ -200,7 +200,7 @@ fn restored(report: &Report, meta: &Value, renumbers: bool) -> Value {
     })
 }
 
-/// Content of the copy's `backup.json`.
+/// Builds the copy's `backup.json`.
 fn described(
     args: &Args,
     backup: &Backup,
@@ -226,7 +226,7 @@ fn described(
     Ok(meta)
 }
 
-/// The last sequence of the source, with the larger of what its two places say.
+/// The source's last sequence: the larger of the values in the archive and in `backup.json`.
 fn last_seq(report: &Report, meta: &Value) -> u64 {
     let of = |state: &Value| state["last_seq"].as_u64().unwrap_or(0);
     of(&report.state).max(of(&meta["state"]))
@@ -244,7 +244,7 @@ impl Report {
     }
 }
 
-/// The flags of a copy, in one order.
+/// The edit's flags in canonical order, for `backup.json`.
 fn recorded(args: &Args) -> Vec<String> {
     let mut all = Vec::new();
     for flag in RECORDED {
@@ -261,7 +261,7 @@ fn recorded(args: &Args) -> Vec<String> {
     all
 }
 
-/// Reasons why a restore would not keep all that the copy has.
+/// Warnings about stream limits that would discard messages when the copy is restored.
 fn warnings(report: &Report, config: &Value) -> Vec<String> {
     let limit = |key: &str| {
         config[key]

@@ -9,7 +9,7 @@ use super::folder::headers;
 use crate::args::Args;
 use crate::subscribe::matches;
 
-/// Why a message is left out.
+/// Why a message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dropped {
     Sequence,
@@ -17,7 +17,7 @@ pub(super) enum Dropped {
     Subject,
     Header,
     Payload,
-    /// Newer ones of the subject are enough.
+    /// Superseded by newer messages on the same subject.
     Older,
 }
 
@@ -34,7 +34,7 @@ impl Dropped {
     }
 }
 
-/// Filters of the command line.
+/// Message filters from the command line.
 pub(super) struct Filters {
     subjects: Vec<String>,
     without_subjects: Vec<String>,
@@ -42,7 +42,7 @@ pub(super) struct Filters {
     before: Option<GoTime>,
     first: u64,
     last: u64,
-    /// Headers, with a value or any.
+    /// Header names to match, each with an optional required value.
     headers: Vec<(String, Option<String>)>,
     without_headers: Vec<String>,
     payloads: Vec<Regex>,
@@ -89,7 +89,7 @@ impl Filters {
         Ok(filters)
     }
 
-    /// Why `message` is left out; `None` if it stays.
+    /// Why `message` is dropped; `None` if it is kept.
     pub(super) fn drops(&self, message: &Entry) -> Option<Dropped> {
         if !(self.first..=self.last).contains(&message.seq) {
             return Some(Dropped::Sequence);

@@ -1,4 +1,4 @@
-//! A backup on disk: `backup.json`, and the archive beside it, which is read entry by entry or written anew. Decides nothing.
+//! Reads and writes a backup directory: `backup.json` and the archive next to it. Archives are streamed entry by entry.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _, Write as _};
@@ -14,27 +14,27 @@ use crate::session::Session;
 use crate::stream::backup::{ARCHIVE, META, OLD_ARCHIVE};
 use crate::view::progress::{Progress, Unit};
 
-/// Entries of a new archive until its head is known.
+/// Temporary file for the entries of a new archive, until the state entry that precedes them is known.
 const BODY: &str = "body";
-/// Packed bytes are written from this many on.
+/// Packed output is written once this many bytes are buffered.
 const WRITE_BYTES: usize = 1 << 20;
 
-/// A backup that is there.
+/// An existing backup.
 pub(super) struct Backup {
     archive: PathBuf,
     /// Configuration and state of the stream, and how the backup was made.
     pub(super) meta: Value,
 }
 
-/// A part of a backup, in the order in which they come.
+/// An archive entry. The variants are in archive order.
 pub(super) enum Item {
-    /// The stream's state, and when it was so.
+    /// The stream state, and its timestamp in nanoseconds.
     State(Value, i64),
     Consumer(Entry),
     Message(Entry),
 }
 
-/// Counts the bytes that are read.
+/// A reader that reports the bytes read to a progress bar.
 struct Counted {
     file: BufReader<File>,
     progress: Progress,
@@ -48,7 +48,7 @@ impl Read for Counted {
     }
 }
 
-/// Order of the entries of an archive, and how far it has come.
+/// Classifies archive entries and checks their order: state, consumers, then messages by ascending sequence.
 #[derive(Default)]
 struct Order {
     consumers_left: Option<u64>,
@@ -104,7 +104,7 @@ impl Backup {
         Ok(Self { archive, meta })
     }
 
-    /// Hands over each item. Fails where the archive is damaged or ends too early.
+    /// Calls `each` for every item. Fails if the archive is corrupt or truncated.
     pub(super) fn read(
         &self,
         session: &Session,
@@ -135,7 +135,7 @@ impl Backup {
         }
     }
 
-    /// The hash of the archive.
+    /// The SHA-256 digest of the archive.
     pub(super) fn digest(&self) -> anyhow::Result<String> {
         let mut file = File::open(&self.archive)?;
         let (mut hash, mut buffer) = (Sha256::new(), vec![0; 64 * 1024]);
@@ -152,7 +152,7 @@ impl Backup {
     }
 }
 
-/// A backup that is being written: in a folder of its own, until it is whole.
+/// Writes a new backup in a staging directory, which is renamed into place once complete.
 pub(crate) struct Target {
     folder: PathBuf,
     staging: TempDir,
@@ -205,7 +205,7 @@ impl Target {
         Ok(())
     }
 
-    /// Writes the head, `state` as of `ts_ns`, before the entries, and puts everything in its place.
+    /// Writes the state entry (`state` at `ts_ns`) followed by the buffered entries, and moves the backup into place.
     pub(super) fn finish(mut self, state: &Value, ts_ns: i64, meta: &Value) -> anyhow::Result<()> {
         let rest = self.packer.finish();
         self.body.write_all(&rest)?;
@@ -229,7 +229,7 @@ impl Target {
     }
 }
 
-/// Bytes that a message takes in a store of this kind, as servers count them.
+/// Size of a message in the given storage type, as servers account for it.
 pub(super) fn stored_size(storage: &Value, entry: &Entry) -> u64 {
     let (name, headers, payload) = (entry.name.len(), entry.headers.len(), entry.payload.len());
     let around = match (storage == "memory", headers) {
@@ -240,7 +240,7 @@ pub(super) fn stored_size(storage: &Value, entry: &Entry) -> u64 {
     (name + headers + payload + around) as u64
 }
 
-/// Name and value of each line of a header block.
+/// Iterates over the names and values in a header block.
 pub(super) fn headers(block: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     let text = std::str::from_utf8(block).unwrap_or_default();
     let lines = text.split("\r\n").skip(1);

@@ -1,4 +1,4 @@
-//! Backups of streams in folders, without a server: what is in them, whether they are whole, and copies with a part of their messages.
+//! Offline commands for stream backups: inspect, validate, and copy with filters. No server is needed.
 
 mod edit;
 mod filters;
@@ -35,7 +35,7 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Facts about a backup that was read to its end.
+/// Summary of a backup, collected by reading all of it.
 #[derive(Default)]
 struct Content {
     declared: Value,
@@ -43,7 +43,7 @@ struct Content {
     entries: u64,
     messages: u64,
     bytes: u64,
-    /// Sequence and time of the first and the last message.
+    /// Sequence and timestamp of the first and the last message.
     ends: Option<[(u64, i64); 2]>,
     subjects: BTreeMap<String, u64>,
 }
@@ -51,7 +51,7 @@ struct Content {
 fn read(session: &Session, backup: &Backup) -> anyhow::Result<Content> {
     let mut content = Content::default();
     let storage = &backup.meta["config"]["storage"];
-    // The end is an entry too.
+    // The end marker counts as an entry.
     content.entries = 1;
     backup.read(session, |item| {
         content.entries += 1;
@@ -94,7 +94,8 @@ fn validate(session: &Session) -> anyhow::Result<()> {
     )?)
 }
 
-/// Facts about a backup as the official tool names them; with every subject if `lists`.
+/// The summary as JSON, with the field names of the official `nats` CLI. Includes per-subject counts if
+/// `list_subjects`.
 fn as_json(meta: &Value, content: &Content, lists: bool) -> anyhow::Result<Value> {
     let ends = content.ends.unwrap_or_default();
     let mut all = json!({

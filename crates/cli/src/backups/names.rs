@@ -1,5 +1,5 @@
-//! Names in backups that are shared: keyed hashes in their place, and the file that leads back from these. The hashes and the file are
-//! those of the official tool.
+//! Obfuscates backups for sharing: replaces names with keyed hashes, and keeps a key file that maps the hashes back.
+//! Both are compatible with the official `nats` CLI.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,12 +17,12 @@ use super::folder::headers;
 
 const VERSION: u64 = 1;
 const SECRET_BYTES: usize = 32;
-/// Shortest hash; longer names keep their length.
+/// Minimum hash length. Longer names get a hash of their own length.
 const HASH_CHARS_MIN: usize = 16;
 const BLOCK_BYTES: usize = 64;
-/// Begin names of streams that tools look for.
+/// Stream name prefixes that are preserved, because tools recognize buckets by them.
 const PREFIXES: [&str; 2] = ["KV_", "OBJ_"];
-/// Headers whose values say how a message is treated, and name nothing.
+/// Headers whose values are preserved: they control message handling and contain no names.
 const PLAIN: [&str; 10] = [
     "KV-Operation",
     known::MARKER_REASON,
@@ -42,13 +42,13 @@ const SUBJECTS: [&str; 3] = [
     known::SCHEDULE_SOURCE,
 ];
 
-/// Hashes that were given so far, and the key they depend on.
+/// Hashes names with a secret key, and remembers the name behind each hash.
 pub(super) struct Names {
     secret: [u8; SECRET_BYTES],
     by_hash: BTreeMap<String, String>,
 }
 
-/// HMAC-SHA256 of all `parts`.
+/// HMAC-SHA256 of the concatenated `parts`.
 fn keyed(secret: &[u8; SECRET_BYTES], parts: &[&[u8]]) -> [u8; 32] {
     let pad = |with: u8| {
         let mut block = [with; BLOCK_BYTES];
@@ -64,7 +64,7 @@ fn keyed(secret: &[u8; SECRET_BYTES], parts: &[&[u8]]) -> [u8; 32] {
 }
 
 impl Names {
-    /// None yet, with a key of their own.
+    /// Creates an obfuscator with a random key.
     pub(super) fn new() -> Self {
         Self {
             secret: rand::random(),
@@ -72,7 +72,7 @@ impl Names {
         }
     }
 
-    /// Reads the names of an earlier copy.
+    /// Loads and verifies the key file of an earlier copy.
     pub(super) fn load(file: &Path) -> anyhow::Result<Self> {
         let shown = || file.display().to_string();
         let text = std::fs::read(file).with_context(shown)?;
@@ -95,14 +95,14 @@ impl Names {
         Ok(names)
     }
 
-    /// Where the file of the copy in `folder` is.
+    /// Path of the key file for the copy in `dir`.
     pub(super) fn file(folder: &Path) -> PathBuf {
         let mut name = folder.components().collect::<PathBuf>().into_os_string();
         name.push(".keys.json");
         name.into()
     }
 
-    /// Writes the file for the copy in `folder`. Only the one that was read, `earlier`, is written over.
+    /// Writes the key file for the copy in `dir`. An existing file is overwritten only if it is `loaded_from`.
     pub(super) fn save(&self, folder: &Path, earlier: Option<&str>) -> anyhow::Result<()> {
         let file = Self::file(folder);
         let is_same = earlier
@@ -116,7 +116,7 @@ impl Names {
         Ok(serde_json::to_writer_pretty(out, &all)?)
     }
 
-    /// The hash of one token.
+    /// Hashes one token, and records the mapping.
     fn token(&mut self, name: &str) -> String {
         if name.is_empty() {
             return String::new();
@@ -137,7 +137,7 @@ impl Names {
         hash
     }
 
-    /// A subject, token by token. Wildcards, roots of buckets and the functions of mappings stay.
+    /// Hashes a subject token by token. Wildcards, `$KV`, `$O` and mapping functions are preserved.
     fn subject(&mut self, subject: &str) -> String {
         let tokens = subject.split('.').map(|token| match token {
             "*" | ">" | "$KV" | "$O" => token.to_owned(),
@@ -153,7 +153,7 @@ impl Names {
         format!("{prefix}{}", self.token(&name[prefix.len()..]))
     }
 
-    /// Replaces the text, or the texts, at `key`.
+    /// Hashes the string, or array of strings, at `key`.
     fn replace(&mut self, value: &mut Value, key: &str, hash: fn(&mut Self, &str) -> String) {
         match value.get_mut(key) {
             Some(Value::String(text)) => *text = hash(self, text),
@@ -168,7 +168,7 @@ impl Names {
         }
     }
 
-    /// Subjects of transforms and republishing.
+    /// Hashes the subjects of a transform or republish configuration.
     fn mapping(&mut self, value: &mut Value) {
         for key in ["src", "dest"] {
             self.replace(value, key, Self::subject);
@@ -192,7 +192,7 @@ impl Names {
         }
     }
 
-    /// Replaces the names in `backup.json`.
+    /// Hashes the names in `backup.json`.
     pub(super) fn meta(&mut self, meta: &mut Value) {
         let config = &mut meta["config"];
         self.replace(config, "name", Self::stream);
@@ -232,7 +232,8 @@ impl Names {
         Ok(entry)
     }
 
-    /// A message with zeros for its payload; counters keep their values.
+    /// Hashes a message's subject and header values, and fills its payload with `0` digits. Counter payloads are
+    /// preserved.
     pub(super) fn message(&mut self, mut entry: Entry, is_counter: bool) -> Entry {
         entry.name = self.subject(&String::from_utf8_lossy(&entry.name)).into_bytes();
         if !entry.headers.is_empty() {
@@ -255,7 +256,7 @@ impl Names {
         entry
     }
 
-    /// `value` with names where it has their hashes.
+    /// Replaces the known hashes in `value` with their names.
     pub(super) fn reveal(&self, value: &str) -> String {
         let name = |token: &str| self.by_hash.get(token).cloned();
         let tokens = value.split('.').map(|token| {
@@ -281,7 +282,7 @@ mod tests {
 
     #[test]
     fn hashes_are_keyed_and_lead_back() {
-        // RFC 4231, test case 2, with its key filled up by zeros.
+        // RFC 4231, test case 2, with the key zero-padded.
         let mut secret = [0; SECRET_BYTES];
         secret[..4].copy_from_slice(b"Jefe");
         let mac = keyed(&secret, &[b"what do ya want ", b"for nothing?"]);

@@ -1,4 +1,4 @@
-//! `subscribe --backup`: messages that are received, as a backup that restores to a stream.
+//! `subscribe --backup`: records received messages as a restorable stream backup.
 
 use std::path::Path;
 
@@ -13,13 +13,13 @@ use crate::pull::delivery;
 use crate::session::token;
 use crate::values::now;
 
-/// A backup that grows with each message.
+/// Appends received messages to a new backup.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     target: Target,
     config: Value,
     source: Value,
-    /// Whether messages keep the sequences of their stream.
+    /// Whether the messages come from a stream, whose sequences are then preserved.
     is_of_stream: bool,
     started: GoTime,
     first: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Records messages on `subjects` into `folder`; `stream` is the configuration of the stream that they come from, if any.
+    /// Starts recording messages on `subjects` into `dir`. `stream` is the configuration of the source stream, if any.
     pub(crate) fn new(folder: &Path, subjects: &[String], stream: Option<Value>) -> anyhow::Result<Self> {
         let is_of_stream = stream.is_some();
         let config = match stream {
@@ -74,7 +74,7 @@ impl Recorder {
             None if self.is_of_stream => bail!("a message on {} has no stream sequence", message.subject()),
             _ => self.last + 1,
         };
-        // Delivered again: it is there already.
+        // Skip redeliveries.
         if seq <= self.last {
             return Ok(());
         }
@@ -94,7 +94,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// Ends the backup. Gives how many messages it has.
+    /// Completes the backup and returns its message count.
     pub(crate) fn finish(mut self) -> anyhow::Result<u64> {
         self.source["ended"] = now().to_string().into();
         let state = json!({

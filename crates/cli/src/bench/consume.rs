@@ -1,4 +1,4 @@
-//! Benchmarks that read streams: by consumers, and without.
+//! Benchmarks that read streams, through consumers or direct gets.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use super::{Worker, from_sequence, stream};
 use crate::pull::{self, Pull, filters};
 use crate::session::Session;
 
-/// Longest wait for messages that should be there.
+/// Maximum wait for messages that should already be stored.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Makes the durable consumer anew that the clients share.
+/// Recreates the durable consumer that the clients share.
 pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (stream, consumer) = (stream(session)?, args.need("consumer")?);
-    // There may be none from before.
+    // The consumer may not exist yet.
     drop(
         session
             .api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)
@@ -36,7 +36,7 @@ pub(super) async fn prepare(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where a stream keeps a message that was read without a consumer.
+/// The stream sequence of a direct get reply.
 fn sequence(reply: &Message) -> Option<u64> {
     reply.header("Nats-Sequence")?.parse().ok()
 }
@@ -92,7 +92,7 @@ impl Worker<'_> {
         self.read(pull, self.count, &acks).await
     }
 
-    /// Each client reads all messages by a consumer of its own.
+    /// Each client reads all messages through its own consumer.
     pub(super) async fn ordered(&mut self) -> anyhow::Result<()> {
         let session = self.bench.session;
         let stream = stream(session)?;
@@ -120,12 +120,12 @@ impl Worker<'_> {
         ))
     }
 
-    /// Reads one message after the other without a consumer.
+    /// Reads messages one at a time with direct gets.
     pub(super) async fn get(&mut self) -> anyhow::Result<()> {
         let subject = self.direct()?;
         let session = self.bench.session;
         let info = crate::stream::info(session, stream(session)?).await?;
-        // Messages before the first one were removed; those between others, too.
+        // Start at the first stored sequence; `next_by_subj` skips interior deletes.
         let mut next = info["state"]["first_seq"].as_u64().unwrap_or(1).max(1) + self.offset;
         self.begin();
         while self.goes_on(self.figures.messages).await {
@@ -148,7 +148,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Reads batches without a consumer.
+    /// Reads messages with batched direct gets.
     pub(super) async fn get_batch(&mut self) -> anyhow::Result<()> {
         let args = &self.bench.session.args;
         let (subject, inbox) = (self.direct()?, self.client.new_inbox());

@@ -1,4 +1,4 @@
-//! Benchmarks without streams: publish, subscribe, ask, answer.
+//! Core NATS benchmarks: publish, subscribe, request and reply.
 
 use std::time::Instant;
 
@@ -74,7 +74,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Answers until the person has enough.
+    /// Replies to requests until interrupted.
     pub(super) async fn serve(&self) -> anyhow::Result<()> {
         let subject = self.bench.session.args.need("subject")?;
         let mut requests = self.client.queue_subscribe(subject, "natterjack-bench").await?;

@@ -1,4 +1,4 @@
-//! Figures of a benchmark: messages, time, latencies; and how they are printed. Measures nothing by itself.
+//! Benchmark statistics (message counts, times, latencies) and their output formats.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use crate::ids;
 use crate::values::{ratio, whole};
 use crate::view::{csv, human, plot};
 
-/// Longest latency that is recorded: an hour.
+/// Maximum recorded latency: one hour, in nanoseconds.
 const LATENCY_MAX: u64 = 3_600_000_000_000;
 
-/// Counts and times of one client.
+/// Statistics of one client.
 #[derive(Debug)]
 pub(super) struct Figures {
     pub(super) messages: u64,
     begun: Option<Instant>,
     ended: Option<Instant>,
-    /// Nanoseconds an operation took.
+    /// Latency per operation, in nanoseconds.
     latencies: Histogram<u64>,
 }
 
@@ -45,7 +45,7 @@ impl Figures {
         self.begun.map_or(Duration::ZERO, |begun| begun.elapsed())
     }
 
-    /// Remembers how long an operation took.
+    /// Records the latency of one operation.
     pub(super) fn record(&mut self, time: Duration) {
         self.latencies
             .saturating_record(u64::try_from(time.as_nanos()).unwrap_or(LATENCY_MAX));
@@ -69,7 +69,7 @@ fn rates(rate: f64, size: u64) -> String {
     format!("{} msgs/sec ~ {bytes}/sec", human::count(whole(rate).into()))
 }
 
-/// Nanoseconds as microseconds with two digits.
+/// Formats nanoseconds as microseconds with two decimals.
 fn micros(nanos: f64) -> String {
     let micros = nanos / 1000.0;
     let fraction = format!("{:.2}", micros.fract());
@@ -104,7 +104,7 @@ fn latency_text(latencies: &Histogram<u64>) -> String {
         .collect()
 }
 
-/// All clients as one: from the first begin to the last end.
+/// Aggregates all clients: the message rate from the earliest start to the latest end, and the merged latencies.
 fn together(all: &[Figures]) -> (f64, Option<Histogram<u64>>) {
     let begun = all.iter().filter_map(|one| one.begun).min();
     let ended = all.iter().filter_map(|one| one.ended).max();
@@ -115,7 +115,7 @@ fn together(all: &[Figures]) -> (f64, Option<Histogram<u64>>) {
     let mut latencies = all.first().map(|one| one.latencies.clone());
     if let Some(sum) = &mut latencies {
         for one in &all[1..] {
-            // All have the same range, so they can be added.
+            // All histograms have the same range, so merging should not fail.
             if sum.add(&one.latencies).is_err() {
                 break;
             }
@@ -124,7 +124,7 @@ fn together(all: &[Figures]) -> (f64, Option<Histogram<u64>>) {
     (ratio(messages) / seconds, latencies)
 }
 
-/// The results as the official tool words them.
+/// Formats the results like the official `nats` CLI.
 pub(super) fn report(title: &str, all: &[Figures], size: u64) -> String {
     let (rate, latencies) = together(all);
     let latencies = latencies.filter(|latencies| !latencies.is_empty());
@@ -166,7 +166,7 @@ pub(super) fn report(title: &str, all: &[Figures], size: u64) -> String {
     text
 }
 
-/// How many operations took how long; the slowest hundredth is left out, it would hide the rest.
+/// Latency histogram up to P99. The slowest 1% would dominate the scale.
 fn histogram(latencies: &Histogram<u64>) -> String {
     let most = latencies.value_at_quantile(0.99).max(10);
     let bars: Vec<(String, f64)> = latencies
@@ -179,7 +179,7 @@ fn histogram(latencies: &Histogram<u64>) -> String {
             )
         })
         .collect();
-    // Bars are sorted by length elsewhere; here time is the order.
+    // `plot::bars` sorts by length, but these must stay in latency order.
     let widest = bars
         .iter()
         .map(|(name, _)| name.chars().count())
@@ -192,7 +192,7 @@ fn histogram(latencies: &Histogram<u64>) -> String {
         .collect()
 }
 
-/// A line for each client.
+/// Formats the results as CSV, one row per client.
 pub(super) fn csv(all: &[Figures], size: u64) -> String {
     let run = ids::unique();
     let headers = "#RunID,ClientID,MsgCount,MsgBytes,MsgsPerSec,BytesPerSec,DurationSecs,MinLatencyMicroSecs,\

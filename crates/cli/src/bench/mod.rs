@@ -1,4 +1,5 @@
-//! `bench`: measures speed as the official tool does: each client has a thread and a connection, all begin together.
+//! `bench`: benchmarks modeled on the official `nats` CLI. Each client has its own thread and connection, and all start
+//! together.
 
 mod consume;
 mod core;
@@ -25,9 +26,9 @@ use crate::view::{human, say};
 
 /// Largest `max_payload` that a server can have.
 const PAYLOAD_MAX: i64 = 64 * 1024 * 1024;
-/// Clients at most; each is a thread.
+/// Maximum number of clients; each is a thread.
 const CLIENTS_MAX: u64 = 1024;
-/// Messages counted before the bar hears of them.
+/// A client updates the progress bar once per this many messages.
 const TICK: u64 = 256;
 
 /// Shared by all clients of a benchmark.
@@ -39,9 +40,9 @@ struct Bench<'a> {
     headers: HeaderBlock,
     clients: u64,
     messages: u64,
-    /// Goes on until then instead of counting messages.
+    /// If nonzero, run for this long instead of for a number of messages.
     duration: Duration,
-    /// Messages a second of one client; 0 is no limit.
+    /// Messages per second per client; 0 is unlimited.
     rate: f64,
     between: Duration,
     progress: Progress,
@@ -53,19 +54,19 @@ struct Bench<'a> {
 /// How messages are spread over subjects.
 #[derive(Debug)]
 struct Subjects {
-    /// Most subjects; 0 is no limit.
+    /// Maximum number of subjects; 0 is unlimited.
     most: u64,
     random: bool,
 }
 
-/// One client at work.
+/// One benchmark client.
 #[derive(Debug)]
 struct Worker<'a> {
     bench: &'a Bench<'a>,
     client: Client,
     index: u64,
     count: u64,
-    /// Messages of the clients before this one.
+    /// Number of messages assigned to the clients before this one.
     offset: u64,
     figures: Figures,
     uncounted: u64,
@@ -127,7 +128,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One client from its connection to its figures.
+/// Connects one client, runs the benchmark and returns its statistics.
 fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<Figures> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -161,7 +162,7 @@ fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<Fi
     })
 }
 
-/// Makes and empties what the benchmark works on.
+/// Creates or purges the stream, bucket or consumer that the benchmark uses.
 async fn prepare(session: &Session, path: &str) -> anyhow::Result<()> {
     let args = &session.args;
     if path.starts_with("bench js ") {
@@ -245,7 +246,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Whether there is more to do after `done` messages. Keeps the pace that is asked for.
+    /// Whether to continue after `done` messages. Sleeps first, as `--sleep` and `--throughput` require.
     async fn goes_on(&self, done: u64) -> bool {
         let bench = self.bench;
         if done > 0 && !bench.between.is_zero() {
@@ -262,7 +263,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Counts messages for the bar.
+    /// Adds messages to the progress bar, in batches.
     fn count(&mut self, more: u64) {
         self.uncounted += more;
         if self.uncounted >= TICK {
@@ -270,7 +271,7 @@ impl Worker<'_> {
         }
     }
 
-    /// The subject of message `number`, with a number behind it in multi-subject mode.
+    /// The subject of message `number`, with a numeric suffix in multi-subject mode.
     fn subject<'b>(&self, base: &'b str, number: u64) -> Cow<'b, str> {
         let Some(subjects) = &self.bench.subjects else {
             return Cow::Borrowed(base);
@@ -293,7 +294,7 @@ impl Worker<'_> {
     }
 }
 
-/// Bytes of each message as `--size` says, or `otherwise`.
+/// The payload size from `--size`, or `default`.
 pub(crate) fn size(session: &Session, otherwise: i64) -> anyhow::Result<usize> {
     let size = session.args.size("size")?.unwrap_or(otherwise).max(0);
     if size > PAYLOAD_MAX {
@@ -307,7 +308,7 @@ fn stream(session: &Session) -> anyhow::Result<&str> {
     session.args.need("stream")
 }
 
-/// The question for `count` stored messages from `seq` on.
+/// Direct get request for `count` messages starting at `seq`.
 fn from_sequence(seq: u64, count: u64, filter: &str) -> Value {
     json!({"seq": seq, "batch": count, "next_by_subj": filter})
 }

@@ -1,4 +1,4 @@
-//! Benchmarks that store messages: one at a time, many at once, in atomic batches, as values of keys.
+//! JetStream publish benchmarks (sync, async, atomic batch, fast batch) and KV benchmarks.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,12 @@ use crate::ids;
 use crate::kv::bucket::Kind;
 use crate::session::{Session, answer};
 
-/// Acknowledgements of a fast batch that may be outstanding.
+/// Maximum outstanding acks of a fast batch.
 const ACKS_OPEN: u64 = 2;
-/// Longest wait for the acknowledgements of a batch.
+/// Maximum wait for each ack of a batch.
 const ACKS: Duration = Duration::from_secs(30);
 
-/// Makes the stream, if that is asked for.
+/// Creates or updates the stream if `--create` is set.
 pub(super) async fn prepare_stream(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     if !args.on("create") {
@@ -55,7 +55,7 @@ pub(super) async fn prepare_stream(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the bucket if there is none.
+/// Creates the bucket if it does not exist, and otherwise purges it if `--purge` is set.
 pub(super) async fn prepare_bucket(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let bucket = args.need("bucket")?;
@@ -89,7 +89,7 @@ impl Worker<'_> {
         Ok(headers)
     }
 
-    /// Stores one message after the other.
+    /// Publishes one message at a time, waiting for each ack.
     pub(super) async fn publish_sync(&mut self) -> anyhow::Result<()> {
         let base = self.bench.session.args.need("subject")?;
         let client = self.client.clone();
@@ -152,7 +152,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Stores batches of which all messages are kept or none.
+    /// Publishes atomic batches.
     pub(super) async fn publish_atomic(&mut self) -> anyhow::Result<()> {
         let args = &self.bench.session.args;
         let (base, batch) = (
@@ -196,7 +196,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Stores all messages in one fast batch, of which the server acknowledges some.
+    /// Publishes all messages in one fast batch, which the server acknowledges only periodically.
     pub(super) async fn publish_fast(&mut self) -> anyhow::Result<()> {
         let args = &self.bench.session.args;
         let base = args.need("subject")?;
@@ -206,7 +206,7 @@ impl Worker<'_> {
         let payload = Bytes::copy_from_slice(&self.bench.payload);
         let mut batch = JetStream::new(self.client.clone()).fast_batch().await?;
         self.begin();
-        // The last message is the one that commits.
+        // Reserve the last message for the commit.
         while self.goes_on(self.figures.messages + 1).await {
             let message = PublishMessage::build()
                 .payload(payload.clone())

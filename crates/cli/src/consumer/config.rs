@@ -1,4 +1,4 @@
-//! Configurations of consumers from flags, files and answers. Sends nothing.
+//! Builds consumer configurations from flags, files and prompts.
 
 use anyhow::bail;
 use natterjack_jsapi::Nanos;
@@ -42,14 +42,14 @@ const FIELDS: &[Field] = &[
     ("pinned-ttl", "priority_timeout", As::Duration),
 ];
 
-/// Flags that name priority groups, and who of a group is served.
+/// Flags that name priority groups, each with the priority policy it selects.
 const GROUPS: [(&str, &str); 3] = [
     ("pinned-groups", "pinned_client"),
     ("overflow-groups", "overflow"),
     ("prioritized-groups", "prioritized"),
 ];
 
-/// The configuration of the consumer that `consumer add` makes.
+/// Builds the configuration for `consumer add`.
 pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
     let may_ask = ask::possible() && !args.on("defaults") && !args.given("config");
     let mut config = args
@@ -101,7 +101,7 @@ fn remove(config: &mut Value, key: &str) {
     }
 }
 
-/// Asks a person for what decides how the consumer works.
+/// Prompts for the main settings that no flag has set.
 fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     if !args.given("target") && !args.on("pull") {
         let target = ask::line("Deliver subject, or pull for a pull consumer", "pull")?;
@@ -136,7 +136,7 @@ fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Changes `config` as the flags say.
+/// Applies the command-line flags to `config`.
 pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     fields::apply(config, args, FIELDS)?;
     if let Some(deliver) = args.filled("deliver") {
@@ -182,7 +182,7 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where the consumer begins.
+/// Sets the deliver policy from a `--deliver` value.
 fn start(config: &mut Value, text: &str) -> anyhow::Result<()> {
     remove(config, "opt_start_seq");
     remove(config, "opt_start_time");
@@ -208,7 +208,7 @@ fn start(config: &mut Value, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits between redeliveries that grow by the same step.
+/// Builds a linear backoff schedule for redeliveries.
 fn backoff(args: &Args) -> anyhow::Result<Value> {
     let steps = args.number("backoff-steps")?.unwrap_or(10).clamp(1, 1000);
     let least = args.duration("backoff-min")?.unwrap_or(Nanos::from_secs(60)).0;

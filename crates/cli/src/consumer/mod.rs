@@ -1,4 +1,4 @@
-//! `consumer`: make, list, show, change and delete consumers, and take messages from them.
+//! `consumer`: create, list, show, edit and delete consumers, and fetch their messages.
 
 mod config;
 mod next;
@@ -75,7 +75,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
 }
 
-/// The consumer the command is about. On a terminal it can be chosen.
+/// The consumer name from the arguments. If it is missing, offers a choice on a terminal.
 async fn chosen(session: &Session, stream: &str) -> anyhow::Result<String> {
     if let Some(name) = session.args.filled("consumer") {
         return Ok(token(name)?.to_owned());
@@ -102,7 +102,7 @@ async fn both(session: &Session) -> anyhow::Result<(String, String)> {
     Ok((stream, consumer))
 }
 
-/// Tells why a consumer delivers nothing, as Natterjack's servers know it.
+/// Prints why a consumer is not delivering, using Natterjack's `CONSUMER.EXPLAIN` API.
 async fn explain(session: &Session) -> anyhow::Result<()> {
     let (stream, consumer) = both(session).await?;
     let call = format!("CONSUMER.EXPLAIN.{}.{}", token(&stream)?, token(&consumer)?);
@@ -154,7 +154,7 @@ async fn print_chosen(session: &Session, only_state: bool) -> anyhow::Result<()>
     print(session, info(session, &stream, &consumer).await?, only_state)
 }
 
-/// Makes or changes a consumer.
+/// Creates or updates a consumer.
 async fn put(session: &Session, stream: &str, config: &Value, action: &str) -> anyhow::Result<Value> {
     let mut call = format!("CONSUMER.CREATE.{}", token(stream)?);
     if let Some(name) = config["name"].as_str().filter(|name| !name.is_empty()) {
@@ -352,10 +352,10 @@ async fn report(session: &Session) -> anyhow::Result<()> {
 }
 
 type Condition = Box<dyn Fn(&ConsumerInfo) -> bool>;
-/// A number of a consumer.
+/// Extracts a counter from a consumer's info.
 type Count = fn(&ConsumerInfo) -> u64;
 
-/// The consumers of a stream that the flags describe.
+/// The stream's consumers that match the filter flags.
 async fn found(session: &Session) -> anyhow::Result<Vec<ConsumerInfo>> {
     let args = &session.args;
     let stream = stream::chosen(session).await?;

@@ -1,4 +1,4 @@
-//! `consumer next` and `consumer sub`: takes messages from a consumer and acknowledges them.
+//! `consumer next` and `consumer sub`: receives messages from a consumer and acknowledges them.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::pull::{Pull, delivery};
 use crate::session::Session;
 use crate::view::{human, say};
 
-/// The answer to a delivery, and its text.
+/// The ack payload selected by the flags, and the confirmation to print.
 fn answer(session: &Session) -> Option<(&'static str, &'static str)> {
     let args = &session.args;
     if args.on("term") {
@@ -82,7 +82,7 @@ async fn show(session: &Session, message: &Message, needs_ack: bool) -> anyhow::
     }
     let answer = answer(session).filter(|_| needs_ack);
     if let (Some((word, text)), Some(reply)) = (answer, message.reply()) {
-        // The server confirms, so that the message is not delivered again after the command has ended.
+        // Wait for the server to confirm the ack, so that the message is not redelivered after the command exits.
         session.request(&reply, word.as_bytes()).await?;
         if !is_raw {
             say!(session, "\n{text}\n")?;
@@ -91,7 +91,7 @@ async fn show(session: &Session, message: &Message, needs_ack: bool) -> anyhow::
     Ok(())
 }
 
-/// Prints messages until the person has enough.
+/// Prints messages until interrupted.
 pub(super) async fn subscribe(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let stream = crate::stream::chosen(session).await?;
@@ -111,7 +111,7 @@ pub(super) async fn subscribe(session: &Session) -> anyhow::Result<()> {
         while let Some(message) = messages.next().await {
             match (message.status(), message.reply()) {
                 (None, _) => show(session, &message, needs_ack).await?,
-                // A flow control request stops the stream until it is answered.
+                // Delivery stalls until a flow control request is answered.
                 (Some(_), Some(reply)) => client.publish(&reply, "").await?,
                 (Some(_), None) => {}
             }

@@ -1,4 +1,4 @@
-//! Shows a consumer as a sheet. Asks no server.
+//! Formats consumer info for display.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, PriorityPolicy, SequenceInfo};
 use natterjack_jsapi::{GoTime, Nanos};
@@ -6,7 +6,7 @@ use natterjack_jsapi::{GoTime, Nanos};
 use crate::stream::show::{capital, capitals, cluster, levels};
 use crate::view::{Cell, Sheet, human};
 
-/// All about a consumer, or only how far it is.
+/// Shows a consumer's configuration and state, or only its state.
 pub(super) fn sheet(info: &ConsumerInfo, only_state: bool) -> Sheet {
     let what = if only_state { "State" } else { "Information" };
     let created = human::time(info.created);
@@ -22,7 +22,7 @@ pub(super) fn sheet(info: &ConsumerInfo, only_state: bool) -> Sheet {
     sheet
 }
 
-/// Where the consumer began.
+/// Describes the deliver policy.
 fn start(config: &ConsumerConfig) -> String {
     match config.deliver_policy.as_str() {
         "by_start_time" => format!(
@@ -62,7 +62,7 @@ fn configuration(sheet: &mut Sheet, info: &ConsumerInfo) {
     limits(sheet, info);
 }
 
-/// Limits and waits, and who of several clients is served.
+/// Adds rows for limits, timeouts, priority groups and metadata.
 fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
     let config = &info.config;
     let is_pull = config.deliver_subject.is_empty();
@@ -130,7 +130,7 @@ fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
     }
 }
 
-/// A pair of sequences, and when it last moved.
+/// Formats a consumer and stream sequence pair, with the time since its last activity.
 fn sequences(info: &ConsumerInfo, at: &SequenceInfo, what: &str) -> String {
     let sequences = format!(
         "Consumer sequence: {} Stream sequence: {}",
@@ -146,12 +146,12 @@ fn sequences(info: &ConsumerInfo, at: &SequenceInfo, what: &str) -> String {
     }
 }
 
-/// When a paused consumer goes on.
+/// When a paused consumer resumes.
 pub(super) fn until(info: &ConsumerInfo) -> GoTime {
     GoTime(info.ts.0.saturating_add(info.pause_remaining.0))
 }
 
-/// A duration in whole seconds.
+/// Rounds a duration to whole seconds.
 pub(super) fn seconds(time: Nanos) -> Nanos {
     Nanos(time.0.saturating_add(500_000_000) / 1_000_000_000 * 1_000_000_000)
 }

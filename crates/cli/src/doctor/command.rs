@@ -1,7 +1,8 @@
 //! Puts names into the shell commands that `doctor` suggests. Other users choose the names, so none may act as shell
 //! syntax or as a flag.
 
-/// `template` with `names` in the place of its `{}`. Further arguments follow the `{}`, then flags.
+/// Replaces the `{}` in `template` with the quoted `names`. In the template, positional arguments after `{}` must
+/// precede flags.
 pub(super) fn suggest(template: &str, names: &[&str]) -> String {
     let Some((before, after)) = template.split_once(" {}") else {
         return template.to_owned();
@@ -11,12 +12,12 @@ pub(super) fn suggest(template: &str, names: &[&str]) -> String {
     if is_comment || !names.iter().any(|name| name.starts_with('-')) {
         return format!("{before} {quoted}{after}");
     }
-    // Quotes do not keep an argument from being read as a flag; only `--` does.
+    // Quoting does not stop an argument from being parsed as a flag; only `--` does.
     let (arguments, flags) = after.split_at(after.find(" --").unwrap_or(after.len()));
     format!("{before}{flags} -- {quoted}{arguments}")
 }
 
-/// `word` as one word of a POSIX shell.
+/// Quotes `word` for a POSIX shell, if needed.
 fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     if word.chars().all(is_plain) && !word.is_empty() && !word.starts_with('-') {
@@ -32,7 +33,7 @@ mod tests {
     use super::*;
     use crate::args::Args;
 
-    /// The arguments that the tool gets when a shell runs `command`.
+    /// The arguments that the CLI receives when a shell runs `command`.
     fn run_in_shell(command: &str) -> Args {
         let script = format!("natterjack() {{ printf '%s\\0' \"$@\"; }}; {command}");
         let output = std::process::Command::new("sh")

@@ -9,7 +9,8 @@ use crate::view::human;
 
 const MINUTE: i64 = 60_000_000_000;
 
-/// Findings for the consumers that `cause` has something to say of. `{}` in `mend` is stream and consumer.
+/// Returns a finding for each consumer for which `cause` returns a text. `{}` in `fix` stands for the stream and
+/// consumer names.
 fn each(facts: &Facts, mend: &str, cause: impl Fn(&ConsumerInfo) -> Option<String>) -> Vec<Finding> {
     let found = |consumer: &ConsumerInfo| {
         let (stream, name) = (&consumer.stream_name, &consumer.name);
@@ -23,7 +24,7 @@ fn so(condition: bool, words: &str) -> Option<String> {
     condition.then(|| words.to_owned())
 }
 
-/// Since the last delivery, or since the consumer was made.
+/// Time since the last delivery, or since the consumer was created.
 fn idle(facts: &Facts, consumer: &ConsumerInfo) -> Nanos {
     let last: GoTime = consumer.delivered.last_active.unwrap_or(consumer.created);
     human::since(last, facts.now)

@@ -1,4 +1,4 @@
-//! `doctor`: looks for present and coming trouble, and says why it is there and which command mends it. Changes nothing.
+//! `doctor`: finds current and impending problems, and prints the cause and a suggested command for each. Read-only.
 
 mod command;
 mod consumers;
@@ -20,7 +20,7 @@ use crate::values::now;
 use crate::view::output::paint;
 use crate::view::say;
 
-/// Facts that the checks look at.
+/// The data that the checks inspect.
 #[derive(Debug, Default)]
 struct Facts {
     url: String,
@@ -31,22 +31,21 @@ struct Facts {
     account: Option<AccountInfo>,
     streams: Vec<StreamInfo>,
     consumers: Vec<ConsumerInfo>,
-    /// Only the system account sees these.
+    /// This and `health` are available only to the system account.
     varz: Option<Value>,
     health: Option<Value>,
 }
 
-/// Something that is not as it should be.
+/// A problem found by a check.
 #[derive(Debug, PartialEq, Eq)]
 struct Finding {
-    /// Server, stream or consumer that it is about.
+    /// The affected server, stream or consumer.
     subject: String,
     cause: String,
-    /// The command that mends it.
+    /// The suggested command.
     mend: String,
 }
 
-/// Makes a finding.
 fn finding(subject: impl Into<String>, cause: impl Into<String>, mend: impl Into<String>) -> Finding {
     Finding {
         subject: subject.into(),
@@ -55,7 +54,7 @@ fn finding(subject: impl Into<String>, cause: impl Into<String>, mend: impl Into
     }
 }
 
-/// A check: its name, and what it finds.
+/// A check's name and function.
 type Check = (&'static str, fn(&Facts) -> Vec<Finding>);
 
 fn checks() -> impl Iterator<Item = &'static Check> {
@@ -118,7 +117,7 @@ async fn facts(session: &Session) -> anyhow::Result<Facts> {
         now: now(),
         ..Facts::default()
     };
-    // An account without JetStream has no streams to look at; that itself is a finding.
+    // Without JetStream there are no streams to check; a separate check reports that.
     if let Ok(account) = session.api("INFO", &Value::Null).await {
         facts.account = Some(typed(&account)?);
         for stream in session.pages("STREAM.LIST", json!({}), "streams").await? {

@@ -9,7 +9,7 @@ use crate::connect::without_password;
 use crate::server::report::percent;
 use crate::values::whole;
 
-/// Share of a limit from which on it is worth a look, in percent.
+/// Usage of a limit, in percent, at which it is reported.
 const FULL: i64 = 80;
 
 fn if_so(condition: bool, found: impl FnOnce() -> Finding) -> Vec<Finding> {
@@ -23,7 +23,7 @@ fn is_local(facts: &Facts) -> bool {
         || facts.url.is_empty()
 }
 
-/// Use of a limit of the account.
+/// Checks the usage of an account limit.
 fn limit(facts: &Facts, what: &str, used: u64, limit: i64, mend: &str) -> Vec<Finding> {
     let share = percent(used, u64::try_from(limit).unwrap_or(0));
     let account = &facts.account;

@@ -10,7 +10,7 @@ use crate::view::human;
 
 const DAY: i64 = 86_400_000_000_000;
 
-/// Findings for the streams that `cause` has something to say of. `{}` in `mend` is the stream.
+/// Returns a finding for each stream for which `cause` returns a text. `{}` in `fix` stands for the stream name.
 fn each(facts: &Facts, mend: &str, cause: impl Fn(&StreamInfo) -> Option<String>) -> Vec<Finding> {
     let found = |stream: &StreamInfo| {
         let name = &stream.config.name;
@@ -19,7 +19,7 @@ fn each(facts: &Facts, mend: &str, cause: impl Fn(&StreamInfo) -> Option<String>
     facts.streams.iter().filter_map(found).collect()
 }
 
-/// The words, if `condition` holds.
+/// Returns `text` if `condition` holds.
 fn so(condition: bool, words: &str) -> Option<String> {
     condition.then(|| words.to_owned())
 }

@@ -1,4 +1,4 @@
-//! Buckets: the streams behind them, made from flags, and shown as buckets.
+//! Creates, edits and shows KV and object store buckets through their backing streams.
 
 use anyhow::bail;
 use natterjack_jsapi::Nanos;
@@ -19,10 +19,10 @@ const STORAGE: As = As::Word(&[
     ("m", "memory"),
 ]);
 const STREAM_NOT_FOUND: u16 = 10059;
-/// Longest time for which ids of messages are remembered.
+/// Maximum duplicate window of a bucket.
 const DUPLICATES: Nanos = Nanos::from_secs(120);
 
-/// Flags that buckets of both kinds have.
+/// Flags common to KV and object store buckets.
 const FIELDS: &[Field] = &[
     ("description", "description", As::Text),
     ("storage", "storage", STORAGE),
@@ -34,12 +34,12 @@ const FIELDS: &[Field] = &[
     ("metadata", "metadata", As::Pairs),
 ];
 
-/// Kind of bucket behind which a stream is.
+/// The type of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Keys with values.
+    /// A key-value store.
     Values,
-    /// Files.
+    /// An object store.
     Objects,
 }
 
@@ -51,7 +51,7 @@ impl Kind {
         }
     }
 
-    /// Name of the stream behind `bucket`.
+    /// Name of the backing stream of `bucket`.
     pub(crate) fn stream(self, bucket: &str) -> anyhow::Result<String> {
         Ok(format!("{}{}", self.prefix(), token(bucket)?))
     }
@@ -71,7 +71,7 @@ impl Kind {
     }
 }
 
-/// Makes the bucket the arguments describe.
+/// Creates a bucket from the arguments.
 pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
     let bucket = session.args.need("bucket")?;
     let mut config = json!({
@@ -92,7 +92,7 @@ pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
     print(session, &info, kind)
 }
 
-/// Changes the bucket as the arguments say.
+/// Updates a bucket from the arguments.
 pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
     let bucket = session.args.need("bucket")?;
     let mut config = info(session, kind, bucket).await?["config"].take();
@@ -165,7 +165,7 @@ fn remove(config: &mut Value, key: &str) {
     }
 }
 
-/// All about the stream behind `bucket`.
+/// Returns the info of the backing stream of `bucket`.
 pub(crate) async fn info(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<Value> {
     match session
         .api(&format!("STREAM.INFO.{}", kind.stream(bucket)?), &Value::Null)
@@ -176,7 +176,7 @@ pub(crate) async fn info(session: &Session, kind: Kind, bucket: &str) -> anyhow:
     }
 }
 
-/// Deletes a bucket with all it has.
+/// Deletes a bucket and its contents.
 pub(crate) async fn remove_all(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<()> {
     info(session, kind, bucket).await?;
     session.confirm(&format!("delete bucket {bucket} and all its contents"))?;
@@ -186,7 +186,7 @@ pub(crate) async fn remove_all(session: &Session, kind: Kind, bucket: &str) -> a
     Ok(())
 }
 
-/// Prints all about a bucket.
+/// Prints a bucket's configuration and state.
 pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Result<()> {
     let info: StreamInfo = typed(info)?;
     let (config, state) = (&info.config, &info.state);

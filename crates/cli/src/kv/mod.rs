@@ -1,4 +1,4 @@
-//! `kv`: keys and values in buckets, each of which is a stream with a subject a key.
+//! `kv`: key-value commands. A bucket is a stream with one subject per key.
 
 pub(crate) mod bucket;
 
@@ -22,17 +22,17 @@ use crate::view::{Cell, Table, human, say};
 const BATCH: u64 = 500;
 const NO_MESSAGE: u16 = 10037;
 const WRONG_SEQUENCE: [u16; 2] = [10071, 10164];
-/// Markers younger than this are kept when a bucket is compacted, so that watchers see them.
+/// Compaction keeps delete markers younger than this many nanoseconds, so that watchers see them.
 const FRESH: i64 = 30 * 60 * 1_000_000_000;
 
-/// A value a key has or had.
+/// One revision of a key.
 #[derive(Debug, Clone, Default)]
 struct Entry {
     key: String,
     value: Vec<u8>,
     revision: u64,
     time: GoTime,
-    /// `PUT`, `DEL` or `PURGE`.
+    /// `PUT`, `DELETE` or `PURGE`.
     operation: &'static str,
     pending: u64,
 }
@@ -107,7 +107,7 @@ impl Bucket<'_> {
     async fn store(&self, key: &str, headers: &HeaderBlock, value: &[u8]) -> anyhow::Result<u64> {
         let subject = self.subject(key)?;
         let api = self.session.context.api_prefix();
-        // Buckets of other domains are written through the API of that domain.
+        // Buckets in other domains are written through that domain's API prefix.
         let subject = if api == "$JS.API." {
             subject
         } else {
@@ -122,7 +122,7 @@ impl Bucket<'_> {
         !self.session.args.given("value") && !std::io::stdin().is_terminal()
     }
 
-    /// The value of the command line, or of standard input.
+    /// The value from the command line or standard input.
     fn value(&self) -> anyhow::Result<Vec<u8>> {
         if !self.reads_stdin() {
             return Ok(self.session.args.owned("value").into_bytes());
@@ -168,7 +168,7 @@ impl Bucket<'_> {
         self.stored(&value).await
     }
 
-    /// Reports a stored value. One from standard input is not printed: scripts pass secrets that way.
+    /// Prints a stored value, unless it came from standard input: scripts pass secrets that way.
     async fn stored(&self, value: &[u8]) -> anyhow::Result<()> {
         if self.session.out.json {
             let mut entry = self.describe(&self.current(self.key()?, None).await?);
@@ -183,7 +183,7 @@ impl Bucket<'_> {
         Ok(say!(self.session, "{}", String::from_utf8_lossy(value))?)
     }
 
-    /// One stored value.
+    /// Fetches one entry with a `STREAM.MSG.GET` request.
     async fn get(&self, which: Value) -> anyhow::Result<Option<Entry>> {
         let mut answer = match self
             .session
@@ -232,7 +232,7 @@ impl Bucket<'_> {
         }
     }
 
-    /// The value of the key, now or at a revision.
+    /// The entry of `key` at `revision`, or its latest entry. Fails for a delete marker.
     async fn current(&self, key: &str, revision: Option<u64>) -> anyhow::Result<Entry> {
         let subject = self.subject(key)?;
         let which = revision.map_or_else(|| json!({"last_by_subj": subject}), |seq| json!({"seq": seq}));
@@ -282,7 +282,7 @@ impl Bucket<'_> {
         Ok(())
     }
 
-    /// Reads entries of the keys `filter` stands for, oldest first.
+    /// Reads the entries of the keys that match `filter`, oldest first.
     async fn read(&self, filter: &str, mut config: Value) -> anyhow::Result<Vec<Entry>> {
         config["filter_subject"] = format!("$KV.{}.{filter}", self.name).into();
         let (consumer, mut pending) = pull::reader(self.session, &self.stream, config).await?;

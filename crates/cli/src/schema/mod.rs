@@ -1,5 +1,5 @@
-//! `schema`: the schemas of what servers send and take, and whether data keeps to them. `schemas.txt` has one a line, its name
-//! first; they are those of the `jsm.go` project, under the same licence as this one.
+//! `schema`: shows the JSON schemas of the NATS APIs and validates data against them. `schemas.txt` has one schema per
+//! line, preceded by its name. The schemas come from the `jsm.go` project, which has the same license as this one.
 
 mod validate;
 mod yaml;
@@ -61,7 +61,7 @@ fn info(session: &Session) -> anyhow::Result<()> {
     session.out.json(&schema)
 }
 
-/// Validates a file. Unlike the official tool's, the exit code says the result.
+/// Validates a file. Unlike in the official `nats` CLI, the exit code reflects the result.
 fn check(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let (name, file) = (args.need("schema")?, args.need("file")?);

@@ -1,10 +1,10 @@
-//! Whether data keeps to a schema, for the part of JSON Schema that the schemas of servers use: no references.
+//! A validator for the subset of JSON Schema that the NATS schemas use. References are not supported.
 
 use natterjack_jsapi::GoTime;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-/// Everything in `data` that `schema` does not allow, with its place.
+/// Returns all violations of `schema` in `data`, each with its path.
 pub(super) fn errors(schema: &Value, data: &Value) -> Vec<String> {
     let mut errors = Vec::new();
     check(schema, data, "", &mut errors);
@@ -42,7 +42,7 @@ fn check(schema: &Value, data: &Value, at: &str, errors: &mut Vec<String>) {
     several(rules, data, at, errors);
 }
 
-/// `type`: a name, a list of names, or nothing.
+/// Checks `type`, which may be a name, a list of names, or absent.
 fn has_type(wanted: Option<&Value>, data: &Value) -> bool {
     let is = |name: &str| match data {
         Value::Null => name == "null",
@@ -97,7 +97,7 @@ fn string(rules: &Map<String, Value>, text: &str, place: &str, errors: &mut Vec<
         ));
     }
     let pattern = rules.get("pattern").and_then(Value::as_str);
-    // A pattern this program cannot read forbids nothing.
+    // Patterns that `regex` cannot compile are ignored.
     if let Some(Ok(pattern)) = pattern.map(Regex::new)
         && !pattern.is_match(text)
     {
@@ -146,7 +146,7 @@ fn object(rules: &Map<String, Value>, fields: &Map<String, Value>, at: &str, err
     }
 }
 
-/// `allOf`, `anyOf`, `oneOf` and `not`.
+/// Checks `allOf`, `anyOf`, `oneOf` and `not`.
 fn several(rules: &Map<String, Value>, data: &Value, at: &str, errors: &mut Vec<String>) {
     let place = if at.is_empty() { "the document" } else { at };
     let list = |name: &str| rules.get(name).and_then(Value::as_array);

@@ -1,8 +1,8 @@
-//! JSON values as YAML, for people to read. Text that could be taken for something else is quoted as in JSON.
+//! Renders JSON values as YAML for display. Ambiguous strings are quoted as in JSON.
 
 use serde_json::Value;
 
-/// `value` as a document.
+/// Renders `value` as a YAML document.
 pub(super) fn text(value: &Value) -> String {
     let mut text = String::new();
     write(value, 0, &mut text);
@@ -26,7 +26,7 @@ fn write(value: &Value, depth: usize, text: &mut String) {
                 {
                     let mut inner = String::new();
                     write(item, depth + 1, &mut inner);
-                    // The first field stands on the line of the dash.
+                    // The first field goes on the same line as the dash.
                     *text += &format!(" {}", inner.trim_start());
                 } else {
                     below(item, depth + 1, text);
@@ -37,7 +37,7 @@ fn write(value: &Value, depth: usize, text: &mut String) {
     }
 }
 
-/// Writes what follows a name or a dash: on the same line if it is short.
+/// Writes the value after a key or dash. Scalars and empty collections stay on the same line.
 fn below(value: &Value, depth: usize, text: &mut String) {
     let is_empty = match value {
         Value::Object(fields) => fields.is_empty(),

@@ -1,4 +1,4 @@
-//! Reports on connections, of one account or of all.
+//! Connection reports, for one account or for all.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::session::Session;
 use crate::values::now;
 use crate::view::{Cell, Table};
 
-/// Fields by which connections are sorted; more comes first.
+/// `--sort` values that sort in descending order, with their CONNZ fields.
 const KEYS: [(&str, &str); 5] = [
     ("in-bytes", "in_bytes"),
     ("out-bytes", "out_bytes"),
@@ -35,14 +35,14 @@ const HEADERS: [&str; 12] = [
     "Out Bytes",
     "Subs",
 ];
-/// Connections asked for at once.
+/// Connections requested per page.
 const PAGE: u64 = 2048;
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 
-/// Asks `subject` for all connections, page by page. A server answers once a page.
+/// Requests all pages of connections from `subject`. Returns one response per server and page.
 pub(crate) async fn all(session: &Session, subject: &str, mut question: Value) -> anyhow::Result<Vec<Value>> {
     let mut answers = Vec::new();
     for page in 0.. {
@@ -52,7 +52,7 @@ pub(crate) async fn all(session: &Session, subject: &str, mut question: Value) -
         let is_last = more
             .iter()
             .all(|answer| number(&answer["data"]["total"]) <= (page + 1) * PAGE)
-            // An archive has all pages at once.
+            // An archive returns all pages at once.
             || session.args.given("archive");
         answers.extend(more);
         if is_last {
@@ -62,7 +62,7 @@ pub(crate) async fn all(session: &Session, subject: &str, mut question: Value) -
     Ok(answers)
 }
 
-/// Asks `subject` for connections and prints them.
+/// Requests connections from `subject` and prints them.
 pub(crate) async fn report(session: &Session, subject: &str) -> anyhow::Result<()> {
     let args = &session.args;
     let mut body = system::only(session, json!({"auth": true, "state": state(args.text("state"))}));
@@ -121,7 +121,7 @@ fn state(state: Option<&str>) -> u8 {
     }
 }
 
-/// The first `most` connections, and sums of all.
+/// A table of the first `max` connections, with totals over all of them.
 fn table(all: &[(&Value, &Value)], most: usize, sort: &str) -> Table {
     let mut headers = HEADERS.to_vec();
     let has_closed = all.iter().any(|(_, connection)| connection["reason"].is_string());

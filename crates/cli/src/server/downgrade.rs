@@ -1,4 +1,4 @@
-//! `server report downgrade`: streams and consumers that a server of a lower API level would not run.
+//! `server report downgrade`: lists streams and consumers that a server with a lower API level would not support.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use super::system::gather;
 use crate::session::Session;
 use crate::view::{Cell, Table, say};
 
-/// Accounts asked for at once.
+/// Accounts requested per page.
 const PAGE: usize = 256;
 
 fn level(config: &Value) -> u64 {
@@ -39,7 +39,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             }
         }
     }
-    // Each replica tells of a stream; one line is enough.
+    // Every replica reports the same asset; list it once.
     for list in [&mut streams, &mut consumers] {
         list.sort_by_key(Value::to_string);
         list.dedup();
@@ -80,7 +80,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The accounts of all servers with their streams and consumers, page by page.
+/// Fetches all pages of account details, with streams and consumers, from all servers.
 async fn accounts(session: &Session) -> anyhow::Result<Vec<Value>> {
     let mut all = Vec::new();
     loop {
@@ -103,7 +103,7 @@ async fn accounts(session: &Session) -> anyhow::Result<Vec<Value>> {
     }
 }
 
-/// How many accounts of each server were read.
+/// The offset of the next page.
 fn all_pages(pages: &[Vec<Value>]) -> usize {
     pages.len() * PAGE
 }

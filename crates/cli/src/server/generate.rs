@@ -1,5 +1,5 @@
-//! `server generate`: writes starter configurations into a folder of their own. Prompts for the values on a terminal, and
-//! uses the defaults elsewhere.
+//! `server generate`: writes starter configurations into a new directory. Prompts for values on a terminal, and uses
+//! the defaults otherwise.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::session::Session;
 use crate::view::say;
 use crate::{ask, auth, ids};
 
-/// Names of the configurations, and what they are for.
+/// The available configurations, with their descriptions.
 const KINDS: [(&str, &str); 4] = [
     ("operator", "a server whose accounts `auth account push` manages"),
     ("server", "a single server with users and passwords"),
@@ -41,7 +41,8 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives the kind that `--source` or the person at the terminal names; else an operator's server where there is an operator.
+/// Returns the kind from `--source` or a prompt. Without either, returns `operator` if an operator exists, else
+/// `server`.
 fn kind(session: &Session) -> anyhow::Result<String> {
     let names: Vec<String> = KINDS.iter().map(|(name, _)| (*name).to_owned()).collect();
     if let Some(source) = session.args.filled("source") {
@@ -65,7 +66,7 @@ fn kind(session: &Session) -> anyhow::Result<String> {
     Ok(if has_operator { "operator" } else { "server" }.to_owned())
 }
 
-/// The answer to a question, or its default where nobody answers.
+/// Prompts for a value, or returns `default` if there is no terminal.
 fn answer(question: &str, default: &str) -> anyhow::Result<String> {
     let answer = if ask::possible() {
         ask::line(question, default)?
@@ -78,7 +79,7 @@ fn answer(question: &str, default: &str) -> anyhow::Result<String> {
     Ok(answer)
 }
 
-/// Asks for what all configurations begin with.
+/// Prompts for the basic server settings and renders them.
 fn head(name: &str, port: &str) -> anyhow::Result<String> {
     let name = answer("Unique server name", name)?;
     let address = answer("Address to listen on", "0.0.0.0")?;
@@ -122,7 +123,7 @@ fn operator(session: &Session) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Users of an account for applications, and of the system account.
+/// Renders an application account and a system account, each with one user and a random password.
 fn accounts() -> String {
     let (app, system) = (ids::unique(), ids::unique());
     format!(

@@ -1,4 +1,4 @@
-//! Servers side by side, one server in detail, and how fast they answer.
+//! `server list`, `server info` and `server ping`.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
     value[name].as_str().unwrap_or_default()
 }
 
-/// Fails if fewer servers answered than the person expects.
+/// Fails if fewer servers responded than the `expect` argument requires.
 fn expect(session: &Session, found: usize) -> anyhow::Result<()> {
     match session.args.count("expect")? {
         Some(expected) if expected > found as u64 => {
@@ -35,7 +35,7 @@ fn expect(session: &Session, found: usize) -> anyhow::Result<()> {
     }
 }
 
-/// Shortens names, unless `--no-compact` asks for whole ones.
+/// Returns a name shortener, which does nothing with `--no-compact`.
 pub(super) fn compact<'a>(session: &Session, names: impl Iterator<Item = &'a str>) -> Compact {
     if session.args.switch("compact") == Some(false) {
         Compact::default()
@@ -44,15 +44,15 @@ pub(super) fn compact<'a>(session: &Session, names: impl Iterator<Item = &'a str
     }
 }
 
-/// A server's answer, and the time it took.
+/// A server's response and its round-trip time.
 type Answer = (Value, Duration);
 
-/// Entries of a list in the statistics of a server.
+/// Length of the array `key` in a server's statistics.
 fn count(value: &Value, key: &str) -> usize {
     value["statsz"][key].as_array().map_or(0, Vec::len)
 }
 
-/// Order of two servers by the key people sort by.
+/// Compares two servers by the `--sort` key.
 fn order((a, rtt_a): &Answer, (b, rtt_b): &Answer, key: &str) -> std::cmp::Ordering {
     let by = |key: &str| number(&b["statsz"][key]).cmp(&number(&a["statsz"][key]));
     match key {
@@ -305,7 +305,7 @@ fn cluster(sheet: &mut Sheet, varz: &Value) {
     }
 }
 
-/// Collects the reports of all servers.
+/// Collects the statistics of all servers that match the filter flags.
 pub(crate) async fn all(session: &Session) -> anyhow::Result<Vec<Value>> {
     system::gather(session, PING, &system::only(session, nothing())).await
 }

@@ -1,4 +1,4 @@
-//! `server`: servers, their reports and checks. Most of it needs the system account.
+//! `server`: server administration, reports and checks. Most commands need the system account.
 
 pub(crate) mod check;
 pub(crate) mod connections;
@@ -94,7 +94,7 @@ async fn step_down(session: &Session) -> anyhow::Result<()> {
     session.out.json(&answer)
 }
 
-/// Prints a password as the configuration takes it.
+/// Prints the bcrypt hash of a password, for use in a server configuration.
 fn password(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let password = match args.filled("pass") {
@@ -116,7 +116,7 @@ fn password(session: &Session) -> anyhow::Result<()> {
     Ok(say!(session, "{hash}")?)
 }
 
-/// Shows what a mapping makes of a subject.
+/// Applies a subject mapping to a subject and prints the result.
 fn mapping(session: &Session) -> anyhow::Result<()> {
     let source = session.need("source", "Source")?;
     let target = session.need("dest", "Destination")?;

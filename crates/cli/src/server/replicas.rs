@@ -1,4 +1,4 @@
-//! `server stream-check` and `server consumer-check`: what each server says of its replica, side by side. Changes nothing.
+//! `server stream-check` and `server consumer-check`: compares the replica state reported by each server. Read-only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::stdin;
@@ -10,15 +10,15 @@ use super::system::{gather, one};
 use crate::session::Session;
 use crate::view::{Cell, Table, say};
 
-/// Accounts that a server tells of at most.
+/// Maximum number of accounts requested from a server.
 const ACCOUNTS_MAX: u32 = 100_000;
-/// State of a replica that differs from no other.
+/// Status of a replica that matches all other replicas.
 const IN_SYNC: &str = "IN SYNC";
 
 /// A server's replica of a stream, or of a consumer.
 #[derive(Debug)]
 struct Replica<'a> {
-    /// The server, as it introduces itself.
+    /// The server info from the response envelope.
     server: &'a Value,
     account: &'a Value,
     stream: &'a Value,
@@ -46,7 +46,7 @@ impl<'a> Replica<'a> {
         text(&self.server["name"])
     }
 
-    /// The group that has it, as this server knows it.
+    /// The replica's cluster info, as its server sees it.
     fn cluster(&self) -> &'a Value {
         if self.consumer.is_null() {
             &self.stream["cluster"]
@@ -72,7 +72,7 @@ impl<'a> Replica<'a> {
         own.map_or("", |group| text(&group["raft_group"]))
     }
 
-    /// Differences between the streams of this replica and of `other`.
+    /// Adds the differences between this stream replica and `other` to `found`.
     fn compare_streams(&self, other: &Self, found: &mut BTreeSet<&'static str>) {
         let (own, other_state) = (&self.stream["state"], &other.stream["state"]);
         let differs = |key: &str| own[key] != other_state[key];
@@ -84,7 +84,7 @@ impl<'a> Replica<'a> {
         }
     }
 
-    /// Differences between the consumers of this replica and of `other`.
+    /// Adds the differences between this consumer replica and `other` to `found`.
     fn compare_consumers(&self, other: &Self, found: &mut BTreeSet<&'static str>) {
         for (key, state) in [
             ("delivered", "UNSYNCED:DELIVERED"),
@@ -100,7 +100,7 @@ impl<'a> Replica<'a> {
         }
     }
 
-    /// The state of this replica among those of its group, in the words of the official tool.
+    /// The status of this replica within its group, with the labels of the official `nats` CLI.
     fn state(&self, group: &Group<'_>) -> String {
         let mut found = BTreeSet::new();
         let is_stream = self.consumer.is_null();
@@ -135,7 +135,7 @@ impl<'a> Replica<'a> {
         found.into_iter().collect::<Vec<_>>().join(",")
     }
 
-    /// The server's name, with a star if it leads.
+    /// The server name, with `*` if it is the leader.
     fn node(&self) -> Cell {
         let name = self.server();
         let star = if name == self.leader() { "*" } else { "" };
@@ -199,7 +199,7 @@ impl<'a> Replica<'a> {
     }
 }
 
-/// Replicas in the answers of servers, by account, stream and consumer; the last is empty for streams.
+/// Groups the replicas in JSZ responses by account, stream and consumer name. The consumer name is empty for streams.
 fn groups(answers: &[Value], of_consumers: bool) -> BTreeMap<[&str; 3], Group<'_>> {
     let mut groups: BTreeMap<_, Group<'_>> = BTreeMap::new();
     for answer in answers {
@@ -224,7 +224,7 @@ fn groups(answers: &[Value], of_consumers: bool) -> BTreeMap<[&str; 3], Group<'_
     groups
 }
 
-/// Answers of servers: from a file, from the standard input, or from the servers themselves.
+/// Returns JSZ responses from an archive, from standard input, or from the servers.
 async fn answers(session: &Session, of_consumers: bool) -> anyhow::Result<Vec<Value>> {
     let args = &session.args;
     if args.on("stdin") {
@@ -244,7 +244,7 @@ async fn answers(session: &Session, of_consumers: bool) -> anyhow::Result<Vec<Va
     Ok(answers)
 }
 
-/// Health of `replica`, as its server says it.
+/// Requests the HEALTHZ status of `replica` from its server.
 async fn health(session: &Session, replica: &Replica<'_>) -> anyhow::Result<String> {
     let mut question = json!({"account": replica.account["id"], "stream": replica.stream["name"]});
     if !replica.consumer.is_null() {

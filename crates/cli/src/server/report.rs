@@ -1,4 +1,4 @@
-//! `server report`: what servers have in common, side by side.
+//! `server report`: tables that compare servers.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn text(value: &Value) -> Cell {
     value.as_str().unwrap_or_default().into()
 }
 
-/// Runs the command, again and again with `--watch`.
+/// Runs the report once, or repeatedly with `--watch`.
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let Some(seconds) = session.args.count("watch")?.filter(|seconds| *seconds > 0) else {
         return Box::pin(once(session, path)).await;
@@ -89,7 +89,7 @@ async fn bars(session: &Session, title: &str, key: &str, show: fn(f64) -> String
     )?)
 }
 
-/// Sums of what the connections of each account do.
+/// Reports connection and traffic totals per account.
 async fn accounts(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let answers = gather(session, "$SYS.REQ.ACCOUNT.PING.STATZ", &only(session, json!({}))).await?;
@@ -225,7 +225,7 @@ fn amounts(counts: [u64; 9]) -> impl Iterator<Item = Cell> {
     })
 }
 
-/// The members of the meta group, if there is one.
+/// Prints the members of the meta group, if there is one.
 fn meta(session: &Session, answers: &[Value]) -> anyhow::Result<()> {
     let group = answers
         .iter()
@@ -330,7 +330,7 @@ async fn health(session: &Session) -> anyhow::Result<()> {
     session.out.table(&table)
 }
 
-/// Connections between servers.
+/// Reports routes or leaf node connections.
 async fn peers(
     session: &Session,
     title: &str,
@@ -446,7 +446,7 @@ async fn gateways(session: &Session) -> anyhow::Result<()> {
     session.out.table(&table)
 }
 
-/// Share of `part` in `whole`, in percent.
+/// `part` as a percentage of `total`; 0 if `total` is 0.
 pub(crate) fn percent(part: u64, whole_count: u64) -> i64 {
     if whole_count == 0 {
         0
@@ -455,7 +455,7 @@ pub(crate) fn percent(part: u64, whole_count: u64) -> i64 {
     }
 }
 
-/// Servers that answer, for checks.
+/// Requests a monitoring endpoint from all servers.
 pub(crate) async fn ask(session: &Session, what: &str, question: &Value) -> anyhow::Result<Vec<Value>> {
     gather(session, &format!("$SYS.REQ.SERVER.PING.{what}"), question).await
 }

@@ -1,4 +1,4 @@
-//! `server request`: monitoring data as servers send it, a line of JSON each.
+//! `server request`: prints raw monitoring responses, one line of JSON per server.
 
 use anyhow::bail;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! `server cluster rescue`: brings a cluster back that has lost the majority of its servers for good.
+//! `server cluster rescue`: recovers a cluster that has permanently lost a majority of its servers.
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::ask;
 use crate::session::Session;
 use crate::view::{Cell, Table, say};
 
-/// Shows what the servers know of the cluster, and lowers how many of them have to agree.
+/// Shows each server's view of the meta group, and lowers the quorum.
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let answers = system::gather(session, "$SYS.REQ.SERVER.PING.JSZ", &system::nothing()).await?;
     let servers = clustered(session, &answers)?;
@@ -64,7 +64,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     )?)
 }
 
-/// Answers of the servers whose cluster is asked about.
+/// The responses of the clustered servers in the selected JetStream domain.
 fn clustered<'a>(session: &Session, answers: &'a [Value]) -> anyhow::Result<Vec<&'a Value>> {
     let domain = &*session.context.jetstream_domain;
     let domain_of = |answer: &Value| answer["server"]["domain"].as_str().unwrap_or_default().to_owned();
@@ -88,7 +88,7 @@ fn clustered<'a>(session: &Session, answers: &'a [Value]) -> anyhow::Result<Vec<
     Ok(servers)
 }
 
-/// Shows the view of each server. Gives the lowest number of servers that any of them sees.
+/// Shows each server's view. Returns the lowest number of online peers that any server sees.
 fn show(session: &Session, servers: &[&Value]) -> anyhow::Result<u64> {
     let mut table = Table::new(
         "Current Cluster State",
@@ -106,7 +106,7 @@ fn show(session: &Session, servers: &[&Value]) -> anyhow::Result<u64> {
         let (server, meta) = (&answer["server"], &answer["data"]["meta_cluster"]);
         let replicas = meta["replicas"].as_array().into_iter().flatten();
         let there = replicas.filter(|replica| replica["offline"] != true).count() as u64;
-        // Some servers count themselves.
+        // Some servers include themselves in the replica list.
         let own = u64::from(!names(meta).any(|name| *name == server["name"]));
         fewest = fewest.min(there + own);
         table.row([
@@ -122,7 +122,7 @@ fn show(session: &Session, servers: &[&Value]) -> anyhow::Result<u64> {
     Ok(fewest)
 }
 
-/// Names of the members that a server lists.
+/// Names of the meta group peers that a server lists.
 fn names(meta: &Value) -> impl Iterator<Item = &Value> {
     meta["replicas"]
         .as_array()

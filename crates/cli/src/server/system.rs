@@ -1,4 +1,4 @@
-//! Questions to all servers at once, over the system account.
+//! Scatter-gather requests to all servers, through the system account.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use crate::audit::archive::Archive;
 use crate::session::Session;
 
-/// Shortest and longest wait for a further answer after the last one.
+/// Minimum and maximum wait for the next response, once the first has arrived.
 const GAP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
-/// Answers to take at most.
+/// Maximum number of responses to collect.
 const ANSWERS_MAX: usize = 4096;
 
-/// Asks `subject` and returns what answers, in the order it came.
+/// Sends a request to `subject` and returns the responses in arrival order.
 pub(crate) async fn gather(session: &Session, subject: &str, body: &Value) -> anyhow::Result<Vec<Value>> {
     Ok(timed(session, subject, body)
         .await?
@@ -22,7 +22,7 @@ pub(crate) async fn gather(session: &Session, subject: &str, body: &Value) -> an
         .collect())
 }
 
-/// The same with the time each answer took.
+/// Like `gather`, but also returns each response's round-trip time. Reads from `--archive` if it is set.
 pub(crate) async fn timed(
     session: &Session,
     subject: &str,
@@ -42,7 +42,7 @@ pub(crate) async fn timed(
     }
 }
 
-/// The same for any payload; answers may be errors.
+/// Like `gather_timed`, but sends raw bytes, ignores `--archive`, and does not check the responses for errors.
 pub(crate) async fn gather_raw(
     session: &Session,
     subject: &str,
@@ -73,7 +73,7 @@ pub(crate) async fn gather_raw(
     Ok(answers)
 }
 
-/// Restricts a question to the servers the flags name.
+/// Adds the server filters from the flags to a request body.
 pub(crate) fn only(session: &Session, mut body: Value) -> Value {
     let args = &session.args;
     for (flag, key) in [
@@ -91,7 +91,7 @@ pub(crate) fn only(session: &Session, mut body: Value) -> Value {
     body
 }
 
-/// Asks one server by its name or id.
+/// Requests a monitoring endpoint from one server, by name or ID.
 pub(crate) async fn one(
     session: &Session,
     server: &str,
@@ -109,7 +109,7 @@ pub(crate) async fn one(
     Ok(answers.swap_remove(0))
 }
 
-/// Tags of a server.
+/// A server's tags, comma-separated.
 pub(crate) fn tags(server: &Value) -> String {
     let tags: Vec<&str> = server["tags"]
         .as_array()
@@ -120,7 +120,6 @@ pub(crate) fn tags(server: &Value) -> String {
     tags.join(", ")
 }
 
-/// An empty question.
 pub(crate) fn nothing() -> Value {
     json!({})
 }

@@ -1,4 +1,4 @@
-//! `server watch`: servers, accounts, `JetStream` and its API, asked again each second.
+//! `server watch`: live views of servers, accounts, `JetStream` and its API, refreshed every second.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
@@ -15,11 +15,11 @@ use crate::view::compact::Compact;
 use crate::view::output::{clear, note, screen};
 use crate::view::{Cell, Table, human};
 
-/// Lines around the rows of a table.
+/// Screen lines used by a table in addition to its rows.
 const FRAME: usize = 9;
-/// Kinds of requests counted at most.
+/// Maximum number of distinct (type, account, asset) keys counted.
 const REQUESTS_MAX: usize = 10_000;
-/// Moments remembered of each kind of request.
+/// Maximum number of timestamps kept per key.
 const MOMENTS_MAX: usize = 100_000;
 
 fn number(value: &Value) -> u64 {
@@ -46,18 +46,18 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Content of a table. Rows have a name and numbers, some of which are bytes.
+/// Table contents. Each row has a name and numeric columns, some of which are byte sizes.
 struct Rows {
     title: &'static str,
     headers: Vec<&'static str>,
-    /// Words of `--sort`, and the number each stands for.
+    /// `--sort` values, each with the index of its column.
     keys: &'static [(&'static str, usize)],
     rows: Vec<(String, Vec<u64>)>,
     bytes: &'static [usize],
 }
 
 impl Rows {
-    /// Puts the largest first; `--sort name` goes by name.
+    /// Sorts by the `--sort` column in descending order, then by name.
     fn sort(&mut self, session: &Session) {
         self.rows.sort_by(|a, b| a.0.cmp(&b.0));
         let wanted = session.args.text("sort").unwrap_or_default();
@@ -82,7 +82,7 @@ impl Rows {
             numbers.iter().enumerate().map(cell).collect()
         };
         let mut table = Table::new(format!("{} {}", self.rows.len(), self.title), &self.headers);
-        // Accounts have whole names.
+        // Account names are not shortened: that command has no `--compact`.
         let plain = |name: &'_ str| name.trim_end_matches('*').to_owned();
         let plains: Vec<String> = self.rows.iter().map(|(name, _)| plain(name)).collect();
         let names = if session.args.on("compact") {
@@ -254,14 +254,14 @@ async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
     })
 }
 
-/// Requests of one kind.
+/// Request count and recent timestamps for one (type, account, asset) key.
 #[derive(Default)]
 struct Kind {
     count: u64,
     moments: VecDeque<Instant>,
 }
 
-/// Counts requests to the API of `JetStream` as they pass.
+/// Subscribes to the `JetStream` API subjects and counts the requests.
 async fn requests(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let wanted = args.filled("account").map(Regex::new).transpose()?;
@@ -302,7 +302,7 @@ async fn requests(session: &Session) -> anyhow::Result<()> {
     }
 }
 
-/// The kind of a request to the API, and the stream and consumer it is about.
+/// Splits an API subject into the request type and the asset (stream and consumer).
 fn request(subject: &str, with_consumer: bool) -> (String, String) {
     let call = subject.strip_prefix("$JS.API.").unwrap_or(subject);
     let is_word =

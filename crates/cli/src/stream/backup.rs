@@ -1,5 +1,5 @@
-//! Backups of streams in the files of the official tool: `backup.json` with configuration and state, and the archive as the
-//! server sends it. Never reads the archive.
+//! Stream backup and restore, in the layout of the official `nats` CLI: `backup.json` with the configuration and state,
+//! and the archive as sent by the server. The archive is not parsed here.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -17,16 +17,16 @@ use crate::view::progress::{Progress, Unit};
 use crate::view::{human, say};
 
 pub(crate) const META: &str = "backup.json";
-/// Archive of servers from 2.15 on.
+/// Archive file name for servers from 2.15 on.
 pub(crate) const ARCHIVE: &str = "stream.arc.s2";
-/// Archive of older servers.
+/// Archive file name for older servers.
 pub(crate) const OLD_ARCHIVE: &str = "stream.tar.s2";
 const CHUNK: i64 = 128 * 1024;
-/// Bytes sent at once when a stream is restored.
+/// Chunk size for a restore, in bytes.
 const RESTORE_CHUNK: usize = 64 * 1024;
-/// A server that is silent for so long has given up.
+/// A transfer fails if the server sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Longest a server may take to restore what it received.
+/// Maximum wait for the server to finish a restore after the last chunk.
 const RESTORE: Duration = Duration::from_secs(3600);
 
 /// `stream backup`.
@@ -35,7 +35,7 @@ pub(crate) async fn save(session: &Session) -> anyhow::Result<()> {
     stream_to(session, &name, Path::new(session.args.need("target")?)).await
 }
 
-/// Backs the stream `name` up into the folder `target`.
+/// Backs up the stream `name` into the directory `target`.
 async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Result<()> {
     let args = &session.args;
     let meta = target.join(META);
@@ -107,7 +107,7 @@ async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Resu
     Ok(())
 }
 
-/// The last, empty message tells whether all went well.
+/// Fails if `message` carries an error status.
 fn end(message: &Message) -> anyhow::Result<()> {
     match message.status() {
         Some((code, text)) if code != 204 && code != 100 => bail!("the backup failed: {text} ({code})"),
@@ -218,7 +218,7 @@ async fn send(session: &Session, subject: &str, archive: &Path) -> anyhow::Resul
     }
 }
 
-/// Backs all streams up, each into a folder of its own.
+/// Backs up all streams, each into its own subdirectory.
 pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
     let target = Path::new(session.args.need("target")?);
     let names = session.pages("STREAM.NAMES", json!({}), "streams").await?;
@@ -230,7 +230,7 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
         let Err(error) = stream_to(session, name, &target.join(name)).await else {
             continue;
         };
-        // A stream in memory cannot be backed up, and nobody counts on it.
+        // A memory stream cannot be backed up; that is a failure only with `--critical-warnings`.
         let info = info(session, name).await;
         let is_in_memory = info.is_ok_and(|info| info["config"]["storage"] == "memory");
         if is_in_memory && !session.args.on("critical-warnings") {
@@ -255,7 +255,7 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restores all streams of such a backup.
+/// Restores all streams of a backup written by `save_all`.
 pub(crate) async fn restore_all(session: &Session) -> anyhow::Result<()> {
     let source = Path::new(session.args.need("directory")?);
     let entries = std::fs::read_dir(source).with_context(|| source.display().to_string())?;
@@ -263,7 +263,7 @@ pub(crate) async fn restore_all(session: &Session) -> anyhow::Result<()> {
         .map(|entry| entry.map(|e| e.path()))
         .collect::<Result<_, _>>()?;
     folders.sort_unstable();
-    // Streams of applications first: buckets and the like may copy from them.
+    // Restore application streams first: buckets and other internal streams may source from them.
     folders.sort_by_key(|path| {
         path.file_name()
             .is_some_and(|name| is_internal(&name.to_string_lossy()))

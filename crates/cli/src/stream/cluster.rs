@@ -1,4 +1,4 @@
-//! `stream cluster`: replicas of streams. A single server refuses these requests with its own error.
+//! `stream cluster`: manages stream replicas. A standalone server rejects these requests with its own error.
 
 use anyhow::bail;
 use serde_json::{Value, json};

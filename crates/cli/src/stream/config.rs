@@ -1,4 +1,4 @@
-//! Configurations of streams from flags, files and answers. Sends nothing.
+//! Builds stream configurations from flags, files and prompts.
 
 use std::path::Path;
 
@@ -65,7 +65,7 @@ const FIELDS: &[Field] = &[
     ("metadata", "metadata", As::Pairs),
 ];
 
-/// Questions for a new stream: the flag that answers beforehand, the question, the default.
+/// Prompts for a new stream, as (flag that skips the prompt, question, default).
 const QUESTIONS: &[(&str, &str, &str)] = &[
     ("storage", "Storage (file, memory)", "file"),
     ("replicas", "Replicas", "1"),
@@ -94,7 +94,7 @@ const QUESTIONS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// The configuration of a stream that has all defaults.
+/// The default stream configuration.
 fn defaults() -> Value {
     json!({
         "retention": "limits", "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_age": 0,
@@ -103,7 +103,7 @@ fn defaults() -> Value {
     })
 }
 
-/// The configuration of the stream that `stream add` makes.
+/// Builds the configuration for `stream add`.
 pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
     let may_ask = ask::possible() && !args.on("defaults");
     let from_file = args.filled("config").map(fields::from_file).transpose()?;
@@ -131,7 +131,7 @@ pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
     Ok(config)
 }
 
-/// The configuration of the streams a template makes.
+/// Builds the stream configuration for a template.
 pub(super) fn template(args: &Args) -> anyhow::Result<Value> {
     let mut config = args
         .filled("config")
@@ -140,7 +140,7 @@ pub(super) fn template(args: &Args) -> anyhow::Result<Value> {
     Ok(config)
 }
 
-/// Changes `config` as the flags say.
+/// Applies the command-line flags to `config`.
 pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     fields::apply(config, args, FIELDS)?;
     pair(config, args, "republish", "republish")?;
@@ -179,7 +179,7 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A source and a destination, which make sense only together.
+/// Applies `--<flag>-source` and `--<flag>-destination`. The source defaults to `>` and needs a destination.
 fn pair(config: &mut Value, args: &Args, flag: &str, key: &str) -> anyhow::Result<()> {
     let source = args.text(&format!("{flag}-source"));
     let destination = args.filled(&format!("{flag}-destination"));
@@ -193,7 +193,7 @@ fn pair(config: &mut Value, args: &Args, flag: &str, key: &str) -> anyhow::Resul
     Ok(())
 }
 
-/// Where streams and buckets live; empty values take a wish back.
+/// Applies the placement flags of a stream or bucket. Empty values remove the placement.
 pub(crate) fn placement(config: &mut Value, args: &Args) {
     if args.given("cluster") {
         config["placement"]["cluster"] = args.owned("cluster").into();
@@ -210,7 +210,7 @@ pub(crate) fn placement(config: &mut Value, args: &Args) {
     }
 }
 
-/// The stream that is copied: its name, JSON that describes it, or a file with that.
+/// Parses a mirror or source given as a stream name, as JSON, or as `@FILE`.
 fn source(text: &str) -> anyhow::Result<Value> {
     let text = text.trim();
     let json = match text.strip_prefix('@') {
@@ -225,7 +225,7 @@ fn source(text: &str) -> anyhow::Result<Value> {
     Ok(source)
 }
 
-/// Whether a stream that holds `state` has to let messages go to keep the limits of `config`.
+/// Whether the limits in `config` would remove messages from a stream in `state`.
 pub(super) fn removes_messages(state: &Value, config: &Value) -> bool {
     let is_over = |key: &str, held: i64| {
         config[key]

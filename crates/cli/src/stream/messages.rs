@@ -1,4 +1,4 @@
-//! Messages of a stream: one, a page, counts by subject, deleted sequences.
+//! Commands for stored messages: `stream get`, `rmm`, `view`, `subjects` and `gaps`.
 
 use anyhow::bail;
 use base64::Engine;
@@ -13,10 +13,10 @@ use crate::session::Session;
 use crate::view::{Table, human, say};
 use crate::{ask, payload, values};
 
-/// Messages on a page of `stream view` at most, as in the official tool.
+/// Maximum page size of `stream view`, as in the official `nats` CLI.
 const PAGE_MAX: u64 = 25;
 
-/// The sequence the command is about.
+/// The message sequence from the arguments or a prompt.
 fn sequence(session: &Session) -> anyhow::Result<u64> {
     let sequence = match session.args.count("id")? {
         Some(sequence) => sequence,
@@ -81,7 +81,7 @@ pub(super) async fn remove(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All subjects that match `filter` with their numbers of messages.
+/// Returns the message count of each subject that matches `filter`.
 pub(crate) async fn counts(
     session: &Session,
     stream: &str,
@@ -180,7 +180,7 @@ pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
     session.out.table(&table)
 }
 
-/// Prints a message of a stream with where it stands.
+/// Prints a stored message with its sequence, subject and timestamp.
 async fn print(session: &Session, message: &Message) -> anyhow::Result<()> {
     if session.out.json {
         return payload::print_json(session, message).await;

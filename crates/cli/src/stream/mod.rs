@@ -1,4 +1,4 @@
-//! `stream`: make, list, show, change and delete streams. Messages, reports and backups have files of their own.
+//! `stream`: create, list, show, edit and delete streams. Submodules handle messages, reports and backups.
 
 pub(crate) mod backup;
 mod cluster;
@@ -52,7 +52,7 @@ pub(crate) fn is_internal(name: &str) -> bool {
         .any(|prefix| name.starts_with(prefix))
 }
 
-/// The stream the command is about. On a terminal it can be chosen.
+/// The stream name from the arguments. If it is missing, offers a choice on a terminal.
 pub(crate) async fn chosen(session: &Session) -> anyhow::Result<String> {
     if let Some(name) = session.args.filled("stream") {
         return Ok(token(name)?.to_owned());
@@ -71,14 +71,14 @@ pub(crate) async fn chosen(session: &Session) -> anyhow::Result<String> {
     ask::choose("Which stream", &names)
 }
 
-/// All about the stream `name`.
+/// Returns the info of stream `name`.
 pub(crate) async fn info(session: &Session, name: &str) -> anyhow::Result<Value> {
     session
         .api(&format!("STREAM.INFO.{}", token(name)?), &Value::Null)
         .await
 }
 
-/// Removes fields about the answer, not about the stream.
+/// Removes the response envelope fields from a stream info.
 fn plain(mut info: Value) -> Value {
     if let Some(fields) = info.as_object_mut() {
         for name in ["type", "total", "offset", "limit", "did_create"] {
@@ -107,7 +107,8 @@ async fn add(session: &Session) -> anyhow::Result<()> {
     create(session, config).await
 }
 
-/// Carries out `--validate` or `--output` for `config`. Returns whether one was given, so that nothing is created.
+/// Handles `--validate` and `--output` for `config`. Returns true if either was given, in which case nothing must be
+/// created.
 fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
     if session.args.on("validate") {
         session.out.json(config)?;

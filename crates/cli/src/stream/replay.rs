@@ -1,5 +1,5 @@
-//! `stream replay`: publishes stored messages again, at the pace they came or faster. Never publishes where they are stored
-//! unless told to.
+//! `stream replay`: republishes stored messages, at their original pace or scaled by `--speed`. `--to` is required, so
+//! that messages are not published back into the stream by accident.
 
 use std::time::Duration;
 
@@ -73,13 +73,13 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(say!(session, "Published {count} messages from {stream}")?)
 }
 
-/// The time after the first message at which one that came `nanos` later is due.
+/// Delay from the start of the replay for a message stored `nanos` after the first one.
 fn after(nanos: i64, speed: f64) -> Duration {
     let nanos = ratio(u64::try_from(nanos).unwrap_or(0)) / speed;
     Duration::from_nanos(whole(nanos.min(9e18)).unsigned_abs())
 }
 
-/// The message's headers, without the instructions to the stream.
+/// The message's headers, without the `Nats-` control headers.
 fn kept(message: &natterjack_client::Message) -> anyhow::Result<HeaderBlock> {
     let mut headers = HeaderBlock::new();
     for (name, value) in message.headers().iter() {

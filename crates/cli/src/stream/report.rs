@@ -1,4 +1,4 @@
-//! Reports that compare streams and show their mirrors and sources, and the search for streams.
+//! `stream report` and `stream find`.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::session::Session;
 use crate::values::now;
 use crate::view::{Cell, Table, human, say};
 
-/// Servers of a group: the leader with a star, those that are behind or away with an exclamation mark.
+/// Lists a group's servers, marking the leader with `*` and lagging or offline replicas with `!`.
 pub(crate) fn replicas(cluster: Option<&ClusterInfo>) -> String {
     let Some(cluster) = cluster.filter(|cluster| !cluster.name.is_empty()) else {
         return String::new();
@@ -34,7 +34,7 @@ pub(crate) fn replicas(cluster: Option<&ClusterInfo>) -> String {
     names.join(", ")
 }
 
-/// A number as people read it, or as it is with `--raw`.
+/// Formats a number with thousands separators, or without them for `--raw`.
 pub(crate) fn number(session: &Session, number: u64) -> Cell {
     if session.args.on("raw") {
         Cell::new(number.to_string(), number)
@@ -193,7 +193,7 @@ fn filters(source: &SourceInfo) -> String {
         .join(", ")
 }
 
-/// Draws which stream copies from which, for Graphviz.
+/// Renders the mirror and source relationships as a Graphviz graph.
 fn graph(streams: &[StreamInfo]) -> String {
     let mut text = "digraph {\n\tlabel=\"Stream Replication Structure\";\n".to_owned();
     for stream in streams {
@@ -215,7 +215,7 @@ fn graph(streams: &[StreamInfo]) -> String {
     text + "}\n"
 }
 
-/// How many groups each server leads.
+/// A table of how many groups each server leads.
 pub(crate) fn leaders<'a>(groups: impl Iterator<Item = &'a ClusterInfo>, what: &str) -> Table {
     let mut counts: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for group in groups.filter(|group| !group.leader.is_empty()) {
@@ -235,7 +235,7 @@ pub(crate) fn leaders<'a>(groups: impl Iterator<Item = &'a ClusterInfo>, what: &
     table
 }
 
-/// The streams that the flags describe.
+/// The streams that match the filter flags.
 pub(super) async fn found(session: &Session) -> anyhow::Result<Vec<StreamInfo>> {
     let args = &session.args;
     let filter = args

@@ -1,10 +1,10 @@
-//! Shows a stream as a sheet. Asks no server.
+//! Formats stream info for display.
 
 use natterjack_jsapi::stream::{PersistMode, SourceInfo, StreamConfig, StreamInfo, StreamSource};
 
 use crate::view::{Cell, Sheet, human};
 
-/// A word of the API with a capital.
+/// Capitalizes the first letter of `word`.
 pub(crate) fn capital(word: &str) -> String {
     let mut letters = word.chars();
     letters
@@ -12,7 +12,7 @@ pub(crate) fn capital(word: &str) -> String {
         .map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// Words of the API joined by `_`, each with a capital.
+/// Converts `snake_case` to title case.
 pub(crate) fn capitals(words: &str) -> String {
     words.split('_').map(capital).collect::<Vec<_>>().join(" ")
 }
@@ -187,7 +187,7 @@ fn origin(source: &StreamSource) -> String {
     parts.join(", ")
 }
 
-/// Where a stream or consumer runs.
+/// Adds the cluster section for a stream or consumer.
 pub(crate) fn cluster(sheet: &mut Sheet, cluster: Option<&natterjack_jsapi::cluster::ClusterInfo>) {
     let Some(cluster) = cluster.filter(|cluster| !cluster.name.is_empty()) else {
         return;
@@ -292,7 +292,7 @@ fn state(sheet: &mut Sheet, info: &StreamInfo) {
     }
 }
 
-/// Versions that the server notes in metadata.
+/// Adds the server version and API levels from the `_nats.*` metadata.
 pub(crate) fn levels(sheet: &mut Sheet, metadata: &std::collections::BTreeMap<String, String>) {
     let value = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
     sheet.text("Host Version", value("_nats.ver"));

@@ -1,4 +1,5 @@
-//! `stream template`: templates that make a stream for each subject. nats-server has had none since 2.11; ours does.
+//! `stream template`: templates that create a stream per subject. nats-server has not supported them since 2.11;
+//! Natterjack does.
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
@@ -8,7 +9,8 @@ use crate::session::{Session, token};
 use crate::view::{Table, say};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
-    // A request nobody answers would read as if JetStream were off.
+    // Check for JetStream first: a server without templates has no responder, which would be reported as JetStream
+    // being disabled.
     session.api("INFO", &Value::Null).await?;
     command(session, path)
         .await

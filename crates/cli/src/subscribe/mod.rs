@@ -1,4 +1,4 @@
-//! `subscribe`: prints messages as they come, or as streams keep them.
+//! `subscribe`: prints messages from core NATS subscriptions or from a stream.
 
 mod stream;
 mod tally;
@@ -19,7 +19,7 @@ use crate::session::{Session, refusal};
 use crate::view::output::note;
 use crate::view::{human, say};
 
-/// Messages on their way from several subscriptions to the printer.
+/// Capacity of the channel from the subscriptions to the printer.
 const QUEUE: usize = 1024;
 
 /// Flags that read from a stream.
@@ -66,7 +66,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         waiting: Vec::new(),
         recorder,
     };
-    // An interrupted backup has the messages received so far.
+    // On interrupt, finish the backup with the messages received so far.
     let done = tokio::select! {
         done = receive(session, &mut printer, is_of_stream, wants_tally) => done,
         () = interrupted(), if args.given("backup") => Ok(()),
@@ -80,7 +80,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for the person or the system to end the command.
+/// Waits for Ctrl-C or SIGTERM.
 async fn interrupted() {
     #[cfg(unix)]
     {
@@ -143,7 +143,7 @@ async fn receive(
     Ok(())
 }
 
-/// Subscribes to all `subjects` and merges what comes. Fails if the server refuses one.
+/// Subscribes to all `subjects` and merges their messages into one channel. Fails if the server rejects a subscription.
 async fn subscribe(
     session: &Session,
     client: &Client,
@@ -161,7 +161,7 @@ async fn subscribe(
             None => client.subscribe(subject).await?,
         };
         let sender = sender.clone();
-        // Ends when the printer has enough, or with the connection.
+        // The task ends when the receiver is dropped or the connection closes.
         drop(tokio::spawn(async move {
             while let Some(message) = subscription.next().await {
                 if sender.send(message).await.is_err() {
@@ -177,20 +177,20 @@ async fn subscribe(
     }
 }
 
-/// Prints messages in the form the flags ask for.
+/// Prints messages in the format that the flags select.
 #[derive(Debug)]
 struct Printer<'a> {
     session: &'a Session,
     begun: Instant,
     count: u64,
     limit: u64,
-    /// Requests whose replies are looked for.
+    /// Requests that still await a reply, for `--match-replies`.
     waiting: Vec<Message>,
-    /// Keeps received messages, with `--backup`.
+    /// Records received messages for `--backup`.
     recorder: Option<Recorder>,
 }
 
-/// Requests remembered for `--match-replies`.
+/// Maximum requests remembered for `--match-replies`.
 const WAITING_MAX: usize = 1024;
 
 impl Printer<'_> {
@@ -210,7 +210,7 @@ impl Printer<'_> {
         }
         let at = delivery(message);
         if args.on("quiet") {
-            // It is only recorded.
+            // Record without printing.
         } else if let Some(directory) = args.filled("dump") {
             let name = at.as_ref().map_or(self.count, |at| at.stream_seq);
             self.dump(directory, name, message).await?;
@@ -250,7 +250,7 @@ impl Printer<'_> {
         Ok(session.out.flush()?)
     }
 
-    /// The time, in the form the flags ask for.
+    /// The time suffix for `--timestamp` or `--delta-time`.
     fn stamp(&self) -> String {
         let args = &self.session.args;
         if args.on("timestamp") {
@@ -262,7 +262,8 @@ impl Printer<'_> {
         }
     }
 
-    /// Whether a message is to be printed where only requests and their replies are.
+    /// Whether to print `message` under `--match-replies`: inbox messages are hidden unless they are requests or match
+    /// one.
     fn pair(&mut self, message: &Message) -> bool {
         let subject = message.subject();
         if let Some(at) = self
@@ -283,7 +284,7 @@ impl Printer<'_> {
         !subject.starts_with("_INBOX.")
     }
 
-    /// Writes a message as JSON: to a file of its own, or to standard output with a zero byte behind it.
+    /// Writes a message as JSON to its own file, or NUL-terminated to standard output if `directory` is `-`.
     async fn dump(&self, directory: &str, name: u64, message: &Message) -> anyhow::Result<()> {
         let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in message.headers().iter() {
@@ -312,7 +313,7 @@ fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Whether `subject` is one of those `filter` stands for.
+/// Whether `subject` matches the wildcard `filter`.
 pub(crate) fn matches(filter: &str, subject: &str) -> bool {
     let mut tokens = subject.split('.');
     for wanted in filter.split('.') {

@@ -1,4 +1,4 @@
-//! Messages of a stream for `subscribe`: by a consumer that goes by itself, or by a durable one.
+//! Reads a stream for `subscribe`, through an ephemeral or a durable consumer.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::session::{Session, is_refusal, token};
 use crate::view::output::note;
 
 const BATCH: u64 = 100;
-/// Longest a pull waits before the next one is sent.
+/// Default expiry of each pull request.
 const PULL: Duration = Duration::from_secs(30);
 const CONSUMER_NOT_FOUND: u16 = 10014;
 
@@ -60,7 +60,7 @@ pub(super) async fn run(session: &Session, printer: &mut Printer<'_>) -> anyhow:
     Ok(())
 }
 
-/// Configuration of the stream that is read.
+/// Returns the configuration of the stream being read.
 pub(super) async fn config_of(session: &Session) -> anyhow::Result<Value> {
     let stream = stream_of(session).await?;
     let mut info = session
@@ -69,7 +69,7 @@ pub(super) async fn config_of(session: &Session) -> anyhow::Result<Value> {
     Ok(info["config"].take())
 }
 
-/// The stream that is named, or the one that keeps the subject.
+/// The stream named by `--stream`, or the one that stores the first subject.
 async fn stream_of(session: &Session) -> anyhow::Result<String> {
     if let Some(stream) = session.args.filled("stream") {
         return Ok(token(stream)?.to_owned());
@@ -115,7 +115,7 @@ fn config(session: &Session) -> anyhow::Result<Value> {
     Ok(config)
 }
 
-/// The durable consumer `name`, made if there is none.
+/// Looks up the durable consumer `name`, creating it if needed. Returns its name and pending count.
 async fn durable(session: &Session, stream: &str, name: &str) -> anyhow::Result<(String, u64)> {
     let info = session
         .api(&format!("CONSUMER.INFO.{stream}.{}", token(name)?), &Value::Null)

@@ -1,4 +1,4 @@
-//! Counts of messages by subject or subscription, and their rate as a plot, renewed each second.
+//! Live message counts and rate plots by subject or subscription, refreshed every second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::values::ratio;
 use crate::view::output::{clear, screen};
 use crate::view::{Cell, Table, plot, say};
 
-/// Subjects counted at most; those beyond are counted together.
+/// Maximum number of subjects counted separately; the rest are combined.
 const SUBJECTS_MAX: usize = 100_000;
-/// Seconds a plot can show.
+/// Number of samples kept per plot, one per second.
 const HISTORY: usize = 500;
 
 pub(super) async fn run(

@@ -1,10 +1,11 @@
-//! The commands of the tool, read from `commands.txt` and `flags.txt`: names, aliases, arguments, flags. From these come the
-//! parser, the help, the completions, the manual pages and the reference. Runs no command.
+//! The command tree, read from `commands.txt` and `flags.txt`: names, aliases, arguments and flags. The parser, help,
+//! completions, man pages and reference are all generated from it.
 //!
-//! A line of `commands.txt` is `path (aliases) <argument> [argument=default] | sentence`. Indented lines below it list flags:
-//! `-s/name`, then `^` if `--no-name` exists, `?` if the help leaves it out, `!` if it must be given, `$VARIABLE` for the
-//! environment, `=default`. A line of `flags.txt` is
-//! `name kind sentence`; `name@group` is a flag that means something else in that group.
+//! A line of `commands.txt` is `path (aliases) <argument> [argument=default] | help`. Indented lines below it list its
+//! flags as `-s/name`, followed by `^` if `--no-name` exists, `?` if the flag is hidden, `!` if it is required,
+//! `$VARIABLE` for its environment variable, and `=default`.
+//!
+//! A line of `flags.txt` is `name kind help`. `name@group` defines a variant of a flag with a different meaning.
 
 mod parser;
 mod zsh;
@@ -20,32 +21,28 @@ use crate::values;
 const COMMANDS: &str = include_str!("commands.txt");
 const FLAGS: &str = include_str!("flags.txt");
 
-/// Kind of a value of the command line.
+/// The value type of a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Given or not; takes no value.
+    /// A boolean flag that takes no value.
     Switch,
-    /// Any text.
     Text,
-    /// A whole number.
+    /// An integer.
     Number,
-    /// A number.
     Float,
-    /// Bytes, such as `1.5GB`.
+    /// A size in bytes, such as `1.5GB`.
     Size,
-    /// Such as `1h30m` or `1y`.
+    /// A duration, such as `1h30m` or `1y`.
     Duration,
-    /// A point in time, or a duration before now.
+    /// A timestamp, or a duration before now.
     When,
-    /// The path of a file.
     File,
-    /// The path of a directory.
     Dir,
-    /// Text that may be given several times.
+    /// A repeatable string.
     List,
-    /// `Key=Value` that may be given several times.
+    /// A repeatable `Key=Value` pair.
     Map,
-    /// One of several words, separated by `|`.
+    /// One of several keywords, separated by `|`.
     Choice(&'static str),
 }
 
@@ -67,7 +64,7 @@ impl Kind {
         }
     }
 
-    /// Whether the flag may be given again.
+    /// Whether the flag is repeatable.
     pub(crate) const fn repeats(self) -> bool {
         matches!(self, Self::List | Self::Map)
     }
@@ -88,7 +85,7 @@ impl Kind {
         }
     }
 
-    /// Refuses a value of another kind.
+    /// Validates `value` for this type.
     fn check(self, value: &str) -> Result<(), String> {
         match self {
             Self::Number => values::number(value).map(drop),
@@ -123,7 +120,7 @@ impl Flag {
     }
 }
 
-/// An argument without a name of its own on the command line.
+/// A positional argument.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Argument {
     pub(crate) name: &'static str,
@@ -153,7 +150,7 @@ impl Command {
     }
 }
 
-/// All commands, the tool itself first.
+/// All commands, starting with the root.
 pub(crate) fn commands() -> &'static [Command] {
     static ALL: OnceLock<Vec<Command>> = OnceLock::new();
     ALL.get_or_init(|| read(COMMANDS, &dictionary(FLAGS)))
@@ -164,7 +161,7 @@ pub(crate) fn find(path: &str) -> Option<&'static Command> {
     commands().iter().find(|command| command.path == path)
 }
 
-/// The flags a command understands: its own, then those of the groups around it, then those of the tool.
+/// The flags that a command accepts: its own, then those inherited from its parent groups and the root.
 pub(crate) fn flags_of(path: &str) -> Vec<Flag> {
     let mut flags: Vec<Flag> = Vec::new();
     for around in ancestors(path) {
@@ -177,13 +174,13 @@ pub(crate) fn flags_of(path: &str) -> Vec<Flag> {
     flags
 }
 
-/// The path itself, then the groups around it, and the tool at last.
+/// Yields `path`, then its parent groups, and finally the root.
 pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     let groups = std::iter::successors(Some(path), |path| path.rsplit_once(' ').map(|(group, _)| group));
     groups.filter(|group| *group != ROOT).chain(std::iter::once(ROOT))
 }
 
-/// Name of the tool.
+/// Name of the program, and the path of the root command.
 pub(crate) const ROOT: &str = "natterjack";
 
 /// Commands directly below `path`.
@@ -197,7 +194,7 @@ pub(crate) fn children(path: &str) -> impl Iterator<Item = &'static Command> {
     })
 }
 
-/// Commands beside `command` that are listed before it.
+/// The siblings of `command` that are listed before it.
 fn siblings(command: &Command) -> impl Iterator<Item = &'static Command> {
     let group = command.path.rsplit_once(' ').map_or(ROOT, |(group, _)| group);
     let path = command.path;
@@ -358,7 +355,7 @@ mod tests {
             .iter()
             .filter(|c| c.path != ROOT && children(c.path).next().is_none())
         {
-            // Some groups are looked up without the names of the groups around them.
+            // Some groups dispatch on the path without its leading group names.
             let names: Vec<&str> = command.path.split(' ').collect();
             let mut tails = (0..names.len()).map(|from| format!("\"{}\"", names[from..].join(" ")));
             assert!(

@@ -1,12 +1,12 @@
-//! The commands as clap sees them. Builds the command that is asked for and only names its neighbours, so that a start
-//! costs the same however many commands there are.
+//! Builds clap commands from the command tree. Only the invoked command is built in full and its siblings are stubs, so
+//! that startup time does not grow with the number of commands.
 
 use clap::builder::{NonEmptyStringValueParser, StringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command as Clap};
 
 use super::{Argument, Command, Flag, Kind, ROOT, ancestors, children, find, flags_of, siblings};
 
-/// The path of the command that `line` names, without judging whether the rest of the line is right.
+/// Returns the path of the command that `line` invokes, without validating the rest of the line.
 pub(crate) fn resolve(line: &[String]) -> &'static str {
     let mut path = ROOT;
     let mut flags = flags_of(path);
@@ -36,7 +36,7 @@ fn takes_next(word: &str, flags: &[Flag]) -> bool {
     if let Some(long) = word.strip_prefix("--") {
         return !long.contains('=') && flags.iter().any(|flag| flag.name == long && valued(flag));
     }
-    // In `-rs host` the last letter takes the value; in `-shost` the first one has it already.
+    // In `-rs host` the last letter takes the next word; in `-shost` the value is attached.
     let mut letters = word.chars().skip(1).peekable();
     while let Some(letter) = letters.next() {
         if flags
@@ -49,13 +49,13 @@ fn takes_next(word: &str, flags: &[Flag]) -> bool {
     false
 }
 
-/// The tool with the way to `path`; commands beside it have a name and a sentence.
+/// Builds the root command, with `path` and its ancestors in full. Other commands are stubs with a name and a summary.
 pub(crate) fn command_for(path: &str) -> Clap {
     let way: Vec<&str> = ancestors(path).collect();
     build(ROOT, &|child| way.contains(&child.path))
 }
 
-/// The tool with all commands, for completions and manual pages.
+/// Builds the full command tree, for completions and man pages.
 pub(crate) fn whole() -> Clap {
     build(ROOT, &|_| true)
 }
@@ -97,7 +97,7 @@ fn build(path: &str, opens: &dyn Fn(&Command) -> bool) -> Clap {
 }
 
 fn outline(command: &Command) -> Clap {
-    // Where two commands share an alias, the first one has it.
+    // If two commands share an alias, the first one gets it.
     let is_free = |alias: &str| !siblings(command).any(|other| other.answers_to(alias));
     let aliases = command.aliases.iter().copied().filter(|alias| is_free(alias));
     Clap::new(command.name())
@@ -105,7 +105,7 @@ fn outline(command: &Command) -> Clap {
         .visible_aliases(aliases)
 }
 
-/// Adds a flag of a group around the command, or of the tool, unless the command uses the letter itself.
+/// Adds an inherited flag. Drops its short form if the command uses that letter itself.
 fn inherit(clap: Clap, flag: &Flag, command: &Command) -> Clap {
     let taken = flag.short.is_some() && command.flags.iter().any(|own| own.short == flag.short);
     let flag = Flag {
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(resolved("--help"), ROOT);
     }
 
-    /// Help of all commands, each under its name.
+    /// The help of every command, each under a heading.
     fn reference() -> String {
         let mut text = String::new();
         for command in super::super::commands() {
@@ -228,7 +228,7 @@ mod tests {
         text
     }
 
-    /// A change of the interface is seen in review. `UPDATE=1` writes the file anew.
+    /// Makes changes to the CLI visible in review. Run with `UPDATE=1` to regenerate the file.
     #[test]
     fn the_reference_is_up_to_date() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/reference.txt");

@@ -3,7 +3,7 @@
 
 use super::{Command, children, commands};
 
-/// Start of the table. Flags add up on the way to a command, since it takes those of its groups.
+/// Start of the table. Flags accumulate along the path to a command, which inherits the flags of its groups.
 const HEAD: &str = "\
 #compdef natterjack
 
@@ -16,13 +16,13 @@ _natterjack_enter() {
 /// End of the table.
 const TAIL: &str = "  esac\n}\n\n";
 
-/// The whole script.
+/// Returns the complete script.
 pub(crate) fn zsh_completions() -> String {
     let table: String = commands().iter().map(entry).collect();
     [HEAD, table.as_str(), TAIL, include_str!("completion.zsh")].concat()
 }
 
-/// The branch of the table for `command`.
+/// The `case` branch for `command`.
 fn entry(command: &Command) -> String {
     let (mut subcommands, mut targets) = (Vec::new(), Vec::new());
     for child in children(command.path) {
@@ -31,7 +31,7 @@ fn entry(command: &Command) -> String {
             targets.push(pair(name, child.path));
         }
     }
-    // The last pair for a key counts in zsh, but a shared alias belongs to the first command.
+    // In zsh the last pair for a key wins, but a shared alias belongs to the first command.
     targets.reverse();
     let (mut helps, mut kinds) = (Vec::new(), Vec::new());
     for flag in command.flags.iter().filter(|flag| !flag.has('?')) {

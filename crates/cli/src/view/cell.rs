@@ -1,11 +1,10 @@
-//! One value of a table or a sheet: as people read it, and as programs do.
+//! A value in a table or sheet, with both its display text and its JSON value.
 
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::Value;
 
 use super::human;
 
-/// A value to show.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cell {
     pub(crate) text: String,
@@ -13,7 +12,7 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    /// `text` for people, `value` for programs.
+    /// Creates a cell that displays as `text` and serializes as `value`.
     pub(crate) fn new(text: impl Into<String>, value: impl Into<Value>) -> Self {
         Self {
             text: text.into(),
@@ -21,12 +20,12 @@ impl Cell {
         }
     }
 
-    /// Bytes.
+    /// A size in bytes.
     pub(crate) fn bytes(bytes: u64) -> Self {
         Self::new(human::bytes(bytes), bytes)
     }
 
-    /// A time.
+    /// A timestamp.
     pub(crate) fn time(time: GoTime) -> Self {
         let value = if time.is_zero() {
             Value::Null
@@ -36,12 +35,12 @@ impl Cell {
         Self::new(human::time(time), value)
     }
 
-    /// How long ago something was.
+    /// The time elapsed between `time` and `now`.
     pub(crate) fn since(time: GoTime, now: GoTime) -> Self {
         human::since(time, now).into()
     }
 
-    /// A limit that is none where it is not positive.
+    /// A count limit; unlimited if not positive.
     pub(crate) fn limit(limit: i64) -> Self {
         if limit > 0 {
             limit.into()
@@ -50,7 +49,7 @@ impl Cell {
         }
     }
 
-    /// A limit in bytes that is none where it is not positive.
+    /// A size limit in bytes; unlimited if not positive.
     pub(crate) fn size_limit(limit: i64) -> Self {
         match u64::try_from(limit) {
             Ok(bytes) if bytes > 0 => Self::bytes(bytes),
@@ -58,7 +57,7 @@ impl Cell {
         }
     }
 
-    /// A longest duration that is none where it is not positive.
+    /// A duration limit; unlimited if not positive.
     pub(crate) fn duration_limit(limit: Nanos) -> Self {
         if limit.0 > 0 {
             limit.into()

@@ -1,16 +1,16 @@
-//! Names of servers without the domain they share, so that tables are narrow.
+//! Shortens server names by removing their common domain suffix, to keep tables narrow.
 
 use super::Cell;
 
 /// The domain that several host names share.
 #[derive(Debug, Default)]
 pub(crate) struct Compact {
-    /// Such as `.example.net`; empty if nothing is left out.
+    /// The common suffix, such as `.example.net`; empty if there is none.
     shared: String,
 }
 
 impl Compact {
-    /// Finds what `names` share. Each keeps its first part.
+    /// Finds the common suffix of `names`. Every name keeps at least its first label.
     pub(crate) fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut names = names
             .into_iter()
@@ -35,7 +35,7 @@ impl Compact {
         }
     }
 
-    /// A name in short for people, and whole for programs.
+    /// A cell that displays the short name and serializes the full name.
     pub(crate) fn cell(&self, name: &str) -> Cell {
         Cell::new(name.strip_suffix(self.shared.as_str()).unwrap_or(name), name)
     }

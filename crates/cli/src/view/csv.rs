@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-/// One line with its line end. Cells are quoted where they contain `delimiter`, a quote or a line break.
+/// Formats one line, including its newline. Quotes cells that contain `delimiter`, a quote or a line break.
 pub(crate) fn line<T: AsRef<str>>(cells: impl IntoIterator<Item = T>, delimiter: char) -> String {
     join(cells, delimiter, |text| {
         match text.contains([delimiter, '"', '\n', '\r']) {

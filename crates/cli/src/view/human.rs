@@ -1,4 +1,4 @@
-//! Numbers, sizes, durations and times as people read them, in the official tool's notation.
+//! Human-readable formats for numbers, sizes, durations and times, matching the official `nats` CLI.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -6,7 +6,7 @@ use natterjack_jsapi::{GoTime, Nanos};
 
 use crate::values::ratio;
 
-/// With commas between groups of three digits.
+/// Formats an integer with thousands separators.
 pub(crate) fn count(number: i128) -> String {
     let digits = number.unsigned_abs().to_string();
     let mut grouped = String::new();
@@ -23,7 +23,7 @@ pub(crate) fn count(number: i128) -> String {
     }
 }
 
-/// A number with at most three digits behind the point.
+/// Formats a number with at most three decimals.
 pub(crate) fn float(number: f64) -> String {
     let text = format!("{number:.3}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
@@ -36,7 +36,7 @@ pub(crate) fn float(number: f64) -> String {
     }
 }
 
-/// Bytes in units of 1024.
+/// Formats a size in binary units.
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let mut value = ratio(bytes);
@@ -56,7 +56,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
 }
 
-/// A duration, coarse when it is long.
+/// Formats a duration, with less precision for longer ones.
 pub(crate) fn duration(Nanos(nanos): Nanos) -> String {
     const MICRO: i64 = 1_000;
     const MILLI: i64 = 1_000_000;
@@ -80,7 +80,7 @@ pub(crate) fn duration(Nanos(nanos): Nanos) -> String {
     }
 }
 
-/// A time of the local zone; `never` for none.
+/// Formats a time in the local zone; `never` for the zero time.
 pub(crate) fn time(time: GoTime) -> String {
     if time.is_zero() || time.0 == 0 {
         return "never".to_owned();
@@ -91,7 +91,7 @@ pub(crate) fn time(time: GoTime) -> String {
         .to_string()
 }
 
-/// How long `time` is before `now`.
+/// The time elapsed between `time` and `now`; `i64::MAX` (shown as `never`) for the zero time.
 pub(crate) fn since(time: GoTime, now: GoTime) -> Nanos {
     if time.is_zero() || time.0 == 0 {
         Nanos(i64::MAX)
@@ -100,7 +100,7 @@ pub(crate) fn since(time: GoTime, now: GoTime) -> Nanos {
     }
 }
 
-/// Text for one line of a terminal; other bytes in base64.
+/// Returns printable single-line text unchanged, and anything else as base64.
 pub(crate) fn payload(bytes: &[u8]) -> String {
     use base64::Engine;
     match std::str::from_utf8(bytes) {

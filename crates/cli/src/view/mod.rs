@@ -1,4 +1,4 @@
-//! Shows results: tables, sheets, plots, progress, numbers as people read them. Never asks a server.
+//! Output formatting: tables, sheets, plots, progress bars and human-readable values.
 
 pub(crate) mod cell;
 pub(crate) mod compact;
@@ -15,7 +15,7 @@ pub(crate) use output::{Output, say};
 pub(crate) use sheet::Sheet;
 pub(crate) use table::Table;
 
-/// The name of a field in JSON for a label.
+/// Converts a label to its `snake_case` JSON key.
 fn key(label: &str) -> String {
     let letters = |c: char| {
         if c.is_alphanumeric() {

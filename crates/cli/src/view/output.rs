@@ -1,4 +1,4 @@
-//! Where results go: standard output for results, standard error for what happens meanwhile. Colours only a terminal.
+//! Output streams: results go to standard output, status messages to standard error. Color is used only on a terminal.
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
@@ -16,7 +16,7 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// Results and notices of a command.
+/// Buffered standard output of a command, with its format settings.
 #[derive(Debug)]
 pub(crate) struct Output {
     lines: Mutex<BufWriter<Stdout>>,
@@ -26,7 +26,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// `scheme` names the colour of tables.
+    /// `scheme` is the name of the color for table borders.
     pub(crate) fn new(json: bool, scheme: &str) -> Self {
         let has_color = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         Self {
@@ -53,17 +53,16 @@ impl Output {
         self.line(text)
     }
 
-    /// Prints `value` on a line of its own, for one of many.
+    /// Prints `value` as one line of JSON, for streaming output.
     pub(crate) fn json_line(&self, value: &Value) -> io::Result<()> {
         self.line(format_args!("{value}"))
     }
 
-    /// Flushes the output to the reader.
     pub(crate) fn flush(&self) -> io::Result<()> {
         self.lines.lock().flush()
     }
 
-    /// Prints `value` indented.
+    /// Pretty-prints `value`.
     pub(crate) fn json(&self, value: &Value) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(value)?;
         Ok(self.line(format_args!("{text}"))?)
@@ -103,19 +102,19 @@ fn code(scheme: &str) -> Option<&'static str> {
     })
 }
 
-/// Tells on standard error what happens, with the time.
+/// Writes a timestamped status line to standard error.
 pub(crate) fn note(text: impl fmt::Display) {
     let time = Zoned::now().strftime("%H:%M:%S");
-    // Nobody is left to hear that standard error is closed.
+    // There is nowhere to report a failure to write to standard error.
     drop(writeln!(io::stderr().lock(), "{time} {text}"));
 }
 
-/// Writes to standard error as it is.
+/// Writes to standard error, without a timestamp or newline.
 pub(crate) fn aside(text: impl fmt::Display) {
     drop(write!(io::stderr().lock(), "{text}"));
 }
 
-/// Empties the screen, if standard output is one.
+/// Clears the screen if standard output is a terminal.
 pub(crate) fn clear(out: &Output) -> io::Result<()> {
     if io::stdout().is_terminal() {
         out.bytes(b"\x1b[2J\x1b[H")
@@ -124,7 +123,7 @@ pub(crate) fn clear(out: &Output) -> io::Result<()> {
     }
 }
 
-/// `text` in red, yellow or green on a terminal.
+/// Colors `text` if standard output is a terminal and `NO_COLOR` is unset.
 pub(crate) fn paint(text: &str, color: &str) -> String {
     let wanted = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     match code(color).filter(|_| wanted) {
@@ -133,7 +132,7 @@ pub(crate) fn paint(text: &str, color: &str) -> String {
     }
 }
 
-/// Columns and lines of the terminal; 80 by 24 where there is none.
+/// Terminal size as (columns, rows); 80 by 24 without a terminal.
 pub(crate) fn screen() -> (usize, usize) {
     rustix::termios::tcgetwinsize(io::stdout())
         .ok()

@@ -1,9 +1,9 @@
-//! Plots for terminals: bars, and lines over time. Knows no terminal.
+//! Renders bar charts and time series as text.
 
 use super::human;
 use crate::values::{ratio, whole};
 
-/// Bars with their names, longest last.
+/// Renders a labeled bar chart, longest bar last.
 pub(crate) fn bars(
     title: &str,
     data: &[(String, f64)],
@@ -42,7 +42,7 @@ fn share(part: f64, width: usize) -> usize {
     usize::try_from(whole((part * ratio(width as u64)).round())).unwrap_or(0)
 }
 
-/// How often values fall into each of at most `steps` ranges.
+/// Counts `values` in `steps` buckets of equal width.
 pub(crate) fn histogram(values: &[f64], steps: usize, show: impl Fn(f64) -> String) -> Vec<(String, f64)> {
     let least = values.iter().copied().fold(f64::INFINITY, f64::min);
     let most = values.iter().copied().fold(0.0, f64::max);
@@ -63,7 +63,7 @@ pub(crate) fn histogram(values: &[f64], steps: usize, show: impl Fn(f64) -> Stri
         .collect()
 }
 
-/// The last values as a line, newest at the right.
+/// Plots the last `width` values, newest on the right.
 pub(crate) fn line(title: &str, values: &[f64], width: usize, height: usize) -> String {
     let shown = &values[values.len().saturating_sub(width)..];
     let most = shown.iter().copied().fold(0.0, f64::max);

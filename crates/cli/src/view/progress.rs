@@ -1,4 +1,4 @@
-//! Bars that show how far long work is, on standard error and only if that is a terminal.
+//! Progress bars, drawn on standard error if it is a terminal.
 
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use super::output::aside;
 use crate::values::ratio;
 
 const WIDTH: usize = 40;
-/// Time between two drawings.
+/// Minimum time between redraws.
 const TICK: Duration = Duration::from_millis(100);
 
 /// Unit of progress.
@@ -20,7 +20,7 @@ pub(crate) enum Unit {
     Messages,
 }
 
-/// A bar.
+/// A progress bar.
 #[derive(Debug)]
 pub(crate) struct Progress {
     total: u64,
@@ -36,7 +36,7 @@ struct State {
 }
 
 impl Progress {
-    /// Begins a bar; an unwanted one shows nothing.
+    /// Starts a progress bar, which stays hidden unless `enabled`.
     pub(crate) fn new(wanted: bool, total: u64, unit: Unit) -> Self {
         let shown = wanted && io::stderr().is_terminal();
         let state = shown.then(|| Mutex::new(State { done: 0, drawn: None }));
@@ -48,7 +48,7 @@ impl Progress {
         }
     }
 
-    /// Counts `more` as done.
+    /// Advances the bar by `more`.
     pub(crate) fn add(&self, more: u64) {
         let Some(state) = &self.state else { return };
         let mut state = state.lock();

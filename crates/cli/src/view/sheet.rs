@@ -1,4 +1,4 @@
-//! Sheets: labels with their values, in sections, as the official tool lays them out.
+//! Sheets: labeled values in sections, laid out like the info views of the official `nats` CLI.
 
 use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr;
@@ -13,7 +13,7 @@ enum Line {
     Blank,
 }
 
-/// Labels and values.
+/// A list of labeled values, divided into sections.
 #[derive(Debug, Default)]
 pub(crate) struct Sheet {
     heading: String,
@@ -33,7 +33,7 @@ impl Sheet {
         self.lines.push(Line::Section(title.into()));
     }
 
-    /// Adds a row; one without a label goes on with the value above.
+    /// Adds a row. An empty label continues the previous row.
     pub(crate) fn row(&mut self, label: impl Into<String>, value: impl Into<Cell>) {
         self.lines.push(Line::Row(label.into(), value.into()));
     }
@@ -55,7 +55,7 @@ impl Sheet {
         self.lines.push(Line::Blank);
     }
 
-    /// An object with an object for each section.
+    /// Converts to a JSON object, with a nested object per section.
     pub(crate) fn to_json(&self) -> Value {
         let mut whole = Map::new();
         let mut section: Option<(String, Map<String, Value>)> = None;
@@ -113,7 +113,7 @@ impl Sheet {
     }
 }
 
-/// Adds a value; a second one under the same name makes a list.
+/// Inserts a value. Repeated keys are collected into an array.
 fn add(rows: &mut Map<String, Value>, name: &str, value: Value) {
     match rows.get_mut(name) {
         None => {

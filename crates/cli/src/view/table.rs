@@ -1,4 +1,4 @@
-//! Tables with a title, headers and perhaps a footer, drawn as the official tool draws them. Knows no terminal.
+//! Tables with a title, headers and an optional footer, drawn like those of the official `nats` CLI.
 
 use std::fmt::Write;
 
@@ -8,7 +8,6 @@ use unicode_width::UnicodeWidthStr;
 use super::cell::Cell;
 use super::{csv, key};
 
-/// A table.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     title: String,
@@ -17,10 +16,10 @@ pub(crate) struct Table {
     footer: Vec<Cell>,
 }
 
-/// How a table is written for people.
+/// The text format of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// With lines around its cells.
+    /// With box-drawing borders.
     Boxes,
     /// Comma-separated values.
     Csv,
@@ -31,7 +30,7 @@ pub(crate) enum Style {
 }
 
 impl Style {
-    /// The style `NATS_TABLE_FORMAT` asks for.
+    /// The style selected by `NATS_TABLE_FORMAT`.
     pub(crate) fn from_environment() -> Self {
         match std::env::var("NATS_TABLE_FORMAT")
             .unwrap_or_default()
@@ -64,7 +63,7 @@ impl Table {
         self.footer = cells.into_iter().collect();
     }
 
-    /// A list with an object for each row.
+    /// Converts to a JSON array with one object per row.
     pub(crate) fn to_json(&self) -> Value {
         let object = |row: &Vec<Cell>| {
             let fields = self
@@ -86,7 +85,7 @@ impl Table {
         }
     }
 
-    /// Values separated by `delimiter`, quoted where they hold one.
+    /// Renders as CSV with the given `delimiter`.
     pub(crate) fn delimited(&self, delimiter: char) -> String {
         self.lines().map(|cells| csv::line(cells, delimiter)).collect()
     }
@@ -174,7 +173,7 @@ impl Table {
     }
 }
 
-/// A row, of several lines if one of its cells is.
+/// Renders a row, which spans several lines if a cell does.
 fn row<'a>(cells: impl Iterator<Item = &'a str>, widths: &[usize]) -> String {
     let cells: Vec<Vec<&str>> = cells.map(|cell| cell.lines().collect()).collect();
     let height = cells.iter().map(Vec::len).max().unwrap_or(1).max(1);

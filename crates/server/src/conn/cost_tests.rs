@@ -74,7 +74,7 @@ impl Pair {
 struct Cost {
     allocations: u64,
     syscalls: u64,
-    /// Bytes of payload that were copied within the broker.
+    /// Bytes of payload that were copied within the server.
     copied: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Checks of streams, consumers, buckets, and the use of `JetStream`.
+//! Checks of streams, consumers, KV buckets and `JetStream` account usage.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
@@ -80,7 +80,7 @@ pub(crate) fn stream(
             ..Metric::default()
         });
         let text = format!("{} subjects", info.state.num_subjects);
-        // Thresholds that fall ask for more subjects, those that rise for fewer.
+        // If warning < critical, the thresholds are upper bounds; otherwise they are lower bounds.
         let is_beyond = |limit: f64| {
             if warning < critical {
                 value >= limit
@@ -239,7 +239,7 @@ pub(crate) fn consumer(
     Ok(())
 }
 
-/// How long ago something last happened.
+/// Checks the time since the last delivery or ack.
 fn activity(
     limits: &Thresholds<'_>,
     outcome: &mut Outcome,
@@ -307,7 +307,7 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     if let Some(key) = args.filled("key") {
         let which = json!({"last_by_subj": format!("$KV.{name}.{key}")});
         let found = session.api(&format!("STREAM.MSG.GET.KV_{name}"), &which).await;
-        // Deletions are messages with headers and without a payload.
+        // A delete marker has headers and no payload.
         match found {
             Ok(found) if found["message"]["hdrs"].is_null() || !found["message"]["data"].is_null() => {
                 outcome.ok(format!("key {key} found"));
@@ -389,7 +389,7 @@ async fn account(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
     health(session, outcome, &streams?)
 }
 
-/// States of a stream's replicas, with the names of their figures.
+/// Replica health states of a stream, as metric name and help text.
 const STATES: [(&str, &str); 6] = [
     ("replicas_ok", "Streams with healthy cluster state"),
     ("replicas_no_leader", "Streams with no leader elected"),
@@ -402,7 +402,7 @@ const STATES: [(&str, &str); 6] = [
     ("replicas_fail", "Streams with unhealthy cluster state"),
 ];
 
-/// Which of the states a stream is in.
+/// Returns the stream's index into `STATES`.
 fn state(stream: &StreamInfo, lag: f64, seen: f64) -> usize {
     let Some(group) = stream.cluster.as_ref().filter(|_| stream.config.num_replicas > 1) else {
         return 0;
@@ -424,7 +424,7 @@ fn state(stream: &StreamInfo, lag: f64, seen: f64) -> usize {
     }
 }
 
-/// Whether the replicas of all streams are there and current.
+/// Checks that the replicas of all streams are online and current.
 fn health(session: &Session, outcome: &mut Outcome, streams: &[StreamInfo]) -> anyhow::Result<()> {
     let lag = threshold(session, "replica-lag-critical")?;
     let seen = seconds(session, "replica-seen-critical")?;

@@ -1,4 +1,5 @@
-//! `server check`: checks for monitoring systems. Whatever goes wrong is a finding with an exit code, never an error.
+//! `server check`: checks for monitoring systems. A check that fails to run is reported as a critical result, not as an
+//! error.
 
 pub(crate) mod jetstream;
 pub(crate) mod outcome;
@@ -19,18 +20,18 @@ use crate::session::Session;
 use crate::values::{now, ratio};
 use crate::view::{human, say};
 
-/// Seconds of a threshold; 0 if there is none.
+/// A duration threshold in seconds; 0 if unset.
 pub(super) fn seconds(session: &Session, flag: &str) -> anyhow::Result<f64> {
     let time = session.args.duration(flag)?.map_or(0, Nanos::as_u64);
     Ok(ratio(time) / 1e9)
 }
 
-/// A threshold that counts; 0 if there is none.
+/// A numeric threshold; 0 if unset.
 pub(super) fn threshold(session: &Session, flag: &str) -> anyhow::Result<f64> {
     Ok(ratio(session.args.count(flag)?.unwrap_or(0)))
 }
 
-/// Runs the check `path` and prints what it found.
+/// Runs the check `path` and prints its result.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCode> {
     let args = &session.args;
     let name = |flag: &str, otherwise: &str| args.filled(flag).unwrap_or(otherwise).to_owned();
@@ -48,7 +49,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         "server" => Outcome::new(name("name", "Server"), "server"),
         "kv" => Outcome::new(name("bucket", "Bucket"), "kv"),
         "credential" => Outcome::new("Credential", "credential"),
-        // A command that ends has nothing to offer between two questions.
+        // An exporter would have to keep running between scrapes; this command does not.
         "exporter" => bail!(
             "Prometheus scrapes the server directly, at /metrics on its monitoring port; to export checks, run `server check … --format prometheus \
              --outfile FILE` periodically, and let the node exporter collect FILE"
@@ -221,7 +222,7 @@ async fn request(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
     Ok(())
 }
 
-/// When the credentials in a file expire.
+/// Checks the expiry of a credentials file.
 fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let file = session.args.need("credential")?;
     let text = std::fs::read_to_string(file).context("credential not accessible")?;
@@ -265,7 +266,7 @@ fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A field that counts.
+/// A numeric JSON field; 0 if absent.
 pub(super) fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or(0.0)
 }

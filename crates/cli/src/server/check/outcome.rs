@@ -1,4 +1,4 @@
-//! Findings of a check, and their text for monitoring systems: Nagios, Prometheus, JSON, or people. Checks nothing.
+//! The result of a check, and its output formats: Nagios, Prometheus, JSON and text.
 
 use std::fmt::Write;
 
@@ -7,14 +7,14 @@ use serde_json::{Map, Value, json};
 use crate::view::table::Style;
 use crate::view::{Cell, Table, human};
 
-/// A measured value with its thresholds; 0 is none.
+/// A measured value with its thresholds. A threshold of 0 is unset.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Metric {
     pub(crate) name: &'static str,
     pub(crate) value: f64,
     pub(crate) warning: f64,
     pub(crate) critical: f64,
-    /// `s`, `B`, `%`, or nothing.
+    /// `s`, `B`, `%`, or empty.
     pub(crate) unit: &'static str,
     pub(crate) help: &'static str,
 }
@@ -39,12 +39,12 @@ impl Metric {
     }
 }
 
-/// Findings of a check.
+/// The findings and metrics of one check.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// Name of the checked thing, e.g. of a stream.
+    /// Name of the checked object, e.g. a stream name.
     pub(crate) name: String,
-    /// Which check it was.
+    /// The kind of check.
     pub(crate) suite: &'static str,
     pub(crate) criticals: Vec<String>,
     pub(crate) warnings: Vec<String>,
@@ -93,7 +93,7 @@ impl Outcome {
         self.fine.push(text.into());
     }
 
-    /// Judges `value` by thresholds that are none at 0; `shown` is printed in any case.
+    /// Records `shown` as critical, warning or OK, by comparing `value` with the thresholds. A threshold of 0 is unset.
     pub(crate) fn judge(&mut self, value: f64, warning: f64, critical: f64, shown: String) {
         if critical > 0.0 && value >= critical {
             self.critical(shown);
@@ -104,7 +104,7 @@ impl Outcome {
         }
     }
 
-    /// Code and word of the worst that was found.
+    /// Nagios code and label of the most severe finding.
     pub(crate) fn status(&self) -> (u8, &'static str) {
         match (self.criticals.is_empty(), self.warnings.is_empty()) {
             (false, _) => (2, "CRITICAL"),
@@ -113,12 +113,12 @@ impl Outcome {
         }
     }
 
-    /// Text for `format`, and the exit code that goes with it.
+    /// Renders the result in `format`, and returns it with the exit code.
     pub(crate) fn render(&self, format: &str, namespace: &str) -> anyhow::Result<(String, u8)> {
         let (code, _) = self.status();
         Ok(match format {
             "json" => (serde_json::to_string_pretty(&self.json())?, code),
-            // A scraper wants the figures, whatever they are.
+            // Exit with 0: the scraper needs the metrics regardless of the status.
             "prometheus" => (self.prometheus(namespace), 0),
             "text" => (self.text(), code),
             _ => (self.nagios(), code),
@@ -245,7 +245,7 @@ impl Outcome {
     }
 }
 
-/// A number without a fraction it does not have.
+/// Converts to a JSON number, using an integer if there is no fraction.
 fn number(value: f64) -> Value {
     if value.fract() == 0.0 && value.abs() < 9e15 {
         crate::values::whole(value).into()

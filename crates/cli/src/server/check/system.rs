@@ -60,7 +60,7 @@ pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::
     Ok(())
 }
 
-/// Judges a value that should be above its thresholds.
+/// Checks a value against thresholds that are lower bounds.
 fn at_least(outcome: &mut Outcome, value: f64, warning: f64, critical: f64, text: String) {
     match value {
         few if few <= critical => outcome.critical(text),

@@ -1,5 +1,5 @@
-//! Thresholds of a check: from flags, and from the metadata of the stream or consumer, as `io.nats.monitor.<flag>`. Metadata
-//! counts more, since it belongs to what is checked.
+//! Check thresholds from flags and from `io.nats.monitor.<flag>` metadata. Metadata takes precedence, because it is
+//! specific to the stream or consumer.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const PREFIX: &str = "io.nats.monitor.";
 /// Thresholds for one stream or consumer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Thresholds<'a> {
-    /// Flags, where a person checks.
+    /// Command-line flags; `None` in an audit.
     args: Option<&'a Args>,
     metadata: &'a BTreeMap<String, String>,
 }
@@ -23,7 +23,7 @@ impl<'a> Thresholds<'a> {
         Self { args, metadata }
     }
 
-    /// Whether the metadata asks for checks without a person naming the stream.
+    /// Whether the metadata enables automatic checks (`io.nats.monitor.enabled`).
     pub(crate) fn is_wanted(&self) -> bool {
         self.on("enabled")
     }
@@ -35,7 +35,7 @@ impl<'a> Thresholds<'a> {
             .transpose()
     }
 
-    /// A threshold that counts; 0 if there is none.
+    /// A numeric threshold; 0 if unset.
     pub(super) fn count(&self, flag: &str) -> anyhow::Result<f64> {
         let count = match (self.parsed(flag, values::number)?, self.args) {
             (Some(count), _) => u64::try_from(count).unwrap_or(0),
@@ -45,7 +45,7 @@ impl<'a> Thresholds<'a> {
         Ok(ratio(count))
     }
 
-    /// Seconds of a threshold; 0 if there is none.
+    /// A duration threshold in seconds; 0 if unset.
     pub(super) fn seconds(&self, flag: &str) -> anyhow::Result<f64> {
         let time = match (self.parsed(flag, values::duration)?, self.args) {
             (Some(time), _) => Some(time),
@@ -55,10 +55,10 @@ impl<'a> Thresholds<'a> {
         Ok(ratio(time.map_or(0, natterjack_jsapi::Nanos::as_u64)) / 1e9)
     }
 
-    /// Whether a switch is on.
+    /// Whether a boolean option is on.
     pub(super) fn on(&self, flag: &str) -> bool {
         match self.metadata.get(&format!("{PREFIX}{flag}")) {
-            // As Go reads truth.
+            // The values that Go's `strconv.ParseBool` accepts as true.
             Some(text) => matches!(text.as_str(), "1" | "t" | "T" | "true" | "TRUE" | "True"),
             None => self.args.is_some_and(|args| args.on(flag)),
         }

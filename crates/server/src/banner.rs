@@ -1,18 +1,14 @@
 //! The start-up banner in the log. Lines that tools parse keep nats-server's format.
 
-use std::path::Path;
-
 use jiff::Timestamp;
 use natterjack_auth::jwt::Trust;
 use natterjack_auth::password::is_bcrypt;
-use natterjack_config::options::Cipher;
 use natterjack_config::tls::Handshake;
 use natterjack_config::{Options, size};
-use natterjack_jsapi::versioning::{API_LEVEL, NATS_SERVER_VERSION};
+use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_subject::names::name_hash;
 
-use crate::jetstream::JetStream;
-use crate::server::Broker;
+use crate::broker::Broker;
 
 /// A `max_payload` above this causes a warning.
 const PAYLOAD_WARNING_BYTES: usize = 8 * 1024 * 1024;
@@ -109,71 +105,4 @@ fn has_plaintext_password(options: &Options) -> bool {
         .map(|user| &user.password)
         .chain(&options.authorization.password);
     passwords.any(|password| !password.is_empty() && !is_bcrypt(password))
-}
-
-/// Formats a number with thousands separators.
-pub(crate) fn format_count(n: u64) -> String {
-    let digits = n.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
-}
-
-/// Logs JetStream's limits and store directory.
-pub(crate) fn log_jetstream(jetstream: &JetStream) {
-    let options = &jetstream.host.options().jetstream;
-    tracing::info!("---------------- JETSTREAM ----------------");
-    if options.strict {
-        tracing::info!("  Strict:          true");
-    }
-    tracing::info!("  Max Memory:      {}", size(jetstream.memory_max()));
-    tracing::info!("  Max Storage:     {}", size(jetstream.store_max()));
-    tracing::info!("  Store Directory: \"{}\"", jetstream.folder.display());
-    if !options.domain.is_empty() {
-        tracing::info!("  Domain:          {}", options.domain);
-    }
-    if options.key.is_some() {
-        let cipher = match options.cipher {
-            Cipher::ChaCha => "ChaCha20-Poly1305",
-            Cipher::Aes => "AES-GCM",
-        };
-        tracing::info!("  Encryption:      {cipher}");
-    }
-    tracing::info!("  API Level:       {API_LEVEL}");
-    tracing::info!("-------------------------------------------");
-    warn_about_nats_server_data(&jetstream.folder);
-}
-
-/// Warns if the store directory holds nats-server data. That data is ignored, which would otherwise look like data
-/// loss.
-fn warn_about_nats_server_data(folder: &Path) {
-    let Ok(entries) = std::fs::read_dir(folder) else {
-        return;
-    };
-    for entry in entries.flatten() {
-        if entry.path().join("streams").is_dir() && entry.file_name() != "streams" {
-            tracing::warn!(
-                "{} holds streams in the format of nats-server, which are ignored: stop both servers and run `natterjack import` to migrate them",
-                entry.path().display()
-            );
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::format_count;
-
-    #[test]
-    fn counts_have_thousands_separators() {
-        assert_eq!(
-            (format_count(7).as_str(), format_count(1_234_567).as_str()),
-            ("7", "1,234,567")
-        );
-    }
 }

@@ -14,10 +14,10 @@ use tokio::sync::oneshot::{Receiver, Sender, channel};
 use tokio::time::{Instant, timeout_at};
 
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 
 /// Prefix of the subjects on which servers receive responses, as in nats-server.
 pub(crate) const INBOX: &str = "$SYS._INBOX";

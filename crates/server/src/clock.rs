@@ -7,7 +7,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
 use jiff::tz::TimeZone;
-use natterjack_jetstream::Now;
 use natterjack_jsapi::GoTime;
 use tokio::time::timeout;
 
@@ -55,12 +54,4 @@ pub(crate) fn second_of_day(zone: &str) -> Option<u32> {
     let time = Timestamp::from_second(unix_s()).ok()?.to_zoned(zone).time();
     let seconds = i32::from(time.hour()) * 3600 + i32::from(time.minute()) * 60 + i32::from(time.second());
     u32::try_from(seconds).ok()
-}
-
-/// The current wall clock and monotonic time.
-pub(crate) fn now() -> Now {
-    Now {
-        wall_ns: wall().0,
-        mono_ns: mono(),
-    }
 }

@@ -1,11 +1,10 @@
 //! Reads the configuration file with its includes, and applies the command line flags on top. `natterjack-config`
 //! defines the keys.
 
-use std::io;
-
 use natterjack_conf::{Source, decode, include_path};
 use natterjack_config::{Flags, Options, Settings};
 
+use crate::files::read_bytes;
 use crate::operator;
 use crate::run::print_stderr;
 
@@ -22,31 +21,6 @@ impl Source for LocalSource {
     fn env(&self, name: &str) -> Option<String> {
         std::env::var(name).ok()
     }
-}
-
-/// Formats a file error as Go does.
-pub(crate) fn file_error(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-        io::ErrorKind::IsADirectory => "is a directory".to_owned(),
-        io::ErrorKind::NotADirectory => "not a directory".to_owned(),
-        _ => error.to_string(),
-    }
-}
-
-/// Reads a file.
-///
-/// # Errors
-/// The I/O error, formatted as Go does.
-pub(crate) fn read_bytes(path: &str) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| {
-        let verb = match error.kind() {
-            io::ErrorKind::IsADirectory => "read",
-            _ => "open",
-        };
-        format!("{verb} {path}: {}", file_error(&error))
-    })
 }
 
 fn read(path: &str) -> Result<String, String> {

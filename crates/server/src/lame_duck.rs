@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
-use crate::server::Broker;
-use crate::shutdown::stop_jetstream;
+use crate::server::Server;
 use crate::system;
 
 /// Maximum pause between closing two connections.
@@ -28,12 +28,13 @@ fn pace(count: usize, span: Duration) -> (usize, Duration) {
 }
 
 /// Notifies clients, and returns once all have left or were closed. The caller must have stopped accepting new ones.
-pub(crate) async fn run(broker: &Arc<Broker>) {
+pub(crate) async fn run(server: &Arc<Server>) {
+    let broker = &server.broker;
     tracing::info!("Entering lame duck mode, stop accepting new clients");
     broker.lame_duck.store(true, Ordering::Release);
     broker.ready.store(false, Ordering::Release);
-    stop_jetstream(broker).await;
-    if let Some(peers) = broker.peers.get() {
+    server.jetstream_host.shut_down().await;
+    if let Some(peers) = server.jetstream_host.peers() {
         peers.announce_leaving();
     }
     system::on_lame_duck(broker);

@@ -11,9 +11,12 @@
 // The futures of the JetStream API nest deeper than the default allows.
 #![recursion_limit = "256"]
 
+mod accept;
 mod account;
+mod activation;
 mod active_config;
 mod banner;
+mod broker;
 mod callout;
 mod clock;
 mod closed_conns;
@@ -21,9 +24,11 @@ mod configuration;
 mod conn;
 mod descriptors;
 mod dial;
+mod files;
+mod format;
 mod fsck;
 mod gateway;
-mod host;
+mod hooks;
 mod http;
 mod jetstream;
 mod lame_duck;
@@ -40,6 +45,7 @@ mod operator;
 mod password_checks;
 mod peers;
 mod ports;
+mod raft_channel;
 mod reload;
 mod remote;
 mod route;

@@ -3,19 +3,13 @@
 use std::io::{Error, ErrorKind, Result as IoResult};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_proto::{ServerError, encode};
 use rustix::io::Errno;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::clock;
-use crate::conn::io::Io;
-use crate::conn::{CloseReason, Conn, serve};
 use crate::descriptors::first_reserved;
-use crate::server::Broker;
-use crate::spawn::spawn_isolated;
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -187,57 +181,6 @@ impl Listener {
         clock::pause(self.backoff).await;
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
-}
-
-/// Accepts clients until the task is aborted.
-pub(crate) async fn accept(broker: Arc<Broker>, mut listener: Listener) {
-    loop {
-        let incoming = listener.next().await;
-        let io = Io::tcp(incoming.stream);
-        admit(&broker, io, incoming.address, incoming.uses_reserved_fd);
-        if incoming.uses_reserved_fd {
-            listener.back_off_for_reserved_fd().await;
-        }
-    }
-}
-
-/// Serves a client at `address`, unless a connection limit is reached.
-pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, uses_reserved_fd: bool) {
-    let limits = &broker.options.limits;
-    let conn = Conn::new(
-        broker.next_conn_id(),
-        io,
-        address,
-        broker.global_account(),
-        limits.max_pending_bytes,
-        limits.write_retry,
-    );
-    serve_or_refuse(broker, Arc::new(conn), uses_reserved_fd);
-}
-
-/// Serves `conn`, or rejects it if a connection limit is reached.
-pub(crate) fn serve_or_refuse(broker: &Arc<Broker>, conn: Arc<Conn>, uses_reserved_fd: bool) {
-    if broker.on_opened(&conn) && !uses_reserved_fd {
-        let (owner, failed) = (Arc::clone(broker), Arc::clone(&conn));
-        spawn_isolated(serve(Arc::clone(broker), conn), move || {
-            failed.clean_up_after_panic();
-            owner.on_closed(&failed, CloseReason::ProtocolViolation, Vec::new());
-        });
-        return;
-    }
-    let label = conn.label();
-    tracing::debug!("{label} - Client connection created");
-    let text = ServerError::MaximumConnections.text();
-    tracing::trace!("{label} - ->> [-ERR {text}]");
-    tracing::error!("{label} - {text}");
-    let mut out = Vec::new();
-    broker.info_for(&conn, false).encode(&mut out);
-    encode::err(&mut out, &ServerError::MaximumConnections);
-    let _ignored = conn.io.try_write(&out);
-    conn.close(CloseReason::MaxConnectionsExceeded);
-    conn.send_close_frame(CloseReason::MaxConnectionsExceeded);
-    conn.io.shutdown();
-    broker.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
 }
 
 #[cfg(test)]

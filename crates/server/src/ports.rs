@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::configuration::file_error;
-use crate::server::Broker;
+use crate::files::file_error;
+use crate::server::Server;
 
 /// Writes the process id, without a newline, since some readers do not trim it.
 ///
@@ -32,7 +32,8 @@ pub(crate) fn remove_ports(folder: &str) {
 ///
 /// # Errors
 /// The I/O error, formatted as Go does.
-pub(crate) fn write_ports(broker: &Broker, folder: &str) -> Result<(), String> {
+pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
+    let broker = &server.broker;
     let path = path(folder);
     let mut ports = serde_json::Map::new();
     if let Some(address) = broker.listening.get() {
@@ -42,7 +43,7 @@ pub(crate) fn write_ports(broker: &Broker, folder: &str) -> Result<(), String> {
         };
         ports.insert("nats".into(), vec![format!("{scheme}://{address}")].into());
     }
-    if let Some(address) = broker.monitoring.get() {
+    if let Some(address) = server.monitoring.get() {
         let scheme = match broker.config.load().tls.encryption.https_port {
             0 => "http",
             _ => "https",

@@ -4,34 +4,29 @@
 //! loads certificates and OCSP staples, rejects changes that need a restart, and opens the new log destination. Only
 //! then does it swap in the new [`ActiveConfig`], update routes and leaf nodes, and revalidate all connections.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_auth::account::Links;
 use natterjack_config::leafnodes::Hubs;
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::Presentation;
 use natterjack_config::{Gateways, Options, Settings, changes};
-use natterjack_proto::{ServerError, encode};
 
-use crate::account::{Account, remote_connections};
-use crate::active_config::{self, ActiveConfig, auth_timeout_ns};
+use crate::activation::{activate, revalidate_connections};
+use crate::active_config::{ActiveConfig, auth_timeout_ns};
+use crate::broker::Broker;
 use crate::configuration::settings;
-use crate::conn::{CloseReason, Conn};
-use crate::host::restart_jetstream;
-use crate::server::Broker;
+use crate::server::Server;
 use crate::tls::{ClientTls, LoadedTls};
-use crate::{clock, leaf, log, login, mqtt, ocsp, operator, ports, route, system};
+use crate::{clock, leaf, log, mqtt, ocsp, operator, ports, route};
 
 /// Reloads the configuration from the flags and the file, and logs the outcome.
 ///
 /// # Errors
 /// The reason that was logged.
-pub(crate) async fn reload(broker: &Arc<Broker>) -> Result<(), String> {
-    let _guard = broker.reload_lock.lock().await;
-    match apply(broker).await {
+pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), String> {
+    let _guard = server.broker.reload_lock.lock().await;
+    match apply(server).await {
         Ok(digest) => {
             tracing::info!("Reloaded server configuration ({digest})");
             Ok(())
@@ -43,12 +38,13 @@ pub(crate) async fn reload(broker: &Arc<Broker>) -> Result<(), String> {
     }
 }
 
-async fn apply(broker: &Arc<Broker>) -> Result<String, String> {
-    let flags = broker.flags.get().cloned().unwrap_or_default();
+async fn apply(server: &Arc<Server>) -> Result<String, String> {
+    let broker = &server.broker;
+    let flags = &server.flags;
     if flags.config.is_none() {
         return Err("can only reload config when a file is provided using -c or --config".into());
     }
-    let mut updated = settings(&flags, false)?;
+    let mut updated = settings(flags, false)?;
     operator::retain_fetched_accounts(broker, &mut updated);
     let tls = LoadedTls::new(&updated)?;
     let staplers = ocsp::staple::enable(&updated.options, &tls).await?;
@@ -101,16 +97,18 @@ async fn apply(broker: &Arc<Broker>) -> Result<String, String> {
     leaf::reload(broker, leafnodes, &hubs);
     lines.extend(hubs.lines);
     remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    broker.config_time.store(Arc::new(clock::wall()));
-    write_files(broker, &previous);
+    server.config_time.store(Arc::new(clock::wall()));
+    write_files(server, &previous);
     for line in lines {
         tracing::info!("{line}");
     }
     if jetstream_toggled {
-        restart_jetstream(broker).await;
+        server.jetstream_host.restart().await;
     }
     revalidate_connections(broker);
-    mqtt::review_retained(broker, &previous);
+    if let Some(mqtt) = server.mqtt.get() {
+        mqtt::review_retained(broker, mqtt, &previous);
+    }
     Ok(digest)
 }
 
@@ -138,60 +136,6 @@ fn check_links(broker: &Broker, updated: &mut Settings) -> Result<(), String> {
     }
     let previous = broker.gateways.get().map(|gateways| &gateways.options);
     Gateways::check_reload(previous, updated.gateways.as_ref()).map_err(|e| e.to_string())
-}
-
-/// Makes `updated` the active configuration, and applies its accounts, exports and imports. [`revalidate_connections`]
-/// then applies it to open connections.
-pub(crate) fn activate(broker: &Arc<Broker>, updated: ActiveConfig, links: &Links) {
-    let previous = broker.config.load_full();
-    let configured = updated.options.accounts.iter();
-    let configured: Vec<_> = configured
-        .map(|account| ensure_account(broker, &account.name))
-        .collect();
-    active_config::update_accounts(&broker.accounts, &updated.options);
-    active_config::set_leaf_node_limits(&broker.accounts, &updated);
-    remote_connections::subscribe_to_reports(broker);
-    let is_new = |account: &Arc<Account>| account.is_placeholder.swap(false, Ordering::AcqRel);
-    let added: Vec<_> = configured.into_iter().filter(is_new).collect();
-    if let Some(trust) = &updated.trust {
-        broker.accounts.set_tags_from_jwts(trust);
-    }
-    let jetstream_toggled = previous.options.jetstream.enabled != updated.options.jetstream.enabled;
-    broker.config.store(Arc::new(updated));
-    broker.accounts.apply_imports(links);
-    if let Some(jetstream) = broker.jetstream().filter(|_| !jetstream_toggled) {
-        added
-            .into_iter()
-            .for_each(|account| jetstream.adopt_account(account));
-        jetstream.reconfigure();
-    }
-    broker.accounts_changed.notify_waiters();
-}
-
-/// Returns the account `name`. If it is new, creates a placeholder and registers it with routes and gateways; it stays
-/// a placeholder until the active configuration names it.
-pub(crate) fn ensure_account(broker: &Broker, name: &str) -> Arc<Account> {
-    let _guard = broker.accounts.add_lock.lock();
-    if let Some(known) = broker.accounts.get(name) {
-        return known;
-    }
-    let account = Account::new(name, !broker.options.no_sublist_cache);
-    account.is_placeholder.store(true, Ordering::Release);
-    let account = broker.accounts.add(account);
-    if let Some(cluster) = broker.cluster.get() {
-        cluster.register_account(broker, &account);
-    }
-    if let Some(gateways) = broker.gateways.get() {
-        gateways.register_account(broker, &account);
-    }
-    system::subscribe(broker, &account);
-    account
-}
-
-/// Closes the clients above a limit, and revalidates all other connections.
-pub(crate) fn revalidate_connections(broker: &Broker) {
-    close_excess_connections(broker);
-    login::revalidate::all(broker);
 }
 
 /// Log lines for the TLS changes, which may also change the authentication timeout.
@@ -253,8 +197,8 @@ fn is_same_websocket(broker: &Broker, updated: &Settings) -> bool {
 }
 
 /// Writes the PID file and the ports file if their configured locations have changed.
-fn write_files(broker: &Broker, previous: &ActiveConfig) {
-    let current = broker.config.load();
+fn write_files(server: &Server, previous: &ActiveConfig) {
+    let current = server.broker.config.load();
     let (old, new) = (&previous.options, &current.options);
     if old.pid_file != new.pid_file
         && let Some(path) = &new.pid_file
@@ -269,45 +213,8 @@ fn write_files(broker: &Broker, previous: &ActiveConfig) {
         ports::remove_ports(folder);
     }
     if let Some(folder) = &new.ports_file_dir
-        && let Err(error) = ports::write_ports(broker, folder)
+        && let Err(error) = ports::write_ports(server, folder)
     {
         tracing::error!("{error}");
     }
-}
-
-/// Closes the newest connections that exceed the server's or an account's connection limit.
-fn close_excess_connections(broker: &Broker) {
-    let mut conns = broker.connections();
-    if let Some(max) = broker.config.load().max_connections() {
-        for conn in conns.drain(max.min(conns.len())..) {
-            let reason = CloseReason::MaxConnectionsExceeded;
-            close_with_error(&conn, &ServerError::MaximumConnections, reason);
-        }
-    }
-    let mut counts: HashMap<*const Account, u64> = HashMap::new();
-    for conn in conns
-        .iter()
-        .filter(|conn| conn.is_logged_in.load(Ordering::Relaxed))
-    {
-        let account = Arc::clone(&conn.state.lock().account);
-        let Some(max) = account.limits.lock().max_connections else {
-            continue;
-        };
-        let counts = counts.entry(Arc::as_ptr(&account)).or_default();
-        *counts += 1;
-        if *counts > max {
-            let reason = CloseReason::MaxAccountConnectionsExceeded;
-            close_with_error(conn, &ServerError::MaximumAccountConnections, reason);
-        }
-    }
-}
-
-/// Sends `error` to a NATS client, and closes the connection.
-pub(crate) fn close_with_error(conn: &Conn, error: &ServerError, reason: CloseReason) {
-    if !conn.is_mqtt() {
-        let mut line = Vec::new();
-        encode::err(&mut line, error);
-        let _ignored = conn.outbound.queue_protocol(&line);
-    }
-    conn.close(reason);
 }

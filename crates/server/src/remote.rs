@@ -11,15 +11,15 @@ use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::conn::io::Io;
 use crate::conn::keepalive::Keepalive;
 use crate::conn::{Conn, Kind};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::Sub;
 use crate::router::trace::announces_tracing;
-use crate::server::Broker;
 use crate::server_link::ServerLink;
-use crate::{clock, reload};
+use crate::{activation, clock};
 
 /// Number of accounts at which no more placeholders are created for remote interest.
 const ACCOUNTS_MAX: usize = 100_000;
@@ -102,7 +102,7 @@ pub(crate) fn account_or_placeholder(
 ) -> Option<Arc<Account>> {
     match std::str::from_utf8(name) {
         Ok(name) if !name.is_empty() && broker.accounts.count() < ACCOUNTS_MAX => {
-            Some(reload::ensure_account(broker, name))
+            Some(activation::ensure_account(broker, name))
         }
         _ => lookup_account(broker, conn, name, subject),
     }

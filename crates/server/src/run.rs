@@ -13,18 +13,17 @@ use tokio::task::JoinHandle;
 
 use crate::account::remote_connections;
 use crate::active_config::{self, ActiveConfig};
+use crate::broker::Broker;
 use crate::configuration::{explain, options, settings};
-use crate::descriptors;
-use crate::host::start_jetstream;
 use crate::jetstream::storage;
-use crate::listen::Listener;
-use crate::log::{FATAL, Logger};
+use crate::listen::{self, Listener};
+use crate::log::{self, FATAL, Logger};
 use crate::ocsp::staple::Stapler;
-use crate::server::Broker;
-use crate::signal::{SignalAction, Signals};
+use crate::server::Server;
+use crate::signal::{self, SignalAction, Signals};
 use crate::{
-    banner, fsck, gateway, lame_duck, leaf, listen, log, migrate, monitor, mqtt, ocsp, operator, peers,
-    ports, reload, route, service_manager, shutdown, signal, system, tls, websocket,
+    accept, banner, descriptors, fsck, gateway, lame_duck, leaf, migrate, monitor, mqtt, ocsp, operator,
+    ports, reload, route, service_manager, shutdown, system, tls, websocket,
 };
 
 /// How the server stopped.
@@ -198,9 +197,12 @@ async fn serve(
     staplers: Vec<Stapler>,
     flags: &Flags,
 ) -> Result<Exit, String> {
-    let mut signals = Signals::new().map_err(|e| e.to_string())?;
-    let broker = Broker::new(settings.options)?;
-    reload::prepare_tls(&broker, &tls);
+    let server = Server::new(settings.options, flags.clone())?;
+    let broker = &server.broker;
+    let mut signals = Signals::new(Arc::clone(&broker.shutdown_requested)).map_err(|e| e.to_string())?;
+    let handlers = system::requests::Handlers(Arc::downgrade(&server));
+    let _already_set = broker.request_handlers.set(Box::new(handlers));
+    reload::prepare_tls(broker, &tls);
     let config = ActiveConfig::new(broker.options.clone())
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(settings.logins))
@@ -212,17 +214,16 @@ async fn serve(
     active_config::set_leaf_node_limits(&broker.accounts, &config);
     broker.config.store(Arc::new(config));
     if let Some(cluster) = settings.cluster {
-        route::init(&broker, cluster, tls.routes);
+        route::init(broker, cluster, tls.routes);
     }
     if let Some(gateways) = settings.gateways {
-        gateway::init(&broker, gateways, tls.gateways);
+        gateway::init(broker, gateways, tls.gateways);
     }
-    leaf::init(&broker, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
+    leaf::init(broker, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
     broker.accounts.apply_imports(&settings.links);
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
-    prepare_operators(&broker, settings.operators.resolver)?;
-    let _already_set = broker.flags.set(flags.clone());
-    let starting = Arc::clone(&broker);
+    prepare_operators(broker, settings.operators.resolver)?;
+    let starting = Arc::clone(&server);
     // On a blocking thread, since recovering large streams takes a while.
     let mut starting = tokio::task::spawn_blocking(move || start(&starting));
     let mut reload_requested = false;
@@ -243,25 +244,25 @@ async fn serve(
         }
     };
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
-    ocsp::staple::spawn_refresh_tasks(&broker, staplers);
-    tls::renewal::start(&broker);
-    start_links(&broker)?;
-    operator::fetch_system_account(&broker);
-    let clients = listen::accept(Arc::clone(&broker), listener);
-    let websockets = websocket::accept(Arc::clone(&broker), websockets);
+    ocsp::staple::spawn_refresh_tasks(broker, staplers);
+    tls::renewal::start(broker);
+    start_links(broker)?;
+    operator::fetch_system_account(broker);
+    let clients = accept::accept(Arc::clone(broker), listener);
+    let websockets = websocket::accept(Arc::clone(broker), server.mqtt.get().cloned(), websockets);
     let accepting = tokio::spawn(async {
         tokio::join!(clients, websockets);
     });
-    write_ports(&broker);
+    write_ports(&server);
     service_manager::notify(service_manager::READY);
     if reload_requested {
-        spawn_reload(&broker);
+        spawn_reload(&server);
     }
-    handle_signals(&broker, &mut signals, accepting).await;
+    handle_signals(&server, &mut signals, accepting).await;
     let deadline = shutdown::set_deadline();
     service_manager::notify(service_manager::STOPPING);
     tokio::select! {
-        () = shutdown::stop(&broker) => {}
+        () = shutdown::stop(&server) => {}
         () = handle_signals_during_shutdown(&mut signals) => {}
     }
     Ok(Exit::Graceful(deadline))
@@ -278,9 +279,9 @@ fn start_links(broker: &Arc<Broker>) -> Result<(), String> {
 }
 
 /// Writes the ports file, if configured.
-fn write_ports(broker: &Broker) {
-    if let Some(folder) = &broker.options.ports_file_dir
-        && let Err(error) = ports::write_ports(broker, folder)
+fn write_ports(server: &Server) {
+    if let Some(folder) = &server.broker.options.ports_file_dir
+        && let Err(error) = ports::write_ports(server, folder)
     {
         tracing::error!("{error}");
     }
@@ -309,50 +310,59 @@ fn prepare_operators(broker: &Arc<Broker>, resolver: Option<Resolver>) -> Result
 }
 
 /// Starts all configured subsystems. Returns the listeners for clients and for WebSocket clients.
-fn start(broker: &Arc<Broker>) -> Result<(Listener, Option<Listener>), String> {
-    banner::log_server(broker);
-    if let Some(path) = &broker.options.pid_file {
+fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
+    banner::log_server(&server.broker);
+    if let Some(path) = &server.broker.options.pid_file {
         ports::write_pid(path).map_err(|reason| format!("Could not write pidfile: {reason}"))?;
     }
-    for account in broker.accounts.all() {
-        system::subscribe(broker, &account);
+    for account in server.broker.accounts.all() {
+        system::subscribe(&server.broker, &account);
     }
-    remote_connections::subscribe_to_reports(broker);
-    system::start(broker);
-    monitor::start(broker)?;
-    if broker.options.jetstream.enabled {
-        let mut accounts = broker.options.accounts.iter();
-        if accounts.any(|account| account.name == broker.system_account() && account.jetstream.is_some()) {
+    remote_connections::subscribe_to_reports(&server.broker);
+    if !server.broker.options.no_system_account {
+        tokio::spawn(system::stats::publish_periodically(Arc::clone(server)));
+    }
+    monitor::start(server)?;
+    if server.broker.options.jetstream.enabled {
+        let mut accounts = server.broker.options.accounts.iter();
+        if accounts
+            .any(|account| account.name == server.broker.system_account() && account.jetstream.is_some())
+        {
             return Err("Not allowed to enable JetStream on the system account".into());
         }
-        peers::start(broker)?;
-        start_jetstream(broker).map_err(|reason| format!("Can't start JetStream: {reason}"))?;
+        server.jetstream_host.start_peers()?;
+        server
+            .jetstream_host
+            .start()
+            .map_err(|reason| format!("Can't start JetStream: {reason}"))?;
     }
-    mqtt::start(broker)?;
-    let websockets = websocket::listen(broker)?;
-    let (host, port) = (&broker.options.host, broker.options.port);
+    if let Some(mqtt) = mqtt::start(&server.broker)? {
+        let _already_set = server.mqtt.set(mqtt);
+    }
+    let websockets = websocket::listen(&server.broker)?;
+    let (host, port) = (&server.broker.options.host, server.broker.options.port);
     let listener = listen::bind("Client", host, port)
         .map_err(|e| format!("Error listening on port: {host}:{port}, {e:?}"))?;
-    let _already_set = broker.listening.set(listener.address);
+    let _already_set = server.broker.listening.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for client connections on {address}");
-    if broker.options.proxy_protocol {
+    if server.broker.options.proxy_protocol {
         tracing::info!("PROXY protocol enabled for client connections");
     }
-    banner::log_tls(broker);
+    banner::log_tls(&server.broker);
     Ok((listener, websockets))
 }
 
 /// Reloads the configuration in a separate task, so that a stop signal need not wait for it.
-fn spawn_reload(broker: &Arc<Broker>) {
-    let broker = Arc::clone(broker);
+fn spawn_reload(server: &Arc<Server>) {
+    let server = Arc::clone(server);
     tokio::spawn(async move {
-        let _logged = reload::reload(&broker).await;
+        let _logged = reload::reload(&server).await;
     });
 }
 
 /// Handles signals until one stops the server, or lame duck mode has finished.
-async fn handle_signals(broker: &Arc<Broker>, signals: &mut Signals, accepting: JoinHandle<()>) {
+async fn handle_signals(server: &Arc<Server>, signals: &mut Signals, accepting: JoinHandle<()>) {
     let mut lame_duck_task = std::pin::pin!(None);
     loop {
         let action = match lame_duck_task.as_mut().as_pin_mut() {
@@ -372,11 +382,11 @@ async fn handle_signals(broker: &Arc<Broker>, signals: &mut Signals, accepting: 
             SignalAction::Reload if lame_duck_task.is_some() => {
                 tracing::warn!("Server configuration is not reloaded in lame duck mode");
             }
-            SignalAction::Reload => spawn_reload(broker),
+            SignalAction::Reload => spawn_reload(server),
             SignalAction::Reopen => log::reopen(),
             SignalAction::LameDuck => {
                 accepting.abort();
-                lame_duck_task.set(Some(lame_duck::run(broker)));
+                lame_duck_task.set(Some(lame_duck::run(server)));
             }
         }
     }

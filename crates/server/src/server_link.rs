@@ -17,6 +17,7 @@ use natterjack_proto::{Step, encode};
 use tokio::io::{Interest as Readiness, Ready};
 use tokio::time::timeout;
 
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::io::s2::Level;
 use crate::conn::keepalive::{Due, Keepalive};
@@ -24,7 +25,6 @@ use crate::conn::write::{Flushed, Queued};
 use crate::conn::{CloseReason, Conn};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Count;
-use crate::server::Broker;
 
 pub(crate) use messages::{encode_permissions, forward, interest_key, to_routed};
 pub(crate) use read_loop::{LinkHandler, read_loop};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::conn::CloseReason;
-use crate::server::Broker;
+use crate::server::Server;
 use crate::{ports, system};
 
 /// How long to wait for connections to close.
@@ -47,12 +47,13 @@ pub(crate) fn set_deadline() -> Deadline {
 }
 
 /// Shuts the server down gracefully.
-pub(crate) async fn stop(broker: &Arc<Broker>) {
+pub(crate) async fn stop(server: &Arc<Server>) {
+    let broker = &server.broker;
     tracing::info!("Initiating Shutdown...");
     broker.ready.store(false, Ordering::Release);
     // A running reload may be turning JetStream on or off. Holding the lock also prevents further reloads.
     let _reload_guard = timeout(RELOAD_TIMEOUT, broker.reload_lock.lock()).await;
-    stop_jetstream(broker).await;
+    server.jetstream_host.shut_down().await;
     system::on_shutdown(broker);
     for conn in broker.connections() {
         conn.close(CloseReason::ServerShutdown);
@@ -77,19 +78,4 @@ pub(crate) async fn stop(broker: &Arc<Broker>) {
     }
     broker.ocsp.save();
     tracing::info!("Server Exiting..");
-}
-
-/// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
-pub(crate) async fn stop_jetstream(broker: &Broker) {
-    let mut stopped = broker.jetstream_stopped.lock().await;
-    let Some(jetstream) = broker.jetstream().filter(|_| !*stopped) else {
-        return;
-    };
-    tracing::info!("Initiating JetStream Shutdown...");
-    if let Some(group) = jetstream.meta_group() {
-        group.prepare_shutdown().await;
-    }
-    jetstream.stop().await;
-    *stopped = true;
-    tracing::info!("JetStream Shutdown");
 }

@@ -1,13 +1,11 @@
 //! Receives Unix signals, and sends them to another server for `--signal`.
 
 use std::io;
+use std::sync::Arc;
 
 use rustix::process::{Pid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
-
-/// Requests a shutdown from within the process.
-static SHUTDOWN: Notify = Notify::const_new();
 
 /// The action that a signal requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +38,8 @@ impl SignalAction {
 /// The installed signal handlers.
 #[derive(Debug)]
 pub(crate) struct Signals {
+    /// Stops the server like an interrupt, but without a log line.
+    shutdown_requested: Arc<Notify>,
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
@@ -52,8 +52,9 @@ impl Signals {
     ///
     /// # Errors
     /// A handler cannot be installed.
-    pub(crate) fn new() -> io::Result<Self> {
+    pub(crate) fn new(shutdown_requested: Arc<Notify>) -> io::Result<Self> {
         Ok(Self {
+            shutdown_requested,
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
@@ -70,16 +71,11 @@ impl Signals {
             _ = self.hangup.recv() => SignalAction::Reload,
             _ = self.usr1.recv() => SignalAction::Reopen,
             _ = self.usr2.recv() => SignalAction::LameDuck,
-            () = SHUTDOWN.notified() => return SignalAction::Stop,
+            () = self.shutdown_requested.notified() => return SignalAction::Stop,
         };
         tracing::info!("Trapped \"{}\" signal", action.name());
         action
     }
-}
-
-/// Shuts this server down, like SIGINT.
-pub(crate) fn request_shutdown() {
-    SHUTDOWN.notify_one();
 }
 
 /// Sends the signal `name` to `target`, a process id or a PID file. An empty target means the only other process with

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use natterjack_config::options::Limits;
 use parking_lot::Mutex;
 
-use crate::server::Broker;
+use crate::broker::Broker;
 
 /// Listeners that share one count. Routes and gateways are counted separately, so that a flood of clients cannot
 /// partition a cluster.

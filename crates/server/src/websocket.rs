@@ -16,13 +16,14 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
+use crate::broker::Broker;
 use crate::conn::io::Io;
 use crate::conn::io::websocket::{Cookies, UpgradeParams};
 use crate::listen::{self, Incoming, Listener};
-use crate::server::Broker;
+use crate::mqtt::{self, Mqtt};
 use crate::tls::{Endpoint, Failure};
 use crate::unauthenticated::Slot;
-use crate::{clock, leaf, mqtt};
+use crate::{clock, leaf};
 use head::RequestBuffer;
 
 /// Maximum number of concurrent handshakes. Above it, the oldest is aborted.
@@ -78,7 +79,7 @@ pub(crate) fn listen(broker: &Broker) -> Result<Option<Listener>, String> {
 }
 
 /// Accepts WebSocket clients until the task is aborted.
-pub(crate) async fn accept(broker: Arc<Broker>, listener: Option<Listener>) {
+pub(crate) async fn accept(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, listener: Option<Listener>) {
     let Some(mut listener) = listener else {
         return pending().await;
     };
@@ -95,7 +96,12 @@ pub(crate) async fn accept(broker: Arc<Broker>, listener: Option<Listener>) {
                 .has_capacity(address, &config.options.limits)
         };
         if has_capacity {
-            let task = tokio::spawn(open(Arc::clone(&broker), incoming, Arc::clone(&budget)));
+            let task = tokio::spawn(open(
+                Arc::clone(&broker),
+                mqtt.clone(),
+                incoming,
+                Arc::clone(&budget),
+            ));
             handshakes.push(task.abort_handle());
         }
         if uses_reserved_fd {
@@ -128,7 +134,7 @@ impl PendingHandshakes {
 }
 
 /// Runs the TLS handshake and the HTTP upgrade within the handshake timeout.
-async fn open(broker: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
+async fn open(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, incoming: Incoming, budget: Arc<Semaphore>) {
     let config = broker.config.load_full();
     let Some(port) = &config.tls.websocket else { return };
     let _unsupported = incoming.stream.set_nodelay(true);
@@ -137,7 +143,7 @@ async fn open(broker: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
     let handshake = Handshake {
         io: Io::tcp(incoming.stream),
         address,
-        has_mqtt: config.mqtt.port != 0,
+        has_mqtt: mqtt.is_some(),
         pre_auth_bytes_max: config.options.limits.pre_auth_bytes_max,
     };
     let deadline = Instant::now() + Duration::from_nanos(port.options.handshake_timeout_ns());
@@ -158,9 +164,13 @@ async fn open(broker: Arc<Broker>, incoming: Incoming, budget: Arc<Semaphore>) {
     // A client is counted by its session from here on.
     drop(slot);
     match service {
-        Service::Clients => listen::admit(&broker, handshake.io, address, uses_reserved_fd),
+        Service::Clients => crate::accept::admit(&broker, handshake.io, address, uses_reserved_fd),
         Service::LeafNodes => leaf::admit(&broker, handshake.io, address),
-        Service::Mqtt => mqtt::admit(&broker, handshake.io, address, uses_reserved_fd),
+        Service::Mqtt => {
+            if let Some(mqtt) = &mqtt {
+                mqtt::admit(&broker, mqtt, handshake.io, address, uses_reserved_fd);
+            }
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod imports;
 pub(crate) mod remote_connections;
 pub(crate) mod responses;
+pub(crate) mod stats;
 pub(crate) mod uncounted;
 
 use std::collections::HashMap;

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::Account;
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 
 /// A report expires at this age, when its server has missed three reports.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(90);

@@ -14,10 +14,11 @@ use serde_json::{Map, Value, json};
 use super::PendingCallout;
 use crate::account::{GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use crate::active_config::ActiveConfig;
-use crate::conn::{Conn, Kind, user_name};
-use crate::server::Broker;
-use crate::tls::Endpoint;
-use crate::{clock, mqtt, tls};
+use crate::broker::Broker;
+use crate::clock;
+use crate::conn::{Conn, Kind};
+use crate::login::{jwt_in_password, user_name};
+use crate::tls::{self, Endpoint};
 
 /// Removes null values and empty strings from `fields`.
 fn without_empty_fields(fields: Value) -> Value {
@@ -157,7 +158,7 @@ impl CalloutClient<'_> {
         let token = connect.jwt.as_deref();
         let token = match &self.config.trust {
             Some(trust) => trust.token_of(token),
-            None if self.conn.is_mqtt() => mqtt::jwt_in_password(connect.pass.as_deref()),
+            None if self.conn.is_mqtt() => jwt_in_password(connect.pass.as_deref()),
             None => token,
         };
         let key = admission.and_then(|admission| admission.identity.user.clone());

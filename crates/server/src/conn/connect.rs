@@ -11,21 +11,10 @@ use super::CloseReason;
 use super::login::Cause;
 use super::session::Session;
 use crate::account::{Account, Accounts};
+use crate::login::user_name;
 use crate::router::dispatcher::Dispatcher;
 use crate::{clock, log, system};
 
-/// Shown in place of a token.
-const REDACTED: &str = "[REDACTED]";
-
-/// The user name to report for `connect`: its nkey, its user, the JWT's public `key`, or a redacted token.
-pub(crate) fn user_name(connect: &Connect, key: Option<String>) -> Option<String> {
-    let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let token = non_empty(&connect.auth_token).map(|_| REDACTED.to_owned());
-    non_empty(&connect.nkey)
-        .or_else(|| non_empty(&connect.user))
-        .or(key)
-        .or(token)
-}
 /// The highest supported client protocol version.
 const PROTOCOL_MAX: i64 = 1;
 

@@ -14,7 +14,7 @@ use super::Conn;
 use super::io::{COPIED, Io, SYSCALLS};
 use super::read::{DELIVERIES_MAX, Read};
 use super::task::Task;
-use crate::server::Broker;
+use crate::broker::Broker;
 
 /// Messages per batch: about as many as fit into one read.
 const MESSAGES: u64 = 400;
@@ -140,7 +140,7 @@ fn cost(load: Load) -> Cost {
 }
 
 async fn measure(load: Load) -> Cost {
-    let broker = Broker::new(Options::default()).unwrap();
+    let broker = Broker::new(Options::default(), "test").unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut publisher = Pair::open(&broker, &listener).await;
     publisher.send(b"CONNECT {\"verbose\":false}\r\n").await;
@@ -260,7 +260,7 @@ fn large_payloads_are_shared_and_not_copied() {
 async fn large_fan_out_yields_to_other_tasks() {
     const RECEIVERS: u64 = 100;
     const PUBLISHED: u64 = 1000;
-    let broker = Broker::new(Options::default()).unwrap();
+    let broker = Broker::new(Options::default(), "test").unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut subscriber = Pair::open(&broker, &listener).await;
     let subs: String = (0..RECEIVERS).map(|n| format!("SUB a {n}\r\n")).collect();

@@ -20,7 +20,7 @@ mod read;
 mod reconfigure;
 mod session;
 mod subscribe;
-mod task;
+pub(crate) mod task;
 mod teardown;
 mod trace;
 pub(crate) mod write;
@@ -40,10 +40,7 @@ use natterjack_proto::{Connect, Info};
 use parking_lot::Mutex;
 
 pub(crate) use close::CloseReason;
-pub(crate) use connect::user_name;
 use io::Io;
-pub(crate) use publish::send_no_responders;
-pub(crate) use task::serve;
 use write::{Flushed, Outbound, Parts, Queued};
 
 use crate::account::Account;

@@ -14,10 +14,10 @@ use super::session::Session;
 use super::write::{Backlog, Queued};
 use super::{CloseReason, Conn};
 use crate::active_config::ActiveConfig;
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Sub;
-use crate::server::Broker;
 use crate::{clock, log, mqtt};
 
 /// Longest pause of a producer for one slow receiver.

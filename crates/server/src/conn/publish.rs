@@ -9,11 +9,10 @@ use natterjack_auth::access::{Action, decide};
 use natterjack_proto::{Publish, ServerError};
 use natterjack_subject::is_valid_publish;
 
-use super::Conn;
 use super::session::Session;
-use crate::router::dispatcher::{Dispatcher, Mapped};
-use crate::router::message::{Routed, no_responders};
-use crate::router::sub::Target;
+use crate::router::dispatcher::Mapped;
+use crate::router::message::Routed;
+use crate::router::no_responders::send_no_responders;
 
 impl Session {
     pub(super) fn on_publish(&mut self, publish: &Publish<'_>, shared: Option<&Bytes>) {
@@ -108,29 +107,4 @@ impl Session {
         };
         verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.use_reply_permission(subject))
     }
-}
-
-/// Sends a 503 no-responders status, only to the publisher's own subscription on `reply`.
-pub(crate) fn send_no_responders(
-    dispatcher: &mut Dispatcher,
-    publisher: &Arc<Conn>,
-    reply: &[u8],
-    subject: &[u8],
-) {
-    let block = no_responders(subject);
-    let matched = dispatcher.matches(reply);
-    let sub = matched
-        .plain
-        .iter()
-        .find(|s| matches!(&s.0.target, Target::Client(conn) if Arc::ptr_eq(conn, publisher)));
-    let Some(sub) = sub.map(|s| Arc::clone(&s.0)) else {
-        return;
-    };
-    let message = Routed {
-        subject: reply,
-        headers_len: block.len(),
-        body: &block,
-        ..Routed::default()
-    };
-    dispatcher.route_to_one(&sub, &message);
 }

@@ -16,8 +16,8 @@ use super::limits::LoginExpiry;
 use super::login::PendingLogin;
 use super::{CloseReason, Conn};
 use crate::active_config::ActiveConfig;
+use crate::broker::Broker;
 use crate::router::dispatcher::{Count, Dispatcher};
-use crate::server::Broker;
 use crate::unauthenticated::Slot;
 use crate::{clock, log, system};
 

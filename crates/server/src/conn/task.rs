@@ -19,8 +19,8 @@ use super::read::{LARGE_READ_BYTES, Read};
 use super::session::Session;
 use super::write::{Backlog, Flushed};
 use super::{CloseReason, Conn};
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
-use crate::server::Broker;
 use crate::{clock, log};
 
 /// Maximum number of consecutive reads before the task yields.

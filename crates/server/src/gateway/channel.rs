@@ -9,9 +9,9 @@ use natterjack_proto::route::{RouteConnect, RouteInfo};
 use tokio::net::TcpStream;
 
 use super::{Gateways, outbound};
+use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::peers::{Identity, Path};
-use crate::server::Broker;
+use crate::raft_channel::{Identity, Path};
 use crate::server_link::{Refused, ServerLink};
 
 /// Most JetStream servers read from one `INFO`.
@@ -65,7 +65,7 @@ pub(super) async fn serve(
         name: connect.nj_raft_name,
         cluster: connect.gateway,
     };
-    peers.serve(link.detach(), caller).await;
+    Arc::clone(peers).serve_channel(link.detach(), caller).await;
     Ok(())
 }
 
@@ -74,7 +74,7 @@ impl Gateways {
     /// gateway that received `info`. It is `None` for an inbound gateway, whose servers open their channels themselves.
     pub(super) fn register_peers(&self, broker: &Broker, info: &RouteInfo, dialled: Option<&RouteUrl>) {
         let has_peers = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
-        if self.known.lock().set_has_peers(&info.gateway, has_peers) && broker.jetstream().is_some() {
+        if self.known.lock().set_has_peers(&info.gateway, has_peers) && broker.has_jetstream() {
             tracing::info!(
                 "Cluster {:?} runs a separate JetStream: only mirrors and sources reach its streams",
                 info.gateway
@@ -86,13 +86,13 @@ impl Gateways {
             dialled.map_or_else(Vec::new, |dialled| paths(&info.gateway, &urls, likely, dialled))
         };
         if !info.nj_raft.is_empty() {
-            peers.on_discovered(
+            Arc::clone(peers).on_discovered(
                 &info.server_name,
                 paths(&dialled.map(RouteUrl::address).unwrap_or_default()),
             );
         }
         for (name, address) in info.nj_peers.iter().take(PEERS_MAX) {
-            peers.on_discovered(name, paths(address));
+            Arc::clone(peers).on_discovered(name, paths(address));
         }
     }
 }

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use super::Gateways;
 use super::outbound;
+use crate::broker::Broker;
 use crate::dial::{self, CONNECT_TIMEOUT};
-use crate::server::Broker;
 use crate::server_link::dial_error_text;
 
 /// Delay between attempts, plus up to [`JITTER_MS`], so that servers do not reconnect at the same moment.

@@ -21,17 +21,17 @@ use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
 
 use super::interest::is_meta_request;
 use super::{Gateways, Inbound, channel, log_closed};
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::listen::{Incoming, Listener};
 use crate::login::revalidate::admit_server;
-use crate::peers::legacy::{self, NewConnection};
+use crate::raft_channel::{NewConnection, divert_legacy};
 use crate::remote::{self, Dispatchers};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Via;
 use crate::router::sub::{SubRef, Target};
 use crate::router::trace::Link;
-use crate::server::Broker;
 use crate::server_link::{HandshakeOp, LinkHandler, Refused, ServerLink, read_loop, unquoted};
 use crate::spawn::spawn_isolated;
 use crate::unauthenticated::{ListenerGroup, Slot};
@@ -76,7 +76,7 @@ async fn serve(broker: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnect
     }
     let deadline = clock::mono() + gateways.options.auth_timeout_ns;
     let limit = Duration::from_nanos(gateways.options.auth_timeout_ns);
-    let Some(arrival) = legacy::divert(&broker, arrival, &line, limit).await else {
+    let Some(arrival) = divert_legacy(&broker, arrival, &line, limit).await else {
         return;
     };
     let mut link = gateways.open_link(&broker, arrival.stream, arrival.address);
@@ -262,10 +262,10 @@ impl Task {
     /// Whether the other cluster runs a separate JetStream, and so answers its clients' API requests itself.
     fn has_separate_jetstream(&self) -> bool {
         let (broker, cluster) = (&self.broker, &self.inbound.cluster);
-        let group = broker
+        if broker
             .jetstream()
-            .and_then(|jetstream| jetstream.meta_group().cloned());
-        if group.is_some_and(|group| group.includes_cluster(cluster)) {
+            .is_some_and(|jetstream| jetstream.shares_meta_group(cluster))
+        {
             return false;
         }
         let Some(system) = broker.accounts.get(broker.system_account()) else {

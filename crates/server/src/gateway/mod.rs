@@ -17,7 +17,7 @@ mod outbound;
 pub(crate) mod replies;
 mod tls;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -34,14 +34,14 @@ use tokio::sync::Notify;
 
 use crate::account::Account;
 use crate::account::imports::Service;
+use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
 use crate::listen;
 use crate::remote::warn_if_insecure;
 use crate::router::imports::ImportTarget;
 use crate::router::sub::Sub;
-use crate::server::Broker;
 use crate::server_link::{Refused, ServerLink, send_protocol};
-use crate::tls::Endpoint;
+use crate::tls::{Endpoint, GatewayTls};
 use interest::Interest;
 use known::KnownClusters;
 use link::Gateway;
@@ -49,15 +49,6 @@ use replies::{PREFIX, hash};
 
 /// Version of the protocol between servers.
 const PROTOCOL: i32 = 3;
-
-/// TLS between clusters.
-#[derive(Debug, Default)]
-pub(crate) struct GatewayTls {
-    /// TLS for every cluster without an entry in `to`.
-    pub(crate) default: Option<Arc<Endpoint>>,
-    /// TLS for connections to single clusters, by cluster name.
-    pub(crate) by_cluster: HashMap<String, Arc<Endpoint>>,
-}
 
 /// An inbound gateway connection after its handshake.
 #[derive(Debug, Clone)]

@@ -16,13 +16,13 @@ use tokio::net::TcpStream;
 use super::link::{Gateway, GatewaySub, NoInterest};
 use super::replies::hash;
 use super::{Gateways, log_closed};
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::login::revalidate::RevalidationTask;
 use crate::remote::{self, RemoteSubs};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::{Sub, Target};
-use crate::server::Broker;
 use crate::server_link::{HandshakeOp, LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
 
 struct Task {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::Gateways;
+use crate::broker::Broker;
 use crate::conn::{CloseReason, Kind};
 use crate::remote::{Timers, open_tcp_link};
-use crate::server::Broker;
 use crate::server_link::{Refused, ServerLink};
 use crate::tls::Endpoint;
 use natterjack_proto::route::Scope;

@@ -23,18 +23,15 @@ use natterjack_jsapi::{ApiError, GoTime, errors};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 
-use super::JetStream;
 use super::api::RequestQueue;
 use super::configs::{ConfigIndex, Configs};
 use super::limits::server_limits;
 use super::outbox::Outbox;
-use super::restore;
-use super::strays;
 use super::stream::Stream;
-use super::subscriptions;
-use super::upstream;
+use super::{JetStream, restore, strays, subscriptions, upstream};
 use crate::account::Account;
 use crate::clock;
+use crate::jetstream::time;
 use crate::mailbox::Mailbox;
 use crate::router::sub::Sub;
 use crate::spawn::{run_blocking, spawn_critical};
@@ -330,7 +327,7 @@ impl JsAccount {
             .create_filled_stream(config, clock::wall(), Box::new(fill))
             .await?;
         self.add_stream(Arc::clone(&stream));
-        let info = stream.execute(|task| task.group.info(clock::now())).await;
+        let info = stream.execute(|task| task.group.info(time::now())).await;
         info.ok_or(errors::STREAM_NOT_FOUND)
     }
 
@@ -431,7 +428,7 @@ impl JsAccount {
                         let config = Arc::new(task.group.stream().config().clone());
                         *task.stream.config.write() = config;
                         run_blocking(is_slow, || subscriptions::update(&task.stream, &account));
-                        Ok(task.group.info(clock::now()))
+                        Ok(task.group.info(time::now()))
                     }
                 };
                 let _receiver_dropped = sender.send(result);

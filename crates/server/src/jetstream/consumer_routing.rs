@@ -12,6 +12,7 @@ use natterjack_jsapi::consumer::AckPolicy;
 use super::stream::{ConsumerRoute, InterestWatcher};
 use super::stream_task::StreamTask;
 use crate::clock;
+use crate::jetstream::time;
 
 impl StreamTask {
     /// Processes the consumers that were created, updated, deleted or moved since the last call.
@@ -131,7 +132,7 @@ impl StreamTask {
         });
         account.watch(&subject, key, watcher);
         self.watched.insert(id, subject);
-        self.check_interest(id, clock::now());
+        self.check_interest(id, time::now());
     }
 
     /// Passes the current interest in a consumer's deliver subject to the consumer.

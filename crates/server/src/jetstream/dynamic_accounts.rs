@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use super::JetStream;
 use super::meta::{MetaGroup, requests};
 use crate::account::Account;
-use crate::clock;
 use crate::spawn::run_blocking;
+use crate::{clock, operator};
 
 /// Interval of the checks for missing accounts, and the first retry delay after a failed fetch. That delay doubles up
 /// to [`RETRY_DELAY_MAX`].
@@ -131,8 +131,8 @@ pub(super) async fn fetch_loop(jetstream: Weak<JetStream>) {
         });
         join_all(
             missing
-                .into_iter()
-                .map(|name| Arc::clone(&jetstream.host).fetch_account(name)),
+                .iter()
+                .map(|name| operator::ensure_account(&jetstream.host.broker, name)),
         )
         .await;
         drop(jetstream);

@@ -1,72 +1,154 @@
-//! JetStream's interface to the server that it runs in: identity, configuration, routing and other servers.
+//! JetStream's place in a server. The host outlives the JetStream instances that reloads start and stop, and connects
+//! each to the broker and the peer transport. Stopping an instance keeps its data on disk.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
-use futures_util::future::BoxFuture;
+use arc_swap::ArcSwapOption;
 use natterjack_config::Options;
+use tokio::task::spawn_blocking;
 
 use super::timings::Timings;
-use crate::account::{Account, Accounts};
-use crate::active_config::ActiveConfig;
-use crate::peers::Peers;
-use crate::route::Cluster;
-use crate::router::dispatcher::Dispatcher;
+use super::{JetStream, banner};
+use crate::broker::Broker;
+use crate::peers::{self, Peers};
+use crate::system;
 
-/// The server that JetStream runs in.
-pub(crate) trait Host: Debug + Send + Sync {
-    fn name(&self) -> &str;
+#[derive(Debug)]
+pub(crate) struct Host {
+    pub(crate) broker: Arc<Broker>,
+    /// Histograms for JetStream metrics.
+    pub(crate) timings: Timings,
+    peers: OnceLock<Arc<Peers>>,
+    jetstream: ArcSwapOption<JetStream>,
+    /// Whether JetStream has been shut down permanently; locked during that shutdown.
+    is_shut_down: tokio::sync::Mutex<bool>,
+}
 
-    /// The server's public key.
-    fn id(&self) -> &str;
+impl Host {
+    pub(crate) fn new(broker: Arc<Broker>) -> Arc<Self> {
+        Arc::new(Self {
+            broker,
+            timings: Timings::default(),
+            peers: OnceLock::new(),
+            jetstream: ArcSwapOption::empty(),
+            is_shut_down: tokio::sync::Mutex::default(),
+        })
+    }
 
-    /// The options at start-up.
-    fn options(&self) -> &Options;
-
-    /// The current configuration, including reloads.
-    fn active_config(&self) -> Arc<ActiveConfig>;
-
-    fn accounts(&self) -> &Accounts;
-
-    /// Fetches the account `name` from the resolver if it is not loaded. Completes on success or failure.
-    fn fetch_account(self: Arc<Self>, name: String) -> BoxFuture<'static, ()>;
-
-    fn system_account(&self) -> &str;
-
-    fn cluster(&self) -> Option<&Arc<Cluster>>;
-
-    /// Whether the server is a leaf node configured to join its hub's meta group.
-    fn extends_hub(&self) -> bool;
-
-    /// Names of all clusters that can share streams, including this one. Empty without gateways.
-    fn clusters(&self) -> BTreeSet<String>;
-
-    /// Whether a gateway leads to a foreign cluster: one with a separate meta group, such as a nats-server cluster.
-    fn has_foreign_clusters(&self) -> bool;
+    /// JetStream, if it is enabled.
+    pub(crate) fn jetstream(&self) -> Option<Arc<JetStream>> {
+        self.jetstream.load_full()
+    }
 
     /// The transport to the other JetStream servers, if there are any.
-    fn peers(&self) -> Option<&Arc<Peers>>;
+    pub(crate) fn peers(&self) -> Option<&Arc<Peers>> {
+        self.peers.get()
+    }
 
-    /// Creates a dispatcher that publishes in `account`.
-    fn dispatcher(self: Arc<Self>, account: &Arc<Account>) -> Dispatcher;
+    pub(crate) fn name(&self) -> &str {
+        &self.broker.name
+    }
+
+    /// The options at start-up.
+    pub(crate) fn options(&self) -> &Options {
+        &self.broker.options
+    }
+
+    /// Names of all clusters that can share streams, including this one. Empty without gateways.
+    pub(super) fn clusters(&self) -> BTreeSet<String> {
+        let gateways = self.broker.gateways.get();
+        gateways
+            .map(|gateways| gateways.meta_clusters())
+            .unwrap_or_default()
+    }
+
+    /// Whether a gateway leads to a cluster with a separate meta group, such as a nats-server cluster.
+    pub(super) fn has_foreign_clusters(&self) -> bool {
+        let gateways = self.broker.gateways.get();
+        gateways.is_some_and(|gateways| gateways.has_separate_jetstream())
+    }
+
+    /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].
+    pub(crate) fn start_peers(&self) -> Result<(), String> {
+        if let Some(peers) = peers::start(&self.broker)? {
+            let _already_set = self.peers.set(peers);
+        }
+        Ok(())
+    }
+
+    /// Starts JetStream with the current configuration. Blocks while streams are recovered from disk.
+    pub(crate) fn start(self: &Arc<Self>) -> Result<(), String> {
+        tracing::info!("Starting JetStream");
+        let started_at = Instant::now();
+        if self.broker.config.load().options.storage().is_none() {
+            tracing::warn!("Temporary storage directory used, data could be lost on system reboot");
+        }
+        let jetstream = JetStream::open(Arc::clone(self))?;
+        banner::log_jetstream(&jetstream);
+        // Registered before it starts, so that a shutdown also finds a partly started instance.
+        self.jetstream.store(Some(Arc::clone(&jetstream)));
+        self.broker.set_jetstream(Some(Arc::clone(&jetstream) as _));
+        jetstream.start()?;
+        tracing::info!("Took {:?} to start JetStream", started_at.elapsed());
+        Ok(())
+    }
+
+    /// Starts or stops JetStream to match the current configuration. A failed start leaves it disabled, as in
+    /// nats-server.
+    pub(crate) async fn restart(self: &Arc<Self>) {
+        let config = &self.broker.config;
+        if config.load().options.jetstream.enabled {
+            tracing::info!("Restarting JetStream");
+            let host = Arc::clone(self);
+            let result = spawn_blocking(move || host.start()).await;
+            let Err(error) = result.unwrap_or_else(|e| Err(e.to_string())) else {
+                return;
+            };
+            tracing::warn!("Can't start JetStream: {error}");
+            // Record JetStream as disabled, so that the next reload tries again.
+            let previous = config.load_full();
+            let mut options = previous.options.clone();
+            options.jetstream.enabled = false;
+            config.store(Arc::new(previous.with_options(options)));
+        }
+        self.disable().await;
+    }
 
     /// Disables JetStream until the next start. Does not wait for the shutdown, which also ends the caller's task.
-    fn disable_jetstream(self: Arc<Self>);
+    pub(super) fn disable_in_background(self: Arc<Self>) {
+        tokio::spawn(async move { self.disable().await });
+    }
 
-    /// Histograms for JetStream metrics.
-    fn timings(&self) -> &Timings;
+    async fn disable(&self) {
+        self.broker.set_jetstream(None);
+        if let Some(jetstream) = self.jetstream.swap(None) {
+            tracing::info!("Initiating JetStream Shutdown...");
+            jetstream.shut_down().await;
+            tracing::info!("JetStream Shutdown");
+        }
+    }
 
-    /// Whether the system account has interest in `subject`.
-    fn has_system_interest(&self, subject: &[u8]) -> bool;
-
-    /// Publishes `json` in the system account.
-    fn publish_system(self: Arc<Self>, subject: &[u8], json: &[u8]);
+    /// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
+    pub(crate) async fn shut_down(&self) {
+        let mut stopped = self.is_shut_down.lock().await;
+        let Some(jetstream) = self.jetstream().filter(|_| !*stopped) else {
+            return;
+        };
+        tracing::info!("Initiating JetStream Shutdown...");
+        if let Some(group) = jetstream.meta_group() {
+            group.prepare_shutdown().await;
+        }
+        jetstream.stop().await;
+        *stopped = true;
+        tracing::info!("JetStream Shutdown");
+    }
 }
 
 /// Publishes an advisory in the system account. Calls `json` only if `subject` has interest.
-pub(super) fn publish_advisory(host: &Arc<dyn Host>, subject: &str, json: impl FnOnce() -> Vec<u8>) {
-    if host.has_system_interest(subject.as_bytes()) {
-        Arc::clone(host).publish_system(subject.as_bytes(), &json());
+pub(super) fn publish_advisory(host: &Host, subject: &str, json: impl FnOnce() -> Vec<u8>) {
+    if system::has_interest(&host.broker, subject.as_bytes()) {
+        system::publish(&host.broker, subject.as_bytes(), &json());
     }
 }

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_jetstream::meta::{Assigned, Registry};
 use natterjack_subject::sublist::MatchSet;
-use natterjack_subject::{is_subset, tokens};
+use natterjack_subject::tokens;
 
 use crate::account::Account;
+use crate::hooks::ReplicatedStream;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Sub, SubRef, Target};
@@ -63,8 +63,8 @@ pub(crate) fn leader_marker_stream(sub: &Sub) -> Option<&[u8]> {
 }
 
 /// Whether this server sees a leader of `stream` that is not in a handover.
-pub(crate) fn has_leader(account: &Account, stream: &Assigned) -> bool {
-    let (name, mut found) = (&stream.config.name, MatchSet::default());
+pub(crate) fn has_leader(account: &Account, stream: &ReplicatedStream) -> bool {
+    let (name, mut found) = (&stream.name, MatchSet::default());
     let subject = pull_subject(name, b"_");
     account.sublist.read().match_into(&subject, &mut found);
     found.plain.iter().any(|SubRef(sub)| {
@@ -73,49 +73,34 @@ pub(crate) fn has_leader(account: &Account, stream: &Assigned) -> bool {
     })
 }
 
-fn can_fail_over(registry: &Registry, stream: &Assigned) -> bool {
-    stream.members.len() > 1 || registry.origin(stream.group).is_some()
-}
-
-/// Returns the assignment of the stream `name`, if another server can take over as its leader.
-pub(crate) fn replicated_stream(dispatcher: &Dispatcher, name: &[u8]) -> Option<Arc<Assigned>> {
+/// Returns the stream `name`, if another server can take over as its leader.
+pub(crate) fn replicated_stream(dispatcher: &Dispatcher, name: &[u8]) -> Option<Arc<ReplicatedStream>> {
     let name = std::str::from_utf8(name).ok()?;
-    dispatcher.broker.jetstream()?.meta_group()?.read(|registry| {
-        let stream = registry.stream(&dispatcher.account.name, name)?;
-        can_fail_over(registry, stream).then(|| Arc::clone(stream))
-    })
+    dispatcher
+        .broker
+        .jetstream()?
+        .replicated_stream(&dispatcher.account.name, name)
 }
 
 /// Returns the stream that should have received `message`, if that stream can elect a leader. Ignores publishes without
 /// a reply subject, so that publishing without subscribers stays cheap.
-pub(crate) fn awaited_stream(dispatcher: &Dispatcher, message: &Routed<'_>) -> Option<Arc<Assigned>> {
+pub(crate) fn awaited_stream(dispatcher: &Dispatcher, message: &Routed<'_>) -> Option<Arc<ReplicatedStream>> {
     let stream = if let Some(name) = consumer_stream(message.subject) {
         replicated_stream(dispatcher, name)?
     } else {
         message.reply?;
-        let matches = |filter: &String| is_subset(message.subject, filter.as_bytes());
-        dispatcher.broker.jetstream()?.meta_group()?.read(|registry| {
-            let mut streams = registry.of_account(&dispatcher.account.name);
-            streams.find(|s| s.config.subjects.iter().any(matches)).cloned()
-        })?
+        dispatcher
+            .broker
+            .jetstream()?
+            .replicated_stream_for(&dispatcher.account.name, message.subject)?
     };
     expects_leader(dispatcher, &stream).then_some(stream)
 }
 
 /// Whether `stream` still exists, is replicated, and has a quorum online.
-pub(crate) fn expects_leader(dispatcher: &Dispatcher, stream: &Assigned) -> bool {
-    let expects = || {
-        let jetstream = dispatcher.broker.jetstream()?;
-        jetstream.account(&stream.account).filter(|a| a.is_enabled())?;
-        let meta = jetstream.meta_group()?;
-        let stream = meta.read(|registry| {
-            let stream = registry.group(stream.group)?;
-            can_fail_over(registry, stream).then(|| Arc::clone(stream))
-        })?;
-        let online = stream.members.iter().filter(|id| meta.peers.is_online(**id));
-        Some(online.count() * 2 > stream.members.len())
-    };
-    expects().unwrap_or(false)
+pub(crate) fn expects_leader(dispatcher: &Dispatcher, stream: &ReplicatedStream) -> bool {
+    let jetstream = dispatcher.broker.jetstream();
+    jetstream.is_some_and(|jetstream| jetstream.expects_leader(stream.group))
 }
 
 #[cfg(test)]

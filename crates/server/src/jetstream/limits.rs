@@ -54,7 +54,7 @@ fn account_limits(limits: &AccountJetStream) -> Limits {
 
 /// The configured server-wide limits for streams and consumers.
 pub(super) fn server_limits(jetstream: &JetStream) -> ServerLimits {
-    let config = jetstream.host.active_config();
+    let config = jetstream.host.broker.config.load_full();
     let options = &config.options.jetstream;
     ServerLimits {
         duplicate_window_ns: i64::try_from(options.max_duplicate_window_ns).unwrap_or(i64::MAX),
@@ -145,7 +145,7 @@ impl JetStream {
         self.apply_server_limits();
         let limits = {
             let mut current = self.batch_limits.lock();
-            *current = batch_limits(&self.host.active_config().options).in_place_of(&current);
+            *current = batch_limits(&self.host.broker.config.load_full().options).in_place_of(&current);
             current.clone()
         };
         for account in self.accounts() {
@@ -160,7 +160,7 @@ impl JetStream {
 
     /// Applies `max_file_store` and `max_memory_store` if they are configured. Defaults stay as measured at start-up.
     fn apply_server_limits(&self) {
-        let config = self.host.active_config();
+        let config = self.host.broker.config.load_full();
         let options = &config.options.jetstream;
         for (usage, max) in self
             .usage
@@ -177,7 +177,7 @@ impl JetStream {
     /// or if the configuration does not name it. In the first case nats-server also skips the remaining accounts, in
     /// random order (jetstream.go `configAllJetStreamAccounts`).
     fn reconfigure_accounts(&self) {
-        let config = self.host.active_config();
+        let config = self.host.broker.config.load_full();
         let accounts = self.accounts();
         let mut reserved: Reservation = accounts.iter().map(|a| a.reservation()).sum();
         for account in &accounts {
@@ -204,7 +204,7 @@ impl JetStream {
 
     /// The configured limits of an account; `None` if JetStream is disabled for it.
     pub(super) fn allowances_of(&self, name: &str) -> Option<Allowances> {
-        let config = self.host.active_config();
+        let config = self.host.broker.config.load_full();
         let accounts = &config.options.accounts;
         if let Some(account) = accounts.iter().find(|a| a.name == name) {
             if let Some(tiers) = operator::tiers(&config, name) {
@@ -217,7 +217,11 @@ impl JetStream {
             return limits.map(Allowances::of_all);
         }
         // The global account gets JetStream only if no account other than the system account is configured.
-        let only_global = || accounts.iter().all(|a| *a.name == *self.host.system_account());
+        let only_global = || {
+            accounts
+                .iter()
+                .all(|a| *a.name == *self.host.broker.system_account())
+        };
         (name == GLOBAL_ACCOUNT && only_global()).then(|| Allowances::of_all(Limits::unlimited()))
     }
 }

@@ -136,7 +136,7 @@ impl Reporter {
                 tracing::error!("JetStream storage is full: {consequence}");
                 let host = &jetstream.host;
                 publish_advisory(host, OUT_OF_STORAGE_SUBJECT, || {
-                    out_of_space_advisory(host.name(), host.id(), &host.options().jetstream.domain)
+                    out_of_space_advisory(host.name(), &host.broker.id, &host.options().jetstream.domain)
                 });
             }
             None => tracing::info!("JetStream accepts messages again"),

@@ -10,7 +10,7 @@ use natterjack_proto::quote::quote;
 
 use super::stream::Stream;
 use super::stream_task::StreamTask;
-use crate::clock;
+use crate::jetstream::time;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::trace::{StreamEntry, disabled_in_place};
@@ -64,7 +64,7 @@ fn publish(task: &mut StreamTask, traced: &TracedMessage, entry: StreamEntry) {
             &mut task.outbox.dispatcher,
         );
     }
-    let now = clock::now();
+    let now = time::now();
     let (subject, has_interest) = task.group.destination(now, &traced.subject);
     let incoming = Incoming {
         subject: &traced.subject,

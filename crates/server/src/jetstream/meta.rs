@@ -94,8 +94,9 @@ impl JetStream {
     /// # Errors
     /// A message for the log.
     pub(super) fn join_cluster(self: &Arc<Self>) -> Result<(), String> {
-        let cluster = self.host.cluster();
-        if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) && !self.host.extends_hub() {
+        let cluster = self.host.broker.cluster.get();
+        if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) && !self.host.broker.extends_hub()
+        {
             return Err(
                 "JetStream cluster requires configured routes or solicited leafnode for the system account"
                     .into(),

@@ -18,6 +18,7 @@ use super::account::JsAccount;
 use super::restore::{append_messages, wait_until_durable};
 use super::stream::Stream;
 use crate::clock;
+use crate::jetstream::time;
 
 /// Messages that are passed to the stream's task at a time.
 const BATCH_MESSAGES: usize = 256;
@@ -68,7 +69,7 @@ async fn import_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(
     for _ in 0..CHECKPOINT_POLLS_MAX {
         let is_saved = stream.execute(move |task| {
             // Collect a finished checkpoint.
-            let _busy = task.group.store().upkeep(clock::now().wall_ns);
+            let _busy = task.group.store().upkeep(time::now().wall_ns);
             let is_saved = task.group.store().checkpointed() >= applied_index;
             if !is_saved && task.group.is_settled() {
                 let (state, applied) = (task.group.checkpoint(), task.group.applied());
@@ -144,7 +145,7 @@ impl JsAccount {
         let fill = Box::new(|stream| import_items(stream, items).boxed());
         let stream = self.create_filled_stream(meta.config, meta.created, fill).await?;
         self.add_stream(Arc::clone(&stream));
-        let state = stream.execute(|task| task.group.info(clock::now()).state).await;
+        let state = stream.execute(|task| task.group.info(time::now()).state).await;
         state.ok_or(errors::STREAM_NOT_FOUND)
     }
 
@@ -154,7 +155,7 @@ impl JsAccount {
         for stream in self.all_streams() {
             let created = stream.created;
             let stored = stream.execute(move |task| {
-                let now = clock::now();
+                let now = time::now();
                 let (state, snapshot) = task.group.pin();
                 let config = task.group.stream().config().clone();
                 StoredStream {

@@ -14,12 +14,14 @@ pub(crate) mod account;
 mod api;
 mod backlog;
 mod backup;
+mod banner;
 mod configs;
 mod consumer_logs;
 mod consumer_routing;
 pub(crate) mod domain;
 mod dynamic_accounts;
 mod group_network;
+mod hooks;
 mod host;
 mod inbox;
 pub(crate) mod inline_commit;
@@ -43,6 +45,7 @@ pub(crate) mod stream;
 mod stream_task;
 mod subscriptions;
 mod suspension;
+pub(crate) mod time;
 pub(crate) mod timings;
 mod upstream;
 
@@ -67,6 +70,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use crate::account::Account;
+use crate::format::format_count;
+use crate::router::deferred::Deferrals;
+use crate::router::dispatcher::Dispatcher;
+use crate::router::sub::Sub;
+use crate::spawn::spawn_critical;
 pub(crate) use account::JsAccount;
 pub(crate) use host::Host;
 use meta::CatalogLog;
@@ -75,16 +84,10 @@ use storage::{encryption, folder, lock, memory_budget, reserve_bytes, resource_l
 use stream::Stream;
 use stream_task::{Log, StreamTask};
 
-use crate::account::Account;
-use crate::clock;
-use crate::router::deferred::Deferrals;
-use crate::router::sub::Sub;
-use crate::spawn::spawn_critical;
-
 /// The JetStream instance of a server.
 #[derive(Debug)]
 pub(crate) struct JetStream {
-    pub(crate) host: Arc<dyn Host>,
+    pub(crate) host: Arc<Host>,
     /// Root directory of the store.
     pub(crate) folder: PathBuf,
     store: Store,
@@ -124,8 +127,8 @@ impl JetStream {
     ///
     /// # Errors
     /// A message for the log, if the directory cannot be used.
-    pub(crate) fn open(host: Arc<dyn Host>) -> Result<Arc<Self>, String> {
-        let folder = folder(&host.active_config().options);
+    pub(crate) fn open(host: Arc<Host>) -> Result<Arc<Self>, String> {
+        let folder = folder(&host.broker.config.load_full().options);
         let lock = lock(&folder)?;
         restore::remove_staging_files(&folder);
         let sync = match host.options().jetstream.sync {
@@ -135,14 +138,14 @@ impl JetStream {
         let settings = StoreOptions {
             sync,
             encryption: encryption(host.options()),
-            memory_bytes_max: memory_budget(&host.active_config().options),
+            memory_bytes_max: memory_budget(&host.broker.config.load_full().options),
             reserve_bytes: reserve_bytes(&folder),
             journal_files_max: storage::journal_files_max(&folder),
             ..StoreOptions::default()
         };
         let store = Store::open(Arc::new(OsDisk), &folder, &settings).map_err(|e| e.to_string())?;
         let catalog = CatalogLog::open(&store).map_err(|e| e.to_string())?;
-        let (memory_max, store_max) = resource_limits(&host.active_config().options, &folder);
+        let (memory_max, store_max) = resource_limits(&host.broker.config.load_full().options, &folder);
         // The journal may hold entries of a stream that is not in the catalog, if a stop interrupted its restore.
         let next_group_id = AtomicU32::new(catalog.next_group().max(store.next_group().0));
         Ok(Arc::new(Self {
@@ -151,7 +154,7 @@ impl JetStream {
             usage: [store_max, memory_max].map(|max| {
                 Arc::new(Usage::new(Some(max), errors::INSUFFICIENT_RESOURCES).allow_one_overrun())
             }),
-            batch_limits: Mutex::new(limits::batch_limits(&host.active_config().options)),
+            batch_limits: Mutex::new(limits::batch_limits(&host.broker.config.load_full().options)),
             host,
             next_group_id,
             catalog: Arc::new(catalog),
@@ -170,8 +173,9 @@ impl JetStream {
     pub(crate) fn start(self: &Arc<Self>) -> Result<(), String> {
         self.check_misplaced()?;
         inline_commit::start(&self.store);
-        for account in self.host.accounts().all() {
-            if *account.name != *self.host.system_account() && !account.is_placeholder.load(Ordering::Acquire)
+        for account in self.host.broker.accounts.all() {
+            if *account.name != *self.host.broker.system_account()
+                && !account.is_placeholder.load(Ordering::Acquire)
             {
                 let limits = self.allowances_of(&account.name);
                 self.add_account(account, limits);
@@ -188,14 +192,14 @@ impl JetStream {
             maintenance::run(Arc::downgrade(self)),
         );
         self.background.lock().tasks.push(maintenance_task);
-        if self.host.active_config().trust.is_some() {
+        if self.host.broker.config.load_full().trust.is_some() {
             let fetching = dynamic_accounts::fetch_loop(Arc::downgrade(self));
             self.track_task(spawn_critical("The task that fetches accounts", fetching));
         }
         for account in self.accounts() {
             self.start_api(account);
         }
-        if let Some(account) = self.host.accounts().get(self.host.system_account()) {
+        if let Some(account) = self.host.broker.accounts.get(self.host.broker.system_account()) {
             api::system::start(self, &account);
         }
         Ok(())
@@ -203,8 +207,8 @@ impl JetStream {
 
     /// Whether JetStream runs in clustered mode.
     pub(crate) fn is_clustered(&self) -> bool {
-        let cluster = self.host.cluster();
-        cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.extends_hub()
+        let cluster = self.host.broker.cluster.get();
+        cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.broker.extends_hub()
     }
 
     /// The meta group, once its state has been read.
@@ -235,7 +239,7 @@ impl JetStream {
     fn add_account(self: &Arc<Self>, account: Arc<Account>, limits: Option<Allowances>) -> Arc<JsAccount> {
         let name = Arc::clone(&account.name);
         if self.is_clustered() {
-            Deferrals::enable(&Arc::clone(&self.host).dispatcher(&account));
+            Deferrals::enable(&Dispatcher::new(&self.host.broker, &account));
         }
         let js = Arc::new(JsAccount::new(self, account, limits));
         self.accounts.lock().insert(name, Arc::clone(&js));
@@ -313,7 +317,7 @@ impl JetStream {
         tracing::info!("  Starting restore for stream '{account_name} > {name}'");
         let started_at = std::time::Instant::now();
         let (stream, task) = self.open_stream(account, assignment)?;
-        let messages = crate::banner::format_count(stream.state.lock().messages);
+        let messages = format_count(stream.state.lock().messages);
         let elapsed_ms = started_at.elapsed().as_millis();
         tracing::info!(
             "  Restored {messages} messages for stream '{account_name} > {name}' in {elapsed_ms}ms"
@@ -367,7 +371,7 @@ impl JetStream {
         mut log: natterjack_store::Log,
         store: Box<dyn MsgStore>,
     ) -> (Arc<Stream>, StreamTask) {
-        let now = clock::now();
+        let now = time::now();
         let saved = log.checkpoint().cloned();
         let checkpoint = saved.as_ref().map(|(at, state)| (*at, state.as_ref()));
         let names = account.subject_names(&assignment.config.name);

@@ -15,7 +15,7 @@ use crate::account::Account;
 use crate::mailbox::Backpressure;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
-use crate::{clock, log};
+use crate::{clock, log, system};
 
 /// Number of blocked deliver subjects at which all consumers of the stream pause.
 const BLOCKED_MAX: usize = 64;
@@ -23,7 +23,7 @@ const BLOCKED_MAX: usize = 64;
 /// Publishes the messages of one task in one account.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    pub(super) host: Arc<dyn Host>,
+    pub(super) host: Arc<Host>,
     pub(super) dispatcher: Dispatcher,
     body: Vec<u8>,
     /// Deliver subjects whose last delivery ran into backpressure, with that backpressure.
@@ -35,10 +35,10 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn new(host: &Arc<dyn Host>, account: &Arc<Account>) -> Self {
+    pub(super) fn new(host: &Arc<Host>, account: &Arc<Account>) -> Self {
         Self {
             host: Arc::clone(host),
-            dispatcher: Arc::clone(host).dispatcher(account),
+            dispatcher: Dispatcher::new(&host.broker, account),
             body: Vec::new(),
             blocked: Vec::new(),
             stopwatch: Stopwatch::default(),
@@ -194,11 +194,11 @@ impl Effects for Outbox {
     }
 
     fn wants_system_advisory(&self, subject: &[u8]) -> bool {
-        self.host.has_system_interest(subject)
+        system::has_interest(&self.host.broker, subject)
     }
 
     fn system_advisory(&mut self, subject: &[u8], json: &[u8]) {
-        Arc::clone(&self.host).publish_system(subject, json);
+        system::publish(&self.host.broker, subject, json);
     }
 
     fn out_of_room(&mut self, error: &ApiError, storage: Storage) {
@@ -235,11 +235,11 @@ impl Effects for Outbox {
 
     fn stored(&mut self, stored: &Stored) {
         self.stopwatch
-            .record_commit(self.host.timings(), stored, clock::mono());
+            .record_commit(&self.host.timings, stored, clock::mono());
     }
 
     fn sent_first(&mut self, ts_ns: i64) {
-        self.stopwatch.record_delivery(self.host.timings(), ts_ns);
+        self.stopwatch.record_delivery(&self.host.timings, ts_ns);
     }
 
     fn random(&mut self) -> u64 {

@@ -18,7 +18,7 @@ use super::outbox::Outbox;
 use super::stream::Stream;
 use super::stream_task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use super::{JetStream, limits, strays};
-use crate::clock;
+use crate::jetstream::time;
 use crate::spawn::{run_blocking, spawn_critical};
 
 /// This server's role for a stream.
@@ -156,7 +156,7 @@ impl JsAccount {
             log,
             messages,
             self.subject_names(&assigned.config.name),
-            clock::now(),
+            time::now(),
         );
         let Loaded {
             mut group,

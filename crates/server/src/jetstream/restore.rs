@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::account::JsAccount;
 use super::stream::Stream;
 use crate::clock;
+use crate::jetstream::time;
 use crate::mailbox::{Mailbox, MailboxQueue};
 use crate::migrate::legacy_backup;
 use crate::router::dispatcher::Dispatcher;
@@ -210,7 +211,7 @@ impl RestoreTarget for Arc<Stream> {
     async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
         wait_until_durable(self).await?;
         try_execute(self, move |task| {
-            task.group.unpack_end(last_seq, &consumers, clock::now())
+            task.group.unpack_end(last_seq, &consumers, time::now())
         })
         .await?;
         wait_until_durable(self).await

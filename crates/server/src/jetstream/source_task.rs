@@ -19,7 +19,7 @@ use super::outbox::Outbox;
 use super::stream::Stream;
 use super::stream_task::StreamTask;
 use crate::account::Account;
-use crate::clock;
+use crate::jetstream::time;
 use crate::mailbox::{Mailbox, MailboxQueue};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
@@ -155,7 +155,7 @@ impl OriginRequest {
 /// imports there do not apply to messages from a gateway.
 fn api_account(account: &JsAccount, is_foreign: bool) -> Arc<Account> {
     let host = &account.jetstream.host;
-    let system = is_foreign.then(|| host.accounts().get(host.system_account()));
+    let system = is_foreign.then(|| host.broker.accounts.get(host.broker.system_account()));
     system.flatten().unwrap_or_else(|| Arc::clone(&account.account))
 }
 
@@ -278,7 +278,7 @@ impl SourceTask<'_> {
             let key = self.is_foreign.then(|| self.key.to_owned());
             let report_missing = move |task: &mut StreamTask| {
                 if let Some(key) = key {
-                    task.group.upstream_missing(&key, clock::now());
+                    task.group.upstream_missing(&key, time::now());
                 }
             };
             return self.stream.execute(report_missing).await;
@@ -306,7 +306,7 @@ impl SourceTask<'_> {
             Err(error) => {
                 let key = self.key.to_owned();
                 self.stream
-                    .execute(move |task| task.group.upstream_failed(&key, error, clock::now()))
+                    .execute(move |task| task.group.upstream_failed(&key, error, time::now()))
                     .await
             }
         }

@@ -12,7 +12,7 @@ use natterjack_store::{Committed, EntryBody, GroupId, LogBody, LogIndex, MemberL
 
 use super::migration::StoredStream;
 use super::{JetStream, strays};
-use crate::clock;
+use crate::jetstream::time;
 
 /// Bytes that are read from a log at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -93,7 +93,7 @@ fn read_replica(
 ) -> Result<StoredReplica, String> {
     let label = strays::read_label(store.label()).map(|(_, assignment)| assignment);
     let found = assigned_stream.or(label).ok_or("its stream is unknown")?;
-    let now = clock::now();
+    let now = time::now();
     let checkpoint = log.checkpoint().cloned();
     let split = checkpoint
         .as_ref()

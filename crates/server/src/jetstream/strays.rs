@@ -15,6 +15,7 @@ use tokio::task::spawn_blocking;
 
 use super::JetStream;
 use super::account::JsAccount;
+use crate::format::format_count;
 use crate::spawn::spawn_critical;
 
 /// Encodes the label of a standalone stream's folder.
@@ -102,7 +103,7 @@ impl JetStream {
             .adopt_stream(stray, &super::stream_options(Storage::File));
         let (log, store) = opened.map_err(|e| e.to_string())?;
         let (stream, task) = self.replay_stream(&account, &assignment, log, store);
-        let messages = crate::banner::format_count(stream.state.lock().messages);
+        let messages = format_count(stream.state.lock().messages);
         let text = format!("'{account_name} > {name}' with {messages} messages");
         if let Err(error) = self.catalog.change_blocking(Change::Create(Box::new(assignment))) {
             // The stream works anyway, and the next start adopts it again.

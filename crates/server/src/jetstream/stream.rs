@@ -22,7 +22,7 @@ use super::inbox::{Call, Inbox, Item, QueueLimits};
 use super::meta::ChangedConsumers;
 use super::stream_task::{ConsumerGroupInfo, StreamTask};
 use crate::account::Watcher;
-use crate::clock;
+use crate::jetstream::time;
 use crate::mailbox::{Backpressure, Mailbox};
 use crate::router::sub::Sub;
 
@@ -225,14 +225,14 @@ impl Stream {
 
     /// All consumers as this replica knows them, regardless of which server serves them.
     pub(crate) async fn known_consumers(&self) -> Vec<ConsumerView> {
-        let known = self.execute(|task| task.group.consumer_views(clock::now()));
+        let known = self.execute(|task| task.group.consumer_views(time::now()));
         known.await.unwrap_or_default()
     }
 
     /// The same, each with the time since which this server serves it, if it does.
     pub(crate) async fn known_consumers_with_since(&self) -> Vec<(ConsumerView, Option<GoTime>)> {
         let known = self.execute(|task| {
-            let known = task.group.consumer_views(clock::now());
+            let known = task.group.consumer_views(time::now());
             let consumers = task.group.consumers();
             let with_since = |consumer: ConsumerView| {
                 let id = consumers.lookup(&consumer.info.name);
@@ -248,7 +248,7 @@ impl Stream {
     pub(crate) async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
         let infos = self.execute(|task| {
             let ids = local_consumer_ids(task.group.consumers());
-            let now = clock::now();
+            let now = time::now();
             ids.iter()
                 .filter_map(|id| task.group.consumer_info(*id, now))
                 .collect()
@@ -278,7 +278,7 @@ pub(crate) struct BackloggedConsumer {
 impl Stream {
     /// Progress of the stream's mirror and sources.
     pub(crate) async fn source_infos(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
-        let info = self.execute(|task| task.group.info(clock::now())).await;
+        let info = self.execute(|task| task.group.info(time::now())).await;
         info.map_or_else(Default::default, |info| (info.mirror, info.sources))
     }
 
@@ -286,7 +286,7 @@ impl Stream {
     pub(crate) async fn backlogged_consumers(&self, min_age_ns: i64) -> Vec<BackloggedConsumer> {
         let found = self.execute(move |task| {
             let ids = local_consumer_ids(task.group.consumers());
-            let now = clock::now();
+            let now = time::now();
             let backlogged = |id: &u32| {
                 let next_ns = task.group.next_ts_ns(*id)?;
                 if now.wall_ns.saturating_sub(next_ns) < min_age_ns {

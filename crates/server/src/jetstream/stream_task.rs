@@ -45,6 +45,7 @@ use super::leaderless::REPEATED_PULL;
 use super::outbox::Outbox;
 use super::stream::Stream;
 use crate::clock;
+use crate::jetstream::time;
 use crate::router::message::no_responders;
 use crate::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 
@@ -165,7 +166,7 @@ impl StreamTask {
             }
             let now = clock::mono();
             let due = [
-                self.deadline_ns(clock::now()),
+                self.deadline_ns(time::now()),
                 self.deferred_gets.deadline_ns(),
                 self.groups_deadline_ns(),
             ];
@@ -203,7 +204,7 @@ impl StreamTask {
     /// Runs one round. Returns whether another round should follow immediately.
     fn run_round(&mut self, inbox: &mut Inbox) -> bool {
         let bytes = inbox.bytes;
-        let now = clock::now();
+        let now = time::now();
         let mut published = 0;
         let replicas = self.group.stream().config().num_replicas;
         self.outbox
@@ -256,7 +257,7 @@ impl StreamTask {
         // Publish the state before flushing the acks, since a client may query the account's usage immediately.
         self.publish_state();
         self.outbox.dispatcher.flush();
-        self.outbox.stopwatch.end(self.outbox.host.timings());
+        self.outbox.stopwatch.end(&self.outbox.host.timings);
         if now.mono_ns >= self.upkeep_at {
             self.upkeep(now);
             // The upkeep may have found damage.
@@ -301,7 +302,7 @@ impl StreamTask {
 
     /// Stores a page of messages from an origin.
     pub(super) fn store_page(&mut self, key: &str, page: &natterjack_jetstream::source::Page) {
-        self.group.take_page(key, clock::now(), page);
+        self.group.take_page(key, time::now(), page);
         let is_caught_up = self.group.is_caught_up();
         let previous = self.stream.is_caught_up.swap(is_caught_up, Ordering::Relaxed);
         if previous != is_caught_up && !self.is_disabled && self.stream.config().mirror_direct {

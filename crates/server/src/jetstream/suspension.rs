@@ -11,9 +11,8 @@ use natterjack_jsapi::stream::Storage;
 use super::account::JsAccount;
 use super::stream::Stream;
 use super::stream_task::StreamTask;
-use super::subscriptions;
-use super::upstream;
-use crate::clock;
+use super::{subscriptions, upstream};
+use crate::jetstream::time;
 
 /// Interval at which the mirror and source tasks of a suspended stream check whether it has resumed.
 const POLL_INTERVAL_NS: u64 = 1_000_000_000;
@@ -85,6 +84,6 @@ impl StreamTask {
         if self.is_disabled {
             return Next::Wait(POLL_INTERVAL_NS);
         }
-        self.group.next_upstream_step(key, clock::now())
+        self.group.next_upstream_step(key, time::now())
     }
 }

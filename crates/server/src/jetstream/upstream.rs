@@ -15,6 +15,7 @@ use super::source_task::{OriginRequest, SourceTask};
 use super::stream::Stream;
 use super::stream_task::StreamTask;
 use crate::clock;
+use crate::jetstream::time;
 use crate::spawn::run_blocking;
 
 /// Number of filters from which reading a page may take milliseconds.
@@ -173,7 +174,7 @@ async fn copy_once(stream: &Stream, account: &JsAccount, key: &str, page_request
     let Some(origin) = account.stream(&page_request.source.name) else {
         let key = key.to_owned();
         return stream
-            .execute(move |task| task.group.upstream_missing(&key, clock::now()))
+            .execute(move |task| task.group.upstream_missing(&key, time::now()))
             .await;
     };
     if !is_read_directly(&page_request.source, &origin) {
@@ -187,7 +188,7 @@ async fn copy_once(stream: &Stream, account: &JsAccount, key: &str, page_request
     let read = move |task: &mut StreamTask| run_blocking(is_slow, || task.group.read_page(&page_request));
     let Some(page) = origin.execute(read).await else {
         return stream
-            .execute(move |task| task.group.upstream_missing(&key, clock::now()))
+            .execute(move |task| task.group.upstream_missing(&key, time::now()))
             .await;
     };
     let is_idle = page.messages.is_empty();

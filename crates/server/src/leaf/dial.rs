@@ -18,12 +18,12 @@ use super::LeafNodes;
 use super::solicit::Solicited;
 use super::task::{self, DiscoveryCallback, open_link};
 use super::websocket::tunnel;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::io::Io;
 use crate::dial::{self, TlsNames};
 use crate::login::revalidate::RevalidationTask;
 use crate::operator;
-use crate::server::Broker;
 use crate::server_link::dial_error_text;
 use crate::tls::Endpoint;
 
@@ -150,7 +150,7 @@ impl HubOutage {
         self.task.spawn(async move {
             clock::pause(Duration::from_nanos(delay_ns)).await;
             let Some(peers) = broker.peers.get() else { return };
-            let _guard = peers.mark_hub_lost(&account);
+            let _guard = Arc::clone(peers).mark_hub_lost(&account);
             tracing::info!("Lost the hub of account {account:?}: moving its stream leaders to other servers");
             pending::<()>().await;
         });

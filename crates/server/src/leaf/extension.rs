@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
-use crate::server::Broker;
 
 /// How long the links of other accounts wait for that of the system account. A link that connects too early reconnects.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -106,13 +106,9 @@ pub(super) fn accepts(broker: &Broker, account: &Account, connect: &LeafConnect)
 /// Whether this server is a voter of a meta group, which it must not leave for the hub's. `None` until the store is
 /// loaded.
 fn is_voter(broker: &Broker) -> Option<bool> {
-    let Some(jetstream) = broker.jetstream() else {
-        return Some(false);
-    };
-    let group = jetstream.meta_group()?;
-    let status = group.status();
-    let is_loaded = status.doubts || !status.members.all().is_empty();
-    is_loaded.then(|| status.members.is_voter(group.peers.me()))
+    broker
+        .jetstream()
+        .map_or(Some(false), |jetstream| jetstream.is_meta_voter())
 }
 
 impl Extension {
@@ -169,7 +165,7 @@ impl Extension {
         let _timed_out = timeout(STORE_TIMEOUT, store_loaded).await;
         if is_voter(broker) == Some(true) {
             self.state.send_replace(State::Separate);
-        } else if broker.jetstream().is_some() {
+        } else if broker.has_jetstream() {
             tracing::info!(
                 "JetStream waits for the hub of the system account; \"extension_hint: no_extend\" starts it without the hub"
             );

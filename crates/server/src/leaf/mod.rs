@@ -30,10 +30,10 @@ use natterjack_proto::leaf::LeafInfo;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
+use crate::broker::{Broker, GO_VERSION};
 use crate::conn::CloseReason;
 use crate::conn::io::Io;
 use crate::listen;
-use crate::server::{Broker, GIT_COMMIT, GO_VERSION};
 use crate::server_link::send_protocol;
 use crate::tls::Endpoint;
 use extension::Extension;
@@ -245,7 +245,7 @@ impl LeafNodes {
         let config = broker.config.load();
         let mut info = LeafInfo::new(broker.id.clone(), broker.name.clone());
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
-        (info.git_commit, info.go) = (GIT_COMMIT.into(), GO_VERSION.into());
+        (info.git_commit, info.go) = (broker.git_commit.into(), GO_VERSION.into());
         (info.host, info.port) = self.address(local);
         info.headers = !broker.options.no_header_support;
         // A leaf node must always send CONNECT first.
@@ -254,7 +254,7 @@ impl LeafNodes {
         info.tls_required = tls.is_some();
         info.tls_verify = tls.as_ref().is_some_and(|tls| tls.options.verify);
         info.max_payload = i64::try_from(config.options.limits.max_payload_bytes).unwrap_or(i64::MAX);
-        info.jetstream = broker.jetstream().is_some();
+        info.jetstream = broker.has_jetstream();
         info.cluster = broker.cluster_name();
         info.domain.clone_from(&config.options.jetstream.domain);
         let cluster = broker.cluster.get();

@@ -19,12 +19,12 @@ use super::rules::Rules;
 use super::task::Terms;
 use super::{PROTOCOL, compression, credentials, websocket};
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::conn::io::s2::Level;
 use crate::dial::TlsNames;
 use crate::router::trace::supports_tracing;
-use crate::server::Broker;
 use crate::server_link::{HandshakeOp, Refused, ServerLink, initial_level};
 use crate::tls::renewal;
 
@@ -137,7 +137,7 @@ impl Solicited<'_> {
         // A server without a cluster sends its own name.
         connect.cluster = cluster.unwrap_or_else(|| broker.name.clone());
         connect.headers = self.link.conn.headers();
-        connect.jetstream = broker.jetstream().is_some();
+        connect.jetstream = broker.has_jetstream();
         connect.deny_pub.clone_from(&remote.deny_imports);
         connect.isolate = remote.request_isolation;
         let mode = self.link.compression.and_then(initial_level);

@@ -22,16 +22,16 @@ use super::rules::{JetStreamSide, LOOP_PREFIX, Rules, isolation_rules};
 use super::{LeafNodes, compression};
 use crate::account::Account;
 use crate::account::uncounted::is_counted;
+use crate::broker::Broker;
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, Kind};
 use crate::gateway::replies::{GatewayReply, PREFIX};
 use crate::login::limits::{max_payload, max_subscriptions};
-use crate::peers::tunnel;
+use crate::raft_channel::TUNNEL_SUBJECTS;
 use crate::router::dispatcher::{Dispatcher, Mapped};
 use crate::router::message::Via;
 use crate::router::sub::Sub;
 use crate::router::trace::Link;
-use crate::server::Broker;
 use crate::server_link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, to_routed, unquoted};
 use crate::{mqtt, remote, system};
 
@@ -124,10 +124,10 @@ fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
     }
     let local = JetStreamSide {
         domain: &config.options.jetstream.domain,
-        has_jetstream: broker.jetstream().is_some(),
+        has_jetstream: broker.has_jetstream(),
     };
     if is_system {
-        rules = rules.denying([tunnel::SUBJECTS], [tunnel::SUBJECTS]);
+        rules = rules.denying([TUNNEL_SUBJECTS], [TUNNEL_SUBJECTS]);
         let cluster = if terms.is_spoke {
             ""
         } else {

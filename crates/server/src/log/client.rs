@@ -244,22 +244,6 @@ pub(crate) fn invalid_line(error: &ParseError, bytes: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
 }
 
-/// Formats headers and payload, truncated to `limit` bytes (0 for no limit). `only_headers` omits the payload.
-pub(crate) fn payload(headers: &[u8], payload: &[u8], limit: usize, only_headers: bool) -> Option<String> {
-    let bytes = match only_headers {
-        true => headers.strip_suffix(b"\r\n\r\n").unwrap_or(headers).to_vec(),
-        false => [headers, payload].concat(),
-    };
-    if bytes.is_empty() {
-        return None;
-    }
-    if limit == 0 || bytes.len() <= limit {
-        return Some(format!("MSG_PAYLOAD: [{}]", quote(&bytes)));
-    }
-    let truncated = [&bytes[..limit], b"..."].concat();
-    Some(format!("MSG_PAYLOAD: [{}]", quote(&truncated)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,14 +300,5 @@ mod tests {
                 String::from_utf8_lossy(bytes)
             );
         }
-    }
-
-    #[test]
-    fn long_payloads_are_truncated() {
-        let format = |limit, only| payload(b"NATS/1.0\r\n\r\n", b"hello", limit, only).unwrap();
-        assert_eq!(format(0, false), r#"MSG_PAYLOAD: ["NATS/1.0\r\n\r\nhello"]"#);
-        assert_eq!(format(4, false), r#"MSG_PAYLOAD: ["NATS..."]"#);
-        assert_eq!(format(0, true), r#"MSG_PAYLOAD: ["NATS/1.0"]"#);
-        assert_eq!(payload(b"", b"hello", 0, true), None);
     }
 }

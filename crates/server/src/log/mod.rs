@@ -18,6 +18,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::{Presentation, SyslogAddress};
+use natterjack_proto::quote::quote;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -25,7 +26,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 
-use crate::configuration::file_error;
+use crate::files::file_error;
 use file::{LogFile, Rotation, RotationEvent};
 use syslog::Syslog;
 
@@ -93,7 +94,7 @@ pub(crate) fn is_trace_enabled() -> bool {
 pub(crate) fn payload(headers: &[u8], payload: &[u8]) -> Option<String> {
     let settings = LOGGER.get()?.settings.load();
     let (max, only_headers) = (settings.max_traced_message_bytes, settings.trace_headers);
-    client::payload(headers, payload, max, only_headers)
+    format_payload(headers, payload, max, only_headers)
 }
 
 /// Rate-limited lines, and when each was last logged.
@@ -337,6 +338,22 @@ impl<S: Subscriber> Layer<S> for LoggerLayer {
     }
 }
 
+/// Formats headers and payload, truncated to `limit` bytes (0 for no limit). `only_headers` omits the payload.
+fn format_payload(headers: &[u8], payload: &[u8], limit: usize, only_headers: bool) -> Option<String> {
+    let bytes = match only_headers {
+        true => headers.strip_suffix(b"\r\n\r\n").unwrap_or(headers).to_vec(),
+        false => [headers, payload].concat(),
+    };
+    if bytes.is_empty() {
+        return None;
+    }
+    if limit == 0 || bytes.len() <= limit {
+        return Some(format!("MSG_PAYLOAD: [{}]", quote(&bytes)));
+    }
+    let truncated = [&bytes[..limit], b"..."].concat();
+    Some(format!("MSG_PAYLOAD: [{}]", quote(&truncated)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -377,5 +394,14 @@ mod tests {
         );
         let time: Timestamp = line["time"].as_str().unwrap().parse().unwrap();
         assert!(time <= Timestamp::now(), "{line}");
+    }
+
+    #[test]
+    fn long_payloads_are_truncated() {
+        let format = |limit, only| format_payload(b"NATS/1.0\r\n\r\n", b"hello", limit, only).unwrap();
+        assert_eq!(format(0, false), r#"MSG_PAYLOAD: ["NATS/1.0\r\n\r\nhello"]"#);
+        assert_eq!(format(4, false), r#"MSG_PAYLOAD: ["NATS..."]"#);
+        assert_eq!(format(0, true), r#"MSG_PAYLOAD: ["NATS/1.0"]"#);
+        assert_eq!(format_payload(b"", b"hello", 0, true), None);
     }
 }

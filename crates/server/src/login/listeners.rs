@@ -13,8 +13,8 @@ use natterjack_config::{Options, Tls};
 use natterjack_subject::names::random_name;
 
 use crate::active_config::ActiveConfig;
+use crate::broker::Broker;
 use crate::conn::{Conn, Kind};
-use crate::server::Broker;
 use crate::tls::Endpoint;
 
 /// The user of anonymous clients if only the system account has users. It survives a reload, so that no client is

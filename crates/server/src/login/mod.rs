@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use natterjack_auth::Credentials;
 use natterjack_auth::jwt::callout::{Approval, Service};
-use natterjack_auth::jwt::{Admission, Moment, Refusal};
+use natterjack_auth::jwt::{Admission, Moment, Refusal, UserClaims, decode};
 use natterjack_auth::listener::{Attempt, Denial, Evidence, Grant, Listener, Step};
 use natterjack_auth::proxy::ProxyStatus;
 use natterjack_proto::{Connect, ServerError};
@@ -29,9 +29,9 @@ use tokio::time::timeout;
 
 use crate::account::Account;
 use crate::active_config::ActiveConfig;
+use crate::broker::Broker;
 use crate::callout::authorize::{CalloutClient, target_account};
-use crate::conn::{CloseReason, Conn, user_name};
-use crate::server::Broker;
+use crate::conn::{CloseReason, Conn};
 use crate::{clock, operator, system};
 use listeners::ListenerSettings;
 
@@ -362,4 +362,22 @@ impl Login {
         let is_used = ListenerSettings::for_conn(&self.broker, config, &self.conn).uses_server_auth;
         is_used.then(|| callout.account.clone())
     }
+}
+
+/// Shown in place of a token.
+const REDACTED: &str = "[REDACTED]";
+
+/// The user name to report for `connect`: its nkey, its user, the JWT's public `key`, or a redacted token.
+pub(crate) fn user_name(connect: &Connect, key: Option<String>) -> Option<String> {
+    let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    let token = non_empty(&connect.auth_token).map(|_| REDACTED.to_owned());
+    non_empty(&connect.nkey)
+        .or_else(|| non_empty(&connect.user))
+        .or(key)
+        .or(token)
+}
+
+/// The user JWT in `password`, if it is one. MQTT has no other field for it.
+pub(crate) fn jwt_in_password(password: Option<&str>) -> Option<&str> {
+    password.filter(|text| decode::<UserClaims>(text).is_ok())
 }

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use super::limits::{expiry_error, time_left};
 use super::{Denied, Login};
+use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
-use crate::server::Broker;
 use crate::server_link::{Refused, ServerLink, send_protocol};
 use crate::tls::passes_pins;
 

@@ -13,8 +13,8 @@ use natterjack_jetstream::filestore::{BlockWriter, Checksums, Message};
 use tokio::task::spawn_blocking;
 
 use super::{
-    Args, Report, display_name, nats_store, new_server, plural, read_catalog, replicas_notice, start_server,
-    stop_server, store_dir,
+    Args, Report, display_name, nats_store, new_host, plural, read_catalog, replicas_notice, start_host,
+    store_dir,
 };
 use crate::jetstream::JetStream;
 use crate::jetstream::migration::StoredStream;
@@ -52,11 +52,11 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
         export.write_replicas(&from, options.clone()).await?;
     }
     if !accounts.is_empty() {
-        let broker = start_server(&from, options, accounts.into_iter().collect()).await?;
-        if let Some(jetstream) = broker.jetstream() {
+        let host = start_host(&from, options, accounts.into_iter().collect()).await?;
+        if let Some(jetstream) = host.jetstream() {
             export.write_standalone(&jetstream).await;
         }
-        stop_server(&broker).await;
+        host.shut_down().await;
     }
     Ok(export.finish())
 }
@@ -112,8 +112,8 @@ impl<'a> Export<'a> {
 
     /// Writes the replicas in a cluster member's store, and reports what only other members may have.
     async fn write_replicas(&mut self, from: &Path, options: Options) -> Result<(), String> {
-        let server = new_server(from, options, Vec::new())?;
-        let jetstream = spawn_blocking(move || JetStream::open(server)).await;
+        let host = new_host(from, options, Vec::new())?;
+        let jetstream = spawn_blocking(move || JetStream::open(host)).await;
         let jetstream = jetstream.map_err(|error| error.to_string())??;
         let reader = Arc::clone(&jetstream);
         let found = spawn_blocking(move || reader.read_replicas()).await;

@@ -14,8 +14,7 @@ use tokio::task::spawn_blocking;
 use super::copies::{self, Chosen};
 use super::nats_store::{self, StreamDir};
 use super::{
-    Args, Report, display_name, messages, plural, read_catalog, replicas_notice, start_server, stop_server,
-    store_dir,
+    Args, Report, display_name, messages, plural, read_catalog, replicas_notice, start_host, store_dir,
 };
 use crate::jetstream::migration::ImportItem;
 use crate::jetstream::{JetStream, JsAccount};
@@ -57,12 +56,12 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
     let to = store_dir(&args.to);
     let catalog = read_catalog(&to, &options)?;
     let existing = catalog.streams().map(|assignment| assignment.account.clone());
-    let broker = start_server(&to, options, accounts.into_iter().chain(existing).collect()).await?;
-    let result = match broker.jetstream() {
+    let host = start_host(&to, options, accounts.into_iter().chain(existing).collect()).await?;
+    let result = match host.jetstream() {
         Some(jetstream) => import_all(&jetstream, found, roots.len() > 1).await,
         None => Err("JetStream is off".into()),
     };
-    stop_server(&broker).await;
+    host.shut_down().await;
     let mut report = result?;
     let after: Vec<_> = folders
         .iter()

@@ -13,7 +13,7 @@ use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{Disk as _, OsDisk};
 
 use super::{messages, nats_store};
-use crate::clock;
+use crate::jetstream::time;
 
 const TAR_BLOCK_BYTES: usize = 512;
 /// Offset of the magic string in a tar header.
@@ -100,7 +100,7 @@ fn pack(files: &Path, archive: &Path) -> Result<(), String> {
     let meta = fs::read(files.join("meta.inf")).map_err(|error| format!("meta.inf: {error}"))?;
     let stream = StreamMeta::read(&meta)?.config.name;
     // Backups are never encrypted.
-    let (keys, now) = (Keys::new("", &[]), clock::now());
+    let (keys, now) = (Keys::new("", &[]), time::now());
     let mut out = File::create(archive).map_err(|error| error.to_string())?;
     let mut packer = Packer::default();
     let mut add = |entries: Vec<Entry>| {

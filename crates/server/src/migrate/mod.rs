@@ -20,13 +20,13 @@ use natterjack_jetstream::meta::Meta;
 use natterjack_store::{Disk, OsDisk};
 use tokio::task::spawn_blocking;
 
-use crate::banner::format_count;
+use crate::broker::Broker;
 use crate::configuration::options;
-use crate::host::start_jetstream;
-use crate::jetstream::storage;
+use crate::format::format_count;
+use crate::fsck;
+use crate::jetstream::{Host, storage};
 use crate::run::{print_stderr, print_stdout};
-use crate::server::Broker;
-use crate::{fsck, shutdown};
+use crate::server::GIT_COMMIT;
 
 /// Exit status: everything was migrated.
 const CLEAN: u8 = 0;
@@ -166,7 +166,7 @@ fn read_catalog(dir: &Path, options: &Options) -> Result<Meta, String> {
 }
 
 /// Creates a server with these accounts and with its store in `dir`, without starting it.
-fn new_server(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc<Broker>, String> {
+fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc<Host>, String> {
     options.jetstream.enabled = true;
     options.jetstream.store_dir = Some(dir.display().to_string());
     // No client waits for an ack, so sync only periodically and at the end.
@@ -178,21 +178,17 @@ fn new_server(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result
             ..Account::default()
         })
         .collect();
-    Broker::new(options)
+    Broker::new(options, GIT_COMMIT).map(Host::new)
 }
 
 /// Starts JetStream in `dir`. It is disabled for all `accounts`, so that their streams stay suspended and lose no
 /// messages.
-async fn start_server(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Broker>, String> {
-    let server = new_server(dir, options, accounts)?;
-    let starting = Arc::clone(&server);
-    let started = spawn_blocking(move || start_jetstream(&starting)).await;
+async fn start_host(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Host>, String> {
+    let host = new_host(dir, options, accounts)?;
+    let starting = Arc::clone(&host);
+    let started = spawn_blocking(move || starting.start()).await;
     started.map_err(|error| error.to_string())??;
-    Ok(server)
-}
-
-async fn stop_server(broker: &Broker) {
-    shutdown::stop_jetstream(broker).await;
+    Ok(host)
 }
 
 /// Formats a count with its noun in the singular or plural.

@@ -10,9 +10,12 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{HttpError, bad_request, extend, subsz, with_server_id};
+use super::{HttpError, bad_request, subsz, with_server_id};
+use crate::account::stats::{has_connections, stat};
 use crate::account::{Account, GLOBAL_ACCOUNT, Traffic};
-use crate::server::Broker;
+use crate::broker::Broker;
+use crate::format::extend;
+use crate::server::Server;
 use crate::{clock, system};
 
 /// Services that every account imports from the system account: the request subject, and whether the requester's
@@ -41,19 +44,15 @@ fn visible_accounts(broker: &Broker) -> Vec<Arc<Account>> {
     accounts
 }
 
-/// Whether clients or leaf nodes of `account` are connected to this server.
-pub(crate) fn has_connections(account: &Account) -> bool {
-    account.clients.load(Relaxed) > 0 || !account.leafs.all().is_empty()
-}
-
 /// Builds `/accountz`.
-pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(super) fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
+    let broker = &server.broker;
     let mut rest = Map::new();
     if !broker.options.no_system_account {
         rest.insert("system_account".into(), broker.system_account().into());
     }
     match query.text("acc") {
-        Some(wanted) => rest.insert("account_detail".into(), detail(broker, wanted)?),
+        Some(wanted) => rest.insert("account_detail".into(), detail(server, wanted)?),
         None => rest.insert(
             "accounts".into(),
             visible_accounts(broker).iter().map(|a| &*a.name).collect(),
@@ -63,11 +62,12 @@ pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
 }
 
 /// The `account_detail` of one account.
-pub(crate) fn detail(broker: &Broker, name: &str) -> Result<Value, HttpError> {
+pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, HttpError> {
+    let broker = &server.broker;
     let Some(account) = broker.accounts.get(name) else {
         return Err(bad_request(format!("Account {name} does not exist")));
     };
-    let jetstream = broker.jetstream().and_then(|j| j.account(name));
+    let jetstream = server.jetstream().and_then(|j| j.account(name));
     let has_jetstream = jetstream.is_some_and(|j| j.is_enabled());
     let is_system = name == broker.system_account();
     let trust = broker.config.load().trust.clone();
@@ -79,7 +79,7 @@ pub(crate) fn detail(broker: &Broker, name: &str) -> Result<Value, HttpError> {
     detail.insert("account_name".into(), name.into());
     detail.insert(
         "update_time".into(),
-        broker.config_time.load_full().to_string().into(),
+        server.config_time.load_full().to_string().into(),
     );
     if is_system {
         detail.insert("is_system".into(), true.into());
@@ -119,7 +119,7 @@ pub(crate) fn detail(broker: &Broker, name: &str) -> Result<Value, HttpError> {
     }
     let mut imports = configured_imports(&account);
     if !is_system && !broker.options.no_system_account {
-        imports.extend(system_imports(broker, name));
+        imports.extend(system_imports(server, name));
     }
     if !imports.is_empty() {
         detail.insert("imports".into(), imports.into());
@@ -224,13 +224,13 @@ fn configured_imports(account: &Account) -> Vec<Value> {
 }
 
 /// The implicit imports from the system account.
-fn system_imports(broker: &Broker, account: &str) -> Vec<Value> {
+fn system_imports(server: &Server, account: &str) -> Vec<Value> {
     // Whether or not the account has JetStream.
-    let api = broker.jetstream().map(|_| ("$JS.API.>", true));
+    let api = server.jetstream().map(|_| ("$JS.API.>", true));
     let list = SYSTEM_IMPORTS.into_iter().chain(api).map(|(subject, share)| {
         json!({
             "subject": system::system_subject(account, subject.as_bytes()),
-            "account": broker.system_account(),
+            "account": server.broker.system_account(),
             "to": subject,
             "local_subject": subject,
             "type": "service",
@@ -258,40 +258,6 @@ pub(crate) fn server_traffic(broker: &Broker) -> [(u64, u64); 2] {
         }
     }
     totals
-}
-
-fn traffic(traffic: &Traffic, routes: &Traffic, leafs: &Traffic, gateways: Option<&Traffic>) -> Value {
-    let (clients, routes) = (traffic.get(), routes.get());
-    let (leafs, gateways) = (leafs.get(), gateways.map(Traffic::get).unwrap_or_default());
-    let to_json = |(msgs, bytes): (u64, u64)| json!({"msgs": msgs, "bytes": bytes});
-    json!({
-        "msgs": clients.0 + routes.0 + leafs.0 + gateways.0,
-        "bytes": clients.1 + routes.1 + leafs.1 + gateways.1,
-        "gateways": to_json(gateways),
-        "routes": to_json(routes),
-        "leafs": to_json(leafs),
-    })
-}
-
-/// The statistics of one account, for `/accstatz` and system events.
-pub(crate) fn stat(account: &Account) -> Map<String, Value> {
-    let mut stat = Map::new();
-    let clients = account.clients.load(Relaxed);
-    let leafs = i64::try_from(account.leafs.all().len()).unwrap_or(i64::MAX);
-    let gateways = account.gateways.get();
-    let fields = json!({
-        "acc": &*account.name,
-        "name": account.tag(),
-        "conns": clients,
-        "leafnodes": leafs,
-        "total_conns": clients.saturating_add(leafs),
-        "num_subscriptions": account.subscriptions(),
-        "sent": traffic(&account.sent, &account.to_routes, &account.leafs.sent, gateways.map(|g| &g.sent)),
-        "received": traffic(&account.received, &account.from_routes, &account.leafs.received, gateways.map(|g| &g.received)),
-        "slow_consumers": account.slow_consumers.load(Relaxed),
-    });
-    extend(&mut stat, fields);
-    stat
 }
 
 /// The statistics of the `wanted` accounts, or of all if that is empty. Accounts without connections are included only

@@ -11,13 +11,14 @@ use serde_json::{Map, Value, json};
 use super::query::Query;
 use super::subsz::entry as subscription;
 use super::varz::format_duration;
-use super::{HttpError, bad_request, extend, with_server_id};
+use super::{HttpError, bad_request, with_server_id};
 use crate::account::GLOBAL_ACCOUNT;
 use crate::account::uncounted::is_counted;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::{Conn, Kind};
+use crate::format::extend;
 use crate::router::sub::{Sub, Target};
-use crate::server::Broker;
 use crate::system::reported_user;
 
 /// Query parameter that a system request sets for an unknown numeric `state`. It matches no connection.

@@ -7,7 +7,8 @@ use serde_json::Value;
 use super::metrics::Metrics;
 use super::query::Query;
 use super::{HttpError, accountz, connz, healthz, json_page, jsz};
-use crate::server::Broker;
+use crate::broker::Broker;
+use crate::server::Server;
 
 /// JSON fields that the exporter skips, with everything nested in them.
 const SKIPPED: [&str; 9] = [
@@ -285,10 +286,11 @@ impl Metrics {
 }
 
 /// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`.
-pub(super) async fn put(page: &mut Metrics, broker: &Broker, each_connection: bool) -> Result<(), HttpError> {
+pub(super) async fn put(page: &mut Metrics, server: &Server, each_connection: bool) -> Result<(), HttpError> {
+    let broker = &server.broker;
     let id = broker.id.as_str();
     let none = Query::parse("");
-    let read = |path: &str, query: &Query| json_page(broker, path, query).unwrap_or(Ok(Value::Null));
+    let read = |path: &str, query: &Query| json_page(server, path, query).unwrap_or(Ok(Value::Null));
     for name in ["varz", "subsz", "routez"] {
         let value = read(&format!("/{name}"), &none)?;
         page.put_fields(&format!("gnatsd_{name}"), "", &value, id);
@@ -298,7 +300,7 @@ pub(super) async fn put(page: &mut Metrics, broker: &Broker, each_connection: bo
         ("healthz_js_enabled_only", "js-enabled-only=true"),
         ("healthz_js_server_only", "js-server-only=true"),
     ] {
-        let (_, health) = healthz::check(broker, &Query::parse(query), false);
+        let (_, health) = healthz::check(server, &Query::parse(query), false);
         let status = text(&health["status"]);
         let (is_ok, name) = (status == "ok", format!("gnatsd_{name}_status"));
         page.begin_unprefixed(&name, "gauge");
@@ -308,11 +310,11 @@ pub(super) async fn put(page: &mut Metrics, broker: &Broker, each_connection: bo
         page.sample(&name, &[("server_id", id), ("value", &status)], u8::from(is_ok));
     }
     put_connections(page, broker, each_connection)?;
-    put_accounts(page, broker)?;
+    put_accounts(page, server)?;
     put_links(page, id, &read("/leafz", &none)?, &read("/gatewayz", &none)?);
-    if broker.jetstream().is_some() {
+    if broker.has_jetstream() {
         let all = Query::parse("consumers=true&config=true&raft=true");
-        put_jetstream(page, broker, &jsz::page(broker, &all).await?);
+        put_jetstream(page, broker, &jsz::page(server, &all).await?);
     }
     Ok(())
 }
@@ -353,9 +355,9 @@ fn put_connections(page: &mut Metrics, broker: &Broker, each: bool) -> Result<()
     Ok(())
 }
 
-fn put_accounts(page: &mut Metrics, broker: &Broker) -> Result<(), HttpError> {
-    let id = || ("server_id", broker.id.clone());
-    let traffic = accountz::stats(broker, &Query::parse("unused=1"))?;
+fn put_accounts(page: &mut Metrics, server: &Server) -> Result<(), HttpError> {
+    let id = || ("server_id", server.broker.id.clone());
+    let traffic = accountz::stats(&server.broker, &Query::parse("unused=1"))?;
     let items = list(&traffic["account_statz"]).map(|account| {
         let (name, tag) = (text(&account["acc"]), text(&account["name"]));
         let labels = vec![
@@ -368,10 +370,10 @@ fn put_accounts(page: &mut Metrics, broker: &Broker) -> Result<(), HttpError> {
     });
     let items: Vec<Item<'_>> = items.collect();
     page.put_metrics("gnatsd_accstatz", &items, ACCOUNT_TRAFFIC);
-    let accounts = accountz::page(broker, &Query::parse(""))?;
+    let accounts = accountz::page(server, &Query::parse(""))?;
     let mut details = Vec::new();
     for name in list(&accounts["accounts"]) {
-        details.push(accountz::detail(broker, &text(name))?);
+        details.push(accountz::detail(server, &text(name))?);
     }
     let items = details.iter().map(|detail| {
         let labels = vec![

@@ -7,14 +7,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, put_writes, seconds};
-use super::{HttpError, connz, extend, subsz, with_server_id};
+use super::varz::{expiry, put_writes};
+use super::{HttpError, connz, subsz, with_server_id};
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::conn::Conn;
+use crate::format::{extend, seconds};
 use crate::gateway::Gateways;
 use crate::gateway::link::Gateway;
 use crate::router::sub::{Sub, Target};
-use crate::server::Broker;
 
 /// Number of no-interest subjects at which nats-server switches an account to interest-only mode.
 const INTEREST_ONLY_THRESHOLD: u64 = 1000;

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::HttpError;
 use super::query::Query;
 use crate::jetstream::JetStream;
-use crate::server::Broker;
+use crate::server::Server;
 
 struct Unhealthy {
     status: StatusCode,
@@ -83,9 +83,9 @@ fn check_single_replicas(jetstream: &JetStream) -> Result<(), Unhealthy> {
 }
 
 /// Whether this server is a follower of the stream in the query, and its replica has the consumer in the query.
-async fn replica_has_consumer(broker: &Broker, query: &Query) -> bool {
+async fn replica_has_consumer(server: &Server, query: &Query) -> bool {
     let followed = || {
-        let account = broker.jetstream()?.account(query.text("account")?)?;
+        let account = server.jetstream()?.account(query.text("account")?)?;
         account
             .stream(query.text("stream")?)
             .filter(|stream| !stream.is_leader())
@@ -99,7 +99,7 @@ async fn replica_has_consumer(broker: &Broker, query: &Query) -> bool {
 
 /// Returns the first failing check. `has_consumer` says that the consumer in the query is known to exist on this
 /// server.
-fn run_checks(broker: &Broker, query: &Query, is_probe: bool, has_consumer: bool) -> Result<(), Unhealthy> {
+fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool) -> Result<(), Unhealthy> {
     let on = |name: &str| query.flag(name).unwrap_or(false);
     let (account, stream, consumer) = (
         query.text("account"),
@@ -120,17 +120,17 @@ fn run_checks(broker: &Broker, query: &Query, is_probe: bool, has_consumer: bool
             "\"stream\" must not be empty when checking consumer health",
         );
     }
-    if !broker.ready.load(Ordering::Acquire) {
+    if !server.broker.ready.load(Ordering::Acquire) {
         return unhealthy(
             StatusCode::INTERNAL_SERVER_ERROR,
             "CONNECTION",
             "failed to be ready for connections after 1ms: server",
         );
     }
-    if on("js-server-only") || !broker.config.load().options.jetstream.enabled {
+    if on("js-server-only") || !server.broker.config.load().options.jetstream.enabled {
         return Ok(());
     }
-    let Some(jetstream) = broker.jetstream() else {
+    let Some(jetstream) = server.jetstream() else {
         return unhealthy(
             StatusCode::SERVICE_UNAVAILABLE,
             "JETSTREAM",
@@ -205,18 +205,18 @@ pub(super) fn check_query(query: &Query) -> Result<(), HttpError> {
 }
 
 /// Returns the HTTP status and body of a health check. `is_probe` is set for a Kubernetes probe.
-pub(crate) fn check(broker: &Broker, query: &Query, is_probe: bool) -> (StatusCode, Value) {
-    report(query, run_checks(broker, query, is_probe, false))
+pub(crate) fn check(server: &Server, query: &Query, is_probe: bool) -> (StatusCode, Value) {
+    report(query, run_checks(server, query, is_probe, false))
 }
 
 /// Like [`check`], for a query that may name a consumer, which a follower must look up in its stream's task.
 pub(crate) async fn check_with_consumer(
-    broker: &Broker,
+    server: &Server,
     query: &Query,
     is_probe: bool,
 ) -> (StatusCode, Value) {
-    let has_consumer = replica_has_consumer(broker, query).await;
-    report(query, run_checks(broker, query, is_probe, has_consumer))
+    let has_consumer = replica_has_consumer(server, query).await;
+    report(query, run_checks(server, query, is_probe, has_consumer))
 }
 
 fn report(query: &Query, health: Result<(), Unhealthy>) -> (StatusCode, Value) {

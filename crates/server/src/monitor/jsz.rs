@@ -9,10 +9,12 @@ use natterjack_raft::member::server_key;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{HttpError, bad_request, extend, to_json, varz, with_server_id};
+use super::{HttpError, bad_request, varz, with_server_id};
+use crate::broker::Broker;
+use crate::format::{extend, to_json};
 use crate::jetstream::stream::Stream;
 use crate::jetstream::{JsAccount, MetaGroup, peer_infos};
-use crate::server::Broker;
+use crate::server::Server;
 
 /// Error for a `leader-only` request to a server that is not the meta leader.
 const NOT_LEADER: &str = "filtered response: not leader";
@@ -69,13 +71,13 @@ async fn consumers(stream: &Stream, clustered: Option<Clustered<'_>>, include: I
     }
 }
 
-async fn stream(broker: &Broker, stream: &Stream, include: Include) -> Value {
+async fn stream(server: &Server, stream: &Stream, include: Include) -> Value {
     let mut detail = json!({
         "name": stream.name,
         "created": stream.created.to_string(),
-        "cluster": {"leader": broker.name},
+        "cluster": {"leader": server.broker.name},
     });
-    let jetstream = broker.jetstream();
+    let jetstream = server.jetstream();
     let (mut raft_group, mut clustered) = (None, None);
     if let Some(group) = jetstream.as_ref().and_then(|jetstream| jetstream.meta_group()) {
         let number = group.local_replicas.group_of(stream).unwrap_or_default();
@@ -113,8 +115,8 @@ async fn stream(broker: &Broker, stream: &Stream, include: Include) -> Value {
 }
 
 /// The usage of `accounts`. In a cluster it is that of all servers, to which their limits apply.
-async fn usage(broker: &Broker, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
-    let jetstream = broker.jetstream();
+async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
+    let jetstream = server.jetstream();
     match jetstream.as_ref().and_then(|jetstream| jetstream.meta_group()) {
         Some(group) => group.account_infos(accounts).await,
         None => accounts.iter().map(|account| account.info()).collect(),
@@ -122,7 +124,7 @@ async fn usage(broker: &Broker, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo>
 }
 
 /// The details of one account.
-async fn account(broker: &Broker, account: &JsAccount, info: AccountInfo, include: Include) -> Value {
+async fn account(server: &Server, account: &JsAccount, info: AccountInfo, include: Include) -> Value {
     let mut detail = json!({
         "name": account.account.tag(),
         "id": &*account.account.name,
@@ -141,7 +143,7 @@ async fn account(broker: &Broker, account: &JsAccount, info: AccountInfo, includ
             if include.leader_only && !js_stream.is_leader() {
                 continue;
             }
-            details.push(stream(broker, &js_stream, include).await);
+            details.push(stream(server, &js_stream, include).await);
         }
         if !details.is_empty() {
             detail["stream_detail"] = details.into();
@@ -151,14 +153,14 @@ async fn account(broker: &Broker, account: &JsAccount, info: AccountInfo, includ
 }
 
 /// The `/jsz` details of the account `name`.
-pub(crate) async fn account_page(broker: &Broker, name: &str, query: &Query) -> Result<Value, HttpError> {
-    if broker.jetstream().is_none() {
+pub(crate) async fn account_page(server: &Server, name: &str, query: &Query) -> Result<Value, HttpError> {
+    if !server.broker.has_jetstream() {
         return Err(bad_request("jetstream not enabled".to_owned()));
     }
-    let mut page = page(broker, query).await?;
+    let mut page = page(server, query).await?;
     match page.pointer_mut("/account_details/0") {
         Some(detail) => Ok(detail.take()),
-        None if broker.accounts.get(name).is_some() => {
+        None if server.broker.accounts.get(name).is_some() => {
             Err(bad_request(format!("account {name:?} not jetstream enabled")))
         }
         None => Err(bad_request(format!("account {name:?} not found"))),
@@ -180,8 +182,8 @@ fn snapshot(group: &MetaGroup) -> Value {
 }
 
 /// The meta group, in a cluster.
-pub(crate) fn meta_cluster(broker: &Broker) -> Option<Value> {
-    let jetstream = broker.jetstream()?;
+pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
+    let jetstream = server.jetstream()?;
     let group = jetstream.meta_group()?;
     let (status, peers) = (group.status(), group.peers.all());
     let members = status.members.all();
@@ -247,15 +249,16 @@ fn disabled_page(broker: &Broker) -> Value {
 }
 
 /// Whether the request is `leader-only`, and this server is not the meta leader.
-pub(crate) fn is_filtered_by_leader_only(broker: &Broker, query: &Query) -> Result<bool, HttpError> {
-    let leads = broker
+pub(crate) fn is_filtered_by_leader_only(server: &Server, query: &Query) -> Result<bool, HttpError> {
+    let leads = server
         .jetstream()
         .is_some_and(|jetstream| jetstream.meta_group().is_none_or(|group| group.is_leader()));
     Ok(query.flag("leader-only")? && !leads)
 }
 
 /// Builds `/jsz`.
-pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
+    let broker = &server.broker;
     let include = Include {
         streams: query.flag("streams")? || query.flag("consumers")?,
         consumers: query.flag("consumers")?,
@@ -263,17 +266,17 @@ pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpEr
         raft: query.flag("raft")?,
         leader_only: query.flag("stream-leader-only")?,
     };
-    if is_filtered_by_leader_only(broker, query)? {
+    if is_filtered_by_leader_only(server, query)? {
         return Err(bad_request(NOT_LEADER.to_owned()));
     }
-    if let Some(jetstream) = broker.jetstream() {
+    if let Some(jetstream) = server.jetstream() {
         jetstream.wait_for_state().await;
     }
-    let Some((config, stats)) = varz::jetstream(broker) else {
+    let Some((config, stats)) = varz::jetstream(server) else {
         return Ok(disabled_page(broker));
     };
     let (offset, limit) = (query.number("offset", 0)?, query.number("limit", 0)?);
-    let mut enabled = broker.jetstream().map(|j| j.accounts()).unwrap_or_default();
+    let mut enabled = server.jetstream().map(|j| j.accounts()).unwrap_or_default();
     enabled.retain(|account| account.is_enabled());
     let (mut streams, mut consumers, mut messages, mut bytes) = (0, 0, 0, 0);
     let (mut led_streams, mut led_consumers) = (0, 0);
@@ -302,7 +305,7 @@ pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpEr
         page.insert("consumers_leader".into(), led_consumers.into());
     }
     extend(&mut page, json!({"messages": messages, "bytes": bytes}));
-    if let Some(cluster) = meta_cluster(broker) {
+    if let Some(cluster) = meta_cluster(server) {
         page.insert("meta_cluster".into(), cluster);
     }
     let total = enabled.len();
@@ -317,8 +320,8 @@ pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpEr
         enabled.clear();
     }
     let mut details = Vec::new();
-    for (js_account, info) in enabled.iter().zip(usage(broker, &enabled).await) {
-        details.push(account(broker, js_account, info, include).await);
+    for (js_account, info) in enabled.iter().zip(usage(server, &enabled).await) {
+        details.push(account(server, js_account, info, include).await);
     }
     if !details.is_empty() {
         page.insert("account_details".into(), details.into());

@@ -8,13 +8,14 @@ use natterjack_jsapi::Nanos;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, put_writes, seconds};
-use super::{HttpError, extend, with_server_id};
+use super::varz::{expiry, put_writes};
+use super::{HttpError, with_server_id};
 use crate::account::uncounted::is_counted;
+use crate::broker::Broker;
+use crate::format::{extend, seconds};
 use crate::leaf::LeafNodes;
 use crate::leaf::link::Leaf;
 use crate::router::sub::Target;
-use crate::server::Broker;
 
 /// Builds `/leafz`.
 pub(super) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {

@@ -12,9 +12,10 @@ use natterjack_store::{Health, JournalStats};
 
 use super::query::Query;
 use super::{HttpError, exporter, varz};
+use crate::broker::Broker;
 use crate::jetstream::JetStream;
 use crate::jetstream::timings::{self, Timings};
-use crate::server::Broker;
+use crate::server::Server;
 
 /// Content type of the response.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -104,18 +105,18 @@ fn escape(text: &str) -> String {
 }
 
 /// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
-pub(super) async fn page(broker: &Broker, query: &Query) -> Result<String, HttpError> {
+pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpError> {
     let mut page = Metrics::default();
-    put_process(&mut page, broker);
-    put_server(&mut page, broker);
-    if let Some(jetstream) = broker.jetstream() {
+    put_process(&mut page, &server.broker);
+    put_server(&mut page, &server.broker);
+    if let Some(jetstream) = server.jetstream() {
         put_store(&mut page, &jetstream);
-        put_timings(&mut page, &broker.timings);
+        put_timings(&mut page, &server.jetstream_host.timings);
         put_streams(&mut page, &jetstream);
         put_consumers(&mut page, &jetstream).await;
     }
     if query.text("names") != Some("own") {
-        exporter::put(&mut page, broker, query.flag("connz_detailed")?).await?;
+        exporter::put(&mut page, server, query.flag("connz_detailed")?).await?;
     }
     Ok(page.0)
 }

@@ -40,10 +40,11 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use cmdline::cmdline;
-
+use crate::broker::Broker;
+use crate::format::{escape, extend};
 use crate::listen::{self, Incoming, Listener};
-use crate::server::Broker;
+use crate::server::Server;
+use cmdline::cmdline;
 use peek::HttpClient;
 use query::Query;
 
@@ -91,8 +92,8 @@ enum Page {
 ///
 /// # Errors
 /// Returns the message to log.
-pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
-    let (http, config) = (broker.options.http_port, broker.config.load_full());
+pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
+    let (http, config) = (server.broker.options.http_port, server.broker.config.load_full());
     let https = config.tls.encryption.https_port;
     let refused = |reason: String| Err(format!("Can't start monitoring: {reason}"));
     let (scheme, port) = match (http, https) {
@@ -108,13 +109,13 @@ pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
             ));
         }
     };
-    let host = host(broker);
+    let host = host(&server.broker);
     let listener = listen::bind("Monitor", host, port)
         .map_err(|e| format!("Can't start monitoring: can't listen to the monitor port: {e}"))?;
-    let _already_set = broker.monitoring.set(listener.address);
+    let _already_set = server.monitoring.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Starting {scheme} monitor on {address}");
-    tokio::spawn(accept(Arc::clone(broker), listener, scheme == "https"));
+    tokio::spawn(accept(Arc::clone(server), listener, scheme == "https"));
     Ok(())
 }
 
@@ -128,53 +129,53 @@ pub(crate) fn host(broker: &Broker) -> &str {
     }
 }
 
-async fn accept(broker: Arc<Broker>, mut listener: Listener, is_encrypted: bool) {
+async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool) {
     loop {
         // Monitoring may use the reserved file descriptors, so that it can show why clients are refused.
         let Incoming { stream, address, .. } = listener.next().await;
-        let broker = Arc::clone(&broker);
+        let server = Arc::clone(&server);
         let client = HttpClient {
             address,
             is_encrypted,
         };
         if is_encrypted {
-            tokio::spawn(serve_encrypted(broker, stream, client));
+            tokio::spawn(serve_encrypted(server, stream, client));
         } else {
-            tokio::spawn(serve(broker, stream, client));
+            tokio::spawn(serve(server, stream, client));
         }
     }
 }
 
 /// Serves an HTTPS connection, with the certificate of the client port.
-async fn serve_encrypted(broker: Arc<Broker>, stream: TcpStream, client: HttpClient) {
-    let config = broker.config.load_full();
+async fn serve_encrypted(server: Arc<Server>, stream: TcpStream, client: HttpClient) {
+    let config = server.broker.config.load_full();
     let Some(endpoint) = config.client_tls() else {
         return;
     };
     let acceptor = TlsAcceptor::from(Arc::clone(&endpoint.material().monitoring));
     if let Ok(Ok(stream)) = timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
-        serve(broker, stream, client).await;
+        serve(server, stream, client).await;
     }
 }
 
 /// Serves the requests of one connection, and closes it if the first does not arrive in time.
-async fn serve(broker: Arc<Broker>, stream: impl AsyncRead + AsyncWrite + Unpin, client: HttpClient) {
+async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin, client: HttpClient) {
     let requested = Notify::new();
     let service = service_fn(|request| {
         requested.notify_one();
-        let broker = Arc::clone(&broker);
+        let server = Arc::clone(&server);
         async move {
-            let page = match path(&broker, &request) {
-                "/ui/messages" if !broker.config.load().presentation.console => not_found(),
+            let page = match path(&server.broker, &request) {
+                "/ui/messages" if !server.broker.config.load().presentation.console => not_found(),
                 "/ui/messages" => {
                     let (status, value) = if request.method() == Method::POST {
-                        peek::handle(&broker, request, client).await
+                        peek::handle(&server.broker, request, client).await
                     } else {
-                        peek::availability(&broker, client)
+                        peek::availability(&server.broker, client)
                     };
                     Page::Private(status, value)
                 }
-                _ => handle(&broker, &request).await,
+                _ => handle(&server, &request).await,
             };
             Ok::<_, Infallible>(respond(page))
         }
@@ -203,30 +204,31 @@ fn path<'a, B>(broker: &Broker, request: &'a Request<B>) -> &'a str {
     rest.unwrap_or("/..")
 }
 
-async fn handle(broker: &Arc<Broker>, request: &Request<hyper::body::Incoming>) -> Page {
+async fn handle(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) -> Page {
+    let broker = &server.broker;
     let path = path(broker, request);
     let counted = if path == "/subscriptionsz" { "/subsz" } else { path };
     if COUNTED_PATHS.contains(&counted) {
-        *broker.http_requests.lock().entry(counted.to_owned()).or_default() += 1;
+        *server.http_requests.lock().entry(counted.to_owned()).or_default() += 1;
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
-    if let (Some(jetstream), "/varz" | "/metrics") = (broker.jetstream(), path) {
+    if let (Some(jetstream), "/varz" | "/metrics") = (server.jetstream(), path) {
         jetstream.wait_for_state().await;
     }
     let page = match path {
         "/" | "" => Ok(Page::Html(index::page(broker.config.load().presentation.console))),
-        "/jsz" => jsz::page(broker, &query).await.map(Page::Json),
+        "/jsz" => jsz::page(server, &query).await.map(Page::Json),
         "/healthz" => match healthz::check_query(&query) {
             Ok(()) => {
-                let (status, body) = healthz::check_with_consumer(broker, &query, is_probe(request)).await;
+                let (status, body) = healthz::check_with_consumer(server, &query, is_probe(request)).await;
                 Ok(Page::Compact(status, body))
             }
             Err(error) => Err(error),
         },
-        "/metrics" => metrics::page(broker, &query).await.map(Page::Metrics),
-        "/slowz" => slowz::page(broker, &query).await.map(Page::Json),
-        "/ipqueuesz" => queues::page(broker, &query).map(Page::Json),
-        "/raftz" => Ok(match raftz::page(broker, &query) {
+        "/metrics" => metrics::page(server, &query).await.map(Page::Metrics),
+        "/slowz" => slowz::page(server, &query).await.map(Page::Json),
+        "/ipqueuesz" => queues::page(server, &query).map(Page::Json),
+        "/raftz" => Ok(match raftz::page(server, &query) {
             (StatusCode::OK, page) => Page::Json(page),
             (status, _) => Page::Text(status, "No Raft nodes registered".into()),
         }),
@@ -234,7 +236,7 @@ async fn handle(broker: &Arc<Broker>, request: &Request<hyper::body::Incoming>) 
         "/ui/" if broker.config.load().presentation.console => Ok(Page::Redirect("../ui")),
         "/stacksz" => Ok(Page::Json(json!({"error": "no stacks: see /varz"}))),
         "/debug/vars" => Ok(Page::Json(varz::expvars())),
-        _ => match (json_page(broker, path, &query), console::file(broker, path)) {
+        _ => match (json_page(server, path, &query), console::file(broker, path)) {
             (Some(page), _) => page.map(Page::Json),
             (None, Some(file)) => Ok(Page::Console(file)),
             (None, None) => Ok(not_found()),
@@ -254,25 +256,19 @@ fn is_probe(request: &Request<hyper::body::Incoming>) -> bool {
 }
 
 /// Builds the JSON endpoints that need no `await`, by path.
-pub(crate) fn json_page(broker: &Broker, path: &str, query: &Query) -> Option<Result<Value, HttpError>> {
+pub(crate) fn json_page(server: &Server, path: &str, query: &Query) -> Option<Result<Value, HttpError>> {
+    let broker = &server.broker;
     Some(match path {
-        "/varz" => Ok(varz::page(broker)),
+        "/varz" => Ok(varz::page(server)),
         "/connz" => connz::page(broker, query),
         "/subsz" | "/subscriptionsz" => subsz::page(broker, query),
-        "/accountz" => accountz::page(broker, query),
+        "/accountz" => accountz::page(server, query),
         "/accstatz" => accountz::stats(broker, query),
         "/routez" => routez::page(broker, query),
         "/gatewayz" => gatewayz::page(broker, query),
         "/leafz" => leafz::page(broker, query),
         _ => return None,
     })
-}
-
-/// Appends the fields of the JSON object `rest` to `page`.
-pub(crate) fn extend(page: &mut Map<String, Value>, rest: Value) {
-    if let Value::Object(rest) = rest {
-        page.extend(rest);
-    }
 }
 
 /// An HTTP status and an error message.
@@ -289,13 +285,6 @@ fn with_server_id(broker: &Broker, rest: Value) -> Value {
     all.insert("now".into(), crate::clock::wall().to_string().into());
     extend(&mut all, rest);
     Value::Object(all)
-}
-
-/// Escapes `<`, `>` and `&` in JSON, as Go does.
-pub(crate) fn escape(text: &str) -> String {
-    text.replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
 }
 
 fn respond(page: Page) -> Response<Full<Bytes>> {
@@ -330,9 +319,4 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     }
     response
-}
-
-/// Turns JetStream's own types into JSON values.
-pub(crate) fn to_json<T: natterjack_jsapi::json::GoFields>(value: &T) -> Value {
-    serde_json::from_slice(&natterjack_jsapi::json::to_vec(value)).unwrap_or_default()
 }

@@ -17,11 +17,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
+use crate::accept::serve_or_refuse;
+use crate::broker::Broker;
 use crate::conn::Conn;
 use crate::conn::io::Io;
 use crate::descriptors::first_reserved;
-use crate::listen::serve_or_refuse;
-use crate::server::Broker;
 
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;

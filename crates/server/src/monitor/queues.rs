@@ -5,10 +5,10 @@ use serde_json::{Map, Value, json};
 
 use super::HttpError;
 use super::query::Query;
-use crate::server::Broker;
+use crate::server::Server;
 
 /// Builds `/ipqueuesz`. Lists non-empty queues, or every queue with `all`; `queues` filters by a substring of the name.
-pub(crate) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(crate) fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
     let (all, wanted) = (query.flag("all")?, query.text("queues"));
     let mut page = Map::new();
     let mut list = |name: String, pending: usize| {
@@ -16,7 +16,7 @@ pub(crate) fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
             page.insert(name, json!({"pending": pending}));
         }
     };
-    let accounts = broker.jetstream().map(|j| j.accounts()).unwrap_or_default();
+    let accounts = server.jetstream().map(|j| j.accounts()).unwrap_or_default();
     let requests = accounts.iter().map(|account| account.queued_requests()).sum();
     list("JetStream API queue".into(), requests);
     for account in &accounts {

@@ -8,9 +8,10 @@ use natterjack_store::LogIndex;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
+use crate::format::extend;
 use crate::jetstream::{MetaGroup, consumer_group_name};
 use crate::peers::Peer;
-use crate::server::Broker;
+use crate::server::Server;
 
 /// Name of the meta group.
 const META_NAME: &str = "_meta_";
@@ -100,7 +101,7 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
         "peers": others.collect::<Map<String, Value>>(),
     });
     if let Value::Object(page) = &mut page {
-        super::extend(page, rest);
+        extend(page, rest);
     }
     page
 }
@@ -160,11 +161,11 @@ fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String
 }
 
 /// Builds `/raftz`: the groups of the account `acc`, by default the system account. `group` selects one by name.
-pub(crate) fn page(broker: &Broker, query: &Query) -> (StatusCode, Value) {
+pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
     let account = query.text("acc").filter(|account| !account.is_empty());
-    let system = broker.system_account();
+    let system = server.broker.system_account();
     let account = account.unwrap_or(system);
-    let found = broker
+    let found = server
         .jetstream()
         .and_then(|jetstream| Some(groups(jetstream.meta_group()?, account, system)));
     let Some(mut found) = found else {

@@ -8,14 +8,15 @@ use natterjack_proto::route::SubjectPermission;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, format_duration, put_writes, seconds};
-use super::{HttpError, extend, subsz};
+use super::varz::{expiry, format_duration, put_writes};
+use super::{HttpError, subsz};
 use crate::account::uncounted::is_counted;
+use crate::broker::Broker;
 use crate::clock;
+use crate::format::{extend, seconds};
 use crate::route::link::Route;
 use crate::route::members::Slot;
 use crate::router::sub::{Sub, Target};
-use crate::server::Broker;
 use crate::server_link::encode_permissions;
 
 /// Builds `/routez`.

@@ -9,11 +9,13 @@ use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{HttpError, extend, with_server_id};
+use super::{HttpError, with_server_id};
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::{CloseReason, Conn, Kind};
+use crate::format::extend;
 use crate::jetstream::stream::BackloggedConsumer;
-use crate::server::Broker;
+use crate::server::Server;
 
 /// Default number of entries per list.
 const DEFAULT_LIMIT: i64 = 1024;
@@ -150,21 +152,23 @@ fn connections(broker: &Broker) -> Vec<Arc<Conn>> {
 }
 
 /// Builds `/slowz`.
-pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpError> {
+pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
     let limit = query.number("limit", DEFAULT_LIMIT)?;
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
     let limit = limit.unwrap_or(1024);
-    let mut clients: Vec<(Instant, Arc<Conn>)> = connections(broker)
+    let mut clients: Vec<(Instant, Arc<Conn>)> = connections(&server.broker)
         .into_iter()
         .filter_map(|conn| Some((conn.outbound.backlog_since()?, conn)))
         .filter(|(since, _)| since.elapsed() >= SLOW_CLIENT_THRESHOLD)
         .collect();
     clients.sort_unstable_by_key(|(since, conn)| (*since, conn.id));
     let slow = clients.iter().take(limit);
-    let slow: Vec<Value> = slow.map(|(since, conn)| client(conn, *since, broker)).collect();
+    let slow: Vec<Value> = slow
+        .map(|(since, conn)| client(conn, *since, &server.broker))
+        .collect();
 
     let mut closed_clients = Vec::new();
-    broker.for_each_closed(|e| {
+    server.broker.for_each_closed(|e| {
         let state = e.conn.state.lock();
         if let (Some(reason), Some(stopped)) = (state.reason.filter(|r| r.is_slow()), state.stopped) {
             closed_clients.push((stopped, reason, Arc::clone(&e.conn)));
@@ -176,7 +180,7 @@ pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpEr
         .collect();
 
     let mut consumers = Vec::new();
-    let accounts = broker.jetstream().map(|jetstream| jetstream.accounts());
+    let accounts = server.jetstream().map(|jetstream| jetstream.accounts());
     for account in accounts.unwrap_or_default() {
         for stream in account.streams() {
             if stream.consumers.read().is_empty() || consumers.len() >= limit {
@@ -190,5 +194,5 @@ pub(crate) async fn page(broker: &Broker, query: &Query) -> Result<Value, HttpEr
     }
     consumers.truncate(limit);
     let rest = json!({"clients": slow, "consumers": consumers, "closed_clients": closed_clients});
-    Ok(with_server_id(broker, rest))
+    Ok(with_server_id(&server.broker, rest))
 }

@@ -6,10 +6,11 @@ use natterjack_subject::sublist::Stats;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::{HttpError, bad_request, extend, with_server_id};
+use super::{HttpError, bad_request, with_server_id};
 use crate::account::Account;
+use crate::broker::Broker;
+use crate::format::extend;
 use crate::router::sub::Sub;
-use crate::server::Broker;
 
 /// Default number of subscriptions per page.
 const DEFAULT_LIMIT: i64 = 1024;

@@ -1,17 +1,21 @@
 //! `/varz`: general server settings and statistics.
 
-use natterjack_config::link::WritePolicy;
-use serde_json::{Map, Value, json};
+use std::sync::Arc;
 
-use super::{accountz, cmdline, cpu, extend, gatewayz, jsz, leafz, routez, to_json, websocket};
-use crate::server::Broker;
-use crate::system::feature_flags;
-use crate::tls::Endpoint;
-use crate::{clock, mqtt};
 use natterjack_auth::jwt::written_claims;
+use natterjack_config::link::WritePolicy;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::ApiStats;
 use natterjack_jsapi::versioning::API_LEVEL;
+use serde_json::{Map, Value, json};
+
+use super::{accountz, cmdline, cpu, gatewayz, jsz, leafz, routez, websocket};
+use crate::broker::Broker;
+use crate::format::{extend, seconds, to_json};
+use crate::server::Server;
+use crate::system::feature_flags;
+use crate::tls::Endpoint;
+use crate::{clock, mqtt};
 
 /// Formats a duration as nats-server does for `uptime` and `idle`.
 pub(super) fn format_duration(ns: i64) -> String {
@@ -66,16 +70,16 @@ pub(super) fn cpu_seconds() -> f64 {
 }
 
 /// CPU usage of this process, in percent of one core.
-pub(crate) fn cpu(broker: &Broker) -> Value {
+pub(crate) fn cpu(server: &Server) -> Value {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let ticks = cpu::ticks(&stat).unwrap_or(0);
     let per_second = rustix::param::clock_ticks_per_second();
-    broker.cpu.percent(ticks, per_second, clock::mono())
+    server.cpu.percent(ticks, per_second, clock::mono())
 }
 
 /// The state of the meta group, in a cluster.
-pub(crate) fn meta(broker: &Broker) -> Option<Value> {
-    jsz::meta_cluster(broker)
+pub(crate) fn meta(server: &Server) -> Option<Value> {
+    jsz::meta_cluster(server)
 }
 
 /// Number of available cores.
@@ -84,9 +88,9 @@ pub(crate) fn cores() -> usize {
 }
 
 /// JetStream's configuration and usage.
-pub(crate) fn jetstream(broker: &Broker) -> Option<(Value, Value)> {
-    let jetstream = broker.jetstream()?;
-    let active = broker.config.load();
+pub(crate) fn jetstream(server: &Server) -> Option<(Value, Value)> {
+    let jetstream = server.jetstream()?;
+    let active = server.broker.config.load();
     let options = &active.options.jetstream;
     let mut config = json!({
         "max_memory": jetstream.memory_max(),
@@ -164,15 +168,6 @@ pub(crate) fn jetstream_limits(broker: &Broker) -> Value {
     all.into_iter().filter(|(_, value)| *value != 0).collect()
 }
 
-/// Converts a timeout to seconds as Go encodes them in JSON: whole numbers have no fraction.
-pub(crate) fn seconds(ns: u64) -> Value {
-    const SECOND_NS: u64 = 1_000_000_000;
-    if ns.is_multiple_of(SECOND_NS) {
-        return (ns / SECOND_NS).into();
-    }
-    std::time::Duration::from_nanos(ns).as_secs_f64().into()
-}
-
 /// Adds the `write_deadline` and `write_timeout` of a `cluster`, `gateway` or `leafnodes` block.
 pub(super) fn put_writes(block: &mut Value, writes: WritePolicy) {
     if let Some(ns) = writes.deadline_ns {
@@ -207,11 +202,12 @@ pub(super) fn expiry(endpoint: &Endpoint) -> Option<Value> {
     Some(GoTime(seconds.saturating_mul(1_000_000_000)).to_string().into())
 }
 
-fn put_settings(page: &mut Map<String, Value>, broker: &Broker) {
+fn put_settings(page: &mut Map<String, Value>, server: &Server) {
+    let broker = &server.broker;
     let config = broker.config.load();
     let options = &config.options;
     let limits = &options.limits;
-    let http = broker.monitoring.get();
+    let http = server.monitoring.get();
     let (port, https) = (
         http.map_or(0, std::net::SocketAddr::port),
         config.tls.encryption.https_port,
@@ -231,7 +227,7 @@ fn put_settings(page: &mut Map<String, Value>, broker: &Broker) {
         "cluster": routez::settings(broker),
         "gateway": gatewayz::settings(broker),
         "leaf": leafz::settings(broker),
-        "mqtt": mqtt::settings(broker),
+        "mqtt": mqtt::settings(broker, server.mqtt.get().map(Arc::as_ref)),
         "websocket": websocket::settings(broker),
     });
     extend(page, settings);
@@ -252,7 +248,8 @@ fn put_settings(page: &mut Map<String, Value>, broker: &Broker) {
     }
 }
 
-fn put_traffic(page: &mut Map<String, Value>, broker: &Broker) {
+fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
+    let broker = &server.broker;
     use std::sync::atomic::Ordering::Relaxed;
     let counters = &broker.counters;
     let [(out_msgs, out_bytes), (in_msgs, in_bytes)] = accountz::server_traffic(broker);
@@ -281,8 +278,8 @@ fn put_traffic(page: &mut Map<String, Value>, broker: &Broker) {
         "stale_connections": stale,
         "stalled_clients": counters.stalled_clients.load(Relaxed),
         "subscriptions": broker.accounts.subscriptions(),
-        "http_req_stats": *broker.http_requests.lock(),
-        "config_load_time": broker.config_time.load_full().to_string(),
+        "http_req_stats": *server.http_requests.lock(),
+        "config_load_time": server.config_time.load_full().to_string(),
         "config_digest": broker.config.load().options.config_digest,
         "feature_flags": feature_flags(&broker.options),
         "system_account": broker.system_account(),
@@ -329,7 +326,8 @@ fn put_connect_urls(page: &mut Map<String, Value>, broker: &Broker, urls: &[Stri
 }
 
 /// Builds `/varz`.
-pub(super) fn page(broker: &Broker) -> Value {
+pub(super) fn page(server: &Server) -> Value {
+    let broker = &server.broker;
     let info = broker.info();
     let mut page = Map::new();
     let head = json!({
@@ -359,13 +357,13 @@ pub(super) fn page(broker: &Broker) -> Value {
             page.insert(key.into(), true.into());
         }
     }
-    put_settings(&mut page, broker);
+    put_settings(&mut page, server);
     put_operators(&mut page, broker);
-    let mut js = jetstream(broker).map_or_else(
+    let mut js = jetstream(server).map_or_else(
         || json!({}),
         |(config, stats)| json!({"config": config, "stats": stats, "limits": jetstream_limits(broker)}),
     );
-    if let Some(cluster) = jsz::meta_cluster(broker) {
+    if let Some(cluster) = jsz::meta_cluster(server) {
         js["meta"] = cluster;
     }
     page.insert("jetstream".into(), js);
@@ -381,10 +379,10 @@ pub(super) fn page(broker: &Broker) -> Value {
         "mem": memory(),
         "cores": cores,
         "gomaxprocs": cores,
-        "cpu": cpu(broker),
+        "cpu": cpu(server),
     });
     extend(&mut page, process);
-    put_traffic(&mut page, broker);
+    put_traffic(&mut page, server);
     if any_verifies_ocsp(broker)
         && let Some(cache) = broker.ocsp.varz()
     {

@@ -2,8 +2,9 @@
 
 use serde_json::{Map, Value};
 
-use super::varz::{expiry, seconds, verifies_ocsp};
-use crate::server::Broker;
+use super::varz::{expiry, verifies_ocsp};
+use crate::broker::Broker;
+use crate::format::seconds;
 
 /// The WebSocket settings, without those that are empty, zero or `false`.
 pub(super) fn settings(broker: &Broker) -> Value {

@@ -14,14 +14,14 @@ use super::api::ApiError;
 use super::inbox::{Inbox, Items, OwnedMessage};
 use super::qos2_cache::Qos2Message;
 use super::session::Session;
-use super::{MqttClients, trace};
+use super::{Mqtt, MqttClients, trace};
 use crate::active_config::ActiveConfig;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::handshake::{starts_tls, upgrade_to_tls};
 use crate::conn::mqtt_login::MqttLogin;
 use crate::conn::write::{Backlog, Flushed};
 use crate::conn::{CloseReason, Conn};
-use crate::server::Broker;
 
 /// Buffer space reserved for a read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
@@ -66,6 +66,7 @@ pub(super) struct PendingStore {
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) broker: Arc<Broker>,
+    pub(super) mqtt: Arc<Mqtt>,
     pub(super) conn: Arc<Conn>,
     pub(super) login: MqttLogin,
     pub(super) clients: Option<Arc<MqttClients>>,
@@ -101,8 +102,8 @@ enum Event {
 }
 
 /// Serves one client until its connection closes.
-pub(super) async fn serve(broker: Arc<Broker>, conn: Arc<Conn>) {
-    let mut client = Client::new(&broker, &conn);
+pub(super) async fn serve(broker: Arc<Broker>, mqtt: Arc<Mqtt>, conn: Arc<Conn>) {
+    let mut client = Client::new(&broker, mqtt, &conn);
     Box::pin(tls_handshake(
         Arc::clone(client.login.config()),
         Arc::clone(&conn),
@@ -113,14 +114,14 @@ pub(super) async fn serve(broker: Arc<Broker>, conn: Arc<Conn>) {
 }
 
 impl Client {
-    fn new(broker: &Arc<Broker>, conn: &Arc<Conn>) -> Self {
-        let mqtt = broker.mqtt.get();
+    fn new(broker: &Arc<Broker>, mqtt: Arc<Mqtt>, conn: &Arc<Conn>) -> Self {
         Self {
             broker: Arc::clone(broker),
             conn: Arc::clone(conn),
             login: MqttLogin::new(broker, conn),
             clients: None,
-            origin: mqtt.map(|mqtt| mqtt.hash.clone()).unwrap_or_default(),
+            origin: mqtt.hash.clone(),
+            mqtt,
             session: None,
             inbox: Arc::new(Inbox::new(usize::MAX)),
             inbox_batch: Items::default(),

@@ -19,9 +19,10 @@ use super::client::Client;
 use super::clients::ClaimError;
 use super::owner::Record;
 use super::session::{LastWill, Session};
-use super::{domain, jwt_in_password, trace};
+use super::{domain, trace};
 use crate::conn::CloseReason;
 use crate::conn::mqtt_login::pause_ns;
+use crate::login::jwt_in_password;
 
 /// Delay before rejecting a client whose id was taken over a moment ago, in nanoseconds.
 const TAKEOVER_DELAY_NS: u64 = 1_000_000_000;
@@ -83,8 +84,7 @@ impl Client {
     async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), String> {
         let conn = Arc::clone(&self.conn);
         let account = Arc::clone(&self.login.dispatcher().account);
-        let mqtt = self.broker.mqtt.get().ok_or("not listening")?;
-        let clients = mqtt.clients(&account, &self.session_prefix());
+        let clients = self.mqtt.clients(&account, &self.session_prefix());
         clients.register_inbox(conn.id, &self.inbox);
         self.clients = Some(Arc::clone(&clients));
         match clients.claim(id, &conn).await {

@@ -13,12 +13,13 @@ use natterjack_proto::Headers;
 use parking_lot::Mutex;
 use serde_json::json;
 
+use super::Mqtt;
 use super::api::{ApiError, decode_message};
 use super::clients::MqttClients;
 use super::requester::Requester;
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
-use crate::server::Broker;
 use crate::spawn::spawn_isolated;
 
 /// Minimum lifetime of a marker.
@@ -61,6 +62,7 @@ impl Markers {
 /// Schedules the removal of the marker that is stored on `subject`.
 pub(super) fn remove_later(
     broker: &Arc<Broker>,
+    mqtt: &Mqtt,
     account: &Arc<Account>,
     clients: &MqttClients,
     subject: &[u8],
@@ -75,7 +77,8 @@ pub(super) fn remove_later(
     }
     let has_task = std::mem::replace(&mut pending.has_task, true);
     drop(pending);
-    if !has_task && let Some(requester) = Requester::new(broker, account) {
+    if !has_task {
+        let requester = Requester::new(broker, mqtt, account);
         spawn_isolated(remove_pending(requester), || {});
     }
 }

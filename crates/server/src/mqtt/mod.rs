@@ -35,7 +35,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_auth::jwt::{UserClaims, decode};
 use natterjack_config::Tls;
 use natterjack_mqtt::encode;
 use natterjack_subject::names::name_hash;
@@ -43,11 +42,11 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn};
+use crate::format::seconds;
 use crate::listen::{self, Incoming, Listener};
-use crate::monitor::varz;
-use crate::server::Broker;
 use crate::spawn::spawn_isolated;
 use clients::MqttClients;
 pub(crate) use domain::local_only_subjects;
@@ -87,11 +86,11 @@ impl Mqtt {
 ///
 /// # Errors
 /// Returns the message to log if the listener cannot bind.
-pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Mqtt>>, String> {
     let config = broker.config.load_full();
     let options = &config.mqtt;
     if options.port == 0 {
-        return Ok(());
+        return Ok(None);
     }
     let (host, port) = (&options.host, options.port);
     let listener = listen::bind("MQTT", host, port)
@@ -99,32 +98,38 @@ pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
     let scheme = if options.tls.is_some() { "tls" } else { "mqtt" };
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for MQTT clients on {scheme}://{address}");
-    let _already_set = broker.mqtt.set(Mqtt {
+    let mqtt = Arc::new(Mqtt {
         address: listener.address,
         hash: name_hash(&broker.name, HASH_LEN),
         accounts: Mutex::default(),
     });
-    tokio::spawn(accept(Arc::clone(broker), listener));
-    Ok(())
+    tokio::spawn(accept(Arc::clone(broker), Arc::clone(&mqtt), listener));
+    Ok(Some(mqtt))
 }
 
-async fn accept(broker: Arc<Broker>, mut listener: Listener) {
+async fn accept(broker: Arc<Broker>, mqtt: Arc<Mqtt>, mut listener: Listener) {
     loop {
         let Incoming {
             stream,
             address,
-            uses_reserved_fd: is_surplus,
+            uses_reserved_fd,
         } = listener.next().await;
         let _unsupported = stream.set_nodelay(true);
-        admit(&broker, Io::tcp(stream), address, is_surplus);
-        if is_surplus {
+        admit(&broker, &mqtt, Io::tcp(stream), address, uses_reserved_fd);
+        if uses_reserved_fd {
             listener.back_off_for_reserved_fd().await;
         }
     }
 }
 
 /// Serves a client at `address`, unless the connection limit is reached or the server is in lame duck mode.
-pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, is_surplus: bool) {
+pub(crate) fn admit(
+    broker: &Arc<Broker>,
+    mqtt: &Arc<Mqtt>,
+    io: Io,
+    address: SocketAddr,
+    uses_reserved_fd: bool,
+) {
     let limits = &broker.options.limits;
     let conn = Conn::new(
         broker.next_conn_id(),
@@ -137,12 +142,15 @@ pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, is_surplu
     let conn = Arc::new(conn.into_mqtt());
     tracing::debug!("{} - Client connection created", conn.label());
     let is_lame_duck = broker.lame_duck.load(Ordering::Relaxed);
-    if broker.on_opened(&conn) && !is_surplus && !is_lame_duck {
+    if broker.on_opened(&conn) && !uses_reserved_fd && !is_lame_duck {
         let (owner, failed_conn) = (Arc::clone(broker), Arc::clone(&conn));
-        spawn_isolated(client::serve(Arc::clone(broker), conn), move || {
-            failed_conn.clean_up_after_panic();
-            owner.on_closed(&failed_conn, CloseReason::ProtocolViolation, Vec::new());
-        });
+        spawn_isolated(
+            client::serve(Arc::clone(broker), Arc::clone(mqtt), conn),
+            move || {
+                failed_conn.clean_up_after_panic();
+                owner.on_closed(&failed_conn, CloseReason::ProtocolViolation, Vec::new());
+            },
+        );
         return;
     }
     tracing::error!("{} - maximum connections exceeded", conn.label());
@@ -152,8 +160,8 @@ pub(crate) fn admit(broker: &Arc<Broker>, io: Io, address: SocketAddr, is_surplu
 }
 
 /// The `mqtt` section of `/varz`. Settings at their defaults are omitted.
-pub(crate) fn settings(broker: &Broker) -> Value {
-    let Some(mqtt) = broker.mqtt.get() else {
+pub(crate) fn settings(broker: &Broker, mqtt: Option<&Mqtt>) -> Value {
+    let Some(mqtt) = mqtt else {
         return json!({});
     };
     let config = broker.config.load();
@@ -162,7 +170,7 @@ pub(crate) fn settings(broker: &Broker) -> Value {
     let mut settings = json!({
         "host": options.host,
         "port": mqtt.address.port(),
-        "tls_timeout": varz::seconds(timeout_ns),
+        "tls_timeout": seconds(timeout_ns),
     });
     let others = [
         (
@@ -172,7 +180,7 @@ pub(crate) fn settings(broker: &Broker) -> Value {
         ),
         (
             "auth_timeout",
-            varz::seconds(options.auth_timeout_ns),
+            seconds(options.auth_timeout_ns),
             options.auth_timeout_ns > 0,
         ),
         (
@@ -196,11 +204,6 @@ pub(crate) fn settings(broker: &Broker) -> Value {
         settings[key] = value;
     }
     settings
-}
-
-/// The user JWT in `password`, if it is one. MQTT has no other field for it.
-pub(crate) fn jwt_in_password(password: Option<&str>) -> Option<&str> {
-    password.filter(|text| decode::<UserClaims>(text).is_ok())
 }
 
 /// The CONNACK for a failed authentication.

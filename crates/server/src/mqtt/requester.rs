@@ -10,11 +10,11 @@ use tokio::time::timeout;
 
 use super::api::{ApiError, parse_response, publish_internal};
 use super::clients::{MqttClients, reply_subject};
-use super::domain;
 use super::inbox::{Inbox, Item, Items};
+use super::{Mqtt, domain};
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
-use crate::server::Broker;
 
 /// Sends requests in one account, one at a time.
 pub(super) struct Requester {
@@ -30,16 +30,14 @@ pub(super) struct Requester {
 }
 
 impl Requester {
-    /// Returns `None` if MQTT is off.
-    pub(super) fn new(broker: &Arc<Broker>, account: &Arc<Account>) -> Option<Self> {
-        let mqtt = broker.mqtt.get()?;
+    pub(super) fn new(broker: &Arc<Broker>, mqtt: &Mqtt, account: &Arc<Account>) -> Self {
         let clients = mqtt.clients(
             account,
             &domain::session_prefix(&broker.config.load(), &account.name),
         );
         let (id, inbox) = (broker.next_conn_id(), Arc::new(Inbox::new(usize::MAX)));
         clients.register_inbox(id, &inbox);
-        Some(Self {
+        Self {
             broker: Arc::clone(broker),
             clients,
             dispatcher: Dispatcher::new(broker, account),
@@ -47,7 +45,7 @@ impl Requester {
             id,
             inbox,
             last_request_id: 0,
-        })
+        }
     }
 
     pub(super) fn account(&self) -> &str {

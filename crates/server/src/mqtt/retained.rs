@@ -56,7 +56,13 @@ impl Client {
 
     fn remove_marker_later(&mut self, stored: &[u8]) {
         if let Some(clients) = &self.clients {
-            markers::remove_later(&self.broker, &self.login.dispatcher().account, clients, stored);
+            markers::remove_later(
+                &self.broker,
+                &self.mqtt,
+                &self.login.dispatcher().account,
+                clients,
+                stored,
+            );
         }
     }
 

@@ -15,17 +15,17 @@ use serde_json::Value;
 use super::api::{ApiError, decode_message};
 use super::requester::Requester;
 use super::retained::next_request;
-use super::{markers, sparkplug};
+use super::{Mqtt, markers, sparkplug};
 use crate::account::Account;
 use crate::active_config::ActiveConfig;
-use crate::server::Broker;
+use crate::broker::Broker;
 use crate::spawn::spawn_isolated;
 
 /// The new permissions of changed users, by name; `None` for a user who was removed from the account.
 type Changed = HashMap<String, Option<Permissions>>;
 
 /// Starts a review of each account in which a user has changed since the configuration `before`.
-pub(crate) fn review_retained(broker: &Arc<Broker>, before: &ActiveConfig) {
+pub(crate) fn review_retained(broker: &Arc<Broker>, mqtt: &Arc<Mqtt>, before: &ActiveConfig) {
     let config = broker.config.load_full();
     let publish = |permissions: &Option<Arc<Permissions>>| {
         permissions
@@ -48,12 +48,11 @@ pub(crate) fn review_retained(broker: &Arc<Broker>, before: &ActiveConfig) {
         let Some(account) = broker.accounts.get(name) else {
             continue;
         };
-        let Some(requester) = Requester::new(broker, &account) else {
-            return;
-        };
+        let requester = Requester::new(broker, mqtt, &account);
         let broker = Arc::clone(broker);
         let review = Review {
             broker,
+            mqtt: Arc::clone(mqtt),
             account,
             requester,
         };
@@ -64,6 +63,7 @@ pub(crate) fn review_retained(broker: &Arc<Broker>, before: &ActiveConfig) {
 /// The review of one account.
 struct Review {
     broker: Arc<Broker>,
+    mqtt: Arc<Mqtt>,
     account: Arc<Account>,
     requester: Requester,
 }
@@ -121,6 +121,7 @@ impl Review {
             .await?;
         markers::remove_later(
             &self.broker,
+            &self.mqtt,
             &self.account,
             &self.requester.clients,
             stored.as_bytes(),

@@ -144,16 +144,8 @@ impl Client {
         }
         let cluster = self.broker.cluster.get();
         let routes = cluster.map_or(1, |cluster| cluster.options.routes.len());
-        let peers = self
-            .broker
-            .peers
-            .get()
-            .map(|peers| peers.all())
-            .unwrap_or_default();
-        let own = self.broker.cluster_name();
-        let servers = peers
-            .iter()
-            .filter(|peer| peer.is_online && peer.has_jetstream && peer.cluster == own);
-        routes.max(servers.count()).clamp(1, REPLICAS_MAX)
+        let peers = self.broker.peers.get();
+        let online = peers.map_or(0, |peers| peers.online_servers(&self.broker.cluster_name()));
+        routes.max(online).clamp(1, REPLICAS_MAX)
     }
 }

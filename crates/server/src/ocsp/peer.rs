@@ -1,7 +1,6 @@
 //! OCSP verification of the other side's certificates, as configured by `ocsp_peer`. Texts and events match
 //! nats-server's.
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,8 +18,8 @@ use super::cache::{self, Cache};
 use super::certificate::{self, ChainLink};
 use super::message::{self, Response, Status};
 use super::{FetchError, fetch};
-use crate::server::Broker;
-use crate::tls::{Certificates, Endpoint, LoadedTls, subject_text};
+use crate::broker::Broker;
+use crate::tls::{Certificates, CheckFuture, Endpoint, LoadedTls, RevocationCheck, subject_text};
 use crate::{clock, system};
 
 /// Maximum number of concurrent requests to responders.
@@ -96,9 +95,6 @@ async fn save_periodically(broker: Weak<Broker>) {
     }
 }
 
-/// The future of a check. Boxed because it is recursive: querying a responder may need another TLS connection.
-pub(crate) type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), &'static str>> + Send + 'a>>;
-
 /// Checks the revocation status of certificates for one kind of connection.
 #[derive(Debug)]
 pub(crate) struct PeerVerifier {
@@ -132,7 +128,7 @@ fn install_verifier_with(
     if options.verify {
         enable_cache(broker, &encryption.ocsp_cache);
     }
-    let _already_set = endpoint.material().ocsp_verifier.set(PeerVerifier {
+    let _already_set = endpoint.material().ocsp_verifier.set(Box::new(PeerVerifier {
         broker: Arc::downgrade(broker),
         kind,
         options: if options.verify {
@@ -147,7 +143,7 @@ fn install_verifier_with(
         },
         is_mutual,
         checks_issuers: options.verify,
-    });
+    }));
 }
 
 /// Whether `kind` is a route or a gateway.
@@ -189,19 +185,13 @@ fn certificate_json(der: &CertificateDer<'_>) -> Value {
     })
 }
 
-impl PeerVerifier {
-    /// Checks the other side's verified `chain`, which ends with a trusted certificate. An empty chain is rejected.
-    ///
-    /// # Errors
-    /// A certificate is revoked, or has no acceptable status.
-    pub(crate) fn check<'a>(
-        &'a self,
-        chain: &'a [CertificateDer<'static>],
-        is_server: bool,
-    ) -> CheckFuture<'a> {
+impl RevocationCheck for PeerVerifier {
+    fn check<'a>(&'a self, chain: &'a [CertificateDer<'static>], is_server: bool) -> CheckFuture<'a> {
         Box::pin(self.check_all(chain, is_server))
     }
+}
 
+impl PeerVerifier {
     async fn check_all(
         &self,
         chain: &[CertificateDer<'static>],

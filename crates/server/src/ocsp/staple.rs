@@ -10,14 +10,15 @@ use natterjack_config::ocsp::{Mode, Stapling};
 use natterjack_config::{HttpUrl, Options};
 use natterjack_jsapi::{GoTime, Nanos};
 use sha2::{Digest as _, Sha256};
+use tokio::sync::Notify;
 
 use super::certificate::{self, ChainLink};
 use super::message::{self, Response, Status};
 use super::peer::is_for_servers;
 use super::{cache, fetch};
-use crate::server::Broker;
+use crate::broker::Broker;
+use crate::clock;
 use crate::tls::{Certificates, Endpoint, LoadedTls};
-use crate::{clock, signal};
 
 /// Timeout for a responder.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -208,7 +209,7 @@ impl Stapler {
     }
 
     /// Refreshes the staple until the certificate is replaced, or a bad status shuts the server down.
-    async fn run(mut self) {
+    async fn run(mut self, shutdown: Arc<Notify>) {
         let kind = self.kind;
         self.log_status(&format!("Found OCSP status for {kind} certificate at"));
         loop {
@@ -222,7 +223,7 @@ impl Stapler {
                     self.response = parsed;
                     self.log_status(&format!("Received OCSP status for {kind} certificate"));
                     if parsed.status != Status::Good && self.is_strict {
-                        signal::request_shutdown();
+                        shutdown.notify_one();
                         return;
                     }
                 }
@@ -267,7 +268,7 @@ pub(crate) fn spawn_refresh_tasks(broker: &Broker, staplers: Vec<Stapler>) {
     for stapler in staplers {
         tracing::info!("OCSP Stapling enabled for {} connections", stapler.kind);
         let certificates = Weak::clone(&stapler.certificates);
-        let task = tokio::spawn(stapler.run()).abort_handle();
+        let task = tokio::spawn(stapler.run(Arc::clone(&broker.shutdown_requested))).abort_handle();
         broker.ocsp.add_staple_task(certificates, task);
     }
 }

@@ -12,9 +12,9 @@ use natterjack_config::options::Account;
 use natterjack_proto::ServerError;
 
 use super::jwt_store;
+use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::server::Broker;
-use crate::{clock, reload};
+use crate::{activation, clock};
 
 /// Applies new account JWTs, given by account key, and stores them in `folder` if there is one. The first is the
 /// requested account; errors in the others are only logged.
@@ -77,7 +77,7 @@ pub(super) async fn delete(broker: &Arc<Broker>, keys: &[String], folder: &Folde
         let account = conn.state.lock().account.name.to_string();
         if keys.contains(&account) && trust.tenant(&account).is_none() {
             let error = ServerError::AccountAuthenticationExpired;
-            reload::close_with_error(&conn, &error, CloseReason::AuthenticationExpired);
+            activation::close_with_error(&conn, &error, CloseReason::AuthenticationExpired);
         }
     }
     activate(broker, trust);
@@ -106,6 +106,6 @@ fn activate(broker: &Arc<Broker>, trust: Trust) {
     }
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
     let config = before.with_options(settings.options).with_trust(settings.trust);
-    reload::activate(broker, config, &settings.links);
-    reload::revalidate_connections(broker);
+    activation::activate(broker, config, &settings.links);
+    activation::revalidate_connections(broker);
 }

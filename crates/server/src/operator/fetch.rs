@@ -14,11 +14,11 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use super::{change, jwt_store, sync};
+use crate::broker::Broker;
 use crate::http;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 
 /// Maximum number of accounts in one fetch, which follows imports.
 const ACCOUNTS_PER_FETCH_MAX: usize = 100;
@@ -103,7 +103,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
             tracing::warn!("Account fetch failed: {reason}");
         }
         if let Some(jetstream) = broker.jetstream().filter(|_| is_shared && outcome.is_ok()) {
-            jetstream.prefetch_account_on_peers(&key).await;
+            jetstream.on_account_fetched(&key).await;
         }
         broker.fetches.running.lock().remove(&key);
         let _ignored = done.send(Some(outcome));

@@ -19,9 +19,9 @@ use natterjack_config::operator::{Resolver, Written, jetstream};
 use natterjack_config::options::AccountJetStream;
 
 use crate::active_config::ActiveConfig;
+use crate::broker::Broker;
 use crate::clock;
-use crate::configuration::read_bytes;
-use crate::server::Broker;
+use crate::files::read_bytes;
 pub(crate) use fetch::{Fetches, account as fetch, ensure_account, wait_for_fetch};
 pub(crate) use requests::subscribe;
 pub(crate) use sync::sync_periodically;

@@ -10,11 +10,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::{change, fetch, jwt_store, sync};
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 use crate::system::{publish_json, server_info};
 
 /// Subjects for new JWTs, by account key.

@@ -9,10 +9,10 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::requests::{PACK, digest};
 use super::{change, jwt_store};
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 
 /// Prefix of the reply subjects for JWT requests to other servers.
 const INBOX: &str = "_INBOX.CLAIMS.";

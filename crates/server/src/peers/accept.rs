@@ -21,11 +21,12 @@ use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::Peers;
 use super::channel::RaftChannel;
 use super::frames::{self, Frame, FrameCodec, Item, MESSAGE_BYTES_MAX};
 use super::session::{Role, Session};
-use super::upgrade::Identity;
-use super::{HANDSHAKE_TIMEOUT, Peers};
+use super::upgrade::bind_identity;
+use crate::raft_channel::{HANDSHAKE_TIMEOUT, Identity};
 use crate::unauthenticated::Slot;
 
 /// How the connecting server has authenticated.
@@ -131,7 +132,7 @@ impl Acceptor {
         let permit = permit.map_err(|_| Status::already_exists("the connection has a channel"))?;
         let (session, outgoing) = Session::new(role);
         session.try_send(Item::Hello(self.peers.hello()));
-        let hello = identity.bind(hello).map_err(Status::permission_denied)?;
+        let hello = bind_identity(&identity, hello).map_err(Status::permission_denied)?;
         let channel = RaftChannel::register(&self.peers, &hello, kind, session, frames);
         permit.send(channel.map_err(Status::permission_denied)?);
         Ok(Response::new(outgoing.map(Ok).boxed()))

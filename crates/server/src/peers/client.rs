@@ -21,7 +21,7 @@ use super::Peers;
 use super::channel::RaftChannel;
 use super::frames::{self, FrameCodec, Item, MESSAGE_BYTES_MAX};
 use super::session::{Role, Session};
-use super::upgrade::Identity;
+use crate::raft_channel::Identity;
 
 /// Sends tonic's requests over one HTTP/2 connection.
 struct Http2Service(SendRequest<Body>);
@@ -93,6 +93,6 @@ where
     let Some(Item::Hello(hello)) = first.and_then(|frame| frame.item) else {
         return Err(io::Error::other("the other server does not identify itself"));
     };
-    let hello = server.bind(hello).map_err(io::Error::other)?;
+    let hello = super::upgrade::bind_identity(server, hello).map_err(io::Error::other)?;
     RaftChannel::register(peers, &hello, kind, session, frames).map_err(io::Error::other)
 }

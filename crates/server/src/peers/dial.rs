@@ -12,10 +12,11 @@ use natterjack_raft::member::{Channel, ServerId, server_id};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::paths::{Path, Paths};
+use super::paths::Paths;
 use super::session::Role;
-use super::upgrade::{Identity, Upgraded};
-use super::{HANDSHAKE_TIMEOUT, Peers, client, legacy, tunnel};
+use super::upgrade::Upgraded;
+use super::{Peers, client, legacy, tunnel};
+use crate::raft_channel::{HANDSHAKE_TIMEOUT, Identity, Path, needs_legacy_handshake};
 use crate::server_link::dial_error_text;
 use crate::{clock, gateway, route};
 
@@ -155,7 +156,7 @@ async fn open(peers: &Arc<Peers>, peer: ServerId, kind: Channel, path: &Path) ->
             let (link, info) = gateway::channel::begin_handshake(&broker, stream, cluster, url).await?;
             check(&info)?;
             let identity = Identity::new(&info, cluster);
-            if legacy::is_needed_for(&info) {
+            if needs_legacy_handshake(&info) {
                 drop(link);
                 return Ok(legacy::open(peers, &identity, &info.nj_raft, kind)
                     .await?

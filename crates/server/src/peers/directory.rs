@@ -9,8 +9,9 @@ use natterjack_raft::member::{Channel, Liveness, Members, ServerId, server_id};
 
 use super::Peer;
 use super::frames::{Heartbeat, Hello};
-use super::paths::{Path, Paths};
+use super::paths::Paths;
 use super::round_trips::{self, RoundTrips};
+use crate::raft_channel::Path;
 
 /// Time without a heartbeat after which a server counts as offline, unless `cluster.election_timeout` is longer.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,7 +75,7 @@ impl Directory {
     }
 
     /// Records the paths to server `name`. Returns its id if it had no paths before.
-    pub(super) fn on_discovered(&mut self, name: &str, paths: Vec<Path>) -> Option<ServerId> {
+    pub(super) fn add_paths(&mut self, name: &str, paths: Vec<Path>) -> Option<ServerId> {
         let id = server_id(name);
         let peer = self.entry(id)?;
         if peer.hello.name.is_empty() {
@@ -327,8 +328,8 @@ mod tests {
     #[test]
     fn silent_and_stopped_servers_are_offline() {
         let mut directory = Directory::default();
-        let id = directory.on_discovered("a", Vec::new()).unwrap();
-        assert_eq!(directory.on_discovered("a", Vec::new()), None);
+        let id = directory.add_paths("a", Vec::new()).unwrap();
+        assert_eq!(directory.add_paths("a", Vec::new()), None);
         let is_online = |directory: &Directory, now| directory.peers(now).next().unwrap().is_online;
         assert!(!is_online(&directory, ms(0)));
         directory.on_hello(&hello(1), ms(0)).unwrap();

@@ -12,17 +12,13 @@
 //! disabled whenever no server of that version is running.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use natterjack_auth::password;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::options::Secret;
-use natterjack_proto::route::RouteInfo;
 use natterjack_raft::member::Channel;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -30,14 +26,10 @@ use super::accept::{self, Caller};
 use super::channel::RaftChannel;
 use super::frames::Hello;
 use super::session::Role;
-use super::upgrade::Identity;
-use super::{HANDSHAKE_TIMEOUT, Peers, client, dial};
-use crate::server::Broker;
+use super::{Peers, client, dial};
+use crate::raft_channel::{HANDSHAKE_TIMEOUT, Identity, LEGACY_PREAMBLE, NewConnection};
 use crate::tls::Endpoint;
-use crate::unauthenticated::Slot;
 
-/// The opening line. Neither a NATS protocol line nor TLS starts with its first byte.
-const PREAMBLE: &[u8; 12] = b"NATTERJACK\r\n";
 /// The response if no INFO has been sent.
 const READY: &[u8] = b"+OK\r\n";
 /// Maximum length of the response line.
@@ -45,54 +37,16 @@ const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// gRPC metadata key for the cluster's user and password.
 const LOGIN_METADATA_KEY: &str = "login-bin";
 
-/// Whether the server that sent `info` has JetStream and supports only the legacy handshake.
-pub(crate) fn is_needed_for(info: &RouteInfo) -> bool {
-    !info.nj_raft.is_empty() && !info.nj_raft_channels
-}
-
-/// A connection to a route or gateway port that has not logged in yet.
-#[derive(Debug)]
-pub(crate) struct NewConnection {
-    pub(crate) stream: TcpStream,
-    pub(crate) address: SocketAddr,
-    pub(crate) unauthenticated_slot: Slot,
-}
-
-/// Sends `greeting`, which may be empty, and waits up to `limit` for the first byte. Serves a legacy connection until
-/// it closes. Returns any other connection with nothing consumed.
-pub(crate) async fn divert(
-    broker: &Broker,
-    mut connection: NewConnection,
-    greeting: &[u8],
-    limit: Duration,
-) -> Option<NewConnection> {
-    // If the connection is closed already, the caller notices that.
-    let _lost = connection.stream.write_all(greeting).await;
-    let Some(peers) = broker.peers.get() else {
-        return Some(connection);
-    };
-    let mut first = [0];
-    let peeked = timeout(limit, connection.stream.peek(&mut first)).await;
-    if !matches!(peeked, Ok(Ok(1))) || first != PREAMBLE[..1] {
-        return Some(connection);
-    }
-    let address = connection.address;
-    if let Err(error) = Box::pin(serve(peers, connection, greeting.is_empty())).await {
-        tracing::debug!("{address} - Legacy raft connection refused: {error}");
-    }
-    None
-}
-
 /// Serves a legacy connection. `needs_ok` means that no INFO was sent on it.
-async fn serve(peers: &Arc<Peers>, connection: NewConnection, needs_ok: bool) -> io::Result<()> {
+pub(super) async fn serve(peers: &Arc<Peers>, connection: NewConnection, needs_ok: bool) -> io::Result<()> {
     let NewConnection {
         mut stream,
         address,
         unauthenticated_slot,
     } = connection;
-    let mut preamble = [0; PREAMBLE.len()];
+    let mut preamble = [0; LEGACY_PREAMBLE.len()];
     timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut preamble)).await??;
-    if preamble != *PREAMBLE || peers.sessions.lock().legacy_servers().next().is_none() {
+    if preamble != *LEGACY_PREAMBLE || peers.sessions.lock().legacy_servers().next().is_none() {
         return Err(io::Error::other("no connected server uses the legacy handshake"));
     }
     stream.set_nodelay(true)?;
@@ -124,7 +78,7 @@ pub(super) async fn open(
 ) -> io::Result<RaftChannel> {
     let mut stream = dial::connect(address).await?;
     stream.set_nodelay(true)?;
-    stream.write_all(PREAMBLE).await?;
+    stream.write_all(LEGACY_PREAMBLE).await?;
     let mut stream = BufReader::new(stream);
     let mut response = Vec::new();
     let mut limited = (&mut stream).take(RESPONSE_BYTES_MAX);
@@ -198,11 +152,5 @@ impl Peers {
             name: known.name.clone(),
             cluster: known.cluster.clone(),
         })
-    }
-
-    /// Closes the legacy channels, so that they reconnect under the new login and certificate pins. Revalidation does
-    /// not cover them.
-    pub(crate) fn close_legacy_channels(&self) {
-        self.sessions.lock().close_where(Role::is_legacy);
     }
 }

@@ -18,6 +18,7 @@ mod cluster_id;
 mod dial;
 mod directory;
 mod frames;
+mod hooks;
 pub(crate) mod legacy;
 mod paths;
 mod pieces;
@@ -30,16 +31,16 @@ pub(crate) mod tunnel;
 pub(crate) mod upgrade;
 
 use std::collections::{BTreeSet, HashMap};
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+pub(crate) use natterjack_cluster::Peer;
 use natterjack_raft::Member;
 use natterjack_raft::member::{Channel, Elections, Members, ServerId, server_id};
 use natterjack_store::disk::HugePages;
@@ -47,11 +48,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
-use crate::jetstream::Host as _;
+use crate::broker::Broker;
 use crate::leaf::extension::Extension;
 use crate::listen::{self, Listener};
+use crate::raft_channel::Path;
 use crate::route::{self, Cluster};
-use crate::server::Broker;
 use crate::spawn::spawn_critical;
 use directory::Directory;
 use frames::{Heartbeat, Hello};
@@ -59,13 +60,7 @@ use round_trips::LinkState;
 use scheduler::{Registration, ScheduleState};
 use sessions::Sessions;
 
-pub(crate) use natterjack_cluster::Peer;
-pub(crate) use paths::Path;
-pub(crate) use upgrade::Identity;
-
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout for opening a channel, which takes up to six round trips, a DNS lookup and a password check.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of calls that one raft group handles concurrently.
 const GROUP_CALLS_MAX: usize = 16;
 /// The protocol level that this version supports.
@@ -194,7 +189,7 @@ pub(crate) struct RegistrationGuard {
 ///
 /// # Errors
 /// A message for the log.
-pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
+pub(crate) fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Peers>>, String> {
     if broker.extends_hub() && broker.options.server_name.is_empty() {
         return Err("jetstream cluster requires `server_name` to be set".into());
     }
@@ -217,18 +212,18 @@ pub(crate) fn start(broker: &Arc<Broker>) -> Result<(), String> {
             local.host.clone_from(&cluster.options.raft_host);
             local.election_timeout = Duration::from_nanos(cluster.options.election_timeout_ns);
         }
-        None if !broker.extends_hub() => return Ok(()),
+        None if !broker.extends_hub() => return Ok(None),
         None => {}
     }
     disable_huge_pages();
     let listen_address = listener.as_ref().map(|listener| listener.address);
     let peers = Peers::start(local, listen_address, Some(broker));
     tunnel::start(broker, &peers);
-    let _already_set = broker.peers.set(peers);
+    let _already_set = broker.peers.set(Arc::clone(&peers) as _);
     if let Some((listener, cluster)) = listener.zip(broker.cluster.get()) {
         tokio::spawn(route::accept(Arc::clone(broker), Arc::clone(cluster), listener));
     }
-    Ok(())
+    Ok(Some(peers))
 }
 
 /// Disables transparent huge pages for this process. Each raft group reserves much more memory than it uses, and with 2
@@ -402,15 +397,6 @@ impl Peers {
         self.lost_hubs.lock().iter().cloned().collect()
     }
 
-    /// Asks other servers to lead the streams of `account` until the guard is dropped.
-    pub(crate) fn mark_hub_lost(self: &Arc<Self>, account: &str) -> LostHubGuard {
-        self.lost_hubs.lock().push(account.to_owned());
-        LostHubGuard {
-            peers: Arc::clone(self),
-            account: account.to_owned(),
-        }
-    }
-
     fn update_full_disks(&self) {
         let mut full: BTreeSet<ServerId> = self.directory.lock().full_disks(self.now()).collect();
         full.extend(self.is_disk_full.load(Ordering::Relaxed).then_some(self.me));
@@ -429,27 +415,12 @@ impl Peers {
         }
     }
 
-    /// The address at which peers reach this server, given that routes or gateways reach it at `host` and `port`.
-    pub(crate) fn advertised_address(&self, host: &str, port: u16) -> String {
-        let Some(listen_address) = self.listen_address else {
-            return listen::join_host_port(host, port);
-        };
-        let is_wildcard = self.local.host.is_empty() || listen_address.ip().is_unspecified();
-        let host = if is_wildcard { host } else { &self.local.host };
-        listen::join_host_port(host, listen_address.port())
-    }
-
-    /// The dedicated port that `cluster.raft` configures.
-    pub(crate) fn raft_port(&self) -> Option<u16> {
-        self.listen_address.map(|address| address.port())
-    }
-
     /// Records the `paths` to server `name`, and starts dialling it or wakes the dialling tasks.
-    pub(crate) fn on_discovered(self: &Arc<Self>, name: &str, paths: Vec<Path>) {
+    pub(crate) fn add_paths(self: &Arc<Self>, name: &str, paths: Vec<Path>) {
         if *name == *self.local.name {
             return;
         }
-        let Some(id) = self.directory.lock().on_discovered(name, paths) else {
+        let Some(id) = self.directory.lock().add_paths(name, paths) else {
             return self.changed.notify_waiters();
         };
         for kind in [Channel::Quick, Channel::Bulk] {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use natterjack_config::cluster::RouteUrl;
-
-use super::upgrade::Identity;
+use crate::raft_channel::Path;
 
 /// Bounds of the backoff between attempts on paths other than the preferred one. Most of those lead to different
 /// servers, which log each connection.
@@ -12,30 +10,6 @@ const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Number of older paths that are kept in addition to those of the last announcement.
 const OLD_PATHS_MAX: usize = 4;
-
-/// A way to open a raft channel.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Path {
-    /// Connect to `address`, with the credentials of the route to `url`.
-    Route { url: RouteUrl, address: String },
-    /// Connect as a gateway to `url` of `cluster`.
-    Gateway { url: RouteUrl, cluster: String },
-    /// Connect to `server` with the [legacy](super::legacy) handshake.
-    Legacy { server: Identity, address: String },
-    /// Open a [tunnel](super::tunnel) to a leaf node.
-    Tunnel(Identity),
-}
-
-impl Path {
-    /// Host and port, or the name of a leaf node.
-    pub(super) fn address(&self) -> String {
-        match self {
-            Self::Route { address, .. } | Self::Legacy { address, .. } => address.clone(),
-            Self::Gateway { url, .. } => url.address(),
-            Self::Tunnel(server) => format!("leaf node {:?}", server.name),
-        }
-    }
-}
 
 /// The paths that may lead to one server.
 #[derive(Debug, Default)]

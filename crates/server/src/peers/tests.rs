@@ -16,6 +16,7 @@ use super::channel::RaftChannel;
 use super::frames::Item;
 use super::session::{Role, Session};
 use super::*;
+use crate::raft_channel::{HANDSHAKE_TIMEOUT, Identity};
 
 /// An in-memory log whose writes complete immediately.
 #[derive(Debug, Default)]

@@ -12,43 +12,10 @@ use std::sync::Arc;
 use natterjack_proto::route::RouteInfo;
 
 use super::frames::Hello;
-use super::{HANDSHAKE_TIMEOUT, Peers, accept};
-use crate::clock;
-use crate::conn::CloseReason;
+use super::{Peers, accept};
 use crate::conn::io::stream::ByteStream;
-use crate::server_link::{HandshakeOp, Refused, ServerLink};
-
-/// The server at the other end of a connection, as established by the route or gateway handshake.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Identity {
-    /// The server's id, which is new at each start.
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) cluster: String,
-}
-
-impl Identity {
-    /// The server of `cluster` that sent `info`.
-    pub(crate) fn new(info: &RouteInfo, cluster: &str) -> Self {
-        Self {
-            id: info.server_id.clone(),
-            name: info.server_name.clone(),
-            cluster: cluster.to_owned(),
-        }
-    }
-
-    /// Checks that `hello` comes from the server with this identity, and sets its cluster.
-    pub(super) fn bind(&self, mut hello: Hello) -> Result<Hello, String> {
-        if hello.name != self.name || hello.server_id != self.id {
-            let (claimed, name) = (&hello.name, &self.name);
-            return Err(format!(
-                "server {claimed:?} is not the server {name:?} that logged in"
-            ));
-        }
-        hello.cluster.clone_from(&self.cluster);
-        Ok(hello)
-    }
-}
+use crate::raft_channel::{Identity, next_info};
+use crate::server_link::ServerLink;
 
 /// A connection that has switched from the NATS protocol to HTTP/2. Dropping this closes it.
 #[derive(Debug)]
@@ -92,22 +59,6 @@ impl Upgraded {
     }
 }
 
-/// Reads the next INFO from a dialled server.
-///
-/// # Errors
-/// The server's `-ERR`, or the reason why the connection closed.
-pub(crate) async fn next_info(link: &mut ServerLink) -> io::Result<RouteInfo> {
-    let deadline = clock::mono() + u64::try_from(HANDSHAKE_TIMEOUT.as_nanos()).unwrap_or(0);
-    let timed_out = Refused::silent(CloseReason::AuthenticationTimeout);
-    match link.read_handshake_op(deadline, &timed_out).await? {
-        HandshakeOp::Info(json) => RouteInfo::parse(&json).map_err(io::Error::other),
-        HandshakeOp::Error(text) => Err(io::Error::other(text)),
-        HandshakeOp::Connect(_) | HandshakeOp::Other => {
-            Err(Refused::silent(CloseReason::ProtocolViolation).into())
-        }
-    }
-}
-
 impl Peers {
     /// Serves `link`, on which `caller` has logged in as a route or gateway and requested a raft channel.
     pub(crate) async fn serve(self: &Arc<Self>, link: ServerLink, caller: Identity) {
@@ -122,4 +73,16 @@ impl Peers {
             upgraded.run_until_closed(Box::pin(channel)).await;
         }
     }
+}
+
+/// Checks that `hello` comes from the server `identity`, and sets its cluster.
+pub(super) fn bind_identity(identity: &Identity, mut hello: Hello) -> Result<Hello, String> {
+    if hello.name != identity.name || hello.server_id != identity.id {
+        let (claimed, name) = (&hello.name, &identity.name);
+        return Err(format!(
+            "server {claimed:?} is not the server {name:?} that logged in"
+        ));
+    }
+    hello.cluster.clone_from(&identity.cluster);
+    Ok(hello)
 }

@@ -11,11 +11,10 @@ use tokio::time::timeout;
 
 use super::members::Slot;
 use super::task::{Origin, Task};
+use crate::broker::Broker;
 use crate::conn::CloseReason;
 use crate::listen;
-use crate::peers::upgrade::next_info;
-use crate::peers::{Identity, Path, legacy};
-use crate::server::Broker;
+use crate::raft_channel::{Identity, Path, needs_legacy_handshake, next_info};
 use crate::server_link::{Refused, ServerLink};
 
 /// How long a raft channel that arrives first waits for the route from the same server.
@@ -69,7 +68,7 @@ impl Task {
             return;
         };
         let paths = match &self.origin {
-            _ if legacy::is_needed_for(info) => vec![Path::Legacy {
+            _ if needs_legacy_handshake(info) => vec![Path::Legacy {
                 server: Identity::new(info, &self.cluster.name()),
                 address: info.nj_raft.clone(),
             }],
@@ -87,7 +86,7 @@ impl Task {
             // The other server opens the channels.
             Origin::Accepted { .. } => Vec::new(),
         };
-        peers.on_discovered(&info.server_name, paths);
+        Arc::clone(peers).on_discovered(&info.server_name, paths);
     }
 
     /// Serves the raft channel that the authenticated `connect` requested. The remote server must also have a route,
@@ -123,7 +122,7 @@ impl Task {
         };
         let routed = timeout(ROUTE_TIMEOUT, routed).await;
         routed.map_err(|_| refused("Rejecting raft channel of a server without a route"))?;
-        peers.serve(self.link.detach(), caller).await;
+        Arc::clone(peers).serve_channel(self.link.detach(), caller).await;
         Ok(())
     }
 

@@ -15,12 +15,12 @@ use super::link::Route;
 use super::members::Slot;
 use super::task::{self, DialOutcome, Origin};
 use super::{Cluster, HandshakeSettings};
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::dial::{self, CONNECT_TIMEOUT};
 use crate::listen::{Incoming, Listener};
-use crate::peers::legacy::{self, NewConnection};
-use crate::server::Broker;
+use crate::raft_channel::{NewConnection, divert_legacy};
 use crate::server_link::dial_error_text;
 use crate::spawn::spawn_isolated;
 use crate::unauthenticated::{self, ListenerGroup};
@@ -78,7 +78,7 @@ async fn admit(broker: Arc<Broker>, cluster: Arc<Cluster>, arrival: NewConnectio
     }
     let at_ns = clock::mono();
     let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
-    if let Some(arrival) = legacy::divert(&broker, arrival, &info, limit).await {
+    if let Some(arrival) = divert_legacy(&broker, arrival, &info, limit).await {
         let unauthenticated_slot = Some(arrival.unauthenticated_slot);
         let origin = Origin::Accepted {
             at_ns,

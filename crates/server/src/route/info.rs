@@ -11,8 +11,8 @@ use natterjack_proto::route::RouteInfo;
 use super::Cluster;
 use super::link::Route;
 use super::members::Members;
+use crate::broker::Broker;
 use crate::listen;
-use crate::server::Broker;
 use crate::server_link::{encode_permissions, send_protocol};
 
 /// Version of the protocol between servers.

@@ -30,12 +30,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::dial::TlsNames;
 use crate::listen;
 use crate::remote::warn_if_insecure;
-use crate::server::Broker;
 use crate::server_link::send_protocol;
 use crate::tls::Endpoint;
 use info::gossip;

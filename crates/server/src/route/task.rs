@@ -16,13 +16,13 @@ use super::link::{RemoteSub, Route};
 use super::members::Slot;
 use super::{Cluster, HandshakeSettings};
 use crate::account::uncounted::is_counted_on_route;
+use crate::broker::Broker;
 use crate::conn::{CloseReason, Kind};
 use crate::remote::{self, Dispatchers, RemoteSubs, Timers, open_tcp_link};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Via;
 use crate::router::sub::Sub;
 use crate::router::trace::Link;
-use crate::server::Broker;
 use crate::server_link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
 use crate::{clock, unauthenticated};
 

@@ -13,10 +13,10 @@ use super::RemoteReceiver;
 use super::sub::SubRef;
 use super::trace::Trace;
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::conn::write::Flushed;
 use crate::conn::{CloseReason, Conn};
 use crate::mailbox::Backpressure;
-use crate::server::Broker;
 
 /// Number of subjects with cached subscribers.
 const CACHE_MAX: usize = 256;

@@ -153,10 +153,7 @@ impl Dispatcher {
     pub(super) fn stays_in_cluster(&self, gateway: &Gateway, to: &[u8], message: &Routed<'_>) -> bool {
         let is_local = !message.has_request_info && is_meta_request(to);
         let jetstream = is_local.then(|| self.broker.jetstream()).flatten();
-        jetstream.is_some_and(|jetstream| {
-            let group = jetstream.meta_group();
-            !group.is_some_and(|group| group.includes_cluster(&gateway.cluster))
-        })
+        jetstream.is_some_and(|jetstream| !jetstream.shares_meta_group(&gateway.cluster))
     }
 
     /// The reply subject with this server's gateway prefix, if a request to another cluster needs it.

@@ -177,7 +177,7 @@ impl Dispatcher {
     /// subjects.
     fn has_jetstream(&mut self, to: &[u8]) -> bool {
         let is_gateway = |sub: &SubRef| matches!(sub.0.target, Target::Gateway(_));
-        self.broker.jetstream().is_some() || self.matches(to).plain.iter().any(is_gateway)
+        self.broker.has_jetstream() || self.matches(to).plain.iter().any(is_gateway)
     }
 
     /// Sends a request to the service of another account.

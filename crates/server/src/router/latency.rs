@@ -16,9 +16,9 @@ use natterjack_subject::names::nuid;
 use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::Conn;
-use crate::server::Broker;
 use crate::system;
 
 /// Interval of checks for timed-out requests.

@@ -7,6 +7,7 @@ mod imported_copy;
 pub(crate) mod imports;
 pub(crate) mod latency;
 pub(crate) mod message;
+pub(crate) mod no_responders;
 mod redirect;
 mod request_info;
 pub(crate) mod sub;
@@ -391,7 +392,7 @@ impl Dispatcher {
         *sub.subject == *b"$JS.API.>"
             && sub.queue.is_none()
             && !is_meta_request(to)
-            && self.broker.jetstream().is_some()
+            && self.broker.has_jetstream()
     }
 
     /// Delivers `message` to an MQTT client.

@@ -11,9 +11,9 @@ use super::message::{Routed, Via};
 use super::trace;
 use crate::account::Account;
 use crate::account::imports::Service;
+use crate::broker::Broker;
 use crate::conn::Conn;
-use crate::monitor::{escape, to_json};
-use crate::server::Broker;
+use crate::format::{escape, to_json};
 use crate::system;
 
 /// Encodes `requester` as JSON. If it describes the connection `from`, adds the fields of its JWT. If it names this

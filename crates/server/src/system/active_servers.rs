@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 
 /// A server is no longer counted after three missed STATSZ reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(35);

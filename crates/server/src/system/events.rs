@@ -9,12 +9,13 @@ use natterjack_subject::names::nuid;
 use serde_json::{Map, Value, json};
 
 use super::{client_info, publish_event, publish_json, server_info};
+use crate::account::stats::stat;
 use crate::account::{Account, GLOBAL_ACCOUNT};
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::{CloseReason, Conn};
-use crate::monitor::{accountz, extend, to_json};
+use crate::format::{extend, to_json};
 use crate::router::dispatcher::Dispatcher;
-use crate::server::Broker;
 
 /// Subject for clients that an account's auth callout refused.
 const AUTH_ERROR: &[u8] = b"$SYS.ACCOUNT.CLIENT.AUTH.ERR";
@@ -72,7 +73,7 @@ pub(crate) fn with_jwt_fields(client: &ClientInfo, conn: &Conn) -> Value {
 /// Number of connections of `account`, and its traffic.
 pub(super) fn connections(broker: &Broker, account: &Account) -> Value {
     let mut event = event(broker, "account_connections");
-    event.extend(accountz::stat(account));
+    event.extend(stat(account));
     event.into()
 }
 

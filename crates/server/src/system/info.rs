@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use natterjack_jsapi::advisory::ClientInfo;
 use serde_json::{Map, Value, json};
 
+use crate::broker::Broker;
 use crate::clock;
-use crate::conn::{Conn, ConnState, Kind, user_name};
-use crate::server::Broker;
+use crate::conn::{Conn, ConnState, Kind};
+use crate::login::user_name;
 
 /// Capabilities that nats-server reports with JetStream on: JetStream, binary snapshots, replication per account.
 const JETSTREAM_FLAGS: u64 = 7;
@@ -25,7 +26,7 @@ static SEQUENCE: AtomicU64 = AtomicU64::new(1);
 pub(crate) fn server_info(broker: &Broker) -> Value {
     let config = broker.config.load();
     let options = &config.options;
-    let jetstream = broker.jetstream().is_some();
+    let jetstream = broker.has_jetstream();
     let mut info = Map::new();
     info.insert("name".into(), broker.name.clone().into());
     info.insert("host".into(), broker.advertised().0.into());

@@ -7,8 +7,8 @@ mod events;
 mod fields;
 mod info;
 mod options;
-mod requests;
-mod stats;
+pub(crate) mod requests;
+pub(crate) mod stats;
 mod subscribers;
 mod user_info;
 
@@ -17,12 +17,12 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::account::Account;
-use crate::monitor::escape;
+use crate::broker::Broker;
+use crate::format::escape;
 use crate::operator;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::Sub;
-use crate::server::Broker;
 pub(crate) use active_servers::ActiveServers;
 use encoding::Encoding;
 pub(crate) use events::{
@@ -32,6 +32,12 @@ pub(crate) use events::{
 pub(crate) use info::{client_info, feature_flags, reported_user, server_info};
 use user_info::UserInfo;
 
+/// The `$SYS.REQ` handlers that need more of the server than the broker: monitoring pages and administration.
+pub(crate) trait RequestHandlers: std::fmt::Debug + Send + Sync {
+    /// Subscribes to the requests that clients of `account` may send.
+    fn subscribe(&self, broker: &Broker, account: &Account);
+}
+
 /// Subscribes to the system requests that clients of `account` may send.
 pub(crate) fn subscribe(broker: &Broker, account: &Arc<Account>) {
     if broker.options.no_system_account {
@@ -39,20 +45,13 @@ pub(crate) fn subscribe(broker: &Broker, account: &Arc<Account>) {
     }
     let sub = Sub::service(user_info::SUBJECT, Arc::new(UserInfo));
     account.subscribe(&sub);
+    if let Some(handlers) = broker.request_handlers.get() {
+        handlers.subscribe(broker, account);
+    }
     if *account.name == *broker.system_account() {
-        requests::subscribe_system_account(broker, account);
         subscribers::subscribe(account);
         active_servers::subscribe(broker, account);
         operator::subscribe(broker, account);
-    } else {
-        requests::subscribe_regular_account(account);
-    }
-}
-
-/// Starts periodic events.
-pub(crate) fn start(broker: &Arc<Broker>) {
-    if !broker.options.no_system_account {
-        tokio::spawn(stats::publish_periodically(Arc::clone(broker)));
     }
 }
 

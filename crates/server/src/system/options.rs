@@ -4,9 +4,9 @@ use natterjack_jsapi::json::parse;
 use serde_json::Value;
 
 use super::fields;
+use crate::broker::Broker;
 use crate::monitor::connz;
 use crate::monitor::query::Query;
-use crate::server::Broker;
 
 /// Options whose JSON name differs from their HTTP query parameter.
 const RENAMED: [(&str, &str); 7] = [

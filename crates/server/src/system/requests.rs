@@ -1,19 +1,21 @@
 //! `$SYS.REQ.…`: monitoring pages and statistics on request, and administration: reload, disconnect a client.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use serde_json::{Value, json};
 
 use super::encoding::Encoding;
 use super::options::Options;
-use super::{events, server_info, stats, with_message};
+use super::{RequestHandlers, events, server_info, stats, with_message};
 use crate::account::Account;
+use crate::account::stats::has_connections;
+use crate::broker::Broker;
 use crate::conn::CloseReason;
 use crate::monitor::{HttpError, accountz, connz, healthz, json_page, jsz, queues, raftz, slowz, varz};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
+use crate::server::Server;
 use crate::{lame_duck, reload};
 
 /// Requests that every account may make about itself.
@@ -23,27 +25,39 @@ const ACCOUNT_SUBJECTS: [&str; 3] = [
     "$SYS.REQ.ACCOUNT.PING.STATZ",
 ];
 
-/// Subscribes to requests of the system account.
-pub(super) fn subscribe_system_account(broker: &Broker, account: &Account) {
-    for subject in [
-        "$SYS.REQ.SERVER.PING".to_owned(),
-        "$SYS.REQ.SERVER.PING.*".to_owned(),
-        format!("$SYS.REQ.SERVER.{}.*", broker.id),
-        "$SYS.REQ.ACCOUNT.*.*".to_owned(),
-    ] {
-        account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(SystemRequests)));
-    }
-}
+/// Subscribes the handlers of monitoring and administration requests in each account.
+#[derive(Debug)]
+pub(crate) struct Handlers(pub(crate) Weak<Server>);
 
-/// Subscribes to requests of any other account.
-pub(super) fn subscribe_regular_account(account: &Account) {
-    for subject in ACCOUNT_SUBJECTS {
-        account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(AccountRequests)));
+impl RequestHandlers for Handlers {
+    fn subscribe(&self, broker: &Broker, account: &Account) {
+        let server = || Weak::clone(&self.0);
+        if *account.name != *broker.system_account() {
+            for subject in ACCOUNT_SUBJECTS {
+                account.subscribe(&Sub::service(
+                    subject.as_bytes(),
+                    Arc::new(AccountRequests(server())),
+                ));
+            }
+            return;
+        }
+        for subject in [
+            "$SYS.REQ.SERVER.PING".to_owned(),
+            "$SYS.REQ.SERVER.PING.*".to_owned(),
+            format!("$SYS.REQ.SERVER.{}.*", broker.id),
+            "$SYS.REQ.ACCOUNT.*.*".to_owned(),
+        ] {
+            account.subscribe(&Sub::service(
+                subject.as_bytes(),
+                Arc::new(SystemRequests(server())),
+            ));
+        }
     }
 }
 
 /// Sends the response to one request.
 struct Requester<'a> {
+    server: Arc<Server>,
     dispatcher: &'a mut Dispatcher,
     reply: &'a [u8],
     /// Reply subject of the response itself; `None` for requests through an import.
@@ -100,17 +114,15 @@ impl Requester<'_> {
     /// Runs `make` in a separate task and responds with its result.
     fn spawn_response<F: Future<Output = Result<Value, HttpError>> + Send + 'static>(
         &self,
-        make: impl FnOnce(Arc<Broker>) -> F + Send + 'static,
+        make: impl FnOnce(Arc<Server>) -> F + Send + 'static,
     ) {
-        let (server, account) = (
-            Arc::clone(&self.dispatcher.broker),
-            Arc::clone(&self.dispatcher.account),
-        );
+        let (server, account) = (Arc::clone(&self.server), Arc::clone(&self.dispatcher.account));
         let (reply, no_reply, encoding) = (self.reply.to_vec(), self.no_reply, self.encoding);
         tokio::spawn(async move {
             let page = make(Arc::clone(&server)).await;
-            let mut dispatcher = Dispatcher::new(&server, &account);
+            let mut dispatcher = Dispatcher::new(&server.broker, &account);
             Requester {
+                server,
                 dispatcher: &mut dispatcher,
                 reply: &reply,
                 no_reply,
@@ -124,7 +136,7 @@ impl Requester<'_> {
 
 /// Requests of users of the system account.
 #[derive(Debug)]
-struct SystemRequests;
+struct SystemRequests(Weak<Server>);
 
 impl Service for SystemRequests {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
@@ -133,7 +145,11 @@ impl Service for SystemRequests {
         let (scope, target) = (tokens.next(), tokens.next().unwrap_or_default());
         let endpoint = tokens.next().unwrap_or("STATSZ");
         let Some(reply) = message.reply else { return true };
+        let Some(server) = self.0.upgrade() else {
+            return false;
+        };
         let mut requester = Requester {
+            server,
             dispatcher,
             reply,
             no_reply: Some(b""),
@@ -183,12 +199,12 @@ fn health(status: u16, body: &Value) -> Value {
 
 /// Handles a request about the server. Returns `false` for an unknown endpoint.
 fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options: &Options) -> bool {
-    let broker = Arc::clone(&requester.dispatcher.broker);
+    let server = Arc::clone(&requester.server);
     let query = options.query(endpoint, None);
     match endpoint {
-        "STATSZ" => requester.send(&stats::statsz(&broker)),
+        "STATSZ" => requester.send(&stats::statsz(&server)),
         // Only the meta leader responds to a `leader_only` request.
-        "JSZ" if jsz::is_filtered_by_leader_only(&broker, &query).is_ok_and(|passes| passes) => {}
+        "JSZ" if jsz::is_filtered_by_leader_only(&server, &query).is_ok_and(|passes| passes) => {}
         "JSZ" => requester.spawn_response(async move |server| jsz::page(&server, &query).await),
         "SLOWZ" => requester.spawn_response(async move |server| slowz::page(&server, &query).await),
         "HEALTHZ" if query.text("consumer").is_some() => requester.spawn_response(async move |server| {
@@ -196,7 +212,7 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
             Ok::<_, HttpError>(health(status.as_u16(), &body))
         }),
         "HEALTHZ" => {
-            let (status, body) = healthz::check(&broker, &query, false);
+            let (status, body) = healthz::check(&server, &query, false);
             requester.send_page(Ok(health(status.as_u16(), &body)));
         }
         "PROFILEZ" => {
@@ -207,9 +223,9 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
             requester.send_page(Ok(json!({"profile": null, "error": error})));
         }
         "EXPVARZ" => requester.send_page(Ok(varz::expvars())),
-        "IPQUEUESZ" => requester.send_page(queues::page(&broker, &query)),
-        "RAFTZ" => requester.send_page(Ok(raftz::page(&broker, &query).1)),
-        _ => match json_page(&broker, &format!("/{}", endpoint.to_lowercase()), &query) {
+        "IPQUEUESZ" => requester.send_page(queues::page(&server, &query)),
+        "RAFTZ" => requester.send_page(Ok(raftz::page(&server, &query).1)),
+        _ => match json_page(&server, &format!("/{}", endpoint.to_lowercase()), &query) {
             Some(page) => requester.send_page(page),
             None => return false,
         },
@@ -219,13 +235,13 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
 
 /// Runs an administrative request; returns `false` if it is unknown.
 fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: &Options) -> bool {
-    let broker = Arc::clone(&requester.dispatcher.broker);
-    let client = broker.connection(options.number("cid"));
+    let server = Arc::clone(&requester.server);
+    let client = server.broker.connection(options.number("cid"));
     let lookup = |error: &str| client.ok_or_else(|| error.to_owned());
     match endpoint {
         "KICK" => {
             let leaf = |error: String| {
-                let links = broker.leafnodes.get().map(|leafs| leafs.links());
+                let links = server.broker.leafnodes.get().map(|leafs| leafs.links());
                 let mut conns = links.into_iter().flatten().map(|leaf| Arc::clone(&leaf.conn));
                 conns.find(|conn| conn.id == options.number("cid")).ok_or(error)
             };
@@ -234,7 +250,7 @@ fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: 
         }
         "LDM" => {
             let lookup = lookup("no such client id");
-            requester.send_outcome(lookup.map(|conn| lame_duck::notify_client(&broker, &conn)));
+            requester.send_outcome(lookup.map(|conn| lame_duck::notify_client(&server.broker, &conn)));
         }
         "RELOAD" => {
             let (account, reply) = (
@@ -244,9 +260,10 @@ fn handle_admin_request(requester: &mut Requester<'_>, endpoint: &str, options: 
             let encoding = requester.encoding;
             // A reload reads files, which must not block the publisher's task.
             tokio::spawn(async move {
-                let outcome = reload::reload(&broker).await;
-                let mut dispatcher = Dispatcher::new(&broker, &account);
+                let outcome = reload::reload(&server).await;
+                let mut dispatcher = Dispatcher::new(&server.broker, &account);
                 Requester {
+                    server,
                     dispatcher: &mut dispatcher,
                     reply: &reply,
                     no_reply: Some(b""),
@@ -268,30 +285,30 @@ fn handle_account_request(
     endpoint: &str,
     options: &Options,
 ) -> bool {
-    let broker = Arc::clone(&requester.dispatcher.broker);
-    let account = broker.accounts.get(name);
+    let server = Arc::clone(&requester.server);
+    let account = server.broker.accounts.get(name);
     match (endpoint, account) {
         ("STATZ", _) if name == "PING" => {
             let (names, unused) = (options.texts("accounts"), options.flag("include_unused"));
-            let page = accountz::stats_of(&broker, &names, unused);
+            let page = accountz::stats_of(&server.broker, &names, unused);
             if unused || page["account_statz"][0].is_object() {
                 requester.send_page(Ok(page));
             }
         }
         // Accounts without connections are skipped.
         ("STATZ", Some(account)) => {
-            if accountz::has_connections(&account) || options.flag("include_unused") {
-                requester.send_page(Ok(accountz::stats_of(&broker, &[name.to_owned()], true)));
+            if has_connections(&account) || options.flag("include_unused") {
+                requester.send_page(Ok(accountz::stats_of(&server.broker, &[name.to_owned()], true)));
             }
         }
         ("CONNS", Some(account)) => {
             let other = options.text("acc");
-            if (other.is_empty() || other == name) && accountz::has_connections(&account) {
-                requester.send(&events::connections(&broker, &account));
+            if (other.is_empty() || other == name) && has_connections(&account) {
+                requester.send(&events::connections(&server.broker, &account));
             }
         }
         ("STATZ" | "CONNS", None) => {}
-        ("INFO", _) => requester.send_page(accountz::detail(&broker, name)),
+        ("INFO", _) => requester.send_page(accountz::detail(&server, name)),
         ("JSZ", _) => {
             let (query, name) = (options.query(endpoint, Some(name)), name.to_owned());
             requester.spawn_response(async move |server| jsz::account_page(&server, &name, &query).await);
@@ -306,7 +323,7 @@ fn handle_account_request(
             if endpoint == "SUBSZ" {
                 query.add("subs", "true");
             }
-            if let Some(page) = json_page(&broker, &format!("/{}", endpoint.to_lowercase()), &query) {
+            if let Some(page) = json_page(&server, &format!("/{}", endpoint.to_lowercase()), &query) {
                 requester.send_page(page);
             }
         }
@@ -317,7 +334,7 @@ fn handle_account_request(
 
 /// Requests of an account's users about their account.
 #[derive(Debug)]
-struct AccountRequests;
+struct AccountRequests(Weak<Server>);
 
 impl Service for AccountRequests {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
@@ -328,7 +345,11 @@ impl Service for AccountRequests {
         } else {
             "CONNZ"
         };
+        let Some(server) = self.0.upgrade() else {
+            return false;
+        };
         let mut requester = Requester {
+            server,
             dispatcher,
             reply,
             no_reply: None,

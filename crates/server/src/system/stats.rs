@@ -9,13 +9,15 @@ use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::{active_servers, publish_account_connections, publish_event, server_info};
-
+use crate::account::stats::has_connections;
+use crate::broker::Broker;
 use crate::clock;
 use crate::conn::Conn;
+use crate::format::extend;
 use crate::gateway::link::Gateway;
-use crate::monitor::{accountz, extend, varz};
+use crate::monitor::{accountz, varz};
 use crate::route::link::Route;
-use crate::server::Broker;
+use crate::server::Server;
 
 /// Initial interval of STATSZ reports, which doubles up to `STATS_INTERVAL`.
 const INITIAL_INTERVAL: Duration = Duration::from_millis(250);
@@ -66,10 +68,11 @@ fn route_stats(route: &Route) -> Value {
 }
 
 /// Statistics of the server.
-pub(super) fn statsz(broker: &Broker) -> Value {
+pub(super) fn statsz(server: &Server) -> Value {
+    let broker = &server.broker;
     let counters = &broker.counters;
     let accounts = broker.accounts.all();
-    let active = accounts.iter().filter(|a| accountz::has_connections(a)).count();
+    let active = accounts.iter().filter(|a| has_connections(a)).count();
     let (slow, slow_by_kind) = counters.links.slow.report(counters.slow_consumers.load(Relaxed));
     let (stale, stale_by_kind) = counters
         .links
@@ -84,7 +87,7 @@ pub(super) fn statsz(broker: &Broker) -> Value {
         "start": broker.started.to_string(),
         "mem": varz::memory(),
         "cores": cores,
-        "cpu": varz::cpu(broker),
+        "cpu": varz::cpu(server),
         "connections": broker.connection_count(),
         "total_connections": counters.connections.load(Relaxed),
         "active_accounts": active,
@@ -119,13 +122,13 @@ pub(super) fn statsz(broker: &Broker) -> Value {
         fields.insert("gateways".into(), gateways.into());
     }
     fields.insert("active_servers".into(), active_servers::count(broker).into());
-    if let Some((mut config, stats)) = varz::jetstream(broker) {
+    if let Some((mut config, stats)) = varz::jetstream(server) {
         if let Some(config) = config.as_object_mut() {
             config.shift_remove("store_dir");
         }
         let limits = varz::jetstream_limits(broker);
         let mut all = json!({"config": config, "stats": stats});
-        if let Some(mut meta) = varz::meta(broker) {
+        if let Some(mut meta) = varz::meta(server) {
             meta["name"] = "_meta_".into();
             // Only the leader lists the replicas, so that aggregating all responses counts each once.
             let is_leader = meta["leader"] == *broker.name;
@@ -142,7 +145,8 @@ pub(super) fn statsz(broker: &Broker) -> Value {
 }
 
 /// Publishes statistics periodically.
-pub(super) async fn publish_periodically(broker: Arc<Broker>) {
+pub(crate) async fn publish_periodically(server: Arc<Server>) {
+    let broker = &server.broker;
     let mut wait = INITIAL_INTERVAL;
     let mut connections_at = Instant::now() + CONNECTIONS_INTERVAL;
     loop {
@@ -151,14 +155,14 @@ pub(super) async fn publish_periodically(broker: Arc<Broker>) {
             // The pause lets one report serve all servers that appear together.
             () = broker.active_servers.new_server.notified() => clock::pause(INITIAL_INTERVAL).await,
         }
-        publish_event(&broker, &format!("$SYS.SERVER.{}.STATSZ", broker.id), || {
-            statsz(&broker)
+        publish_event(broker, &format!("$SYS.SERVER.{}.STATSZ", broker.id), || {
+            statsz(&server)
         });
         if Instant::now() >= connections_at {
             connections_at = Instant::now() + CONNECTIONS_INTERVAL;
             for account in broker.accounts.all() {
-                if accountz::has_connections(&account) {
-                    publish_account_connections(&broker, &account);
+                if has_connections(&account) {
+                    publish_account_connections(broker, &account);
                 }
             }
         }

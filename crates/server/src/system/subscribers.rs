@@ -13,8 +13,8 @@ use tokio::sync::Semaphore;
 
 use super::active_servers;
 use crate::account::Account;
+use crate::account::stats::has_connections;
 use crate::clock;
-use crate::monitor::accountz::has_connections;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub, SubRef, Target};

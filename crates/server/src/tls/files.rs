@@ -11,7 +11,7 @@ use rustls::{CertificateError, SignatureAlgorithm};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::pem::{self, Block};
-use crate::configuration::read_bytes;
+use crate::files::read_bytes;
 
 const CERTIFICATE: &str = "CERTIFICATE";
 const PRIVATE_KEY: &str = "PRIVATE KEY";

@@ -12,11 +12,10 @@ use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
-use super::renewal::{Fingerprint, fingerprint};
+use super::changes::{Fingerprint, fingerprint};
 use super::trust::{Authorities, ServerVerifier};
-use super::{Certificates, files, peer, provider};
+use super::{Certificates, RevocationCheck, files, peer, provider};
 use crate::clock;
-use crate::ocsp::peer::PeerVerifier;
 
 /// The certificates, keys and CAs of a `tls` block, as rustls configurations.
 #[derive(Debug)]
@@ -37,7 +36,7 @@ pub(crate) struct Material {
     /// Certificates of this server.
     pub(crate) certificates: Arc<Certificates>,
     /// Checks the other side's certificates for revocation, if configured.
-    pub(crate) ocsp_verifier: OnceLock<PeerVerifier>,
+    pub(crate) ocsp_verifier: OnceLock<Box<dyn RevocationCheck>>,
     /// Hash of the files, taken before they were loaded so that no change is missed.
     pub(super) fingerprint: Fingerprint,
 }

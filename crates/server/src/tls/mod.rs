@@ -2,6 +2,7 @@
 //! traffic goes through `conn/io/tls.rs`.
 
 mod alert;
+mod changes;
 mod failure;
 mod files;
 mod handshake;
@@ -13,8 +14,9 @@ mod stream;
 mod throttle;
 mod trust;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io::Write as _;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -40,14 +42,12 @@ pub(crate) use peer::{PeerCertificates, subject_text};
 pub(crate) use throttle::Throttle;
 use trust::Authorities;
 
-use crate::gateway;
-
 /// A loaded `tls` block.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     pub(crate) options: Tls,
     material: ArcSwap<Material>,
-    changes: Mutex<renewal::ChangeDetector>,
+    changes: Mutex<changes::ChangeDetector>,
 }
 
 /// The TLS settings of the client listeners: NATS, MQTT and WebSocket.
@@ -87,7 +87,7 @@ pub(crate) struct LoadedTls {
     /// For an account server.
     pub(crate) resolver: Option<Arc<Endpoint>>,
     /// For gateways.
-    pub(crate) gateways: gateway::GatewayTls,
+    pub(crate) gateways: GatewayTls,
     /// For leaf nodes.
     pub(crate) leafnodes: Option<Endpoint>,
 }
@@ -124,7 +124,7 @@ impl LoadedTls {
                 options: options.clone(),
             })
         };
-        let mut gateways = gateway::GatewayTls::default();
+        let mut gateways = GatewayTls::default();
         if let Some(options) = &settings.gateways {
             gateways.default = load(&options.tls, true)?.map(Arc::new);
             for remote in &options.remotes {
@@ -451,4 +451,22 @@ impl Session {
         let suite = suite.and_then(|suite| suite.suite().as_str()).unwrap_or_default();
         (version, suite.replace("TLS13_", "TLS_"))
     }
+}
+
+/// TLS between clusters.
+#[derive(Debug, Default)]
+pub(crate) struct GatewayTls {
+    /// TLS for every cluster without an entry in `by_cluster`.
+    pub(crate) default: Option<Arc<Endpoint>>,
+    /// TLS for connections to single clusters, by cluster name.
+    pub(crate) by_cluster: HashMap<String, Arc<Endpoint>>,
+}
+
+/// The future of a check. Boxed because it is recursive: querying a responder may need another TLS connection.
+pub(crate) type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), &'static str>> + Send + 'a>>;
+
+/// Checks that the other side's certificates are not revoked.
+pub(crate) trait RevocationCheck: std::fmt::Debug + Send + Sync {
+    /// Checks the verified `chain`, which ends with a trusted certificate. An empty chain is rejected.
+    fn check<'a>(&'a self, chain: &'a [CertificateDer<'static>], is_server: bool) -> CheckFuture<'a>;
 }

@@ -11,10 +11,10 @@ use natterjack_jsapi::{ApiError, errors, response};
 use natterjack_subject::is_valid_literal;
 
 use super::{ApiTask, Request, audit};
-use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::backup::{self, Packing, SnapshotOptions};
 use crate::jetstream::restore::{self, ArchiveReceiver};
+use crate::jetstream::time;
 use crate::spawn::run_blocking;
 
 /// Clamps a requested size in bytes; 0 selects the default.
@@ -45,7 +45,7 @@ impl ApiTask {
         let consumers = !params.no_consumers;
         let head = stream.execute(move |task| {
             let mut packer = Packer::default();
-            let (state, snapshot) = task.group.pack_head(&mut packer, consumers, clock::now());
+            let (state, snapshot) = task.group.pack_head(&mut packer, consumers, time::now());
             (Packing { packer, snapshot }, state)
         });
         let (packing, state) = head.await.ok_or(errors::STREAM_NOT_FOUND)?;

@@ -4,8 +4,7 @@ use natterjack_jetstream::consumer::{Reason, check_group_name};
 use natterjack_jetstream::{Admitted, Command, Outcome, check_form};
 use natterjack_jsapi::consumer::{ConsumerInfo, CreateRequest};
 use natterjack_jsapi::request::{ConsumerList, Pause, Reset, Unpin};
-use natterjack_jsapi::response;
-use natterjack_jsapi::{ApiError, GoTime, Nanos, errors, headers, versioning};
+use natterjack_jsapi::{ApiError, GoTime, Nanos, errors, headers, response, versioning};
 use natterjack_subject::names::random_name;
 
 use super::calls::CreateNames;
@@ -13,6 +12,7 @@ use super::list::page;
 use super::{Request, StreamApiRequest};
 use crate::clock;
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
+use crate::jetstream::time;
 
 /// Names per page.
 const NAMES_MAX: u64 = 1024;
@@ -92,7 +92,7 @@ impl StreamApiRequest {
             .copied_seq
             .filter(|_| task.group.check_identity(identity).is_ok());
         if let Some(seq) = copied {
-            task.group.confirm_copied(id, seq, clock::now());
+            task.group.confirm_copied(id, seq, time::now());
         }
         copied.is_some()
     }
@@ -107,7 +107,7 @@ impl StreamApiRequest {
                 // nats-server treats this as an update.
                 task.group
                     .consumers()
-                    .advise_paused(id, clock::now(), &mut task.outbox);
+                    .advise_paused(id, time::now(), &mut task.outbox);
                 self.finish_create(task, id, sourcing);
             }
             Admitted::Proposed(command) => {
@@ -125,7 +125,7 @@ impl StreamApiRequest {
     fn finish_create(self, task: &mut StreamTask, id: u32, sourcing: SourcingKind) {
         if let SourcingKind::Durable(start) = sourcing {
             self.confirm_copied(task, id);
-            task.group.reset_for_source(id, start, clock::now());
+            task.group.reset_for_source(id, start, time::now());
             // Build the response before the consumer delivers: a mirror skips all sequences up to `delivered`.
             let result = self.created_response(task, id);
             let ticket = task.ticket(move |task, outcome| {
@@ -183,7 +183,7 @@ impl StreamApiRequest {
         let limits = self.account.consumer_limits(&mut task.group, &params.config)?;
         let admitted = task
             .group
-            .admit_consumer(params, &limits, name, clock::now(), &task.outbox);
+            .admit_consumer(params, &limits, name, time::now(), &task.outbox);
         let is_clustered = self.account.jetstream.meta_group().is_some();
         match admitted {
             // The stream does not know that it is clustered, and mistakes one replica for a standalone server.
@@ -201,7 +201,7 @@ impl StreamApiRequest {
         task.sync_consumers();
         let info = task
             .group
-            .consumer_info(id, clock::now())
+            .consumer_info(id, time::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         Ok(self.info_response(task, id, info))
     }
@@ -233,7 +233,7 @@ impl StreamApiRequest {
     pub(super) fn consumer_info(&self, task: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
         let id = Self::lookup(task, name)?;
         // Pull requests of disconnected clients do not count as waiting.
-        let now = clock::now();
+        let now = time::now();
         task.group
             .consumers()
             .drop_pulls_without_interest(id, now, &task.outbox);
@@ -274,7 +274,7 @@ impl StreamApiRequest {
 
     /// Lists the consumers that the local replica of a leaderless stream knows.
     pub(super) fn list_from_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
-        let known = task.group.consumer_views(clock::now());
+        let known = task.group.consumer_views(time::now());
         let mut all: Vec<String> = known.into_iter().map(|known| known.info.name).collect();
         if let (Some(meta), Some(group)) = (self.account.jetstream.meta_group(), task.group_id()) {
             all.retain(|name| !meta.has_tombstone(group, name));
@@ -293,7 +293,7 @@ impl StreamApiRequest {
         if let Some(meta) = self.account.jetstream.meta_group().cloned() {
             return self.gather_consumer_list(task, &meta, paging, &ids);
         }
-        let now = clock::now();
+        let now = time::now();
         let infos: Vec<ConsumerInfo> = ids
             .iter()
             .filter_map(|id| {
@@ -353,7 +353,7 @@ impl StreamApiRequest {
         if !config.is_some_and(|c| c.priority_groups.contains(&params.group)) {
             return Err(errors::CONSUMER_INVALID_PRIORITY_GROUP);
         }
-        let now = clock::now();
+        let now = time::now();
         task.group.consumers().unpin(id, now, &mut task.outbox);
         let mut out = Vec::new();
         response::bare(&mut out, self.kind);
@@ -425,7 +425,7 @@ impl StreamApiRequest {
     fn reset_response(&self, task: &mut StreamTask, id: u32, next_seq: u64) -> Result<Vec<u8>, ApiError> {
         let info = task
             .group
-            .consumer_info(id, clock::now())
+            .consumer_info(id, time::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut out = Vec::new();
         match self.account.jetstream.meta_group() {

@@ -13,10 +13,10 @@ use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 
 use super::{Request, StreamApiRequest, audit};
-use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{ConsumerRequest, MetaGroup, requests};
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
+use crate::jetstream::time;
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -64,7 +64,7 @@ pub(in crate::jetstream) fn local_infos(
 
 /// Encodes a consumer's info for a list, which shows the stored configuration.
 fn list_info(task: &mut StreamTask, meta: &MetaGroup, id: u32) -> Option<Vec<u8>> {
-    let mut info = task.group.consumer_info(id, clock::now())?;
+    let mut info = task.group.consumer_info(id, time::now())?;
     versioning::remove_server_keys(&mut info.config.metadata);
     let served_by = task.served_by(id);
     Some(json::to_vec(&meta.consumer_info(&task.stream, info, served_by)))

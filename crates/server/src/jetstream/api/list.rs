@@ -7,8 +7,8 @@ use natterjack_jsapi::response::{self, Page};
 use natterjack_subject::collides;
 
 use super::{ApiTask, Request};
-use crate::clock;
 use crate::jetstream::stream::Stream;
+use crate::jetstream::time;
 
 /// Names per page.
 pub(super) const NAMES_MAX: u64 = 1024;
@@ -90,7 +90,7 @@ impl ApiTask {
         let mut infos = Vec::with_capacity(streams.len());
         for stream in streams {
             let info = stream.execute_read(|task| {
-                let mut info = task.group.info(clock::now());
+                let mut info = task.group.info(time::now());
                 info.config = task.group.stream().config().clone();
                 info
             });

@@ -137,7 +137,7 @@ impl RequestQueue {
 }
 
 /// Reports dropped requests in the log and to the system account.
-pub(super) fn report_dropped(host: &Arc<dyn Host>, dropped: Dropped) {
+pub(super) fn report_dropped(host: &Arc<Host>, dropped: Dropped) {
     if dropped.requests == 0 {
         return;
     }

@@ -14,8 +14,8 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_subject::Filter;
 
 use super::{ApiTask, Request, StreamApiRequest, audit};
-use crate::clock;
 use crate::jetstream::stream_task::StreamTask;
+use crate::jetstream::time;
 use crate::spawn::run_blocking;
 
 /// Maximum number of deleted sequences in a response. nats-server has no limit; this many fit in the largest message.
@@ -73,7 +73,7 @@ impl ApiTask {
         }
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let mut info = stream
-            .execute(|task| task.group.info(clock::now()))
+            .execute(|task| task.group.info(time::now()))
             .await
             .ok_or(errors::STREAM_NOT_FOUND)?;
         // nats-server omits the domain here.
@@ -133,7 +133,7 @@ impl ApiTask {
 impl StreamApiRequest {
     pub(super) fn stream_info(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let params: StreamInfoRequest = self.parse("JSApiStreamInfoRequest")?;
-        let mut info = task.group.info(clock::now());
+        let mut info = task.group.info(time::now());
         if params.deleted_details {
             let runs = task.group.store().deleted(DELETED_MAX);
             info.state.deleted = runs

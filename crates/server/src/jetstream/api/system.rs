@@ -312,7 +312,7 @@ impl SystemApiTask {
         let host = &self.jetstream.host;
         let name = natterjack_proto::quote::quote(host.name().as_bytes());
         out.pop();
-        out.extend_from_slice(format!(",\"server\":{name},\"server_id\":\"{}\"", host.id()).as_bytes());
+        out.extend_from_slice(format!(",\"server\":{name},\"server_id\":\"{}\"", host.broker.id).as_bytes());
         if refusal.is_none() {
             meta.peers.start_rescue();
             let new_quorum = meta.peers.count_online(members).min(quorum);

@@ -35,7 +35,7 @@ pub(super) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
         o.text("reason", reason);
         o.omit("domain", &meta.host.options().jetstream.domain);
     });
-    if let Some(account) = meta.host.accounts().get(&stream.account) {
+    if let Some(account) = meta.host.broker.accounts.get(&stream.account) {
         let mut outbox = Outbox::new(&meta.host, &account);
         outbox.advisory(subject.as_bytes(), &body);
         outbox.dispatcher.flush();
@@ -199,7 +199,7 @@ fn announce_server_event(
     publish_advisory(host, &format!("{ADVISORY_PREFIX}SERVER.{subject}"), || {
         event(kind, |o| {
             o.text("server", host.name());
-            o.text("server_id", host.id());
+            o.text("server_id", &host.broker.id);
             extra_fields(o);
             o.text("cluster", &meta.cluster_name());
             o.omit("domain", &host.options().jetstream.domain);

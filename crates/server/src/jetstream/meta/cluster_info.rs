@@ -26,6 +26,7 @@ use super::group::MetaGroup;
 use super::local_replicas::OpenReplica;
 use super::requests::StreamChange;
 use crate::clock;
+use crate::jetstream::time;
 use crate::peers::Peer;
 
 /// Time since a peer was last seen after which it is not reported as `current`.
@@ -272,7 +273,7 @@ impl MetaGroup {
         let peers = self.peers.all();
         info.leader = leader.map_or_else(String::new, |leader| server_name(&peers, leader));
         info.system_account = true;
-        info.traffic_account = self.host.system_account().to_owned();
+        info.traffic_account = self.host.broker.system_account().to_owned();
         let except = leader.map(|_| self.peers.me());
         info.replicas = peer_infos(servers, except, status, &peers);
     }
@@ -410,7 +411,7 @@ impl MetaGroup {
 /// Encodes a stream's info for STREAM.LIST.
 pub(super) async fn stream_list_entry(meta: &MetaGroup, group: u64, stream: &Stream) -> Option<Vec<u8>> {
     let info = stream.execute_read(|task| {
-        let mut info = task.group.info(clock::now());
+        let mut info = task.group.info(time::now());
         info.config = task.group.stream().config().clone();
         info
     });
@@ -425,7 +426,7 @@ pub(super) async fn stream_response(
     stream: &Stream,
     change: StreamChange,
 ) -> Option<Vec<u8>> {
-    let mut info = stream.execute(|task| task.group.info(clock::now())).await?;
+    let mut info = stream.execute(|task| task.group.info(time::now())).await?;
     if matches!(change, StreamChange::Created | StreamChange::Existing) {
         // nats-server omits the domain here.
         info.domain.clear();

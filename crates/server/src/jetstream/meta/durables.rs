@@ -20,6 +20,7 @@ use super::local_replicas::OpenReplica;
 use super::requests::RecordDurables;
 use crate::clock;
 use crate::jetstream::stream_task::StreamTask;
+use crate::jetstream::time;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of changed names that are tracked individually. Beyond it, all consumers count as changed.
@@ -83,7 +84,7 @@ async fn recreate_consumer(replica: &OpenReplica, name: String, config: Consumer
             tracing::warn!(
                 "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
             );
-            let command = task.group.prepare_consumer(name, config, clock::now());
+            let command = task.group.prepare_consumer(name, config, time::now());
             task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));
         }
     };

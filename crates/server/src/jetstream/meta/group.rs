@@ -30,7 +30,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct MetaGroup {
     state: MetaState,
     jetstream: Weak<JetStream>,
-    pub(super) host: Arc<dyn Host>,
+    pub(super) host: Arc<Host>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) local_replicas: LocalReplicas,
     /// Cached consumer names, for streams that go offline.

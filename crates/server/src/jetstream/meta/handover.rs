@@ -35,7 +35,7 @@ use super::requests;
 use crate::clock;
 use crate::jetstream::stream::Stream;
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
-use crate::jetstream::subscriptions;
+use crate::jetstream::{subscriptions, time};
 use crate::peers::Peer;
 
 /// Time for an interest change to take effect on other servers, in addition to a round trip.
@@ -126,7 +126,7 @@ impl DeliveryPause {
     }
 
     fn apply(task: &mut StreamTask, until_ns: u64) {
-        let (consumers, now) = (task.group.consumers(), clock::now());
+        let (consumers, now) = (task.group.consumers(), time::now());
         for id in consumers.ids().collect::<Vec<_>>() {
             consumers.pause_deliveries(id, until_ns, now);
         }
@@ -147,7 +147,7 @@ impl Drop for DeliveryPause {
     fn drop(&mut self) {
         let until_ns = self.until_ns;
         self.stream.submit(move |task| {
-            let (consumers, now) = (task.group.consumers(), clock::now());
+            let (consumers, now) = (task.group.consumers(), time::now());
             for id in consumers.ids().collect::<Vec<_>>() {
                 consumers.resume_deliveries(id, until_ns, now);
             }
@@ -301,7 +301,7 @@ impl MetaGroup {
         let Some(assigned) = self.read(|registry| registry.group(group).cloned()) else {
             return false;
         };
-        let pulls = Base64Bytes::new(&pulls.encode(clock::now()));
+        let pulls = Base64Bytes::new(&pulls.encode(time::now()));
         let request = HandoverRequest::Offer { consumer, pulls };
         let message = requests::Handover { group, request };
         let adopted = await_leader(self, &assigned, &message, OFFER_TIMEOUT);
@@ -352,7 +352,7 @@ impl MetaGroup {
                 let until_ns = pause.until_ns + 1;
                 stream.submit(move |task| {
                     let consumers = task.group.consumers();
-                    consumers.pause_deliveries(consumer, until_ns, clock::now());
+                    consumers.pause_deliveries(consumer, until_ns, time::now());
                 });
             }
             HandoverRequest::FastBatches(batches) => {

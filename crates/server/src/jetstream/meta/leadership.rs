@@ -39,7 +39,7 @@ impl MetaGroup {
     pub(crate) fn stream_to_move(&self, account: &str, name: &str) -> Result<Arc<Assigned>, ApiError> {
         match self.read(|registry| registry.stream(account, name).cloned()) {
             Some(assigned) => Ok(assigned),
-            None if self.host.accounts().get(account).is_none() => Err(errors::NO_ACCOUNT),
+            None if self.host.broker.accounts.get(account).is_none() => Err(errors::NO_ACCOUNT),
             None => Err(errors::STREAM_NOT_FOUND),
         }
     }

@@ -107,7 +107,7 @@ impl Node for MetaGroup {
     fn routed(&self) -> BoxFuture<'_, (usize, usize)> {
         Box::pin(async {
             let (mut routed, mut without_jetstream) = (0, 0);
-            let Some(cluster) = self.host.cluster() else {
+            let Some(cluster) = self.host.broker.cluster.get() else {
                 return (0, 0);
             };
             let port = cluster.listening.get().map_or(0, SocketAddr::port);

@@ -36,7 +36,7 @@ impl MetaGroup {
     /// Disables JetStream once this server is removed and has no replicas left.
     pub(super) fn disable_if_removed(&self) {
         if self.peers.is_removed() && self.stored().is_empty() {
-            Arc::clone(&self.host).disable_jetstream();
+            Arc::clone(&self.host).disable_in_background();
         }
     }
 }

@@ -28,8 +28,8 @@ use super::divergence::ReplicaDigest;
 use super::group::MetaGroup;
 use super::handover::HandoverRequest;
 use super::local_replicas::OpenReplica;
-use crate::clock;
 use crate::peers::Topic;
+use crate::{clock, operator};
 
 /// Initial interval of polling for the effect of a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -196,7 +196,7 @@ impl MetaGroup {
             ChangedNames(r) => self.consumer_name_updates(r.since),
             ReplicaContent(r) => self.replica_digest(r.group).await,
             StreamSizes(_) => self.led_stream_sizes(),
-            FetchAccount(r) => Arc::clone(&self.host).fetch_account(r.account).await,
+            FetchAccount(r) => operator::ensure_account(&self.host.broker, &r.account).await,
             Accounts(_) => jetstream.enabled_accounts(),
         });
         rpc::answer(self, from, request).await

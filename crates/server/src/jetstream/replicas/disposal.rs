@@ -12,11 +12,10 @@ use natterjack_raft::member::AppliedState;
 use natterjack_store::{Committed, GroupId, MemberLog, StreamOptions};
 use tokio::sync::oneshot;
 
-use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::stored_replicas::read_entries_after;
 use crate::jetstream::stream_task::{Ended, Log};
-use crate::jetstream::{JetStream, strays, subscriptions, upstream};
+use crate::jetstream::{JetStream, strays, subscriptions, time, upstream};
 use crate::spawn::run_blocking;
 
 impl JsAccount {
@@ -99,7 +98,7 @@ impl JetStream {
             checkpoint.as_ref().map(|(at, state)| (*at, state.as_ref())),
         );
         let group =
-            StreamGroup::restore_replica(config, created, messages, Names::default(), from, clock::now());
+            StreamGroup::restore_replica(config, created, messages, Names::default(), from, time::now());
         self.dispose(group_id, local, group, &log, disposal).await?;
         if disposal == Disposal::Delete {
             tracing::info!(
@@ -146,12 +145,12 @@ impl JetStream {
 /// Applies the rest of `log` and writes a checkpoint, so that the stream's folder has all messages without the journal.
 async fn checkpoint_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), String> {
     let applied = group.applied();
-    let mut replay = |index, body| group.replay(&Committed { index, body }, clock::now(), &mut Silent);
+    let mut replay = |index, body| group.replay(&Committed { index, body }, time::now(), &mut Silent);
     run_blocking(true, || read_entries_after(log, applied, &mut replay)).map_err(|e| e.to_string())?;
     let (applied, state) = (group.applied(), bytes::Bytes::from(group.checkpoint()));
     await_saved::<TokioRuntime, _>(|| {
         let store = group.store();
-        let _busy = store.upkeep(clock::now().wall_ns);
+        let _busy = store.upkeep(time::now().wall_ns);
         let is_saved = store.checkpointed() >= applied;
         if !is_saved {
             store.checkpoint(applied, state.clone());

@@ -22,12 +22,10 @@ use parking_lot::Mutex;
 use super::*;
 use crate::active_config::ActiveConfig;
 use crate::clock;
-use crate::host::{restart_jetstream, start_jetstream};
 use crate::jetstream::Host;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 
 const ALL: [ServerId; 3] = [1, 2, 3];
 
@@ -154,17 +152,16 @@ impl Service for Collector {
 
 /// Sends a request inside `server`, and waits for `count` replies.
 pub(in crate::jetstream) async fn request(
-    broker: &Arc<Broker>,
+    host: &Arc<Host>,
     subject: &str,
     payload: &str,
     count: usize,
 ) -> Vec<(String, String)> {
     let collector = Arc::new(Collector::default());
-    let account = broker.jetstream().unwrap().account("$G").unwrap();
+    let account = host.jetstream().unwrap().account("$G").unwrap();
     let reply = format!("_INBOX.{}", rand::random::<u64>());
     let sub = Sub::service(reply.as_bytes(), Arc::clone(&collector) as Arc<dyn Service>);
     account.account.subscribe(&sub);
-    let host: Arc<dyn Host> = Arc::clone(broker) as _;
     let mut outbox = Outbox::new(&host, &account.account);
     outbox.send(
         subject.as_bytes(),
@@ -182,7 +179,7 @@ pub(in crate::jetstream) async fn request(
 /// A server with its store.
 struct Node {
     id: ServerId,
-    broker: Arc<Broker>,
+    host: Arc<Host>,
     net: MemoryNetwork,
     _folder: tempfile::TempDir,
 }
@@ -196,22 +193,22 @@ impl Node {
         };
         options.jetstream.enabled = true;
         options.jetstream.store_dir = Some(folder.path().to_string_lossy().into_owned());
-        let broker = Broker::new(options).unwrap();
-        start_jetstream(&broker).unwrap();
+        let host = Host::new(crate::broker::Broker::new(options, "test").unwrap());
+        host.start().unwrap();
         Self {
             id,
-            broker,
+            host,
             net: net.clone(),
             _folder: folder,
         }
     }
 
     fn account(&self) -> Arc<JsAccount> {
-        self.broker.jetstream().unwrap().account("$G").unwrap()
+        self.host.jetstream().unwrap().account("$G").unwrap()
     }
 
     fn stream(&self) -> Option<Arc<Stream>> {
-        self.broker.jetstream()?.account("$G")?.stream("S")
+        self.host.jetstream()?.account("$G")?.stream("S")
     }
 
     async fn start_replica(&self) {
@@ -242,14 +239,17 @@ impl Node {
     }
 
     async fn set_jetstream_enabled(&self, enabled: bool) {
-        let mut options = self.broker.config.load().options.clone();
+        let mut options = self.host.broker.config.load().options.clone();
         options.jetstream.enabled = enabled;
-        self.broker.config.store(Arc::new(ActiveConfig::new(options)));
-        restart_jetstream(&self.broker).await;
+        self.host
+            .broker
+            .config
+            .store(Arc::new(ActiveConfig::new(options)));
+        self.host.restart().await;
     }
 
     async fn request(&self, subject: &str, payload: &str, count: usize) -> Vec<(String, String)> {
-        request(&self.broker, subject, payload, count).await
+        request(&self.host, subject, payload, count).await
     }
 
     async fn publish(&self, numbers: std::ops::Range<u32>) {
@@ -329,7 +329,7 @@ async fn a_stream_survives_the_loss_of_its_leader() {
 
     nodes[other].set_jetstream_enabled(false).await;
     nodes[other].set_jetstream_enabled(true).await;
-    let jetstream = nodes[other].broker.jetstream().unwrap();
+    let jetstream = nodes[other].host.jetstream().unwrap();
     assert_eq!(jetstream.stored_replicas(), [77]);
     let decide = |created| {
         assert_eq!(created, Some(GoTime(1)));

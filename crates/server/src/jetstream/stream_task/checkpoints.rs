@@ -11,8 +11,8 @@ use natterjack_jetstream::Now;
 use tokio::time::timeout;
 
 use super::{OVERLOAD_POLL_INTERVAL, StreamTask};
-use crate::clock;
 use crate::jetstream::inbox::{Inbox, Item};
+use crate::jetstream::time;
 
 /// Interval of upkeep while the stream changes.
 const UPKEEP_INTERVAL_NS: u64 = 250_000_000;
@@ -24,7 +24,7 @@ const BUSY_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 impl StreamTask {
     /// Runs the upkeep of an overloaded store, and waits briefly for it to copy its buffered messages to a segment.
     pub(super) async fn wait_for_store(&mut self) {
-        self.upkeep(clock::now());
+        self.upkeep(time::now());
         if self.group.store().is_behind() {
             // New events do not end this wait.
             let _timed_out = timeout(OVERLOAD_POLL_INTERVAL, self.stream.job_ended.notified()).await;
@@ -81,7 +81,7 @@ impl StreamTask {
         }
         self.wants_checkpoint = false;
         loop {
-            self.force_write_proposals(clock::now());
+            self.force_write_proposals(time::now());
             if self.group.is_settled() {
                 break;
             }
@@ -91,7 +91,7 @@ impl StreamTask {
             let items = std::mem::take(&mut inbox.items);
             for item in items {
                 match item {
-                    Item::Committed(result) => self.on_committed(&result, clock::now()),
+                    Item::Committed(result) => self.on_committed(&result, time::now()),
                     other => inbox.items.push(other),
                 }
             }
@@ -112,7 +112,7 @@ impl StreamTask {
         self.leave_raft_groups();
         self.group.stop(&mut self.outbox);
         // Collect a finished checkpoint, which would block the next one.
-        let _busy = self.group.store().upkeep(clock::now().wall_ns);
+        let _busy = self.group.store().upkeep(time::now().wall_ns);
         let applied = self.group.applied();
         let is_far_ahead = self.group.store().is_far_ahead(applied);
         // A restarted replica applies its log only once it has a leader, and reports its checkpoint's state until then.

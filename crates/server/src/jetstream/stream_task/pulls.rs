@@ -16,6 +16,7 @@ use natterjack_raft::member::ServerId;
 use super::{Log, StreamTask};
 use crate::clock;
 use crate::jetstream::meta::{Base64Bytes, MetaGroup, MissedRequest};
+use crate::jetstream::time;
 use crate::router::message::Routed;
 
 /// Minimum interval between two updates of the copies.
@@ -70,8 +71,7 @@ impl StreamTask {
 
     /// Passes a pull request to its consumer.
     pub(super) fn dispatch_pull(&mut self, id: u32, reply: &[u8], body: &[u8]) {
-        self.group
-            .on_pull(id, clock::now(), reply, body, &mut self.outbox);
+        self.group.on_pull(id, time::now(), reply, body, &mut self.outbox);
         if self.outbox.moved_pulls.is_some() {
             self.pulls.unshared.insert(id);
         }
@@ -92,7 +92,7 @@ impl StreamTask {
             let Some(pulls) = self.group.consumers().waiting_pulls(id) else {
                 continue;
             };
-            let pulls = pulls.encode(clock::now());
+            let pulls = pulls.encode(time::now());
             match (pulls.is_empty(), new.contains(&id)) {
                 (true, _) => {}
                 (false, true) => self.share_later(id, REPEAT_DELAY, |pulls| &mut pulls.to_repeat),
@@ -125,7 +125,7 @@ impl StreamTask {
 
     /// Stores copies of the pulls that wait on server `from`.
     pub(in crate::jetstream) fn store_pull_copies(&mut self, from: ServerId, copies: &[(u32, Base64Bytes)]) {
-        let now = clock::now();
+        let now = time::now();
         let decode = |(id, pulls): &(u32, Base64Bytes)| {
             Some((*id, (from, WaitingPulls::decode(&pulls.bytes(), now)?)))
         };
@@ -151,11 +151,11 @@ impl StreamTask {
             stream.submit(move |task| {
                 if task.serves_consumer(id)
                     && let Some((_, mut pulls)) = task.pulls.copies.remove(&id)
-                    && pulls.retain_live(clock::now(), &task.outbox)
+                    && pulls.retain_live(time::now(), &task.outbox)
                 {
                     task.group
                         .consumers()
-                        .recover_pulls(id, pulls, clock::now(), &mut task.outbox);
+                        .recover_pulls(id, pulls, time::now(), &mut task.outbox);
                     task.pulls.unshared.insert(id);
                 }
             });
@@ -204,7 +204,7 @@ impl StreamTask {
         {
             self.pulls.copies.remove(&id);
         }
-        let now = clock::now();
+        let now = time::now();
         let pulls = WaitingPulls::decode(&pulls.bytes(), now).filter(|_| self.serves_consumer(id))?;
         self.group.consumers().adopt_pulls(id, pulls, now);
         self.pulls.unshared.insert(id);
@@ -260,7 +260,7 @@ impl StreamTask {
             let subject = request.ack_subject.as_ref().map(Base64Bytes::bytes);
             if let Some(ack) = subject.as_deref().and_then(AckSubject::parse) {
                 let body = (body.as_slice(), reply.as_deref());
-                self.group.on_ack(id, clock::now(), &ack, body, &mut self.outbox);
+                self.group.on_ack(id, time::now(), &ack, body, &mut self.outbox);
             } else if let Some(reply) = reply.filter(|reply| !self.group.consumers().has_pull(id, reply)) {
                 self.dispatch_pull(id, &reply, &body);
             }

@@ -9,8 +9,8 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_raft::member::ServerId;
 
 use super::{Log, StreamTask};
-use crate::clock;
 use crate::jetstream::meta::{consumer_elected, consumer_replica_count};
+use crate::jetstream::time;
 
 /// The server that serves a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl StreamTask {
 
     /// Handles a follower's report. Runs on the stream's leader.
     pub(in crate::jetstream) fn on_report(&mut self, from: ServerId, report: &[u8]) {
-        self.group.on_report(from, report, clock::now());
+        self.group.on_report(from, report, time::now());
     }
 
     /// Updates routing and interest for the consumers that have moved to or from this server. Returns whether there
@@ -126,7 +126,7 @@ impl StreamTask {
             .map(|(id, _)| id)
             .collect();
         for id in lost {
-            self.group.hand_over(id, 0, clock::now(), &mut self.outbox);
+            self.group.hand_over(id, 0, time::now(), &mut self.outbox);
         }
     }
 
@@ -136,7 +136,7 @@ impl StreamTask {
         if self.group.consumer_group(id).is_some() {
             return self.group.transfer_group_leadership(id, server);
         }
-        self.group.hand_over(id, server, clock::now(), &mut self.outbox);
+        self.group.hand_over(id, server, time::now(), &mut self.outbox);
         true
     }
 

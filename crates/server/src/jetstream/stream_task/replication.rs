@@ -16,11 +16,10 @@ use natterjack_store::EntryBody;
 
 use super::consumer_creation::CreationQueue;
 use super::{Log, StreamTask};
-use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::group_network::GroupNetwork;
 use crate::jetstream::meta::ReplicaDigest;
-use crate::jetstream::{storage, subscriptions, upstream};
+use crate::jetstream::{storage, subscriptions, time, upstream};
 use crate::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 
 /// The error while too many peers have a full disk. It matches a standalone server's text.
@@ -106,7 +105,7 @@ impl StreamTask {
             _ => false,
         };
         let is_slow = is_large || (is_own && self.group.is_next_long());
-        let (group, outbox, now) = (&mut self.group, &mut self.outbox, clock::now());
+        let (group, outbox, now) = (&mut self.group, &mut self.outbox, time::now());
         let outcomes = run_blocking(is_slow, || replication.driver.on_event(group, event, now, outbox));
         let leader_term = replication.driver.replica.leads();
         if is_command {
@@ -164,7 +163,7 @@ impl StreamTask {
         self.group.propose_first_config();
         let batches = std::mem::take(&mut self.fast_batches);
         self.group
-            .adopt_fast_batches(&batches, clock::now(), &mut self.outbox);
+            .adopt_fast_batches(&batches, time::now(), &mut self.outbox);
         self.stream.changed_consumers.lock().all_changed = true;
         self.stream.leader_term.store(term, Ordering::Release);
         self.stream.consumers.write().clear();
@@ -246,7 +245,7 @@ impl StreamTask {
         &mut self,
         work: impl FnOnce(&mut ReplicaDriver, &mut StreamGroup, Now) -> T,
     ) -> Option<T> {
-        let now = clock::now();
+        let now = time::now();
         self.upkeep(now);
         let Log::Member(replication) = &mut self.log else {
             return None;

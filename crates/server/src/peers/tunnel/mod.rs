@@ -17,17 +17,16 @@ use natterjack_raft::member::{Channel, server_id};
 use prost::Message;
 use tokio::io::DuplexStream;
 
+use super::Peers;
 use super::accept::{self, Caller};
-use super::{Identity, Path, Peers};
+use crate::broker::Broker;
 use crate::clock;
+use crate::raft_channel::{Identity, Path};
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
-use crate::server::Broker;
 use stream::{Packet, PacketReceiver};
 
-/// All tunnel subjects. Links to other JetStream systems deny them, including links to nats-server.
-pub(crate) const SUBJECTS: &str = "$NRG.NJ.>";
 const ANNOUNCE_SUBJECT: &[u8] = b"$NRG.NJ.announce";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Two channels in each direction, for as many servers as the directory holds.
@@ -146,7 +145,7 @@ fn on_announcement(peers: &Arc<Peers>, from: Introduction) -> bool {
     };
     let id = server_id(&server.name);
     if !(peers.is_connected(id, Channel::Quick) && peers.is_connected(id, Channel::Bulk)) {
-        peers.on_discovered(&server.name.clone(), vec![Path::Tunnel(server)]);
+        peers.add_paths(&server.name.clone(), vec![Path::Tunnel(server)]);
     }
     true
 }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use natterjack_proto::route::Queues;
 
-use crate::conn::{Conn, send_no_responders};
+use crate::conn::Conn;
 use crate::leaf::link::Leaf;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::imports::OwnedImportPath;
 use crate::router::message::{Routed, Via, no_responders};
+use crate::router::no_responders::send_no_responders;
 
 #[derive(Debug)]
 enum Source {

@@ -18,7 +18,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use natterjack_jetstream::meta::Assigned;
 use natterjack_subject::sublist::{MatchSet, Sublist, Subscriber};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -29,9 +28,10 @@ use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use super::sub::{Sub, SubRef, Target};
 use crate::account::Account;
+use crate::broker::Broker;
 use crate::clock;
+use crate::hooks::ReplicatedStream;
 use crate::jetstream::leaderless;
-use crate::server::Broker;
 
 /// Maximum time that a publish is deferred, nanoseconds. Official clients time out after 5 s.
 const PUBLISH_WAIT_NS: u64 = 3_000_000_000;
@@ -44,7 +44,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// A stream that is between two leaders.
 #[derive(Debug)]
 struct LeaderChange {
-    stream: Arc<Assigned>,
+    stream: Arc<ReplicatedStream>,
     since_ns: u64,
     /// Oldest first.
     messages: VecDeque<OwnedMessage>,
@@ -67,13 +67,11 @@ impl LeaderChange {
 
 /// A stream and the index of one of its subjects.
 #[derive(Debug, Clone)]
-struct StreamSubject(Arc<Assigned>, usize);
+struct StreamSubject(Arc<ReplicatedStream>, usize);
 
 impl StreamSubject {
-    /// The subjects of `stream`. Empty for a `no_ack` stream, which records traffic for other subscribers and must not
-    /// delay it.
-    fn all(stream: &Arc<Assigned>) -> impl Iterator<Item = Self> {
-        let positions = (0..stream.config.subjects.len()).filter(|_| !stream.config.no_ack);
+    fn all(stream: &Arc<ReplicatedStream>) -> impl Iterator<Item = Self> {
+        let positions = 0..stream.subjects.len();
         positions.map(|at| Self(Arc::clone(stream), at))
     }
 }
@@ -86,7 +84,7 @@ impl Subscriber for StreamSubject {
     }
 
     fn subject(&self) -> &[u8] {
-        self.0.config.subjects[self.1].as_bytes()
+        self.0.subjects[self.1].as_bytes()
     }
 
     fn queue(&self) -> Option<&[u8]> {
@@ -110,8 +108,7 @@ impl State {
         }
         let mut matched = MatchSet::default();
         self.subjects.match_into(subject, &mut matched);
-        self.changes
-            .get_mut(matched.plain.first()?.0.config.name.as_bytes())
+        self.changes.get_mut(matched.plain.first()?.0.name.as_bytes())
     }
 }
 
@@ -180,8 +177,14 @@ impl Deferrals {
         }
     }
 
-    fn begin(&self, state: &mut State, dispatcher: Dispatcher, stream: Arc<Assigned>, lost_pulls: Vec<Pull>) {
-        let name = stream.config.name.as_bytes();
+    fn begin(
+        &self,
+        state: &mut State,
+        dispatcher: Dispatcher,
+        stream: Arc<ReplicatedStream>,
+        lost_pulls: Vec<Pull>,
+    ) {
+        let name = stream.name.as_bytes();
         if state.changes.contains_key(name) {
             return;
         }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_jetstream::meta::Assigned;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::message::OwnedMessage;
 use super::{CONSUMER_WAIT_NS, LeaderChange, State, StreamSubject, recent_pulls};
 use crate::clock;
+use crate::hooks::ReplicatedStream;
 use crate::jetstream::leaderless;
 use crate::router::dispatcher::Dispatcher;
 
@@ -42,7 +42,7 @@ impl State {
 /// Runs until the change of `stream` is over. Messages that arrive while others are routed queue behind them.
 pub(super) async fn run(
     mut dispatcher: Dispatcher,
-    stream: Arc<Assigned>,
+    stream: Arc<ReplicatedStream>,
     elected: Arc<Notify>,
     lost_pulls: Vec<recent_pulls::Pull>,
 ) {
@@ -58,7 +58,7 @@ pub(super) async fn run(
             let has_leader = leaderless::has_leader(&account, &stream);
             let keeps_waiting = expects_leader && !has_leader;
             let now_ns = if keeps_waiting { clock::mono() } else { u64::MAX };
-            let taken = state.take_due(stream.config.name.as_bytes(), now_ns);
+            let taken = state.take_due(stream.name.as_bytes(), now_ns);
             let is_active = !state.changes.is_empty();
             deferrals.is_active.store(is_active, Ordering::Release);
             (has_leader, taken)

@@ -9,8 +9,8 @@ use natterjack_subject::{is_subset, matches};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::broker::Broker;
 use crate::router::sub;
-use crate::server::Broker;
 
 const ACCOUNTS: [&str; 4] = ["A", "B", "C", "D"];
 const SUBJECTS: [&str; 7] = ["a", "a.b", "a.*", "*.b", "a.>", "b.>", "b.a"];
@@ -146,7 +146,7 @@ fn messages_leave_their_account_by_allowed_imports_only() {
             continue;
         }
         linked += 1;
-        let broker = Broker::new(Options::default()).unwrap();
+        let broker = Broker::new(Options::default(), "test").unwrap();
         let deliveries = Arc::new(Mutex::new(Deliveries::new()));
         for account in ACCOUNTS {
             let recorder = Recorder {

@@ -4,17 +4,14 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use natterjack_config::Flags;
 use natterjack_store::{IgnoreRemoved, Seq};
 use tokio::net::TcpSocket;
 
 use super::*;
-use crate::configuration::settings;
-use crate::host::start_jetstream;
+use crate::jetstream::Host;
 use crate::jetstream::replicas::tests::{request, wait_until};
 use crate::jetstream::stream_task::StreamTask;
-use crate::server::Broker;
-use crate::{peers, route};
+use crate::route;
 
 #[test]
 fn a_replica_that_differs_from_a_majority_has_diverged() {
@@ -33,7 +30,7 @@ fn a_replica_that_differs_from_a_majority_has_diverged() {
 }
 
 /// Starts a cluster of `count` servers.
-pub(in crate::jetstream) async fn start_cluster(folder: &Path, count: usize) -> Vec<Arc<Broker>> {
+pub(in crate::jetstream) async fn start_cluster(folder: &Path, count: usize) -> Vec<Arc<Host>> {
     // Linux does not hand out a bound port again, but lets a server listen on it, since this socket does not listen.
     let reserve = |_| {
         let socket = TcpSocket::new_v4().unwrap();
@@ -51,8 +48,7 @@ pub(in crate::jetstream) async fn start_cluster(folder: &Path, count: usize) -> 
 }
 
 /// Starts server `n` of a cluster, without a client port.
-async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Broker> {
-    let file = folder.join(format!("{n}.conf"));
+async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Host> {
     let routes: Vec<String> = ports
         .iter()
         .map(|port| format!("\"nats://127.0.0.1:{port}\""))
@@ -64,27 +60,30 @@ async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Broker> {
         ports[n],
         routes.join(", ")
     );
-    std::fs::write(&file, text).unwrap();
-    let flags = Flags::with_config(Some(file.to_string_lossy().into_owned()));
-    let mut settings = settings(&flags, false).unwrap();
-    let server = Broker::new(settings.options).unwrap();
+    let mut settings = natterjack_config::Settings::default();
+    settings.load(&text, "test.conf", &mut NoIncludes).unwrap();
+    natterjack_config::Flags::default()
+        .apply_to(&mut settings)
+        .unwrap();
+    settings.check().unwrap();
+    let host = Host::new(crate::broker::Broker::new(settings.options, "test").unwrap());
     let mut cluster = settings.cluster.take().unwrap();
     cluster.raft_port = -1;
-    route::init(&server, cluster, None);
-    peers::start(&server).unwrap();
-    let starting = Arc::clone(&server);
-    let started = tokio::task::spawn_blocking(move || start_jetstream(&starting)).await;
+    route::init(&host.broker, cluster, None);
+    host.start_peers().unwrap();
+    let starting = Arc::clone(&host);
+    let started = tokio::task::spawn_blocking(move || starting.start()).await;
     started.unwrap().unwrap();
-    route::start(&server).unwrap();
-    server
+    route::start(&host.broker).unwrap();
+    host
 }
 
 /// A server's only replica, with its group id.
-fn replica(broker: &Broker) -> Option<(u64, OpenReplica)> {
-    broker.jetstream()?.meta_group()?.local_replicas.all().pop()
+fn replica(host: &Host) -> Option<(u64, OpenReplica)> {
+    host.jetstream()?.meta_group()?.local_replicas.all().pop()
 }
 
-async fn digests(servers: &[Arc<Broker>]) -> Option<Vec<ReplicaDigest>> {
+async fn digests(servers: &[Arc<Host>]) -> Option<Vec<ReplicaDigest>> {
     let mut all = Vec::new();
     for server in servers {
         all.push(replica(server)?.1.digest().await?);
@@ -98,8 +97,8 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let servers = start_cluster(folder.path(), 3).await;
     // Send the request through the meta leader, which may not know the other servers' subscriptions yet.
     let meta_leader = wait_until("a leader of the cluster", || async {
-        let leads = |broker: &&Arc<Broker>| {
-            let jetstream = broker.jetstream();
+        let leads = |host: &&Arc<Host>| {
+            let jetstream = host.jetstream();
             jetstream.is_some_and(|jetstream| jetstream.meta_group().is_some_and(|meta| meta.is_leader()))
         };
         servers.iter().find(leads)
@@ -109,7 +108,7 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let created = request(meta_leader, "$JS.API.STREAM.CREATE.S", create, 1).await;
     assert!(created[0].1.contains(r#""created""#), "{created:?}");
     let leader = wait_until("a leader of the stream", || async {
-        let leads = |server: &&Arc<Broker>| replica(server).is_some_and(|(_, replica)| replica.leads());
+        let leads = |server: &&Arc<Host>| replica(server).is_some_and(|(_, replica)| replica.leads());
         servers.iter().find(leads)
     })
     .await;
@@ -129,11 +128,11 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let (group_id, replica) = replica(diverged).unwrap();
     let remove_message = |task: &mut StreamTask| task.group.store().remove(Seq(3), false, &mut IgnoreRemoved);
     assert_eq!(replica.stream.execute(remove_message).await, Some(true));
-    for broker in &servers {
-        let meta = Arc::clone(broker.jetstream().unwrap().meta_group().unwrap());
-        let (group_id, replica) = self::replica(broker).unwrap();
+    for host in &servers {
+        let meta = Arc::clone(host.jetstream().unwrap().meta_group().unwrap());
+        let (group_id, replica) = self::replica(host).unwrap();
         compare(&meta, group_id, &replica).await;
-        if Arc::ptr_eq(broker, diverged) {
+        if Arc::ptr_eq(host, diverged) {
             assert!(
                 !meta.local_replicas.mark_diverged(group_id),
                 "it is marked already"
@@ -148,4 +147,16 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
         (!meta.local_replicas.get(group_id)?.is_diverged()).then_some(())
     })
     .await;
+}
+
+struct NoIncludes;
+
+impl natterjack_conf::Source for NoIncludes {
+    fn include(&mut self, _from: &str, path: &str) -> Result<(String, String), String> {
+        Err(format!("no file {path}"))
+    }
+
+    fn env(&self, _name: &str) -> Option<String> {
+        None
+    }
 }

@@ -13,8 +13,8 @@ async fn an_entry_of_a_later_version_stops_the_member() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_cluster(folder.path(), 2).await;
     let (meta, term) = wait_until("a leader of the cluster", || async {
-        servers.iter().find_map(|broker| {
-            let meta = Arc::clone(broker.jetstream()?.meta_group()?);
+        servers.iter().find_map(|host| {
+            let meta = Arc::clone(host.jetstream()?.meta_group()?);
             let term = meta.is_leader().then(|| meta.status().term)?;
             Some((meta, term))
         })

@@ -119,7 +119,7 @@ fn a_backup_is_read_and_edited_without_a_server() {
     let archive = dir.path().join("full/stream.arc.s2");
     let bytes = std::fs::read(&archive).unwrap();
     std::fs::write(&archive, &bytes[..bytes.len() / 2]).unwrap();
-    assert!(fails(&server, &format!("backup validate {at}/full")).contains("damaged"));
+    assert!(fails(&server, &format!("backup validate {at}/full")).contains("corrupt"));
 }
 
 #[test]

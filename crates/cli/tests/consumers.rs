@@ -46,7 +46,7 @@ fn streams_and_consumers_are_found_by_expressions() {
         found("lower(config.name) matches \"^o\" && config.max_age > 0"),
         "OLD\n"
     );
-    assert!(fails(&server, "str find --expression 'state.messages >'").contains("lacks a value"));
+    assert!(fails(&server, "str find --expression 'state.messages >'").contains("missing a value"));
     for (name, most) in [("FEW", 5), ("MANY", 500)] {
         ok(
             &server,
@@ -144,7 +144,7 @@ fn configurations_to_begin_with() {
     let dir = tempfile::tempdir().unwrap();
     let target = dir.path().join("new").display().to_string();
     ok(&server, &format!("server generate {target} --source server"));
-    assert!(fails(&server, &format!("server generate {target}")).contains("exists already"));
+    assert!(fails(&server, &format!("server generate {target}")).contains("already exists"));
     let text = std::fs::read_to_string(dir.path().join("new/server.conf")).unwrap();
     let password = text.split("user: app, password: \"").nth(1).unwrap();
     let password = password.split('"').next().unwrap();

@@ -79,6 +79,6 @@ fn a_socks_proxy_leads_to_the_server() {
         &server,
         &format!("pub a b --socks-proxy socks5://127.0.0.1:{port}"),
     );
-    assert!(refused.contains("another login"), "{refused}");
+    assert!(refused.contains("unsupported authentication method"), "{refused}");
     assert!(fails(&server, "pub a b --socks-proxy http://127.0.0.1:1").contains("SOCKS proxy"));
 }

@@ -11,10 +11,10 @@ fn errors_reach_the_person() {
         "natterjack: stream not found (10059)\n"
     );
     assert!(fails(&server, "str add ORDERS --subjects a --max-age soon").contains("'soon'"));
-    assert!(fails(&server, "str add 'a b' --subjects a").contains("no valid name"));
+    assert!(fails(&server, "str add 'a b' --subjects a").contains("not a valid name"));
     assert!(fails(&server, "str rm ORDERS").contains("--force"));
     assert!(fails(&server, "str add").contains("name of the stream is missing"));
-    assert!(fails(&server, "pub -J nobody.listens x").contains("no stream keeps"));
+    assert!(fails(&server, "pub -J nobody.listens x").contains("no stream listens"));
 }
 
 #[test]

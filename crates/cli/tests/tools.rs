@@ -44,14 +44,14 @@ fn benchmarks_count_their_messages() {
         text.contains("NATS Core NATS publisher aggregated stats: ") && text.contains("[2] "),
         "{text}"
     );
-    assert!(fails(&server, "bench pub b --size 1GB").contains("no server takes more"));
+    assert!(fails(&server, "bench pub b --size 1GB").contains("no server accepts more"));
     assert!(fails(&server, "bench js fetch --stream nobody --msgs 1").contains("stream not found"));
 }
 
 #[test]
 fn services_are_found_and_asked() {
     let server = Server::start();
-    assert!(fails(&server, "service ls --timeout 200ms").contains("no service answered"));
+    assert!(fails(&server, "service ls --timeout 200ms").contains("no service responded"));
     let service = start(&server, "service serve greeter");
     assert_eq!(json(&server, "service ls --json")[0]["name"], "greeter");
     assert!(ok(&server, "service info greeter").contains("Subject: greeter.echo"));

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use crate::certificates;
 use crate::connect::without_password;
 use crate::server::{connections, system};
-use crate::session::{Session, typed};
+use crate::session::{Session, from_value};
 use crate::stream::backup;
 use crate::values::now;
-use crate::view::{Cell, Sheet, Table, human, say};
+use crate::view::{Cell, Sheet, Table, human, outln};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -44,9 +44,9 @@ async fn info(session: &Session) -> anyhow::Result<()> {
     let client = session.client().await?;
     let rtt = ping(client).await?;
     let server = client.server_info();
-    let answer = session.request("$SYS.REQ.USER.INFO", b"").await.ok();
-    let user: Value = answer
-        .and_then(|answer| serde_json::from_slice(answer.payload()).ok())
+    let response = session.request("$SYS.REQ.USER.INFO", b"").await.ok();
+    let user: Value = response
+        .and_then(|response| serde_json::from_slice(response.payload()).ok())
         .unwrap_or_default();
     let user = &user["data"];
     let text = |name: &str| user[name].as_str().unwrap_or_default().to_owned();
@@ -88,7 +88,7 @@ async fn info(session: &Session) -> anyhow::Result<()> {
     sheet.row("TLS Connection", if server.tls_required { "yes" } else { "no" });
     permissions(&mut sheet, &user["permissions"]);
     match session.api("INFO", &Value::Null).await {
-        Ok(info) => jetstream(&mut sheet, &typed(&info)?),
+        Ok(info) => jetstream(&mut sheet, &from_value(&info)?),
         Err(error) => {
             sheet.section("JetStream Account Information");
             sheet.row("Error", format!("{error:#}"));
@@ -118,7 +118,7 @@ fn permissions(sheet: &mut Sheet, permissions: &Value) {
 }
 
 /// Formats usage as `USED of LIMIT`. A negative limit is unlimited.
-fn used(used: u64, limit: i64, show: impl Fn(u64) -> String) -> Cell {
+fn usage_cell(used: u64, limit: i64, show: impl Fn(u64) -> String) -> Cell {
     let limit = u64::try_from(limit)
         .ok()
         .map_or_else(|| "Unlimited".to_owned(), &show);
@@ -135,7 +135,7 @@ fn jetstream(sheet: &mut Sheet, info: &AccountInfo) {
     sheet.row("API Requests", info.api.total);
     sheet.row("API Errors", info.api.errors);
     sheet.text("Domain", &info.domain);
-    let own = [(
+    let default_tier = [(
         "Default".to_owned(),
         (
             &info.limits,
@@ -152,7 +152,7 @@ fn jetstream(sheet: &mut Sheet, info: &AccountInfo) {
         )
     });
     let tiers: Vec<_> = if info.tiers.is_empty() {
-        own.into_iter().collect()
+        default_tier.into_iter().collect()
     } else {
         tiers.collect()
     };
@@ -163,15 +163,15 @@ fn jetstream(sheet: &mut Sheet, info: &AccountInfo) {
             "Consumer Maximum Ack Pending",
             Cell::limit(limits.max_ack_pending),
         );
-        sheet.row("Memory", used(memory, limits.max_memory, human::bytes));
-        sheet.row("Storage", used(storage, limits.max_storage, human::bytes));
-        sheet.row("Streams", used(streams, limits.max_streams, number));
-        sheet.row("Consumers", used(consumers, limits.max_consumers, number));
-        sizes(sheet, limits);
+        sheet.row("Memory", usage_cell(memory, limits.max_memory, human::bytes));
+        sheet.row("Storage", usage_cell(storage, limits.max_storage, human::bytes));
+        sheet.row("Streams", usage_cell(streams, limits.max_streams, number));
+        sheet.row("Consumers", usage_cell(consumers, limits.max_consumers, number));
+        per_stream_limits(sheet, limits);
     }
 }
 
-fn sizes(sheet: &mut Sheet, limits: &Limits) {
+fn per_stream_limits(sheet: &mut Sheet, limits: &Limits) {
     sheet.row(
         "Memory Per Stream",
         Cell::size_limit(limits.memory_max_stream_bytes),
@@ -183,7 +183,7 @@ fn sizes(sheet: &mut Sheet, limits: &Limits) {
 }
 
 async fn statistics(session: &Session) -> anyhow::Result<()> {
-    let answers = system::gather(session, "$SYS.REQ.ACCOUNT.PING.STATZ", &json!({})).await?;
+    let responses = system::gather(session, "$SYS.REQ.ACCOUNT.PING.STATZ", &json!({})).await?;
     let headers = [
         "Server",
         "Cluster",
@@ -199,15 +199,15 @@ async fn statistics(session: &Session) -> anyhow::Result<()> {
         "Slow Consumers",
     ];
     let mut table = Table::new("Server Statistics", &headers);
-    for answer in &answers {
-        for account in answer["data"]["account_statz"].as_array().into_iter().flatten() {
+    for response in &responses {
+        for account in response["data"]["account_statz"].as_array().into_iter().flatten() {
             let number = |value: &Value| value.as_u64().unwrap_or(0);
-            let server = |name: &str| answer["server"][name].as_str().unwrap_or_default();
+            let server = |name: &str| response["server"][name].as_str().unwrap_or_default();
             table.row([
                 Cell::from(server("name")),
                 Cell::from(server("cluster")),
                 Cell::from(server("ver")),
-                Cell::from(system::tags(&answer["server"])),
+                Cell::from(system::tags(&response["server"])),
                 Cell::from(number(&account["conns"])),
                 Cell::from(number(&account["num_subscriptions"])),
                 Cell::from(number(&account["leafnodes"])),
@@ -255,7 +255,7 @@ pub(crate) async fn rtt(session: &Session) -> anyhow::Result<()> {
         );
     }
     for (url, rtt, _) in servers {
-        say!(session, "{url}:\n\n   {url}: {}\n", human::duration(rtt))?;
+        outln!(session, "{url}:\n\n   {url}: {}\n", human::duration(rtt))?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ pub(crate) struct Args {
     /// Full name of the command, e.g. `stream add`.
     pub(crate) path: &'static str,
     given: HashMap<String, Vec<String>>,
-    otherwise: HashMap<&'static str, String>,
+    fallbacks: HashMap<&'static str, String>,
 }
 
 impl Args {
@@ -28,21 +28,21 @@ impl Args {
     ///
     /// # Errors
     /// clap's usage error, which also carries the output of `--help`.
-    pub(crate) fn read(line: Vec<OsString>) -> Result<Self, clap::Error> {
+    pub(crate) fn parse(line: Vec<OsString>) -> Result<Self, clap::Error> {
         let words: Vec<String> = line.iter().map(|w| w.to_string_lossy().into_owned()).collect();
         let path = tree::resolve(&words);
         let program = OsString::from(tree::ROOT);
         let matches = tree::command_for(path).try_get_matches_from(std::iter::once(program).chain(line))?;
         let mut given = HashMap::new();
-        let mut at = Some(&matches);
-        while let Some(matches) = at {
+        let mut level = Some(&matches);
+        while let Some(matches) = level {
             collect(matches, &mut given);
-            at = matches.subcommand().map(|(_, matches)| matches);
+            level = matches.subcommand().map(|(_, matches)| matches);
         }
         Ok(Self {
             path,
             given,
-            otherwise: otherwise(path),
+            fallbacks: fallbacks(path),
         })
     }
 
@@ -54,22 +54,22 @@ impl Args {
     /// The value of `name` from the command line, else the environment, else the default.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let given = self.given.get(name).and_then(|values| values.last());
-        given.or_else(|| self.otherwise.get(name)).map(String::as_str)
+        given.or_else(|| self.fallbacks.get(name)).map(String::as_str)
     }
 
     /// Like `text`, but an empty value counts as absent.
-    pub(crate) fn filled(&self, name: &str) -> Option<&str> {
+    pub(crate) fn non_empty(&self, name: &str) -> Option<&str> {
         self.text(name).filter(|text| !text.is_empty())
     }
 
     /// The value as a `String`, empty if absent.
-    pub(crate) fn owned(&self, name: &str) -> String {
+    pub(crate) fn string(&self, name: &str) -> String {
         self.text(name).unwrap_or_default().to_owned()
     }
 
     /// The value of a required argument. Fails if it is absent or empty.
-    pub(crate) fn need(&self, name: &str) -> anyhow::Result<&str> {
-        self.filled(name).ok_or_else(|| anyhow!("{name} is missing"))
+    pub(crate) fn require(&self, name: &str) -> anyhow::Result<&str> {
+        self.non_empty(name).ok_or_else(|| anyhow!("{name} is missing"))
     }
 
     /// All values given on the command line for `name`.
@@ -86,7 +86,7 @@ impl Args {
     }
 
     /// Whether a boolean flag is on.
-    pub(crate) fn on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         self.switch(name).unwrap_or(false)
     }
 
@@ -122,8 +122,8 @@ impl Args {
     }
 
     /// The value as a timestamp. A duration means that long ago.
-    pub(crate) fn when(&self, name: &str) -> anyhow::Result<Option<GoTime>> {
-        self.parsed(name, |text| values::when(text, -1))
+    pub(crate) fn time(&self, name: &str) -> anyhow::Result<Option<GoTime>> {
+        self.parsed(name, |text| values::time(text, -1))
     }
 
     /// The `Key=Value` values as a JSON object.
@@ -139,9 +139,9 @@ impl Args {
     }
 
     /// The headers given with `--header`, each passed through `expand` before it is parsed.
-    pub(crate) fn headers_with(&self, fill: impl Fn(&str) -> String) -> anyhow::Result<HeaderBlock> {
+    pub(crate) fn headers_with(&self, expand: impl Fn(&str) -> String) -> anyhow::Result<HeaderBlock> {
         let mut block = HeaderBlock::new();
-        for header in self.all("header").iter().map(|header| fill(header)) {
+        for header in self.all("header").iter().map(|header| expand(header)) {
             let (name, value) = header
                 .split_once(':')
                 .or_else(|| header.split_once('='))
@@ -152,7 +152,7 @@ impl Args {
     }
 
     fn parsed<T>(&self, name: &str, parse: impl Fn(&str) -> Result<T, String>) -> anyhow::Result<Option<T>> {
-        let parsed = self.filled(name).map(parse).transpose();
+        let parsed = self.non_empty(name).map(parse).transpose();
         parsed.map_err(|error| anyhow!("{name}: {error}"))
     }
 }
@@ -172,7 +172,7 @@ fn collect(matches: &ArgMatches, given: &mut HashMap<String, Vec<String>>) {
 }
 
 /// Fallback values for the command's flags and arguments: environment variables, then defaults.
-fn otherwise(path: &str) -> HashMap<&'static str, String> {
+fn fallbacks(path: &str) -> HashMap<&'static str, String> {
     let mut values = HashMap::new();
     for flag in tree::flags_of(path) {
         let variable = flag
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     fn read(line: &str) -> Args {
-        Args::read(line.split(' ').map(OsString::from).collect()).unwrap()
+        Args::parse(line.split(' ').map(OsString::from).collect()).unwrap()
     }
 
     #[test]
@@ -221,12 +221,12 @@ mod tests {
             (args.switch("ack"), args.switch("deny-purge")),
             (Some(false), None)
         );
-        assert!(args.on("json") && !args.on("defaults") && args.on("allow-direct"));
+        assert!(args.is_on("json") && !args.is_on("defaults") && args.is_on("allow-direct"));
         assert_eq!(args.pairs("metadata").unwrap()["k"], "v");
     }
 
     #[test]
-    fn flags_of_groups_and_of_the_tool_stand_anywhere() {
+    fn inherited_flags_are_accepted_anywhere() {
         let args = read("--timeout 2s bench js --clients 5 pub async x --msgs 1_000");
         assert_eq!(args.path, "bench js pub async");
         assert_eq!(args.duration("timeout").unwrap(), Some(Nanos::from_secs(2)));
@@ -238,9 +238,9 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_named() {
+    fn errors_name_the_invalid_value() {
         let error = |line: &str| {
-            Args::read(line.split(' ').map(OsString::from).collect())
+            Args::parse(line.split(' ').map(OsString::from).collect())
                 .unwrap_err()
                 .to_string()
         };

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use crate::account::nanos;
 use crate::server::connections;
-use crate::server::system::{one, only};
-use crate::session::{Session, pause};
-use crate::view::{human, say};
+use crate::server::system::{request_one, with_server_filters};
+use crate::session::{Session, sleep};
+use crate::view::{human, outln};
 
 /// A raft group whose leader can be moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,21 +28,21 @@ impl Group {
     /// Returns `None` if the group has no leader or is not replicated.
     pub(crate) fn new(name: String, cluster: Option<&ClusterInfo>) -> Option<Self> {
         let cluster = cluster.filter(|cluster| !cluster.leader.is_empty() && !cluster.replicas.is_empty())?;
-        let able = cluster
+        let eligible = cluster
             .replicas
             .iter()
             .filter(|replica| replica.current && !replica.offline);
         Some(Self {
             name,
             leader: cluster.leader.clone(),
-            followers: able.map(|replica| replica.name.clone()).collect(),
+            followers: eligible.map(|replica| replica.name.clone()).collect(),
         })
     }
 }
 
 /// Plans leader moves as (group, from, to). A group moves if its leader leads at least two more groups than one of its
 /// followers.
-fn moves(mut groups: Vec<Group>) -> Vec<(String, String, String)> {
+fn plan_moves(mut groups: Vec<Group>) -> Vec<(String, String, String)> {
     let mut loads: BTreeMap<String, usize> = BTreeMap::new();
     for group in &groups {
         for follower in &group.followers {
@@ -56,23 +56,27 @@ fn moves(mut groups: Vec<Group>) -> Vec<(String, String, String)> {
     loop {
         let load = |server: &String| loads.get(server).copied().unwrap_or(0);
         let mut best: Option<(usize, usize, String)> = None;
-        for (at, group) in groups.iter().enumerate().filter(|(at, _)| !moved.contains(at)) {
+        for (index, group) in groups
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| !moved.contains(index))
+        {
             let Some(to) = group.followers.iter().min_by_key(|server| load(server)) else {
                 continue;
             };
             let gain = load(&group.leader).saturating_sub(load(to));
-            if gain > 1 && best.as_ref().is_none_or(|(most, _, _)| gain > *most) {
-                best = Some((gain, at, to.clone()));
+            if gain > 1 && best.as_ref().is_none_or(|(best_gain, _, _)| gain > *best_gain) {
+                best = Some((gain, index, to.clone()));
             }
         }
-        let Some((_, at, to)) = best else {
+        let Some((_, index, to)) = best else {
             return moves;
         };
-        moved.insert(at);
-        let from = std::mem::replace(&mut groups[at].leader, to.clone());
+        moved.insert(index);
+        let from = std::mem::replace(&mut groups[index].leader, to.clone());
         *loads.entry(from.clone()).or_default() -= 1;
         *loads.entry(to.clone()).or_default() += 1;
-        moves.push((groups[at].name.clone(), from, to));
+        moves.push((groups[index].name.clone(), from, to));
     }
 }
 
@@ -81,10 +85,10 @@ pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -
     if groups.is_empty() {
         bail!("no matching stream or consumer has replicas");
     }
-    let moves = moves(groups);
+    let moves = plan_moves(groups);
     for (name, from, to) in &moves {
         let shown = name.replace('.', " > ");
-        say!(session, "Moving the leader of {shown} from {from} to {to}")?;
+        outln!(session, "Moving the leader of {shown} from {from} to {to}")?;
         session
             .api(
                 &format!("{kind}.LEADER.STEPDOWN.{name}"),
@@ -92,39 +96,44 @@ pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -
             )
             .await?;
     }
-    Ok(say!(session, "Balanced {} leaders", moves.len())?)
+    Ok(outln!(session, "Balanced {} leaders", moves.len())?)
 }
 
 /// Kicks clients from servers with more than their share of connections, so that they reconnect elsewhere.
 pub(crate) async fn clients(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     session.confirm("disconnect clients to rebalance them, which may interrupt their work")?;
-    let mut question = json!({"auth": true});
+    let mut request = json!({"auth": true});
     for (flag, key) in [
         ("account", "acc"),
         ("subject", "filter_subject"),
         ("server-name", "server_name"),
     ] {
-        if let Some(value) = args.filled(flag) {
-            question[key] = value.into();
+        if let Some(value) = args.non_empty(flag) {
+            request[key] = value.into();
         }
     }
-    let answers = connections::all(session, "$SYS.REQ.SERVER.PING.CONNZ", only(session, question)).await?;
+    let responses = connections::all(
+        session,
+        "$SYS.REQ.SERVER.PING.CONNZ",
+        with_server_filters(session, request),
+    )
+    .await?;
     let idle = args.duration("idle")?.unwrap_or_default();
     let kind = args.text("kind").unwrap_or("Client");
-    let own = session.client().await?.server_info().client_id;
-    let able = |connection: &&Value| {
+    let own_cid = session.client().await?.server_info().client_id;
+    let eligible = |connection: &&Value| {
         let last = connection["last_activity"].as_str().unwrap_or_default();
         let last = natterjack_jsapi::GoTime::parse(last).unwrap_or_default();
         connection["kind"].as_str().unwrap_or("Client") == kind
-            && connection["cid"].as_u64() != Some(own)
+            && connection["cid"].as_u64() != Some(own_cid)
             && human::since(last, crate::values::now()) >= idle
     };
     let mut servers: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
-    for answer in &answers {
-        let all = answer["data"]["connections"].as_array().into_iter().flatten();
-        let server = answer["server"]["id"].as_str().unwrap_or_default();
-        servers.entry(server).or_default().extend(all.filter(able));
+    for response in &responses {
+        let all = response["data"]["connections"].as_array().into_iter().flatten();
+        let server = response["server"]["id"].as_str().unwrap_or_default();
+        servers.entry(server).or_default().extend(all.filter(eligible));
     }
     let total: usize = servers.values().map(Vec::len).sum();
     let share = total.div_ceil(servers.len().max(1));
@@ -139,19 +148,19 @@ pub(crate) async fn clients(session: &Session) -> anyhow::Result<()> {
     let time = args
         .duration("duration")?
         .map_or(0, natterjack_jsapi::Nanos::as_u64);
-    let gap = Duration::from_nanos(time / (surplus.len() as u64).max(1));
-    for (at, (server, cid)) in surplus.iter().enumerate() {
-        if at > 0 {
-            pause(gap).await;
+    let delay = Duration::from_nanos(time / (surplus.len() as u64).max(1));
+    for (index, (server, cid)) in surplus.iter().enumerate() {
+        if index > 0 {
+            sleep(delay).await;
         }
-        one(session, server, "KICK", json!({"cid": cid})).await?;
+        request_one(session, server, "KICK", json!({"cid": cid})).await?;
     }
     let took = if surplus.is_empty() {
         Duration::ZERO
     } else {
-        gap * u32::try_from(surplus.len() - 1)?
+        delay * u32::try_from(surplus.len() - 1)?
     };
-    Ok(say!(
+    Ok(outln!(
         session,
         "Balanced {} connections in {}",
         surplus.len(),
@@ -164,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaders_spread_over_servers_that_can_take_them() {
+    fn leaders_are_spread_over_eligible_followers() {
         let group = |name: &str, leader: &str, followers: &[&str]| Group {
             name: name.to_owned(),
             leader: leader.to_owned(),
@@ -173,13 +182,13 @@ mod tests {
         let groups: Vec<Group> = (0..6)
             .map(|n| group(&format!("S{n}"), "a", &["b", "c"]))
             .collect();
-        let moved = moves(groups);
+        let moved = plan_moves(groups);
         assert_eq!(moved.len(), 4);
         assert_eq!(moved.iter().filter(|(_, _, to)| to == "b").count(), 2);
         // No follower has a lower load than the leader.
-        assert!(moves(vec![group("S", "a", &["b"]), group("T", "b", &["a"])]).is_empty());
+        assert!(plan_moves(vec![group("S", "a", &["b"]), group("T", "b", &["a"])]).is_empty());
         assert!(
-            moves(vec![
+            plan_moves(vec![
                 group("S", "a", &[]),
                 group("T", "a", &[]),
                 group("U", "a", &[])

@@ -9,8 +9,8 @@ use x509_parser::prelude::FromDer as _;
 
 use crate::session::Session;
 use crate::values::now;
-use crate::view::output::note;
-use crate::view::{human, say};
+use crate::view::output::log;
+use crate::view::{human, outln};
 
 /// Runs the command. Fails if a certificate has expired or expires soon.
 pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
@@ -20,12 +20,12 @@ pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
     if chain.is_empty() {
         bail!("the connection does not use TLS");
     }
-    if args.on("ocsp") {
-        note("OCSP checks are not supported");
+    if args.is_on("ocsp") {
+        log("OCSP checks are not supported");
     }
-    say!(session, "# TLS certificates of the server: {}\n", chain.len())?;
+    outln!(session, "# TLS certificates of the server: {}\n", chain.len())?;
     let mut problem = None;
-    for (at, der) in chain.iter().enumerate() {
+    for (index, der) in chain.iter().enumerate() {
         let (_, certificate) =
             X509Certificate::from_der(der).context("the server's certificate cannot be parsed")?;
         let subject = certificate.subject();
@@ -36,10 +36,10 @@ pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
                 .timestamp()
                 .saturating_mul(1_000_000_000),
         );
-        say!(
+        outln!(
             session,
             "# cert={} isCA={} Subject=\"{subject}\"",
-            at + 1,
+            index + 1,
             certificate.is_ca()
         )?;
         let found = if end.0 <= now().0 {
@@ -50,13 +50,13 @@ pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
             None
         };
         if let Some(found) = found {
-            say!(session, "# The certificate {found}")?;
+            outln!(session, "# The certificate {found}")?;
             problem
                 .get_or_insert_with(|| format!("the certificate of {subject} {found}: {}", human::time(end)));
         }
         print(session, &certificate, end)?;
-        if args.on("pem") {
-            say!(session, "{}", pem(der))?;
+        if args.is_on("pem") {
+            outln!(session, "{}", pem(der))?;
         }
     }
     match problem {
@@ -67,7 +67,7 @@ pub(crate) async fn report(session: &Session) -> anyhow::Result<()> {
 
 fn print(session: &Session, certificate: &X509Certificate<'_>, end: GoTime) -> anyhow::Result<()> {
     let left = Nanos(end.0.saturating_sub(now().0).max(0));
-    say!(
+    outln!(
         session,
         "#   Expiration: {} ({})",
         human::time(end),
@@ -86,9 +86,9 @@ fn print(session: &Session, certificate: &X509Certificate<'_>, end: GoTime) -> a
         }
     }
     if !list.is_empty() {
-        say!(session, "#   SAN: {}", list.join(", "))?;
+        outln!(session, "#   SAN: {}", list.join(", "))?;
     }
-    say!(session, "#   Serial: {}", certificate.raw_serial_as_string())?;
+    outln!(session, "#   Serial: {}", certificate.raw_serial_as_string())?;
     Ok(())
 }
 

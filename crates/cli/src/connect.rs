@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use natterjack_client::{Client, ConnectOptions, Event};
 
 use crate::context::Context;
-use crate::view::output::note;
+use crate::view::output::log;
 
 /// Connects with the URL, credentials and TLS settings of `context`.
 pub(crate) async fn open(context: &Context, options: ConnectOptions) -> anyhow::Result<Client> {
@@ -17,13 +17,13 @@ pub(crate) async fn open(context: &Context, options: ConnectOptions) -> anyhow::
     drop(tokio::spawn(async move {
         while let Some(event) = events.next().await {
             match event {
-                Event::Disconnected { reason } => note(format_args!(
-                    "The connection was lost: {reason}; reconnecting"
-                )),
-                Event::Reconnected => note("Reconnected"),
-                Event::LameDuck => note("The server entered lame duck mode and will shut down"),
+                Event::Disconnected { reason } => {
+                    log(format_args!("The connection was lost: {reason}; reconnecting"))
+                }
+                Event::Reconnected => log("Reconnected"),
+                Event::LameDuck => log("The server entered lame duck mode and will shut down"),
                 Event::SlowConsumer { subject, dropped } => {
-                    note(format_args!(
+                    log(format_args!(
                         "Slow consumer: {dropped} messages on {subject} were dropped"
                     ));
                 }
@@ -53,53 +53,57 @@ fn credentials(context: &Context, mut options: ConnectOptions) -> anyhow::Result
         options = options.add_client_certificate(&context.cert, &context.key);
     }
     Ok(if !context.user.is_empty() {
-        options.user_password(&context.user, literal(&context.password)?)
+        options.user_password(&context.user, resolve_secret(&context.password)?)
     } else if !context.creds.is_empty() {
-        let text = contents(&context.creds)?;
+        let text = read_credentials(&context.creds)?;
         options
             .credentials(&text)
-            .with_context(|| shown(&context.creds))?
+            .with_context(|| display_name(&context.creds))?
     } else if !context.nkey.is_empty() {
-        let text = contents(&context.nkey)?;
+        let text = read_credentials(&context.nkey)?;
         let seed = text
             .lines()
             .map(str::trim)
             .find(|line| line.starts_with('S') && line.len() >= 58);
-        options.nkey(seed.with_context(|| format!("{} does not contain a seed", shown(&context.nkey)))?)
+        options
+            .nkey(seed.with_context(|| format!("{} does not contain a seed", display_name(&context.nkey)))?)
     } else if !context.user_jwt.is_empty() {
-        let (jwt, seed) = (literal(&context.user_jwt)?, literal(&context.user_seed)?);
+        let (jwt, seed) = (
+            resolve_secret(&context.user_jwt)?,
+            resolve_secret(&context.user_seed)?,
+        );
         let in_file =
             |text: String| std::fs::read_to_string(&text).map_or(text, |file| file.trim().to_owned());
         options.jwt_and_seed(in_file(jwt), in_file(seed))
     } else if !context.token.is_empty() {
-        options.token(literal(&context.token)?)
+        options.token(resolve_secret(&context.token)?)
     } else {
         options
     })
 }
 
 /// Reads credentials from a path, a `file://` URL or an embedded `data:` URL.
-fn contents(place: &str) -> anyhow::Result<String> {
-    if let Some(data) = place.strip_prefix("data:") {
+fn read_credentials(location: &str) -> anyhow::Result<String> {
+    if let Some(data) = location.strip_prefix("data:") {
         let data = data.rsplit(',').next().unwrap_or_default();
         let text = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, data)?;
         return Ok(String::from_utf8(text)?);
     }
-    let path = place.strip_prefix("file://").unwrap_or(place);
+    let path = location.strip_prefix("file://").unwrap_or(location);
     std::fs::read_to_string(path).with_context(|| path.to_owned())
 }
 
 /// Names the credentials for error messages, without exposing embedded data.
-fn shown(place: &str) -> String {
-    if place.starts_with("data:") {
+fn display_name(location: &str) -> String {
+    if location.starts_with("data:") {
         "the credentials of the context".to_owned()
     } else {
-        place.to_owned()
+        location.to_owned()
     }
 }
 
 /// Resolves a secret given as `env://NAME`, as `file://PATH` or literally.
-fn literal(text: &str) -> anyhow::Result<String> {
+fn resolve_secret(text: &str) -> anyhow::Result<String> {
     if let Some(name) = text.strip_prefix("env://") {
         return std::env::var(name).with_context(|| format!("environment variable {name}"));
     }
@@ -114,7 +118,7 @@ fn literal(text: &str) -> anyhow::Result<String> {
 pub(crate) fn without_password(urls: &str) -> String {
     let shown = |url: &str| match url.rsplit_once('@') {
         None => url.to_owned(),
-        Some((who, host)) => match who.split_once("://") {
+        Some((userinfo, host)) => match userinfo.split_once("://") {
             Some((scheme, _)) => format!("{scheme}://{host}"),
             None => host.to_owned(),
         },

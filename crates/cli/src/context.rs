@@ -49,11 +49,11 @@ pub(crate) struct Context {
 
 impl Context {
     /// The selected context, with overrides from flags and environment variables.
-    pub(crate) fn in_use(args: &Args) -> anyhow::Result<Self> {
+    pub(crate) fn resolve(args: &Args) -> anyhow::Result<Self> {
         let mut context = Self::default();
-        if !args.on("no-context") {
+        if !args.is_on("no-context") {
             let store = Store::open();
-            if let Some(name) = args.filled("context") {
+            if let Some(name) = args.non_empty("context") {
                 context = store?.load(name)?;
             } else if let Ok(store) = store
                 && let Some(name) = store.selected()
@@ -89,14 +89,14 @@ impl Context {
             ("colors", &mut self.color_scheme),
         ];
         for (flag, field) in fields {
-            if let Some(value) = args.filled(flag) {
+            if let Some(value) = args.non_empty(flag) {
                 value.clone_into(field);
             }
         }
-        if let Some(domain) = args.filled("domain") {
+        if let Some(domain) = args.non_empty("domain") {
             domain.clone_into(&mut self.jetstream_domain);
         }
-        match (args.filled("user"), args.filled("password")) {
+        match (args.non_empty("user"), args.non_empty("password")) {
             (Some(token), None) => token.clone_into(&mut self.token),
             (user, password) => {
                 if let Some(user) = user {
@@ -107,7 +107,7 @@ impl Context {
                 }
             }
         }
-        self.tls_first |= args.on("tlsfirst") || args.on("tls-first");
+        self.tls_first |= args.is_on("tlsfirst") || args.is_on("tls-first");
     }
 
     /// Prefix of requests to the `JetStream` API.
@@ -188,8 +188,8 @@ impl Store {
             self.path(name)?
         };
         let text = std::fs::read(&path).with_context(|| format!("unknown context {name:?}"))?;
-        let mut context: Context =
-            serde_json::from_slice(&text).with_context(|| format!("{} is not a valid context", path.display()))?;
+        let mut context: Context = serde_json::from_slice(&text)
+            .with_context(|| format!("{} is not a valid context", path.display()))?;
         context.name = file
             .file_stem()
             .unwrap_or_default()
@@ -217,15 +217,15 @@ impl Store {
 
     /// Name of the selected context.
     pub(crate) fn selected(&self) -> Option<String> {
-        self.word(SELECTED)
+        self.read_name(SELECTED)
     }
 
     /// Name of the previously selected context.
     pub(crate) fn previous(&self) -> Option<String> {
-        self.word(PREVIOUS)
+        self.read_name(PREVIOUS)
     }
 
-    fn word(&self, file: &str) -> Option<String> {
+    fn read_name(&self, file: &str) -> Option<String> {
         let text = std::fs::read_to_string(self.root.join(file)).ok()?;
         Some(text.trim().to_owned()).filter(|name| !name.is_empty())
     }
@@ -245,9 +245,9 @@ impl Store {
 
 /// Atomically replaces a file, creating its parent directories.
 fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
-    let folder = path.parent().context("the path has no parent directory")?;
-    std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    let dir = path.parent().context("the path has no parent directory")?;
+    std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
     std::io::Write::write_all(&mut file, text)?;
     file.persist(path).with_context(|| path.display().to_string())?;
     Ok(())
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contexts_are_kept_and_chosen() {
+    fn contexts_are_saved_and_selected() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store {
             root: dir.path().to_owned(),

@@ -8,12 +8,12 @@ use natterjack_client::ConnectOptions;
 use crate::connect::{self, without_password};
 use crate::context::{Context, Store};
 use crate::session::Session;
-use crate::view::output::note;
-use crate::view::{Cell, Sheet, Table, say};
-use crate::{ask, edit};
+use crate::view::output::log;
+use crate::view::{Cell, Sheet, Table, outln};
+use crate::{edit, prompt};
 
 /// Timeout for testing a context's connection.
-const TRY: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -21,21 +21,21 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let store = Store::open()?;
     match path {
         "context add" => {
-            let name = args.need("name")?;
+            let name = args.require("name")?;
             let context = store.load(name).unwrap_or_default();
             save(session, &store, name, context)?;
             show(session, &store, name, true).await
         }
         "context copy" => {
-            let name = args.need("name")?;
+            let name = args.require("name")?;
             if store.names().iter().any(|known| known == name) {
                 bail!("context {name:?} already exists");
             }
-            save(session, &store, name, store.load(args.need("source")?)?)?;
+            save(session, &store, name, store.load(args.require("source")?)?)?;
             show(session, &store, name, false).await
         }
         "context edit" => {
-            let name = args.need("name")?;
+            let name = args.require("name")?;
             store.load(name)?;
             edit::file(&store.path(name)?)?;
             store.load(name)?;
@@ -43,15 +43,15 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         }
         "context ls" => list(session, &store),
         "context rm" => {
-            let name = args.need("name")?;
+            let name = args.require("name")?;
             store.load(name)?;
             session.confirm(&format!("remove context {name}"))?;
             store.remove(name)
         }
         "context select" => {
-            let name = match args.filled("name") {
+            let name = match args.non_empty("name") {
                 Some(name) => name.to_owned(),
-                None if ask::possible() => ask::choose("Which context", &store.names())?,
+                None if prompt::is_interactive() => prompt::choose("Which context", &store.names())?,
                 None => bail!("the name of the context is missing"),
             };
             store.select(Some(&name))?;
@@ -65,18 +65,26 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "context unselect" => match store.selected() {
             Some(name) => {
                 store.select(None)?;
-                Ok(say!(session, "Unselected the {name:?} context")?)
+                Ok(outln!(session, "Unselected the {name:?} context")?)
             }
             None => Ok(()),
         },
-        "context info" => show(session, &store, &chosen(session, &store)?, args.on("connect")).await,
+        "context info" => {
+            show(
+                session,
+                &store,
+                &named_or_selected(session, &store)?,
+                args.is_on("connect"),
+            )
+            .await
+        }
         "context validate" => validate(session, &store).await,
         _ => bail!("{path} is not implemented"),
     }
 }
 
-fn chosen(session: &Session, store: &Store) -> anyhow::Result<String> {
-    let given = session.args.filled("name").map(str::to_owned);
+fn named_or_selected(session: &Session, store: &Store) -> anyhow::Result<String> {
+    let given = session.args.non_empty("name").map(str::to_owned);
     given
         .or_else(|| store.selected())
         .context("no context is selected; specify one by name")
@@ -89,7 +97,7 @@ fn save(session: &Session, store: &Store, name: &str, mut context: Context) -> a
     if let Some(description) = args.text("description") {
         description.clone_into(&mut context.description);
     }
-    if args.on("embed") {
+    if args.is_on("embed") {
         for field in [&mut context.creds, &mut context.nkey] {
             if !field.is_empty() && !field.starts_with("data:") {
                 let text = std::fs::read(field.as_str()).with_context(|| field.clone())?;
@@ -101,7 +109,7 @@ fn save(session: &Session, store: &Store, name: &str, mut context: Context) -> a
         }
     }
     store.save(name, &context)?;
-    if args.on("select") {
+    if args.is_on("select") {
         store.select(Some(name))
     } else {
         Ok(())
@@ -110,9 +118,9 @@ fn save(session: &Session, store: &Store, name: &str, mut context: Context) -> a
 
 fn list(session: &Session, store: &Store) -> anyhow::Result<()> {
     let names = store.names();
-    if session.args.on("names") {
+    if session.args.is_on("names") {
         for name in names {
-            say!(session, "{name}")?;
+            outln!(session, "{name}")?;
         }
         return Ok(());
     }
@@ -121,7 +129,7 @@ fn list(session: &Session, store: &Store) -> anyhow::Result<()> {
         return session.out.json(&serde_json::to_value(contexts)?);
     }
     if names.is_empty() {
-        return Ok(say!(session, "No known contexts")?);
+        return Ok(outln!(session, "No known contexts")?);
     }
     let selected = store.selected();
     let mut table = Table::new("Known Contexts", &["Name", "Description"]);
@@ -139,7 +147,7 @@ fn list(session: &Session, store: &Store) -> anyhow::Result<()> {
     session.out.table(&table)
 }
 
-async fn show(session: &Session, store: &Store, name: &str, tries: bool) -> anyhow::Result<()> {
+async fn show(session: &Session, store: &Store, name: &str, should_connect: bool) -> anyhow::Result<()> {
     let context = store.load(name)?;
     if session.out.json {
         return session.out.json(&serde_json::to_value(&context)?);
@@ -185,8 +193,8 @@ async fn show(session: &Session, store: &Store, name: &str, tries: bool) -> anyh
     sheet.row_if(context.tls_first, "TLS First", true);
     sheet.row("Path", store.path(name)?.display().to_string());
     let mut failure = None;
-    if tries {
-        match attempt(&context).await {
+    if should_connect {
+        match test_connection(&context).await {
             Ok(()) => sheet.row("Connection", "OK"),
             Err(error) => {
                 sheet.row("Connection", Cell::from(format!("{error:#}")));
@@ -196,23 +204,25 @@ async fn show(session: &Session, store: &Store, name: &str, tries: bool) -> anyh
     }
     session.out.sheet(&sheet)?;
     if std::env::var_os("NATS_URL").is_some_and(|url| !url.is_empty()) {
-        note("NATS_URL is set and overrides the context");
+        log("NATS_URL is set and overrides the context");
     }
     // A context may be saved before its server runs, so a failed connection is an error only with `--connect`.
-    match failure.filter(|_| session.args.on("connect")) {
+    match failure.filter(|_| session.args.is_on("connect")) {
         Some(error) => Err(error),
         None => Ok(()),
     }
 }
 
-async fn attempt(context: &Context) -> anyhow::Result<()> {
+async fn test_connection(context: &Context) -> anyhow::Result<()> {
     let mut context = context.clone();
     if context.url.is_empty() {
         "nats://127.0.0.1:4222".clone_into(&mut context.url);
     }
     let client = connect::open(
         &context,
-        ConnectOptions::new().connect_timeout(TRY).reconnect_attempts(0),
+        ConnectOptions::new()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .reconnect_attempts(0),
     )
     .await?;
     client.close().await;
@@ -222,15 +232,15 @@ async fn attempt(context: &Context) -> anyhow::Result<()> {
 async fn validate(session: &Session, store: &Store) -> anyhow::Result<()> {
     let names = session
         .args
-        .filled("name")
+        .non_empty("name")
         .map_or_else(|| store.names(), |name| vec![name.to_owned()]);
     let mut failed = Vec::new();
     for name in names {
-        if let Err(error) = show(session, store, &name, session.args.on("connect")).await {
-            say!(session, "{name}: {error:#}")?;
+        if let Err(error) = show(session, store, &name, session.args.is_on("connect")).await {
+            outln!(session, "{name}: {error:#}")?;
             failed.push(name);
         }
-        say!(session, "")?;
+        outln!(session, "")?;
     }
     if failed.is_empty() {
         Ok(())

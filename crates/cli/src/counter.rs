@@ -7,17 +7,17 @@ use natterjack_client::HeaderBlock;
 use natterjack_jsapi::headers::{COUNTER_SOURCES, INCREMENT};
 use serde_json::{Value, json};
 
-use crate::session::{Session, answer};
+use crate::session::{Session, parse_response};
 use crate::stream;
-use crate::view::{Cell, Sheet, Table, say};
+use crate::view::{Cell, Sheet, Table, outln};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let args = &session.args;
     match path {
         "counter get" => {
-            let (value, _) = value(session, args.need("subject")?).await?;
-            Ok(say!(session, "{value}")?)
+            let (value, _) = value(session, args.require("subject")?).await?;
+            Ok(outln!(session, "{value}")?)
         }
         "counter view" => view(session).await,
         "counter increment" => add(session, false).await,
@@ -28,14 +28,14 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 }
 
 async fn stream_of(session: &Session, subject: &str) -> anyhow::Result<String> {
-    if let Some(stream) = session.args.filled("stream") {
+    if let Some(stream) = session.args.non_empty("stream") {
         return Ok(stream.to_owned());
     }
     let streams = session
-        .pages("STREAM.NAMES", json!({"subject": subject}), "streams")
+        .api_paged("STREAM.NAMES", json!({"subject": subject}), "streams")
         .await?;
     match streams.as_slice() {
-        [one] => Ok(one.as_str().unwrap_or_default().to_owned()),
+        [stream] => Ok(stream.as_str().unwrap_or_default().to_owned()),
         [] => bail!("no stream listens on subject {subject:?}"),
         _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
     }
@@ -69,7 +69,7 @@ async fn value(session: &Session, subject: &str) -> anyhow::Result<(String, Valu
 }
 
 async fn view(session: &Session) -> anyhow::Result<()> {
-    let subject = session.args.need("subject")?;
+    let subject = session.args.require("subject")?;
     let (value, sources) = value(session, subject).await?;
     let mut sheet = Sheet::new(format!("Counter {subject}"));
     sheet.row("Value", value);
@@ -83,7 +83,7 @@ async fn view(session: &Session) -> anyhow::Result<()> {
 }
 
 async fn add(session: &Session, subtracts: bool) -> anyhow::Result<()> {
-    let (subject, step) = (session.args.need("subject")?, session.args.need("value")?);
+    let (subject, step) = (session.args.require("subject")?, session.args.require("value")?);
     let digits = step.strip_prefix(['-', '+']).unwrap_or(step);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         bail!("value {step:?}: not an integer");
@@ -91,17 +91,17 @@ async fn add(session: &Session, subtracts: bool) -> anyhow::Result<()> {
     let is_negative = step.starts_with('-') != subtracts;
     let step = format!("{}{digits}", if is_negative { '-' } else { '+' });
     let headers = HeaderBlock::new().with(INCREMENT, &step)?;
-    let ack = answer(session.request_with(subject, &headers, b"").await?.payload())?;
+    let ack = parse_response(session.request_with(subject, &headers, b"").await?.payload())?;
     let value = ack["val"]
         .as_str()
         .with_context(|| format!("{subject} is stored by a stream that is not a counter stream"))?;
-    Ok(say!(session, "{value}")?)
+    Ok(outln!(session, "{value}")?)
 }
 
 async fn list(session: &Session) -> anyhow::Result<()> {
-    let filter = session.args.filled("subject").unwrap_or(">");
+    let filter = session.args.non_empty("subject").unwrap_or(">");
     let stream = stream_of(session, filter).await?;
-    let counts = stream::messages::counts(session, &stream, filter).await?;
+    let counts = stream::messages::subject_counts(session, &stream, filter).await?;
     let mut table = Table::new(format!("Counters in {stream}"), &["Subject", "Value"]);
     for subject in counts.keys() {
         table.row([Cell::from(subject), value(session, subject).await?.0.into()]);

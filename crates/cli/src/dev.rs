@@ -11,38 +11,38 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::session::{self, Session};
-use crate::view::say;
+use crate::view::outln;
 
 /// Maximum cluster size.
 const SERVERS_MAX: u64 = 9;
 /// Maximum attempts to start a cluster on free ports.
-const TRIES: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 /// Maximum wait for the cluster to form.
-const FORMING: Duration = Duration::from_secs(30);
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Stream that is created and deleted to find out whether the cluster has formed.
-const PROBE: &str = "DEV_PROBE";
+const PROBE_STREAM: &str = "DEV_PROBE";
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
-    let wanted = session.args.count("cluster")?.unwrap_or(1);
-    if !(1..=SERVERS_MAX).contains(&wanted) {
-        bail!("--cluster {wanted}: must be between 1 and {SERVERS_MAX}");
+    let size = session.args.count("cluster")?.unwrap_or(1);
+    if !(1..=SERVERS_MAX).contains(&size) {
+        bail!("--cluster {size}: must be between 1 and {SERVERS_MAX}");
     }
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let ended = async {
+    let shutdown = async {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
     };
-    tokio::pin!(ended);
-    let servers = if wanted == 1 {
+    tokio::pin!(shutdown);
+    let servers = if size == 1 {
         vec![single(session)?]
     } else {
-        cluster(wanted)?
+        cluster(size)?
     };
     let urls: Vec<String> = servers.iter().map(Server::url).collect();
-    let what = if wanted == 1 {
+    let what = if size == 1 {
         "A server with JetStream is running. It stops"
     } else {
         tokio::select! {
@@ -51,7 +51,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         }
         "A cluster with JetStream is running. It stops"
     };
-    say!(
+    outln!(
         session,
         "{what} with this command.\n\n  export NATS_URL={}\n",
         urls.join(",")
@@ -68,7 +68,7 @@ fn single(session: &Session) -> anyhow::Result<Server> {
     if let Some(port) = args.number("port")? {
         builder = builder.arg("-p").arg(port.to_string());
     }
-    if let Some(store) = args.filled("store") {
+    if let Some(store) = args.non_empty("store") {
         builder = builder.arg("-sd").arg(store);
     }
     Ok(builder.start()?)
@@ -76,10 +76,10 @@ fn single(session: &Session) -> anyhow::Result<Server> {
 
 /// Starts a cluster. Retries with new ports, because another process may take a port before its server binds it.
 fn cluster(count: u64) -> anyhow::Result<Vec<Server>> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match start(&free_ports(count)?) {
-            Err(_) if tries < TRIES => tries += 1,
+            Err(_) if attempts < ATTEMPTS_MAX => attempts += 1,
             servers => return servers,
         }
     }
@@ -114,41 +114,46 @@ fn start(ports: &[u16]) -> anyhow::Result<Vec<Server>> {
 /// Waits until every server answers JetStream requests and a stream with the highest possible replica count can be
 /// placed. A leader may be elected before all servers have joined, and only the system account can list the members.
 async fn await_members(urls: &[String]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + FORMING;
+    let deadline = Instant::now() + FORMATION_TIMEOUT;
     for url in urls {
         let client = Client::connect(url.as_str()).await?;
-        insist(&client, "INFO", "", deadline).await?;
+        request_until_ok(&client, "INFO", "", deadline).await?;
         client.close().await;
     }
     let client = Client::connect(urls[0].as_str()).await?;
     let replicas = i64::try_from(urls.len())?.min(REPLICAS_MAX);
-    let config = json!({"name": PROBE, "storage": "memory", "num_replicas": replicas});
-    insist(
+    let config = json!({"name": PROBE_STREAM, "storage": "memory", "num_replicas": replicas});
+    request_until_ok(
         &client,
-        &format!("STREAM.CREATE.{PROBE}"),
+        &format!("STREAM.CREATE.{PROBE_STREAM}"),
         &config.to_string(),
         deadline,
     )
     .await?;
-    insist(&client, &format!("STREAM.DELETE.{PROBE}"), "", deadline).await?;
+    request_until_ok(&client, &format!("STREAM.DELETE.{PROBE_STREAM}"), "", deadline).await?;
     client.close().await;
     Ok(())
 }
 
 /// Retries an API request until it succeeds. "Stream not found" counts as success, because the reply to an earlier
 /// delete may have been lost.
-async fn insist(client: &Client, request: &str, body: &str, deadline: Instant) -> anyhow::Result<()> {
+async fn request_until_ok(
+    client: &Client,
+    request: &str,
+    body: &str,
+    deadline: Instant,
+) -> anyhow::Result<()> {
     let subject = format!("$JS.API.{request}");
     loop {
-        let answer = client.request(subject.as_str(), body.to_owned()).await;
-        let answer = answer.map_err(anyhow::Error::from);
-        match answer.and_then(|answer| session::answer(answer.payload())) {
+        let response = client.request(subject.as_str(), body.to_owned()).await;
+        let response = response.map_err(anyhow::Error::from);
+        match response.and_then(|response| session::parse_response(response.payload())) {
             Ok(_) => return Ok(()),
-            Err(error) if session::is_refusal(&error, errors::STREAM_NOT_FOUND.err_code) => return Ok(()),
+            Err(error) if session::is_api_error(&error, errors::STREAM_NOT_FOUND.err_code) => return Ok(()),
             Err(error) if Instant::now() >= deadline => {
-                return Err(error).context(format!("the cluster has not formed after {FORMING:?}"));
+                return Err(error).context(format!("the cluster has not formed after {FORMATION_TIMEOUT:?}"));
             }
-            Err(_) => session::pause(Duration::from_millis(100)).await,
+            Err(_) => session::sleep(Duration::from_millis(100)).await,
         }
     }
 }

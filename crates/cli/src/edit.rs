@@ -5,13 +5,13 @@ use std::process::Command;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use crate::{ask, values};
+use crate::{prompt, values};
 
 /// Opens `file` in the editor and waits until it is closed.
 pub(crate) fn file(file: &std::path::Path) -> anyhow::Result<()> {
     let editor = std::env::var("EDITOR").ok().filter(|editor| !editor.is_empty());
     let editor = editor.context("EDITOR is not set")?;
-    let words = values::words(&editor);
+    let words = values::shell_words(&editor);
     let (program, arguments) = words.split_first().context("EDITOR is empty")?;
     let status = Command::new(program).args(arguments).arg(file).status();
     let status = status.with_context(|| format!("cannot run {program}"))?;
@@ -30,7 +30,8 @@ pub(crate) fn json(value: &Value) -> anyhow::Result<Value> {
         match serde_json::from_slice(&std::fs::read(copy.path())?) {
             Ok(edited) => return Ok(edited),
             Err(error)
-                if ask::possible() && ask::yes(&format!("Invalid JSON: {error}. Edit again"), true)? => {}
+                if prompt::is_interactive()
+                    && prompt::confirm(&format!("Invalid JSON: {error}. Edit again"), true)? => {}
             Err(error) => return Err(error).context("invalid JSON"),
         }
     }

@@ -6,10 +6,10 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::session::Session;
-use crate::view::{Cell, Sheet, Table, say};
+use crate::view::{Cell, Sheet, Table, outln};
 
 fn codes(session: &Session) -> anyhow::Result<Vec<Value>> {
-    match session.args.filled("errors") {
+    match session.args.non_empty("errors") {
         Some(file) => {
             let text = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
             serde_json::from_str(&text).with_context(|| format!("{file} is not a list of error codes"))
@@ -35,7 +35,7 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 
 fn list(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let pattern = Regex::new(&format!("(?i){}", args.filled("match").unwrap_or(".")))?;
+    let pattern = Regex::new(&format!("(?i){}", args.non_empty("match").unwrap_or(".")))?;
     let mut codes = codes(session)?;
     codes.retain(|code| {
         pattern.is_match(text(code, "description")) || pattern.is_match(text(code, "constant"))
@@ -47,7 +47,7 @@ fn list(session: &Session) -> anyhow::Result<()> {
         }
         _ => codes.sort_by_key(|code| code["error_code"].as_u64()),
     }
-    if args.on("reverse") {
+    if args.is_on("reverse") {
         codes.reverse();
     }
     let mut table = Table::new(
@@ -67,7 +67,7 @@ fn list(session: &Session) -> anyhow::Result<()> {
 }
 
 fn lookup(session: &Session) -> anyhow::Result<()> {
-    let wanted = session.args.need("code")?;
+    let wanted = session.args.require("code")?;
     let codes = codes(session)?;
     let number: u64 = wanted
         .parse()
@@ -87,7 +87,7 @@ fn lookup(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Returns the problems in the definition of an error code.
-fn faults(code: &Value) -> Vec<&'static str> {
+fn problems(code: &Value) -> Vec<&'static str> {
     let (description, constant) = (text(code, "description"), text(code, "constant"));
     let is_only_token = description.starts_with('{') && description.find('}') == Some(description.len() - 1);
     let rules = [
@@ -114,7 +114,7 @@ fn faults(code: &Value) -> Vec<&'static str> {
     rules
         .iter()
         .filter(|(broken, _)| *broken)
-        .map(|(_, fault)| *fault)
+        .map(|(_, problem)| *problem)
         .collect()
 }
 
@@ -124,43 +124,43 @@ fn read(file: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 fn validate(session: &Session) -> anyhow::Result<()> {
-    let codes = match session.args.filled("file") {
+    let codes = match session.args.non_empty("file") {
         Some(file) => read(file)?,
         None => codes(session)?,
     };
     let mut broken = 0;
     for code in &codes {
-        let faults = faults(code);
-        if !faults.is_empty() {
+        let problems = problems(code);
+        if !problems.is_empty() {
             broken += 1;
-            say!(session, "{} failed: {}", code["error_code"], faults.join(", "))?;
+            outln!(session, "{} failed: {}", code["error_code"], problems.join(", "))?;
         }
     }
     if broken > 0 {
         bail!("{broken} of {} error codes are invalid", codes.len());
     }
-    Ok(say!(session, "Validated {} errors", codes.len())?)
+    Ok(outln!(session, "Validated {} errors", codes.len())?)
 }
 
 /// Edits an error code of a file in `$EDITOR`, or adds one after the highest code.
 fn edit(session: &Session) -> anyhow::Result<()> {
-    let file = session.args.need("file")?;
+    let file = session.args.require("file")?;
     let mut codes = read(file)?;
     let number = |code: &Value| code["error_code"].as_u64().unwrap_or(0);
     let wanted = session.args.count("code")?;
-    let at = codes.iter().position(|code| Some(number(code)) == wanted);
+    let index = codes.iter().position(|code| Some(number(code)) == wanted);
     let next = codes.iter().map(number).max().unwrap_or(9999) + 1;
-    let before = at.map_or_else(
+    let before = index.map_or_else(
         || serde_json::json!({"constant": "", "code": 0, "error_code": next, "description": "", "comment": "", "help": "", "url": "", "deprecates": ""}),
-        |at| codes[at].clone(),
+        |index| codes[index].clone(),
     );
     let after = crate::edit::json(&before)?;
-    let faults = faults(&after);
-    if !faults.is_empty() {
-        bail!("{}", faults.join(", "));
+    let problems = problems(&after);
+    if !problems.is_empty() {
+        bail!("{}", problems.join(", "));
     }
-    match at {
-        Some(at) => codes[at] = after,
+    match index {
+        Some(index) => codes[index] = after,
         None => codes.push(after),
     }
     codes.sort_by_key(number);
@@ -173,10 +173,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn definitions_keep_to_their_rules() {
+    fn definitions_are_validated() {
         let good = serde_json::json!({"error_code": 10_001, "code": 400, "description": "no {x}", "constant": "NoF"});
-        assert!(faults(&good).is_empty());
+        assert!(problems(&good).is_empty());
         let broken = serde_json::json!({"error_code": 5, "description": "{err", "constant": "X"});
-        assert_eq!(faults(&broken).len(), 4);
+        assert_eq!(problems(&broken).len(), 4);
     }
 }

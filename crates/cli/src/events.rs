@@ -9,28 +9,28 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::pull::{self, Pull};
-use crate::session::{Session, refusal};
-use crate::view::output::note;
-use crate::view::{Sheet, human, say};
+use crate::session::{Session, take_server_error};
+use crate::view::output::log;
+use crate::view::{Sheet, human, outln};
 
 /// Capacity of the channel from the subscriptions to the printer.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// Indentation of an event's lines.
 const INDENT: &str = "  ";
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let filter = Regex::new(args.filled("filter").unwrap_or("."))?;
-    if let Some(stream) = args.filled("stream") {
-        return stored(session, stream, &filter).await;
+    let filter = Regex::new(args.non_empty("filter").unwrap_or("."))?;
+    if let Some(stream) = args.non_empty("stream") {
+        return print_stored(session, stream, &filter).await;
     }
     let subjects = subjects(session);
     if subjects.is_empty() {
         bail!("nothing to watch; --all shows everything");
     }
     let client = session.client().await?;
-    let (sender, mut receiver) = mpsc::channel(QUEUE);
+    let (sender, mut receiver) = mpsc::channel(QUEUE_CAPACITY);
     let mut events = client.events();
     for subject in &subjects {
         let mut subscription = client.subscribe(subject).await?;
@@ -44,11 +44,11 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         }));
     }
     client.flush().await?;
-    if let Some(error) = refusal(&mut events) {
+    if let Some(error) = take_server_error(&mut events) {
         bail!("the server rejected the subscription: {error}");
     }
     if !session.out.json {
-        note(format_args!("Listening for events on {}", subjects.join(", ")));
+        log(format_args!("Listening for events on {}", subjects.join(", ")));
     }
     while let Some(message) = receiver.recv().await {
         print(session, &message.subject(), message.payload(), &filter)?;
@@ -61,14 +61,14 @@ fn subjects(session: &Session) -> Vec<String> {
     let args = &session.args;
     let prefix = session.context.event_prefix();
     let mut subjects = args.list("subjects");
-    let wants = |flag: &str| args.on("all") || args.on(flag);
+    let wants = |flag: &str| args.is_on("all") || args.is_on(flag);
     if wants("js-metric") {
         subjects.push(format!("{prefix}.METRIC.>"));
     }
     if wants("js-advisory") {
         subjects.push(format!("{prefix}.ADVISORY.>"));
     }
-    if args.on("all") || args.given("srv-advisory") || subjects.is_empty() {
+    if args.is_on("all") || args.given("srv-advisory") || subjects.is_empty() {
         subjects.extend([
             "$SYS.ACCOUNT.*.CONNECT".to_owned(),
             "$SYS.ACCOUNT.*.DISCONNECT".to_owned(),
@@ -78,15 +78,15 @@ fn subjects(session: &Session) -> Vec<String> {
 }
 
 /// Prints events stored in a stream.
-async fn stored(session: &Session, stream: &str, filter: &Regex) -> anyhow::Result<()> {
-    let config = match session.args.when("since")? {
+async fn print_stored(session: &Session, stream: &str, filter: &Regex) -> anyhow::Result<()> {
+    let config = match session.args.time("since")? {
         Some(time) => json!({"deliver_policy": "by_start_time", "opt_start_time": time.to_string()}),
         None => json!({"deliver_policy": "new"}),
     };
-    let (consumer, _) = pull::reader(session, stream, config).await?;
+    let (consumer, _) = pull::create_ephemeral(session, stream, config).await?;
     let mut pull = Pull::new(session, stream, &consumer).await?;
     loop {
-        pull.ask(100, Some(Duration::from_secs(30))).await?;
+        pull.request(100, Some(Duration::from_secs(30))).await?;
         while let Some(message) = pull.next().await? {
             print(session, &message.subject(), message.payload(), filter)?;
         }
@@ -99,11 +99,11 @@ fn print(session: &Session, subject: &str, payload: &[u8], filter: &Regex) -> an
         return Ok(());
     }
     let event: Result<Value, _> = serde_json::from_slice(payload);
-    if session.args.on("cloudevent") {
+    if session.args.is_on("cloudevent") {
         let event = event.with_context(|| format!("an event on {subject} is not valid JSON"))?;
-        say!(session, "{}", cloud_event(subject, &event))?;
+        outln!(session, "{}", cloud_event(subject, &event))?;
     } else if session.out.json {
-        say!(session, "{text}")?;
+        outln!(session, "{text}")?;
     } else if let Ok(event) = event {
         let time = GoTime::parse(event["timestamp"].as_str().unwrap_or_default()).unwrap_or_default();
         let kind = event["type"]
@@ -111,12 +111,12 @@ fn print(session: &Session, subject: &str, payload: &[u8], filter: &Regex) -> an
             .and_then(|kind| kind.rsplit('.').next())
             .unwrap_or(subject);
         let (time, title) = (human::time(time), kind.replace('_', " "));
-        if session.args.on("short") {
-            say!(session, "[{time}] {title}: {}", brief(&event))?;
+        if session.args.is_on("short") {
+            outln!(session, "[{time}] {title}: {}", summary(&event))?;
         } else {
             let mut sheet = Sheet::new(format!("[{time}] {title}"));
             flatten(&mut sheet, "", &event);
-            say!(session, "{}", sheet.render())?;
+            outln!(session, "{}", sheet.render())?;
         }
     }
     Ok(session.out.flush()?)
@@ -130,7 +130,7 @@ fn cloud_event(subject: &str, event: &Value) -> Value {
 }
 
 /// One-line summary of an event's identifying fields.
-fn brief(event: &Value) -> String {
+fn summary(event: &Value) -> String {
     let fields = [
         "stream",
         "consumer",
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn events_in_all_forms() {
         let event = json!({"type": "io.nats.x.v1.stream_action", "id": "1", "stream": "A", "action": "create", "client": {"host": "h"}});
-        assert_eq!(brief(&event), "stream=A action=create");
+        assert_eq!(summary(&event), "stream=A action=create");
         assert_eq!(cloud_event("s", &event)["specversion"], "1.0");
         let mut sheet = Sheet::new("");
         flatten(&mut sheet, "", &event);

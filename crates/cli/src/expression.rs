@@ -6,7 +6,7 @@ use natterjack_jsapi::json::{self, GoFields};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use crate::values::ratio;
+use crate::values::to_f64;
 
 /// Maximum nesting depth.
 const DEPTH_MAX: usize = 64;
@@ -17,21 +17,21 @@ const TOKENS_MAX: usize = 1000;
 enum Token {
     Value(Value),
     Name(String),
-    Sign(&'static str),
+    Symbol(&'static str),
 }
 
 /// Operators and punctuation. Longer ones come before their prefixes.
-const SIGNS: [&str; 22] = [
+const SYMBOLS: [&str; 22] = [
     "==", "!=", "<=", ">=", "&&", "||", "?.", "<", ">", "!", "+", "-", "*", "/", "%", "(", ")", "[", "]",
     ".", ",", "=",
 ];
 
-fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
+fn tokenize(text: &str) -> anyhow::Result<Vec<Token>> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let length = if first == '"' || first == '\'' {
-            let (value, length) = quoted(rest, first)?;
+            let (value, length) = string_literal(rest, first)?;
             tokens.push(Token::Value(value.into()));
             length
         } else if first.is_ascii_digit() {
@@ -39,8 +39,9 @@ fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
                 .find(|c: char| !c.is_ascii_digit() && c != '.' && c != '_')
                 .unwrap_or(rest.len());
             let digits = rest[..length].replace('_', "");
-            let number: serde_json::Number =
-                digits.parse().map_err(|_| anyhow!("{digits:?} is not a number"))?;
+            let number: serde_json::Number = digits
+                .parse()
+                .map_err(|_| anyhow!("{digits:?} is not a number"))?;
             tokens.push(Token::Value(number.into()));
             length
         } else if first.is_alphabetic() || "_$".contains(first) {
@@ -51,17 +52,18 @@ fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
                 "true" => Token::Value(true.into()),
                 "false" => Token::Value(false.into()),
                 "nil" | "null" => Token::Value(Value::Null),
-                "and" => Token::Sign("&&"),
-                "or" => Token::Sign("||"),
-                "not" => Token::Sign("!"),
+                "and" => Token::Symbol("&&"),
+                "or" => Token::Symbol("||"),
+                "not" => Token::Symbol("!"),
                 name => Token::Name(name.to_owned()),
             });
             length
         } else {
-            let sign = SIGNS.iter().find(|sign| rest.starts_with(**sign));
-            let sign = sign.with_context(|| format!("unexpected character {first:?} in the expression"))?;
-            tokens.push(Token::Sign(sign));
-            sign.len()
+            let symbol = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol));
+            let symbol =
+                symbol.with_context(|| format!("unexpected character {first:?} in the expression"))?;
+            tokens.push(Token::Symbol(symbol));
+            symbol.len()
         };
         rest = rest[length..].trim_start();
         if tokens.len() > TOKENS_MAX {
@@ -72,19 +74,19 @@ fn tokens(text: &str) -> anyhow::Result<Vec<Token>> {
 }
 
 /// Parses the string literal at the start of `rest`. Returns its value and its length including the quotes.
-fn quoted(rest: &str, quote: char) -> anyhow::Result<(String, usize)> {
+fn string_literal(rest: &str, quote: char) -> anyhow::Result<(String, usize)> {
     let mut text = String::new();
-    let mut letters = rest.char_indices().skip(1);
-    while let Some((at, letter)) = letters.next() {
-        match letter {
-            '\\' => match letters.next() {
+    let mut chars = rest.char_indices().skip(1);
+    while let Some((index, ch)) = chars.next() {
+        match ch {
+            '\\' => match chars.next() {
                 Some((_, 'n')) => text.push('\n'),
                 Some((_, 't')) => text.push('\t'),
                 Some((_, other)) => text.push(other),
                 None => break,
             },
-            letter if letter == quote => return Ok((text, at + 1)),
-            letter => text.push(letter),
+            ch if ch == quote => return Ok((text, index + 1)),
+            ch => text.push(ch),
         }
     }
     bail!("unterminated string: {rest}")
@@ -97,12 +99,12 @@ enum Node {
     Call(String, Vec<Self>),
     List(Vec<Self>),
     Not(Box<Self>),
-    Two(String, Box<Self>, Box<Self>),
+    Binary(String, Box<Self>, Box<Self>),
     Matches(Box<Self>, Regex),
 }
 
 /// Binary operators by precedence, lowest first.
-const LEVELS: [&[&str]; 5] = [
+const PRECEDENCE: [&[&str]; 5] = [
     &["||"],
     &["&&"],
     &[
@@ -124,48 +126,48 @@ const LEVELS: [&[&str]; 5] = [
 
 struct Parser {
     tokens: Vec<Token>,
-    at: usize,
+    position: usize,
     depth: usize,
 }
 
 impl Parser {
-    fn take(&mut self, sign: &str) -> bool {
-        let is_next = matches!(self.tokens.get(self.at), Some(Token::Sign(next)) if *next == sign);
-        self.at += usize::from(is_next);
+    fn eat(&mut self, symbol: &str) -> bool {
+        let is_next = matches!(self.tokens.get(self.position), Some(Token::Symbol(next)) if *next == symbol);
+        self.position += usize::from(is_next);
         is_next
     }
 
-    fn expect(&mut self, sign: &str) -> anyhow::Result<()> {
-        if self.take(sign) {
+    fn expect(&mut self, symbol: &str) -> anyhow::Result<()> {
+        if self.eat(symbol) {
             return Ok(());
         }
-        bail!("the expression is missing a {sign:?}")
+        bail!("the expression is missing a {symbol:?}")
     }
 
     fn operator(&mut self, level: usize) -> Option<String> {
-        let word = match self.tokens.get(self.at)? {
-            Token::Sign(sign) => *sign,
+        let word = match self.tokens.get(self.position)? {
+            Token::Symbol(symbol) => *symbol,
             Token::Name(name) => name.as_str(),
             Token::Value(_) => return None,
         };
-        let word = LEVELS[level].iter().find(|known| **known == word)?;
-        self.at += 1;
+        let word = PRECEDENCE[level].iter().find(|known| **known == word)?;
+        self.position += 1;
         Some((*word).to_owned())
     }
 
-    fn level(&mut self, level: usize) -> anyhow::Result<Node> {
-        if level == LEVELS.len() {
-            return self.single();
+    fn binary(&mut self, level: usize) -> anyhow::Result<Node> {
+        if level == PRECEDENCE.len() {
+            return self.unary();
         }
-        let mut left = self.level(level + 1)?;
+        let mut left = self.binary(level + 1)?;
         while let Some(operator) = self.operator(level) {
-            let right = self.level(level + 1)?;
+            let right = self.binary(level + 1)?;
             left = match (operator.as_str(), right) {
                 ("matches", Node::Value(Value::String(pattern))) => {
                     Node::Matches(Box::new(left), Regex::new(&pattern)?)
                 }
                 ("matches", _) => bail!("matches requires a quoted pattern"),
-                (_, right) => Node::Two(operator, Box::new(left), Box::new(right)),
+                (_, right) => Node::Binary(operator, Box::new(left), Box::new(right)),
             };
         }
         Ok(left)
@@ -174,46 +176,46 @@ impl Parser {
     /// Nodes separated by commas, up to `end`.
     fn list(&mut self, end: &str) -> anyhow::Result<Vec<Node>> {
         let mut list = Vec::new();
-        while !self.take(end) {
+        while !self.eat(end) {
             if !list.is_empty() {
                 self.expect(",")?;
             }
-            list.push(self.level(0)?);
+            list.push(self.binary(0)?);
         }
         Ok(list)
     }
 
-    fn single(&mut self) -> anyhow::Result<Node> {
+    fn unary(&mut self) -> anyhow::Result<Node> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             bail!("the expression is nested too deeply");
         }
-        let node = self.inner();
+        let node = self.primary();
         self.depth -= 1;
         node
     }
 
-    fn inner(&mut self) -> anyhow::Result<Node> {
-        if self.take("!") {
-            return Ok(Node::Not(Box::new(self.single()?)));
+    fn primary(&mut self) -> anyhow::Result<Node> {
+        if self.eat("!") {
+            return Ok(Node::Not(Box::new(self.unary()?)));
         }
-        if self.take("-") {
+        if self.eat("-") {
             let zero = Box::new(Node::Value(0.into()));
-            return Ok(Node::Two("-".into(), zero, Box::new(self.single()?)));
+            return Ok(Node::Binary("-".into(), zero, Box::new(self.unary()?)));
         }
-        if self.take("(") {
-            let node = self.level(0)?;
+        if self.eat("(") {
+            let node = self.binary(0)?;
             self.expect(")")?;
             return Ok(node);
         }
-        if self.take("[") {
+        if self.eat("[") {
             return Ok(Node::List(self.list("]")?));
         }
-        let token = self.tokens.get(self.at).cloned();
-        self.at += 1;
+        let token = self.tokens.get(self.position).cloned();
+        self.position += 1;
         match token {
             Some(Token::Value(value)) => Ok(Node::Value(value)),
-            Some(Token::Name(name)) if self.take("(") => {
+            Some(Token::Name(name)) if self.eat("(") => {
                 if !["lower", "upper", "trim", "len"].contains(&name.as_str()) {
                     bail!("unknown function {name:?}");
                 }
@@ -226,19 +228,19 @@ impl Parser {
 
     /// Parses a field path such as `a.b["c"][0]`.
     fn field(&mut self, name: String) -> anyhow::Result<Node> {
-        let mut way = vec![Node::Value(name.into())];
+        let mut path = vec![Node::Value(name.into())];
         loop {
-            if self.take(".") || self.take("?.") {
-                let Some(Token::Name(name)) = self.tokens.get(self.at).cloned() else {
+            if self.eat(".") || self.eat("?.") {
+                let Some(Token::Name(name)) = self.tokens.get(self.position).cloned() else {
                     bail!("expected a field name after the dot");
                 };
-                self.at += 1;
-                way.push(Node::Value(name.into()));
-            } else if self.take("[") {
-                way.push(self.level(0)?);
+                self.position += 1;
+                path.push(Node::Value(name.into()));
+            } else if self.eat("[") {
+                path.push(self.binary(0)?);
                 self.expect("]")?;
             } else {
-                return Ok(Node::Field(way));
+                return Ok(Node::Field(path));
             }
         }
     }
@@ -251,20 +253,20 @@ pub(crate) struct Expression(Node);
 impl Expression {
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut parser = Parser {
-            tokens: tokens(text)?,
-            at: 0,
+            tokens: tokenize(text)?,
+            position: 0,
             depth: 0,
         };
-        let node = parser.level(0).with_context(|| format!("expression {text:?}"))?;
-        if parser.at < parser.tokens.len() {
+        let node = parser.binary(0).with_context(|| format!("expression {text:?}"))?;
+        if parser.position < parser.tokens.len() {
             bail!("expression {text:?} has unexpected trailing input");
         }
         Ok(Self(node))
     }
 
     /// Whether the expression is true for `fields`. A non-boolean result counts as false.
-    pub(crate) fn holds(&self, fields: &Value) -> bool {
-        value(&self.0, fields) == true
+    pub(crate) fn is_true(&self, fields: &Value) -> bool {
+        eval(&self.0, fields) == true
     }
 }
 
@@ -279,41 +281,39 @@ pub(crate) fn fields<T: GoFields>(info: &T) -> Value {
     json!({"config": info["config"], "state": state, "info": info})
 }
 
-fn value(node: &Node, fields: &Value) -> Value {
+fn eval(node: &Node, fields: &Value) -> Value {
     match node {
         Node::Value(value) => value.clone(),
-        Node::Field(way) => {
-            let mut at = fields;
-            for step in way {
-                at = match value(step, fields) {
-                    Value::String(name) => &at[name.as_str()],
+        Node::Field(path) => {
+            let mut current = fields;
+            for step in path {
+                current = match eval(step, fields) {
+                    Value::String(name) => &current[name.as_str()],
                     Value::Number(index) => index
                         .as_u64()
-                        .and_then(|index| at.get(usize::try_from(index).ok()?))
+                        .and_then(|index| current.get(usize::try_from(index).ok()?))
                         .unwrap_or(&Value::Null),
                     _ => &Value::Null,
                 };
             }
-            at.clone()
+            current.clone()
         }
         Node::Call(name, arguments) => {
-            let argument = arguments
-                .first()
-                .map_or(Value::Null, |first| value(first, fields));
+            let argument = arguments.first().map_or(Value::Null, |first| eval(first, fields));
             call(name, &argument)
         }
-        Node::List(nodes) => nodes.iter().map(|node| value(node, fields)).collect(),
-        Node::Not(node) => (value(node, fields) != true).into(),
-        Node::Matches(node, pattern) => value(node, fields)
+        Node::List(nodes) => nodes.iter().map(|node| eval(node, fields)).collect(),
+        Node::Not(node) => (eval(node, fields) != true).into(),
+        Node::Matches(node, pattern) => eval(node, fields)
             .as_str()
             .is_some_and(|text| pattern.is_match(text))
             .into(),
-        Node::Two(operator, left, right) => {
-            let left = value(left, fields);
+        Node::Binary(operator, left, right) => {
+            let left = eval(left, fields);
             match operator.as_str() {
-                "&&" => (left == true && value(right, fields) == true).into(),
-                "||" => (left == true || value(right, fields) == true).into(),
-                operator => two(operator, &left, &value(right, fields)),
+                "&&" => (left == true && eval(right, fields) == true).into(),
+                "||" => (left == true || eval(right, fields) == true).into(),
+                operator => eval_binary(operator, &left, &eval(right, fields)),
             }
         }
     }
@@ -333,7 +333,7 @@ fn call(name: &str, argument: &Value) -> Value {
     }
 }
 
-fn two(operator: &str, left: &Value, right: &Value) -> Value {
+fn eval_binary(operator: &str, left: &Value, right: &Value) -> Value {
     let numbers = left.as_f64().zip(right.as_f64());
     let texts = left.as_str().zip(right.as_str());
     let holds = match (operator, numbers, texts) {
@@ -353,7 +353,7 @@ fn two(operator: &str, left: &Value, right: &Value) -> Value {
         ("startsWith", _, Some((a, b))) => a.starts_with(b),
         ("endsWith", _, Some((a, b))) => a.ends_with(b),
         ("in", _, _) => match right {
-            Value::Array(list) => list.iter().any(|one| two("==", left, one) == true),
+            Value::Array(list) => list.iter().any(|item| eval_binary("==", left, item) == true),
             Value::Object(fields) => left.as_str().is_some_and(|name| fields.contains_key(name)),
             _ => false,
         },
@@ -370,7 +370,7 @@ fn arithmetic(operator: &str, a: f64, b: f64) -> Value {
         "/" => a / b,
         _ => a % b,
     };
-    serde_json::Number::from_f64(result).map_or_else(|| ratio(0).into(), Value::from)
+    serde_json::Number::from_f64(result).map_or_else(|| to_f64(0).into(), Value::from)
 }
 
 #[cfg(test)]
@@ -378,12 +378,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_hold_or_not() {
+    fn expressions_are_evaluated() {
         let fields = json!({
             "config": {"name": "ORDERS", "max_age": 5, "subjects": ["a.>", "b"], "metadata": {"team.x": "eu"}},
             "state": {"messages": 12.0}, "conns": {"ip": "127.0.0.1", "name": null},
         });
-        let holds = |text: &str| Expression::parse(text).unwrap().holds(&fields);
+        let holds = |text: &str| Expression::parse(text).unwrap().is_true(&fields);
         for text in [
             "config.name == 'ORDERS'",
             "lower(config.name) matches \"^ord\" || conns.ip == \"46.101.44.80\"",
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_expressions_are_refused() {
+    fn invalid_expressions_are_rejected() {
         let deep = "(".repeat(100_000);
         for text in [
             "",

@@ -9,7 +9,7 @@ use crate::values;
 
 /// How a flag's value is converted to a field value.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum As {
+pub(crate) enum FieldType {
     /// An unmodified string.
     Text,
     /// An integer.
@@ -21,9 +21,9 @@ pub(crate) enum As {
     /// A boolean.
     Switch,
     /// A boolean, negated.
-    Opposite,
+    NegatedSwitch,
     /// One of several keywords, as pairs of CLI value and API value.
-    Word(&'static [(&'static str, &'static str)]),
+    Keyword(&'static [(&'static str, &'static str)]),
     /// An array of strings.
     List,
     /// An object with string values.
@@ -31,19 +31,19 @@ pub(crate) enum As {
 }
 
 /// A flag and the field it sets.
-pub(crate) type Field = (&'static str, &'static str, As);
+pub(crate) type Field = (&'static str, &'static str, FieldType);
 
 /// Sets the fields of `config` whose flags were given.
 pub(crate) fn apply(config: &mut Value, args: &Args, fields: &[Field]) -> anyhow::Result<()> {
     for (flag, key, kind) in fields {
         let no = format!("no-{flag}");
         let value = match kind {
-            As::Switch | As::Opposite if args.given(flag) || args.given(&no) => {
-                Value::from(args.on(flag) != matches!(kind, As::Opposite))
+            FieldType::Switch | FieldType::NegatedSwitch if args.given(flag) || args.given(&no) => {
+                Value::from(args.is_on(flag) != matches!(kind, FieldType::NegatedSwitch))
             }
             _ if !args.given(flag) => continue,
-            As::List => args.list(flag).into(),
-            As::Pairs => args.pairs(flag)?.into(),
+            FieldType::List => args.list(flag).into(),
+            FieldType::Pairs => args.pairs(flag)?.into(),
             _ => {
                 let text = args.text(flag).unwrap_or_default();
                 value(*kind, text).map_err(|error| anyhow!("--{flag} {text:?}: {error}"))?
@@ -55,19 +55,19 @@ pub(crate) fn apply(config: &mut Value, args: &Args, fields: &[Field]) -> anyhow
 }
 
 /// Parses `text` as a field value.
-pub(crate) fn value(kind: As, text: &str) -> Result<Value, String> {
+pub(crate) fn value(kind: FieldType, text: &str) -> Result<Value, String> {
     Ok(match kind {
-        As::Number => values::number(text)?.into(),
-        As::Size => values::size(text)?.into(),
-        As::Duration => values::duration(text)?.0.max(0).into(),
-        As::Word(words) => {
+        FieldType::Number => values::number(text)?.into(),
+        FieldType::Size => values::size(text)?.into(),
+        FieldType::Duration => values::duration(text)?.0.max(0).into(),
+        FieldType::Keyword(words) => {
             let known = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
             known
                 .map(|(_, word)| Value::from(*word))
                 .ok_or_else(|| choices(words))?
         }
-        As::List => values::split(text).into(),
-        As::Text | As::Switch | As::Opposite | As::Pairs => text.into(),
+        FieldType::List => values::split(text).into(),
+        FieldType::Text | FieldType::Switch | FieldType::NegatedSwitch | FieldType::Pairs => text.into(),
     })
 }
 
@@ -79,19 +79,20 @@ fn choices(words: &[(&str, &str)]) -> String {
 /// Reads a configuration from a JSON file that holds either the configuration itself or a stream or consumer info.
 pub(crate) fn from_file(path: &str) -> anyhow::Result<Value> {
     let text = std::fs::read(path).with_context(|| path.to_owned())?;
-    let mut value: Value = serde_json::from_slice(&text).with_context(|| format!("{path} is not valid JSON"))?;
+    let mut value: Value =
+        serde_json::from_slice(&text).with_context(|| format!("{path} is not valid JSON"))?;
     if value["config"].is_object() {
         value = value["config"].take();
     }
     if !value.is_object() {
         return Err(anyhow!("{path} does not contain a configuration"));
     }
-    without_server_metadata(&mut value);
+    strip_server_metadata(&mut value);
     Ok(value)
 }
 
 /// Removes the metadata that servers add.
-pub(crate) fn without_server_metadata(config: &mut Value) {
+pub(crate) fn strip_server_metadata(config: &mut Value) {
     if let Some(metadata) = config.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.retain(|key, _| !key.starts_with("_nats."));
         if metadata.is_empty()
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn differences_mean_something() {
+    fn differences_ignore_equivalent_values() {
         let old = json!({"a": 1, "b": ["x", "y"], "c": false, "d": 5});
         let new = json!({"a": 2, "b": ["y", "x"]});
         assert_eq!(differences(&old, &new), ["- a: 1", "+ a: 2", "- d: 5"]);
@@ -163,13 +164,13 @@ mod tests {
 
     #[test]
     fn values_of_fields() {
-        assert_eq!(value(As::Duration, "1m"), Ok(json!(60_000_000_000u64)));
-        assert_eq!(value(As::Duration, "-1"), Ok(json!(0)));
-        let words = As::Word(&[("work", "workqueue"), ("limits", "limits")]);
+        assert_eq!(value(FieldType::Duration, "1m"), Ok(json!(60_000_000_000u64)));
+        assert_eq!(value(FieldType::Duration, "-1"), Ok(json!(0)));
+        let words = FieldType::Keyword(&[("work", "workqueue"), ("limits", "limits")]);
         assert_eq!(value(words, "Work"), Ok(json!("workqueue")));
         assert_eq!(value(words, "x"), Err("expected one of work, limits".into()));
         let mut config = json!({"metadata": {"_nats.ver": "1", "mine": "2"}});
-        without_server_metadata(&mut config);
+        strip_server_metadata(&mut config);
         assert_eq!(config, json!({"metadata": {"mine": "2"}}));
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::Value;
 
-use crate::server::system::{nothing, one};
-use crate::session::{Session, pause};
-use crate::view::output::{clear, screen};
-use crate::view::{plot, say};
+use crate::server::system::{empty_body, request_one};
+use crate::session::{Session, sleep};
+use crate::view::output::{clear, terminal_size};
+use crate::view::{outln, plot};
 
 /// Number of samples kept per plot, one per second.
 const HISTORY: usize = 500;
@@ -22,7 +22,7 @@ fn number(value: &Value) -> u64 {
 }
 
 /// Metrics that `stream graph` plots.
-pub(crate) fn of_stream(info: &Value) -> Vec<Sample> {
+pub(crate) fn stream_samples(info: &Value) -> Vec<Sample> {
     let state = &info["state"];
     let (stored, last) = (number(&state["messages"]), number(&state["last_seq"]));
     let removed = last.saturating_sub(stored);
@@ -34,7 +34,7 @@ pub(crate) fn of_stream(info: &Value) -> Vec<Sample> {
 }
 
 /// Metrics that `consumer graph` plots.
-pub(crate) fn of_consumer(info: &Value) -> Vec<Sample> {
+pub(crate) fn consumer_samples(info: &Value) -> Vec<Sample> {
     vec![
         ("Unprocessed Messages", number(&info["num_pending"]), false),
         ("Outstanding Acks", number(&info["num_ack_pending"]), false),
@@ -47,7 +47,7 @@ pub(crate) fn of_consumer(info: &Value) -> Vec<Sample> {
     ]
 }
 
-fn of_server(varz: &Value, jetstream: bool) -> Vec<Sample> {
+fn server_samples(varz: &Value, jetstream: bool) -> Vec<Sample> {
     if jetstream {
         let stats = &varz["jetstream"]["stats"];
         return vec![
@@ -72,48 +72,48 @@ fn of_server(varz: &Value, jetstream: bool) -> Vec<Sample> {
 pub(crate) async fn run(
     session: &Session,
     title: &str,
-    look: impl AsyncFn() -> anyhow::Result<Vec<Sample>>,
+    poll: impl AsyncFn() -> anyhow::Result<Vec<Sample>>,
 ) -> anyhow::Result<()> {
     let mut before: Vec<Sample> = Vec::new();
     let mut lines: Vec<Vec<f64>> = Vec::new();
     loop {
-        let samples = look().await?;
+        let samples = poll().await?;
         if samples.is_empty() {
             bail!("there is nothing to plot");
         }
         lines.resize(samples.len(), Vec::new());
-        for (at, (_, value, grows)) in samples.iter().enumerate() {
-            let last = before.get(at).map_or(*value, |(_, last, _)| *last);
-            let shown = if *grows {
+        for (index, (_, value, is_rate)) in samples.iter().enumerate() {
+            let last = before.get(index).map_or(*value, |(_, last, _)| *last);
+            let shown = if *is_rate {
                 value.saturating_sub(last)
             } else {
                 *value
             };
-            lines[at].push(crate::values::ratio(shown));
-            let old = lines[at].len().saturating_sub(HISTORY);
-            lines[at].drain(..old);
+            lines[index].push(crate::values::to_f64(shown));
+            let old = lines[index].len().saturating_sub(HISTORY);
+            lines[index].drain(..old);
         }
         clear(&session.out)?;
-        say!(session, "{title}\n")?;
-        let (width, height) = screen();
+        outln!(session, "{title}\n")?;
+        let (width, height) = terminal_size();
         let height = (height / samples.len()).saturating_sub(4).max(2);
         for ((name, _, _), line) in samples.iter().zip(&lines) {
             let text = plot::line(name, line, width.saturating_sub(14), height);
-            say!(session, "{text}")?;
+            outln!(session, "{text}")?;
         }
         session.out.flush()?;
         before = samples;
-        pause(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// Runs `server graph`.
 pub(crate) async fn server(session: &Session) -> anyhow::Result<()> {
-    let name = session.args.need("name")?;
-    let jetstream = session.args.on("jetstream");
+    let name = session.args.require("name")?;
+    let jetstream = session.args.is_on("jetstream");
     run(session, &format!("Statistics of server {name}"), async || {
-        let answer = one(session, name, "VARZ", nothing()).await?;
-        Ok(of_server(&answer["data"], jetstream))
+        let response = request_one(session, name, "VARZ", empty_body()).await?;
+        Ok(server_samples(&response["data"], jetstream))
     })
     .await
 }
@@ -127,8 +127,8 @@ mod tests {
     #[test]
     fn removed_messages_are_counted() {
         let info = json!({"state": {"messages": 3, "first_seq": 5, "last_seq": 10}});
-        assert_eq!(of_stream(&info)[1], ("Messages Removed / second", 7, true));
-        let nothing = json!({"state": {"messages": 0, "first_seq": 0, "last_seq": 0}});
-        assert_eq!(of_stream(&nothing)[1].1, 0);
+        assert_eq!(stream_samples(&info)[1], ("Messages Removed / second", 7, true));
+        let empty = json!({"state": {"messages": 0, "first_seq": 0, "last_seq": 0}});
+        assert_eq!(stream_samples(&empty)[1].1, 0);
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn claims(token: &str) -> anyhow::Result<Value> {
 
 /// Runs the command.
 pub(crate) fn decode(session: &Session) -> anyhow::Result<()> {
-    let given = session.args.need("encoded")?;
+    let given = session.args.require("encoded")?;
     // The argument may name a credentials file, in which the JWT is one line.
     let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
     let token = text

@@ -10,39 +10,40 @@ use natterjack_jsapi::Nanos;
 use crate::account::nanos;
 use crate::bench::size;
 use crate::connect;
-use crate::session::{Session, pause};
-use crate::values::ratio;
-use crate::view::{Cell, Sheet, human, say};
+use crate::session::{Session, sleep};
+use crate::values::to_f64;
+use crate::view::{Cell, Sheet, human, outln};
 
 /// Size of the send timestamp at the start of each payload.
-const HEADER: usize = 8;
+const TIMESTAMP_BYTES: usize = 8;
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let size = size(session, 8)?.max(HEADER);
+    let size = size(session, 8)?.max(TIMESTAMP_BYTES);
     let rate = args.count("rate")?.unwrap_or(1000).max(1);
     let time = Duration::from_nanos(args.duration("duration")?.unwrap_or(Nanos::from_secs(5)).as_u64());
     let total = u64::try_from(time.as_millis())? * rate / 1000;
     if total == 0 {
         bail!("--rate and --duration leave nothing to send");
     }
-    let near = session.client().await?;
+    let publisher = session.client().await?;
     let mut context = session.context.clone();
-    args.need("server-b")?.clone_into(&mut context.url);
-    let far = connect::open(&context, ConnectOptions::new().connect_timeout(session.timeout)).await?;
-    let inbox = near.new_inbox();
-    let mut messages = far.subscribe(&inbox).await?;
-    far.flush().await?;
-    let between = Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX);
-    let begun = Instant::now();
+    args.require("server-b")?.clone_into(&mut context.url);
+    let subscriber = connect::open(&context, ConnectOptions::new().connect_timeout(session.timeout)).await?;
+    let inbox = publisher.new_inbox();
+    let mut messages = subscriber.subscribe(&inbox).await?;
+    subscriber.flush().await?;
+    let interval = Duration::from_secs(1) / u32::try_from(rate).unwrap_or(u32::MAX);
+    let started = Instant::now();
     let send = async {
         let mut payload = vec![0; size];
         for number in 0..total {
-            pause((between * u32::try_from(number).unwrap_or(u32::MAX)).saturating_sub(begun.elapsed()))
+            sleep((interval * u32::try_from(number).unwrap_or(u32::MAX)).saturating_sub(started.elapsed()))
                 .await;
-            payload[..HEADER].copy_from_slice(&u64::try_from(begun.elapsed().as_nanos())?.to_le_bytes());
-            near.publish(&inbox, &payload).await?;
+            payload[..TIMESTAMP_BYTES]
+                .copy_from_slice(&u64::try_from(started.elapsed().as_nanos())?.to_le_bytes());
+            publisher.publish(&inbox, &payload).await?;
         }
         anyhow::Ok(())
     };
@@ -53,35 +54,44 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
                 .await
                 .context("timed out waiting for messages")?;
             let message = message.context("the connection was lost")?;
-            let sent = message.payload().first_chunk().context("received an unexpected message")?;
-            let took = u64::try_from(begun.elapsed().as_nanos())?.saturating_sub(u64::from_le_bytes(*sent));
-            latencies.saturating_record(took);
+            let sent = message
+                .payload()
+                .first_chunk()
+                .context("received an unexpected message")?;
+            let elapsed =
+                u64::try_from(started.elapsed().as_nanos())?.saturating_sub(u64::from_le_bytes(*sent));
+            latencies.saturating_record(elapsed);
         }
         anyhow::Ok(latencies)
     };
     let ((), latencies) = tokio::try_join!(send, receive)?;
-    let took = begun.elapsed();
-    far.close().await;
-    report(session, &latencies, total, took)
+    let elapsed = started.elapsed();
+    subscriber.close().await;
+    report(session, &latencies, total, elapsed)
 }
 
-fn report(session: &Session, latencies: &Histogram<u64>, total: u64, took: Duration) -> anyhow::Result<()> {
+fn report(
+    session: &Session,
+    latencies: &Histogram<u64>,
+    total: u64,
+    elapsed: Duration,
+) -> anyhow::Result<()> {
     let shown = |value: u64| Cell::from(Nanos(i64::try_from(value).unwrap_or(i64::MAX)));
     let mut sheet = Sheet::new("Latency");
     sheet.row("Messages", total);
-    sheet.row("Time", nanos(took));
+    sheet.row("Time", nanos(elapsed));
     sheet.row(
         "Messages a Second",
-        human::float((ratio(total) / took.as_secs_f64()).round()),
+        human::float((to_f64(total) / elapsed.as_secs_f64()).round()),
     );
     sheet.section("Percentiles");
     for share in [10.0, 50.0, 75.0, 90.0, 99.0, 99.9, 99.99, 100.0] {
         sheet.row(format!("{share}"), shown(latencies.value_at_percentile(share)));
     }
     session.out.sheet(&sheet)?;
-    if let Some(file) = session.args.filled("histogram") {
+    if let Some(file) = session.args.non_empty("histogram") {
         let line =
-            |value: u64, share: f64, count: u64| format!("{:.3} {share:.6} {count}\n", ratio(value) / 1e6);
+            |value: u64, share: f64, count: u64| format!("{:.3} {share:.6} {count}\n", to_f64(value) / 1e6);
         let mut count = 0;
         let mut text = "Value(ms) Percentile TotalCount\n".to_owned();
         for step in latencies.iter_quantiles(5) {
@@ -89,7 +99,7 @@ fn report(session: &Session, latencies: &Histogram<u64>, total: u64, took: Durat
             text += &line(step.value_iterated_to(), step.quantile_iterated_to(), count);
         }
         std::fs::write(file, text).with_context(|| file.to_owned())?;
-        say!(session, "\nWrote the histogram to {file}")?;
+        outln!(session, "\nWrote the histogram to {file}")?;
     }
     Ok(())
 }

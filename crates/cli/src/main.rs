@@ -4,7 +4,6 @@
 
 mod account;
 mod args;
-mod ask;
 mod audit;
 mod auth;
 mod backups;
@@ -29,9 +28,10 @@ mod jwt;
 mod kv;
 mod latency;
 mod manual;
-mod moving;
+mod migrate;
 mod object;
 mod payload;
+mod prompt;
 mod publish;
 mod pull;
 mod request;
@@ -56,10 +56,10 @@ use std::process::ExitCode;
 
 use args::Args;
 use session::Session;
-use view::output::{aside, paint};
+use view::output::{colorize, write_stderr};
 
 fn main() -> ExitCode {
-    let args = match Args::read(std::env::args_os().skip(1).collect()) {
+    let args = match Args::parse(std::env::args_os().skip(1).collect()) {
         Ok(args) => args,
         Err(usage) => {
             // `--help` and `--version` also arrive here. A failure to print cannot be reported.
@@ -71,18 +71,18 @@ fn main() -> ExitCode {
             };
         }
     };
-    match serve(args) {
+    match execute(args) {
         Ok(code) => code,
         // The reader of the output, such as `head`, closed the pipe.
-        Err(error) if is_closed(&error) => ExitCode::SUCCESS,
+        Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            aside(format_args!("{}: {error:#}\n", paint("natterjack", "red")));
+            write_stderr(format_args!("{}: {error:#}\n", colorize("natterjack", "red")));
             ExitCode::FAILURE
         }
     }
 }
 
-fn is_closed(error: &anyhow::Error) -> bool {
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let io = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind)
     };
@@ -92,19 +92,19 @@ fn is_closed(error: &anyhow::Error) -> bool {
         .any(|kind| kind == ErrorKind::BrokenPipe)
 }
 
-fn serve(args: Args) -> anyhow::Result<ExitCode> {
+fn execute(args: Args) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     let session = Session::new(args)?;
-    let done = runtime.block_on(async {
-        let done = Box::pin(run::command(&session)).await;
-        if done.is_ok() {
+    let result = runtime.block_on(async {
+        let result = Box::pin(run::command(&session)).await;
+        if result.is_ok() {
             session.close().await;
         }
-        done
+        result
     });
     // Flush on failure too, so that partial results are shown.
     session.out.flush()?;
-    done
+    result
 }

@@ -7,11 +7,11 @@ use clap_complete::Shell;
 
 use crate::session::Session;
 use crate::tree;
-use crate::view::say;
+use crate::view::outln;
 
 /// Prints completions for a shell.
 pub(crate) fn completion(session: &Session) -> anyhow::Result<()> {
-    let name = session.args.need("shell")?;
+    let name = session.args.require("shell")?;
     let Ok(shell) = name.parse::<Shell>() else {
         bail!("shell {name:?}: expected one of bash, zsh, fish, elvish, powershell");
     };
@@ -19,14 +19,14 @@ pub(crate) fn completion(session: &Session) -> anyhow::Result<()> {
         return Ok(session.out.bytes(tree::zsh_completions().as_bytes())?);
     }
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut tree::whole(), tree::ROOT, &mut script);
+    clap_complete::generate(shell, &mut tree::full_command(), tree::ROOT, &mut script);
     Ok(session.out.bytes(&script)?)
 }
 
 /// Writes a manual page for each command.
 pub(crate) fn pages(session: &Session) -> anyhow::Result<()> {
-    let directory = Path::new(session.args.need("directory")?);
+    let directory = Path::new(session.args.require("directory")?);
     std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
-    clap_mangen::generate_to(tree::whole(), directory)?;
-    Ok(say!(session, "Wrote manual pages to {}", directory.display())?)
+    clap_mangen::generate_to(tree::full_command(), directory)?;
+    Ok(outln!(session, "Wrote manual pages to {}", directory.display())?)
 }

@@ -16,13 +16,13 @@ use sha2::{Digest, Sha256};
 
 use crate::ids;
 use crate::kv::bucket::{self, Kind};
-use crate::pull::{self, Pull, delivery};
-use crate::session::{Session, answer, is_refusal, refusal};
+use crate::pull::{self, Pull, parse_metadata};
+use crate::session::{Session, is_api_error, parse_response, take_server_error};
 use crate::values::now;
 use crate::view::progress::{Progress, Unit};
-use crate::view::{Cell, Sheet, Table, human, say};
+use crate::view::{Cell, Sheet, Table, human, outln};
 
-const CHUNK: i64 = 128 * 1024;
+const DEFAULT_CHUNK_BYTES: i64 = 128 * 1024;
 const BATCH: u64 = 64;
 const NO_MESSAGE: u16 = 10037;
 
@@ -30,34 +30,34 @@ const NO_MESSAGE: u16 = 10037;
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let args = &session.args;
     match path {
-        "object add" => return bucket::add(session, Kind::Objects).await,
-        "object edit" => return bucket::edit(session, Kind::Objects).await,
+        "object add" => return bucket::add(session, Kind::ObjectStore).await,
+        "object edit" => return bucket::edit(session, Kind::ObjectStore).await,
         "object ls" | "object info" if !args.given("bucket") => {
-            return bucket::list(session, Kind::Objects).await;
+            return bucket::list(session, Kind::ObjectStore).await;
         }
         _ => {}
     }
-    let name = args.need("bucket")?;
+    let name = args.require("bucket")?;
     let store = Store {
         session,
         name,
-        stream: Kind::Objects.stream(name)?,
+        stream: Kind::ObjectStore.stream(name)?,
     };
     match path {
         "object put" => store.put().await,
         "object get" => store.get().await,
         "object ls" => store.list().await,
-        "object info" => match args.filled("file") {
+        "object info" => match args.non_empty("file") {
             Some(file) => store.print(&store.meta(file).await?),
             None => bucket::print(
                 session,
-                &bucket::info(session, Kind::Objects, name).await?,
-                Kind::Objects,
+                &bucket::info(session, Kind::ObjectStore, name).await?,
+                Kind::ObjectStore,
             ),
         },
-        "object del" => match args.filled("file") {
+        "object del" => match args.non_empty("file") {
             Some(file) => store.remove(file).await,
-            None => bucket::remove_all(session, Kind::Objects, name).await,
+            None => bucket::delete(session, Kind::ObjectStore, name).await,
         },
         "object seal" => store.seal().await,
         "object watch" => store.watch().await,
@@ -87,19 +87,18 @@ impl Store<'_> {
     }
 
     async fn find(&self, file: &str) -> anyhow::Result<Option<Value>> {
-        let which = json!({"last_by_subj": self.meta_subject(file)});
-        let answer = match self
+        let request = json!({"last_by_subj": self.meta_subject(file)});
+        let response = match self
             .session
-            .api(&format!("STREAM.MSG.GET.{}", self.stream), &which)
+            .api(&format!("STREAM.MSG.GET.{}", self.stream), &request)
             .await
         {
-            Err(error) if is_refusal(&error, NO_MESSAGE) => return Ok(None),
-            answer => answer?,
+            Err(error) if is_api_error(&error, NO_MESSAGE) => return Ok(None),
+            response => response?,
         };
-        let message = &answer["message"];
+        let message = &response["message"];
         let data = STANDARD.decode(message["data"].as_str().unwrap_or_default())?;
-        let mut meta: Value =
-            serde_json::from_slice(&data).context("the object's metadata is corrupt")?;
+        let mut meta: Value = serde_json::from_slice(&data).context("the object's metadata is corrupt")?;
         // The server's timestamp is the authoritative modification time.
         meta["mtime"] = message["time"].clone();
         Ok(Some(meta))
@@ -126,7 +125,7 @@ impl Store<'_> {
             sheet.row("Digest", format!("{kind} {hex}"));
         }
         let headers = meta["headers"].as_object().into_iter().flatten();
-        for (at, (name, values)) in headers.enumerate() {
+        for (index, (name, values)) in headers.enumerate() {
             let values: Vec<&str> = values
                 .as_array()
                 .into_iter()
@@ -134,7 +133,7 @@ impl Store<'_> {
                 .filter_map(Value::as_str)
                 .collect();
             sheet.row(
-                if at == 0 { "Headers" } else { "" },
+                if index == 0 { "Headers" } else { "" },
                 format!("{name}: {}", values.join(", ")),
             );
         }
@@ -143,8 +142,8 @@ impl Store<'_> {
 
     async fn put(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
-        let path = args.filled("file").filter(|path| *path != "-");
-        let name = args.filled("name").or(path);
+        let path = args.non_empty("file").filter(|path| *path != "-");
+        let name = args.non_empty("name").or(path);
         let name = name.context("a name is missing: give a file, or --name for standard input")?;
         let old = self.find(name).await?.filter(|meta| meta["deleted"] != true);
         if old.is_some() {
@@ -161,7 +160,7 @@ impl Store<'_> {
             None => (Box::new(std::io::stdin()), 0),
         };
         let id = ids::unique();
-        let sent = self.send(&id, &mut input, length).await;
+        let sent = self.put_chunks(&id, &mut input, length).await;
         if sent.is_err() {
             self.purge(&id).await;
         }
@@ -181,17 +180,17 @@ impl Store<'_> {
                 });
         }
         let mut meta = json!({
-            "name": name, "options": {"max_chunk_size": args.size("chunk-size")?.unwrap_or(CHUNK)},
+            "name": name, "options": {"max_chunk_size": args.size("chunk-size")?.unwrap_or(DEFAULT_CHUNK_BYTES)},
             "bucket": self.name, "nuid": id, "size": size, "mtime": "0001-01-01T00:00:00Z", "chunks": chunks,
             "digest": format!("SHA-256={}", URL_SAFE.encode(digest)),
         });
-        if let Some(description) = args.filled("description") {
+        if let Some(description) = args.non_empty("description") {
             meta["description"] = description.into();
         }
         if !headers.is_empty() {
             meta["headers"] = headers.into();
         }
-        self.describe(name, &meta).await?;
+        self.publish_meta(name, &meta).await?;
         if let Some(old) = old.as_ref().and_then(|meta| meta["nuid"].as_str()) {
             self.purge(old).await;
         }
@@ -199,7 +198,7 @@ impl Store<'_> {
     }
 
     /// Stores the chunks of an object; returns size, number of chunks and digest.
-    async fn send(
+    async fn put_chunks(
         &self,
         id: &str,
         input: &mut dyn Read,
@@ -207,10 +206,13 @@ impl Store<'_> {
     ) -> anyhow::Result<(u64, u64, [u8; 32])> {
         let args = &self.session.args;
         let client = self.session.client().await?;
-        let most = client.server_info().max_payload.max(1024);
-        let chunk = args.size("chunk-size")?.unwrap_or(CHUNK).clamp(1, most);
+        let max = client.server_info().max_payload.max(1024);
+        let chunk = args
+            .size("chunk-size")?
+            .unwrap_or(DEFAULT_CHUNK_BYTES)
+            .clamp(1, max);
         let chunk = u64::try_from(chunk)?;
-        let progress = Progress::new(args.on("progress"), length, Unit::Bytes);
+        let progress = Progress::new(args.is_on("progress"), length, Unit::Bytes);
         let subject = format!("$O.{}.C.{id}", self.name);
         let mut events = client.events();
         let (mut size, mut chunks, mut digest) = (0, 0, Sha256::new());
@@ -223,42 +225,42 @@ impl Store<'_> {
             digest.update(&data);
             let reply = self.session.request(&subject, &data).await;
             if reply.is_err()
-                && let Some(error) = refusal(&mut events)
+                && let Some(error) = take_server_error(&mut events)
             {
                 bail!("the server rejected the object: {error}");
             }
-            answer(reply?.payload())?;
+            parse_response(reply?.payload())?;
             (size, chunks) = (size + data.len() as u64, chunks + 1);
             progress.add(data.len() as u64);
         }
         Ok((size, chunks, digest.finalize().into()))
     }
 
-    async fn describe(&self, name: &str, meta: &Value) -> anyhow::Result<()> {
+    async fn publish_meta(&self, name: &str, meta: &Value) -> anyhow::Result<()> {
         let headers = HeaderBlock::new().with(ROLLUP, "sub")?;
         let payload = serde_json::to_vec(meta)?;
         let reply = self
             .session
             .request_with(&self.meta_subject(name), &headers, &payload)
             .await?;
-        answer(reply.payload()).map(drop)
+        parse_response(reply.payload()).map(drop)
     }
 
     /// Removes unused chunks. If that fails, they only waste space.
     async fn purge(&self, id: &str) {
-        let which = json!({"filter": format!("$O.{}.C.{id}", self.name)});
+        let request = json!({"filter": format!("$O.{}.C.{id}", self.name)});
         drop(
             self.session
-                .api(&format!("STREAM.PURGE.{}", self.stream), &which)
+                .api(&format!("STREAM.PURGE.{}", self.stream), &request)
                 .await,
         );
     }
 
     async fn get(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
-        let file = args.need("file")?;
+        let file = args.require("file")?;
         let meta = self.meta(file).await?;
-        let target = args.filled("output").unwrap_or_else(|| {
+        let target = args.non_empty("output").unwrap_or_else(|| {
             Path::new(file)
                 .file_name()
                 .and_then(|name| name.to_str())
@@ -268,27 +270,27 @@ impl Store<'_> {
             return self.read(&meta, &mut std::io::stdout()).await;
         }
         let path = Path::new(target);
-        if path.exists() && !args.on("force") {
+        if path.exists() && !args.is_on("force") {
             self.session.confirm(&format!("overwrite {target}"))?;
         }
-        let begun = Instant::now();
-        let folder = path
+        let started = Instant::now();
+        let dir = path
             .parent()
-            .filter(|folder| !folder.as_os_str().is_empty())
+            .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or_else(|| Path::new("."));
         // Download to a temporary file, so that a failed transfer leaves the old file intact.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o666);
-        let mut new = tempfile::Builder::new().permissions(mode).tempfile_in(folder)?;
+        let mut new = tempfile::Builder::new().permissions(mode).tempfile_in(dir)?;
         self.read(&meta, &mut new).await?;
         new.persist(path).with_context(|| target.to_owned())?;
         if self.session.out.json {
             return self.session.out.json(&meta);
         }
         let size = human::bytes(meta["size"].as_u64().unwrap_or(0));
-        Ok(say!(
+        Ok(outln!(
             self.session,
             "Wrote: {size} to {target} in {}ms",
-            begun.elapsed().as_millis()
+            started.elapsed().as_millis()
         )?)
     }
 
@@ -300,23 +302,23 @@ impl Store<'_> {
             let id = meta["nuid"].as_str().unwrap_or_default();
             let config =
                 json!({"deliver_policy": "all", "filter_subject": format!("$O.{}.C.{id}", self.name)});
-            let (consumer, mut pending) = pull::reader(self.session, &self.stream, config).await?;
+            let (consumer, mut pending) = pull::create_ephemeral(self.session, &self.stream, config).await?;
             let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
-            let progress = Progress::new(self.session.args.on("progress"), size, Unit::Bytes);
+            let progress = Progress::new(self.session.args.is_on("progress"), size, Unit::Bytes);
             while pending > 0 {
-                pull.ask(BATCH, None).await?;
+                pull.request(BATCH, None).await?;
                 let before = pending;
                 while let Some(message) = pull.next().await? {
                     digest.update(message.payload());
                     out.write_all(message.payload())?;
                     progress.add(message.payload().len() as u64);
-                    pending = delivery(&message).map_or(0, |at| at.pending);
+                    pending = parse_metadata(&message).map_or(0, |metadata| metadata.pending);
                 }
                 if pending == before {
                     bail!("the object is not complete");
                 }
             }
-            pull::done(self.session, &self.stream, &consumer).await;
+            pull::delete_ephemeral(self.session, &self.stream, &consumer).await;
         }
         out.flush()?;
         let digest = format!("SHA-256={}", URL_SAFE.encode(digest.finalize()));
@@ -330,32 +332,32 @@ impl Store<'_> {
     async fn all(&self) -> anyhow::Result<Vec<(Value, GoTime)>> {
         let subject = format!("$O.{}.M.>", self.name);
         let config = json!({"deliver_policy": "last_per_subject", "filter_subject": subject});
-        let (consumer, mut pending) = pull::reader(self.session, &self.stream, config).await?;
+        let (consumer, mut pending) = pull::create_ephemeral(self.session, &self.stream, config).await?;
         let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
         let mut all = Vec::new();
         while pending > 0 {
-            pull.ask(BATCH, None).await?;
+            pull.request(BATCH, None).await?;
             let before = pending;
             while let Some(message) = pull.next().await? {
-                let at = delivery(&message).unwrap_or_default();
-                pending = at.pending;
-                all.push((serde_json::from_slice(message.payload())?, at.time));
+                let metadata = parse_metadata(&message).unwrap_or_default();
+                pending = metadata.pending;
+                all.push((serde_json::from_slice(message.payload())?, metadata.time));
             }
             if pending == before {
                 break;
             }
         }
-        pull::done(self.session, &self.stream, &consumer).await;
+        pull::delete_ephemeral(self.session, &self.stream, &consumer).await;
         all.retain(|(meta, _): &(Value, GoTime)| meta["deleted"] != true);
         Ok(all)
     }
 
     async fn list(&self) -> anyhow::Result<()> {
-        bucket::info(self.session, Kind::Objects, self.name).await?;
+        bucket::info(self.session, Kind::ObjectStore, self.name).await?;
         let all = self.all().await?;
-        if self.session.args.on("names") {
+        if self.session.args.is_on("names") {
             for (meta, _) in &all {
-                say!(self.session, "{}", meta["name"].as_str().unwrap_or_default())?;
+                outln!(self.session, "{}", meta["name"].as_str().unwrap_or_default())?;
             }
             return Ok(());
         }
@@ -383,13 +385,13 @@ impl Store<'_> {
         ] {
             meta[key] = value;
         }
-        self.describe(file, &meta).await?;
+        self.publish_meta(file, &meta).await?;
         self.purge(meta["nuid"].as_str().unwrap_or_default()).await;
-        say!(self.session, "Removed {} > {file}", self.name)?;
+        outln!(self.session, "Removed {} > {file}", self.name)?;
         bucket::print(
             self.session,
-            &bucket::info(self.session, Kind::Objects, self.name).await?,
-            Kind::Objects,
+            &bucket::info(self.session, Kind::ObjectStore, self.name).await?,
+            Kind::ObjectStore,
         )
     }
 
@@ -398,7 +400,7 @@ impl Store<'_> {
             "seal {}, after which nothing can be added or removed",
             self.name
         ))?;
-        let mut config = bucket::info(self.session, Kind::Objects, self.name).await?["config"].take();
+        let mut config = bucket::info(self.session, Kind::ObjectStore, self.name).await?["config"].take();
         config["sealed"] = true.into();
         let info = self
             .session
@@ -406,27 +408,27 @@ impl Store<'_> {
             .await?;
         self.session
             .out
-            .tell(format_args!("{} has been sealed", self.name))?;
-        bucket::print(self.session, &info, Kind::Objects)
+            .status(format_args!("{} has been sealed", self.name))?;
+        bucket::print(self.session, &info, Kind::ObjectStore)
     }
 
     async fn watch(&self) -> anyhow::Result<()> {
-        bucket::info(self.session, Kind::Objects, self.name).await?;
+        bucket::info(self.session, Kind::ObjectStore, self.name).await?;
         let subject = format!("$O.{}.M.>", self.name);
         let config = json!({"deliver_policy": "last_per_subject", "filter_subject": subject});
-        let (consumer, _) = pull::reader(self.session, &self.stream, config).await?;
+        let (consumer, _) = pull::create_ephemeral(self.session, &self.stream, config).await?;
         let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
         loop {
-            pull.ask(BATCH, Some(Duration::from_secs(30))).await?;
+            pull.request(BATCH, Some(Duration::from_secs(30))).await?;
             while let Some(message) = pull.next().await? {
                 let meta: Value = serde_json::from_slice(message.payload())?;
-                let time = human::time(delivery(&message).map_or_else(now, |at| at.time));
+                let time = human::time(parse_metadata(&message).map_or_else(now, |metadata| metadata.time));
                 let file = meta["name"].as_str().unwrap_or_default();
                 if meta["deleted"] == true {
-                    say!(self.session, "[{time}] DEL {} > {file}", self.name)?;
+                    outln!(self.session, "[{time}] DEL {} > {file}", self.name)?;
                 } else {
                     let size = human::bytes(meta["size"].as_u64().unwrap_or(0));
-                    say!(
+                    outln!(
                         self.session,
                         "[{time}] PUT {} > {file}: {size} bytes in {} chunks",
                         self.name,

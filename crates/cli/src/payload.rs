@@ -10,15 +10,15 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::pull::delivery;
+use crate::pull::parse_metadata;
 use crate::session::Session;
 use crate::template::{self, Values};
 use crate::values;
-use crate::view::say;
+use crate::view::outln;
 
 /// Runs the command `line` with `input` on stdin, and returns its stdout.
 pub(crate) async fn run(line: &str, input: &[u8], variables: &[(&str, &str)]) -> anyhow::Result<Vec<u8>> {
-    let words = values::words(line);
+    let words = values::shell_words(line);
     let Some((program, arguments)) = words.split_first() else {
         bail!("the command is empty");
     };
@@ -45,16 +45,16 @@ pub(crate) async fn run(line: &str, input: &[u8], variables: &[(&str, &str)]) ->
 }
 
 /// Pipes `payload` through the `--translate` command, if there is one.
-pub(crate) async fn translated(
+pub(crate) async fn translate(
     session: &Session,
     payload: &[u8],
     subject: &str,
     stream: &str,
 ) -> anyhow::Result<Vec<u8>> {
-    match session.args.filled("translate") {
+    match session.args.non_empty("translate") {
         None => Ok(payload.to_vec()),
         Some(command) => {
-            let filled = template::fill(
+            let expanded = template::expand(
                 command,
                 &Values {
                     subject,
@@ -62,7 +62,7 @@ pub(crate) async fn translated(
                     ..Values::default()
                 },
             );
-            run(&filled, payload, &[]).await
+            run(&expanded, payload, &[]).await
         }
     }
 }
@@ -75,9 +75,9 @@ pub(crate) async fn print(
     stream: &str,
 ) -> anyhow::Result<()> {
     if payload.is_empty() && !session.args.given("translate") {
-        return Ok(say!(session, "nil body")?);
+        return Ok(outln!(session, "nil body")?);
     }
-    let payload = translated(session, payload, subject, stream).await?;
+    let payload = translate(session, payload, subject, stream).await?;
     session.out.bytes(&payload)?;
     if !payload.ends_with(b"\n") {
         session.out.bytes(b"\n")?;
@@ -87,17 +87,17 @@ pub(crate) async fn print(
 
 /// Prints a message as one line of JSON. A UTF-8 payload goes in `payload`, any other in `data` as base64.
 pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::Result<()> {
-    let at = delivery(message);
+    let metadata = parse_metadata(message);
     let subject = message.subject();
-    let stream = at.as_ref().map_or("", |at| at.stream.as_str());
+    let stream = metadata.as_ref().map_or("", |metadata| metadata.stream.as_str());
     let mut line = json!({"subject": subject});
-    match &at {
-        Some(at) => {
-            line["stream"] = at.stream.as_str().into();
-            line["seq"] = at.stream_seq.into();
-            line["time"] = at.time.to_string().into();
-            line["pending"] = at.pending.into();
-            line["tries"] = at.tries.into();
+    match &metadata {
+        Some(metadata) => {
+            line["stream"] = metadata.stream.as_str().into();
+            line["seq"] = metadata.stream_seq.into();
+            line["time"] = metadata.time.to_string().into();
+            line["pending"] = metadata.pending.into();
+            line["tries"] = metadata.delivered.into();
         }
         None => line["reply"] = message.reply().into(),
     }
@@ -108,7 +108,7 @@ pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::
             None => line["headers"][name.as_ref()] = json!([value]),
         }
     }
-    match String::from_utf8(translated(session, message.payload(), &subject, stream).await?) {
+    match String::from_utf8(translate(session, message.payload(), &subject, stream).await?) {
         Ok(text) => line["payload"] = text.into(),
         Err(error) => line["data"] = STANDARD.encode(error.as_bytes()).into(),
     }
@@ -119,10 +119,10 @@ pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::
 pub(crate) fn print_headers(session: &Session, message: &Message) -> anyhow::Result<()> {
     let headers: Vec<String> = headers(message.headers().iter());
     for header in &headers {
-        say!(session, "{header}")?;
+        outln!(session, "{header}")?;
     }
     if !headers.is_empty() {
-        say!(session, "")?;
+        outln!(session, "")?;
     }
     Ok(())
 }

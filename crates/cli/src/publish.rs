@@ -11,11 +11,11 @@ use natterjack_jsapi::headers;
 use serde_json::{Value, json};
 
 use crate::ids;
-use crate::session::{Session, answer, pause, refusal};
+use crate::session::{Session, parse_response, sleep, take_server_error};
 use crate::template::{self, Values};
 use crate::values::{self, now};
 use crate::view::human;
-use crate::view::output::note;
+use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 
 /// Above this many messages, a progress bar replaces the per-message lines.
@@ -27,9 +27,9 @@ const BATCH_MAX: usize = 1000;
 pub(crate) fn payloads(session: &Session, name: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let args = &session.args;
     let stdin = std::io::stdin();
-    let reads = args.on("force-stdin") || (!args.given(name) && !stdin.is_terminal());
-    if !reads {
-        return Ok(vec![args.owned(name).into_bytes()]);
+    let reads_stdin = args.is_on("force-stdin") || (!args.given(name) && !stdin.is_terminal());
+    if !reads_stdin {
+        return Ok(vec![args.string(name).into_bytes()]);
     }
     let mut input = stdin.lock();
     if args.text("send-on") == Some("newline") {
@@ -41,10 +41,10 @@ pub(crate) fn payloads(session: &Session, name: &str) -> anyhow::Result<Vec<Vec<
 }
 
 /// Expands template placeholders, unless templates are disabled or the payload is not UTF-8.
-pub(crate) fn filled(session: &Session, payload: &[u8], values: &Values<'_>) -> Vec<u8> {
+pub(crate) fn expand_payload(session: &Session, payload: &[u8], values: &Values<'_>) -> Vec<u8> {
     match std::str::from_utf8(payload) {
         Ok(text) if session.args.switch("templates") != Some(false) => {
-            template::fill(text, values).into_bytes()
+            template::expand(text, values).into_bytes()
         }
         _ => payload.to_vec(),
     }
@@ -61,7 +61,7 @@ pub(crate) fn headers_for<'a>(
     if is_constant || args.switch("templates") == Some(false) {
         return Ok(Cow::Borrowed(constant));
     }
-    let mut headers = args.headers_with(|text| template::fill(text, values))?;
+    let mut headers = args.headers_with(|text| template::expand(text, values))?;
     schedule(session, &mut headers)?;
     Ok(Cow::Owned(headers))
 }
@@ -72,20 +72,20 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let mut headers = args.headers()?;
     let is_scheduled = schedule(session, &mut headers)?;
     let payloads = payloads(session, "body")?;
-    if args.on("atomic") {
+    if args.is_on("atomic") {
         return batch(session, &headers, &payloads).await;
     }
-    let is_stored = args.on("jetstream") || is_scheduled;
+    let is_stored = args.is_on("jetstream") || is_scheduled;
     let count = args.count("count")?.unwrap_or(1).max(1);
     let total = count * payloads.len() as u64;
-    let tells = !args.on("quiet") && total <= LINES_MAX;
-    let progress = Progress::new(!args.on("quiet") && !tells, total, Unit::Messages);
+    let verbose = !args.is_on("quiet") && total <= LINES_MAX;
+    let progress = Progress::new(!args.is_on("quiet") && !verbose, total, Unit::Messages);
     let time = |flag| -> anyhow::Result<Duration> {
         Ok(Duration::from_nanos(
             args.duration(flag)?.map_or(0, |time| time.as_u64()),
         ))
     };
-    let (between, jitter) = (time(PAUSE)?, time("jitter")?);
+    let (delay, jitter) = (time(SLEEP_FLAG)?, time("jitter")?);
     let client = session.client().await?;
     let mut events = client.events();
     let mut number = 0;
@@ -93,30 +93,30 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         for _ in 0..count {
             number += 1;
             if number > 1 {
-                pause(between + jitter.mul_f64(rand::random())).await;
+                sleep(delay + jitter.mul_f64(rand::random())).await;
             }
             let values = Values {
                 count: number,
                 ..Values::default()
             };
-            let subject = template::fill(args.need("subject")?, &values);
-            let payload = filled(session, payload, &values);
+            let subject = template::expand(args.require("subject")?, &values);
+            let payload = expand_payload(session, payload, &values);
             let headers = headers_for(session, &headers, &values)?;
             if is_stored {
-                store(session, &subject, &headers, &payload, tells).await?;
+                publish_to_stream(session, &subject, &headers, &payload, verbose).await?;
             } else {
                 send(session, &subject, &headers, &payload).await?;
-                if tells || number == total {
-                    confirm(client, &mut events).await?;
+                if verbose || number == total {
+                    flush_and_check(client, &mut events).await?;
                 }
-                if tells {
-                    tell(session, &subject, payload.len(), None)?;
+                if verbose {
+                    report_published(session, &subject, payload.len(), None)?;
                 }
             }
             progress.add(1);
         }
     }
-    if session.out.json && !tells && !args.on("quiet") {
+    if session.out.json && !verbose && !args.is_on("quiet") {
         session.out.json_line(&json!({"messages": total}))?;
     }
     Ok(())
@@ -125,7 +125,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
 /// Publishes a core NATS message without flushing.
 async fn send(session: &Session, subject: &str, headers: &HeaderBlock, payload: &[u8]) -> anyhow::Result<()> {
     let client = session.client().await?;
-    match session.args.filled("reply") {
+    match session.args.non_empty("reply") {
         Some(reply) => {
             client
                 .publish_request_with_headers(subject, reply, headers, payload)
@@ -137,24 +137,24 @@ async fn send(session: &Session, subject: &str, headers: &HeaderBlock, payload: 
 }
 
 /// Flushes the connection, and fails if the server rejected a message.
-async fn confirm(client: &Client, events: &mut Events) -> anyhow::Result<()> {
+async fn flush_and_check(client: &Client, events: &mut Events) -> anyhow::Result<()> {
     client.flush().await?;
-    match refusal(events) {
+    match take_server_error(events) {
         Some(error) => bail!("the server rejected the message: {error}"),
         None => Ok(()),
     }
 }
 
 /// Name of the flag for the delay between messages.
-pub(crate) const PAUSE: &str = "sleep";
+pub(crate) const SLEEP_FLAG: &str = "sleep";
 
 /// Publishes a message and waits until a stream has stored it.
-async fn store(
+async fn publish_to_stream(
     session: &Session,
     subject: &str,
     headers: &HeaderBlock,
     payload: &[u8],
-    tells: bool,
+    verbose: bool,
 ) -> anyhow::Result<()> {
     let reply = match session.request_with(subject, headers, payload).await {
         Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => {
@@ -162,32 +162,37 @@ async fn store(
         }
         reply => reply?,
     };
-    let ack = answer(reply.payload())?;
-    if tells {
-        tell(session, subject, payload.len(), Some(&ack))?;
+    let ack = parse_response(reply.payload())?;
+    if verbose {
+        report_published(session, subject, payload.len(), Some(&ack))?;
     }
     Ok(())
 }
 
 /// Reports a published message, and its publish ack if there is one.
-fn tell(session: &Session, subject: &str, bytes: usize, ack: Option<&Value>) -> anyhow::Result<()> {
+fn report_published(
+    session: &Session,
+    subject: &str,
+    bytes: usize,
+    ack: Option<&Value>,
+) -> anyhow::Result<()> {
     if session.out.json {
-        let mut told = json!({"subject": subject, "bytes": bytes});
+        let mut report = json!({"subject": subject, "bytes": bytes});
         let ack = ack.and_then(Value::as_object).into_iter().flatten();
         for (key, value) in ack {
-            told[key] = value.clone();
+            report[key] = value.clone();
         }
-        return Ok(session.out.json_line(&told)?);
+        return Ok(session.out.json_line(&report)?);
     }
-    note(format_args!("Published {bytes} bytes to {subject:?}"));
+    log(format_args!("Published {bytes} bytes to {subject:?}"));
     if let Some(ack) = ack {
-        note(stored(ack));
+        log(format_ack(ack));
     }
     Ok(())
 }
 
 /// Formats a publish ack.
-fn stored(ack: &Value) -> String {
+fn format_ack(ack: &Value) -> String {
     let sequence = human::count(ack["seq"].as_u64().unwrap_or(0).into());
     let mut text = format!(
         "Stored in Stream: {} Sequence: {sequence}",
@@ -213,35 +218,39 @@ fn schedule(session: &Session, headers: &mut HeaderBlock) -> anyhow::Result<bool
         let at = natterjack_jsapi::GoTime((now().0 + after.0) / 1_000_000_000 * 1_000_000_000);
         patterns.push(format!("@at {at}"));
     }
-    if let Some(at) = args.filled("schedule-at") {
+    if let Some(at) = args.non_empty("schedule-at") {
         patterns.push(format!(
             "@at {}",
-            values::when(at, 1).map_err(anyhow::Error::msg)?
+            values::time(at, 1).map_err(anyhow::Error::msg)?
         ));
     }
     if let Some(every) = args.duration("schedule-every")? {
         patterns.push(format!("@every {every}"));
     }
-    patterns.extend(args.filled("schedule-cron").map(str::to_owned));
+    patterns.extend(args.non_empty("schedule-cron").map(str::to_owned));
     let pattern = match patterns.as_slice() {
         [] => {
-            let alone = ["schedule-dest", "schedule-source", "schedule-ttl"]
+            let has_schedule_options = ["schedule-dest", "schedule-source", "schedule-ttl"]
                 .iter()
                 .any(|flag| args.given(flag));
-            if alone {
-                bail!("a schedule is required: --schedule-after, --schedule-at, --schedule-every or --schedule-cron");
+            if has_schedule_options {
+                bail!(
+                    "a schedule is required: --schedule-after, --schedule-at, --schedule-every or --schedule-cron"
+                );
             }
             return Ok(false);
         }
         [pattern] => pattern,
-        _ => bail!("only one of --schedule-after, --schedule-at, --schedule-every and --schedule-cron can be used"),
+        _ => bail!(
+            "only one of --schedule-after, --schedule-at, --schedule-every and --schedule-cron can be used"
+        ),
     };
     headers.push(headers::SCHEDULE, pattern)?;
     let target = args
-        .filled("schedule-dest")
+        .non_empty("schedule-dest")
         .context("--schedule-dest is required: the subject to deliver to")?;
     headers.push(headers::SCHEDULE_TARGET, target)?;
-    if let Some(source) = args.filled("schedule-source") {
+    if let Some(source) = args.non_empty("schedule-source") {
         headers.push(headers::SCHEDULE_SOURCE, source)?;
     }
     if let Some(ttl) = args.duration("schedule-ttl")? {
@@ -252,7 +261,7 @@ fn schedule(session: &Session, headers: &mut HeaderBlock) -> anyhow::Result<bool
 
 /// Publishes the payloads as one atomic batch.
 async fn batch(session: &Session, headers: &HeaderBlock, payloads: &[Vec<u8>]) -> anyhow::Result<()> {
-    let subject = session.args.need("subject")?;
+    let subject = session.args.require("subject")?;
     if payloads.len() > BATCH_MAX {
         bail!(
             "{} messages are too many for an atomic batch, which is limited to {BATCH_MAX}",
@@ -272,18 +281,18 @@ async fn batch(session: &Session, headers: &HeaderBlock, payloads: &[Vec<u8>]) -
         if is_last {
             headers.push(headers::BATCH_COMMIT, "1")?;
         }
-        let payload = filled(session, payload, &values);
+        let payload = expand_payload(session, payload, &values);
         let reply = session
-            .request_with(&template::fill(subject, &values), &headers, &payload)
+            .request_with(&template::expand(subject, &values), &headers, &payload)
             .await?;
         if !reply.payload().is_empty() {
-            let ack = answer(reply.payload())?;
-            if is_last && !session.args.on("quiet") {
+            let ack = parse_response(reply.payload())?;
+            if is_last && !session.args.is_on("quiet") {
                 if session.out.json {
                     return Ok(session.out.json_line(&ack)?);
                 }
                 let (size, seq) = (&ack["count"], &ack["seq"]);
-                note(format_args!(
+                log(format_args!(
                     "Wrote batch ID: {id} Messages: {size} Sequence: {seq}"
                 ));
             }

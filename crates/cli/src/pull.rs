@@ -8,10 +8,10 @@ use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
-use crate::session::{Session, token};
+use crate::session::{Session, validate_name};
 
 /// Added to the pull's expiry, so that the server's status normally ends the wait before the local timeout.
-const GRACE: Duration = Duration::from_secs(2);
+const EXPIRY_GRACE: Duration = Duration::from_secs(2);
 
 /// Sends pull requests to one consumer and receives the messages.
 #[derive(Debug)]
@@ -21,14 +21,14 @@ pub(crate) struct Pull {
     inbox: String,
     replies: Subscription,
     /// Remaining messages and local deadline of the outstanding pull request.
-    open: Option<(u64, tokio::time::Instant)>,
+    outstanding: Option<(u64, tokio::time::Instant)>,
 }
 
 /// JetStream metadata of a delivered message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Delivery {
+pub(crate) struct Metadata {
     pub(crate) stream: String,
-    pub(crate) tries: u64,
+    pub(crate) delivered: u64,
     pub(crate) stream_seq: u64,
     pub(crate) consumer_seq: u64,
     pub(crate) time: GoTime,
@@ -36,12 +36,12 @@ pub(crate) struct Delivery {
 }
 
 /// Parses the metadata in a message's ack subject.
-pub(crate) fn delivery(message: &Message) -> Option<Delivery> {
+pub(crate) fn parse_metadata(message: &Message) -> Option<Metadata> {
     let reply = message.reply()?;
     let ack = AckSubject::parse(reply.as_bytes())?;
-    Some(Delivery {
+    Some(Metadata {
         stream: String::from_utf8_lossy(ack.stream).into_owned(),
-        tries: ack.delivered,
+        delivered: ack.delivered,
         stream_seq: ack.stream_seq,
         consumer_seq: ack.consumer_seq,
         time: GoTime(ack.timestamp_ns),
@@ -51,7 +51,7 @@ pub(crate) fn delivery(message: &Message) -> Option<Delivery> {
 
 impl Pull {
     pub(crate) async fn new(session: &Session, stream: &str, consumer: &str) -> anyhow::Result<Self> {
-        Self::on(
+        Self::with_client(
             session.client().await?,
             &session.context.api_prefix(),
             stream,
@@ -61,7 +61,7 @@ impl Pull {
     }
 
     /// Like `new`, but uses the given connection and API prefix.
-    pub(crate) async fn on(
+    pub(crate) async fn with_client(
         client: &Client,
         prefix: &str,
         stream: &str,
@@ -71,25 +71,25 @@ impl Pull {
         Ok(Self {
             subject: format!(
                 "{prefix}CONSUMER.MSG.NEXT.{}.{}",
-                token(stream)?,
-                token(consumer)?
+                validate_name(stream)?,
+                validate_name(consumer)?
             ),
             replies: client.subscribe(&inbox).await?,
             client: client.clone(),
             inbox,
-            open: None,
+            outstanding: None,
         })
     }
 
     /// Requests up to `batch` messages within `wait`. Without `wait`, requests only messages that are available now.
-    pub(crate) async fn ask(&mut self, batch: u64, wait: Option<Duration>) -> anyhow::Result<()> {
+    pub(crate) async fn request(&mut self, batch: u64, wait: Option<Duration>) -> anyhow::Result<()> {
         let mut request = json!({"batch": batch});
         match wait {
             Some(wait) => request["expires"] = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX).into(),
             None => request["no_wait"] = true.into(),
         }
-        let until = tokio::time::Instant::now() + wait.unwrap_or_default() + GRACE;
-        self.open = Some((batch, until));
+        let deadline = tokio::time::Instant::now() + wait.unwrap_or_default() + EXPIRY_GRACE;
+        self.outstanding = Some((batch, deadline));
         self.client
             .publish_request(&self.subject, &self.inbox, serde_json::to_vec(&request)?)
             .await?;
@@ -98,30 +98,30 @@ impl Pull {
 
     /// The next message of the outstanding request; `None` once the request has ended.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Option<Message>> {
-        let Some((left, until)) = self.open.filter(|(left, _)| *left > 0) else {
+        let Some((left, deadline)) = self.outstanding.filter(|(left, _)| *left > 0) else {
             return Ok(None);
         };
         loop {
-            let message = match tokio::time::timeout_at(until, self.replies.next()).await {
+            let message = match tokio::time::timeout_at(deadline, self.replies.next()).await {
                 Ok(Some(message)) => message,
                 Ok(None) => bail!("the connection was lost"),
                 Err(_) => {
-                    self.open = None;
+                    self.outstanding = None;
                     return Ok(None);
                 }
             };
             match message.status() {
                 None => {
-                    self.open = Some((left - 1, until));
+                    self.outstanding = Some((left - 1, deadline));
                     return Ok(Some(message));
                 }
                 Some((100, _)) => {}
                 Some((404 | 408, _)) => {
-                    self.open = None;
+                    self.outstanding = None;
                     return Ok(None);
                 }
                 Some((409, text)) if text.contains("Batch Completed") || text.contains("Exceeded Max") => {
-                    self.open = None;
+                    self.outstanding = None;
                     return Ok(None);
                 }
                 Some((503, _)) => bail!("the consumer has no responders; it may have been deleted"),
@@ -132,7 +132,7 @@ impl Pull {
 }
 
 /// Fills in the defaults for an ephemeral, ack-less consumer that the server deletes when idle.
-pub(crate) fn once(mut config: Value, name: &str) -> Value {
+pub(crate) fn ephemeral_config(mut config: Value, name: &str) -> Value {
     for (key, value) in [
         ("ack_policy", json!("none")),
         ("replay_policy", json!("instant")),
@@ -150,17 +150,24 @@ pub(crate) fn once(mut config: Value, name: &str) -> Value {
 }
 
 /// Creates an ephemeral consumer with the start position and filters in `config`. Returns its name and pending count.
-pub(crate) async fn reader(session: &Session, stream: &str, config: Value) -> anyhow::Result<(String, u64)> {
+pub(crate) async fn create_ephemeral(
+    session: &Session,
+    stream: &str,
+    config: Value,
+) -> anyhow::Result<(String, u64)> {
     let name = crate::ids::unique();
-    let body = json!({"stream_name": stream, "config": once(config, &name), "action": "create"});
+    let body = json!({"stream_name": stream, "config": ephemeral_config(config, &name), "action": "create"});
     let info = session
-        .api(&format!("CONSUMER.CREATE.{}.{name}", token(stream)?), &body)
+        .api(
+            &format!("CONSUMER.CREATE.{}.{name}", validate_name(stream)?),
+            &body,
+        )
         .await?;
     Ok((name, info["num_pending"].as_u64().unwrap_or(0)))
 }
 
 /// Deletes an ephemeral consumer. Errors are ignored, because it expires anyway.
-pub(crate) async fn done(session: &Session, stream: &str, consumer: &str) {
+pub(crate) async fn delete_ephemeral(session: &Session, stream: &str, consumer: &str) {
     drop(
         session
             .api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)
@@ -169,10 +176,10 @@ pub(crate) async fn done(session: &Session, stream: &str, consumer: &str) {
 }
 
 /// Sets `filter_subject` or `filter_subjects`, depending on the number of subjects.
-pub(crate) fn filters(config: &mut Value, subjects: &[String]) {
+pub(crate) fn set_filters(config: &mut Value, subjects: &[String]) {
     match subjects {
         [] => {}
-        [one] => config["filter_subject"] = one.as_str().into(),
+        [subject] => config["filter_subject"] = subject.as_str().into(),
         several => config["filter_subjects"] = several.to_vec().into(),
     }
 }

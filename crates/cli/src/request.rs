@@ -8,19 +8,19 @@ use natterjack_jsapi::Nanos;
 use rand::RngExt;
 
 use crate::payload;
-use crate::publish::{PAUSE, filled, headers_for, payloads};
-use crate::session::{Session, pause, refusal};
+use crate::publish::{SLEEP_FLAG, expand_payload, headers_for, payloads};
+use crate::session::{Session, sleep, take_server_error};
 use crate::template::{self, Values};
-use crate::view::output::note;
+use crate::view::outln;
+use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
-use crate::view::say;
 
 /// Above this many requests, a progress bar replaces the per-request lines.
-const TOLD_MAX: u64 = 20;
+const LINES_MAX: u64 = 20;
 
 /// Sends requests and prints their replies.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
-    send(session, session.args.need("subject")?, "body").await
+    send(session, session.args.require("subject")?, "body").await
 }
 
 /// Like `run`, but sends to `subject` and takes the payload from the argument named `body`.
@@ -30,7 +30,7 @@ pub(crate) async fn send(session: &Session, subject: &str, body: &str) -> anyhow
     let count = args.count("count")?.unwrap_or(1).max(1);
     let payloads = payloads(session, body)?;
     let total = count * payloads.len() as u64;
-    let progress = Progress::new(!args.on("raw") && total > TOLD_MAX, total, Unit::Messages);
+    let progress = Progress::new(!args.is_on("raw") && total > LINES_MAX, total, Unit::Messages);
     let mut number = 0;
     for payload in &payloads {
         for _ in 0..count {
@@ -39,14 +39,14 @@ pub(crate) async fn send(session: &Session, subject: &str, body: &str) -> anyhow
                 count: number,
                 ..Values::default()
             };
-            let subject = template::fill(subject, &values);
-            let payload = filled(session, payload, &values);
-            let tells = !args.on("raw") && total <= TOLD_MAX;
-            if tells {
-                note(format_args!("Sending request on {subject:?}"));
+            let subject = template::expand(subject, &values);
+            let payload = expand_payload(session, payload, &values);
+            let verbose = !args.is_on("raw") && total <= LINES_MAX;
+            if verbose {
+                log(format_args!("Sending request on {subject:?}"));
             }
             let headers = headers_for(session, &headers, &values)?;
-            ask(session, &subject, &headers, &payload, tells).await?;
+            request_once(session, &subject, &headers, &payload, verbose).await?;
             session.out.flush()?;
             progress.add(1);
         }
@@ -55,21 +55,21 @@ pub(crate) async fn send(session: &Session, subject: &str, body: &str) -> anyhow
 }
 
 /// Sends one request and prints the replies that the flags ask for.
-async fn ask(
+async fn request_once(
     session: &Session,
     subject: &str,
     headers: &HeaderBlock,
     payload: &[u8],
-    tells: bool,
+    verbose: bool,
 ) -> anyhow::Result<()> {
     let args = &session.args;
-    let until_empty = args.on("wait-for-empty");
+    let until_empty = args.is_on("wait-for-empty");
     let wanted = if until_empty {
         0
     } else {
         args.count("replies")?.unwrap_or(1)
     };
-    let apart = Duration::from_nanos(
+    let reply_timeout = Duration::from_nanos(
         args.duration("reply-timeout")?
             .unwrap_or(Nanos::from_millis(300))
             .as_u64(),
@@ -88,7 +88,7 @@ async fn ask(
             Ok(Some(reply)) => reply,
             Ok(None) => bail!("the connection was lost"),
             Err(_) if received > 0 => return Ok(()),
-            Err(_) => match refusal(&mut events) {
+            Err(_) => match take_server_error(&mut events) {
                 Some(error) => bail!("the server rejected the request: {error}"),
                 None => bail!("no reply within {wait:?}"),
             },
@@ -100,33 +100,33 @@ async fn ask(
         if until_empty && reply.payload().is_empty() {
             return Ok(());
         }
-        show(session, &reply, sent.elapsed(), tells).await?;
+        show(session, &reply, sent.elapsed(), verbose).await?;
         if wanted > 0 && received >= wanted {
             return Ok(());
         }
         wait = if wanted == 0 && !until_empty {
             session.timeout.saturating_sub(sent.elapsed())
         } else {
-            sent.elapsed() / u32::try_from(received).unwrap_or(u32::MAX) + apart
+            sent.elapsed() / u32::try_from(received).unwrap_or(u32::MAX) + reply_timeout
         };
     }
 }
 
-async fn show(session: &Session, reply: &Message, rtt: Duration, tells: bool) -> anyhow::Result<()> {
+async fn show(session: &Session, reply: &Message, rtt: Duration, verbose: bool) -> anyhow::Result<()> {
     if session.out.json {
         return payload::print_json(session, reply).await;
     }
-    if tells {
-        note(format_args!("Received with rtt {rtt:?}"));
+    if verbose {
+        log(format_args!("Received with rtt {rtt:?}"));
         for header in payload::headers(reply.headers().iter()) {
-            note(header);
+            log(header);
         }
     }
-    if tells || session.args.on("raw") {
+    if verbose || session.args.is_on("raw") {
         payload::print(session, reply.payload(), &reply.subject(), "").await?;
     }
-    if tells {
-        say!(session, "")?;
+    if verbose {
+        outln!(session, "")?;
     }
     Ok(())
 }
@@ -134,36 +134,36 @@ async fn show(session: &Session, reply: &Message, rtt: Duration, tells: bool) ->
 /// Replies to requests until `--count` is reached or the command is interrupted.
 pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let (subject, queue) = (args.need("subject")?, args.need("queue")?);
+    let (subject, queue) = (args.require("subject")?, args.require("queue")?);
     let client = session.client().await?;
     let mut events = client.events();
     let mut requests = client.queue_subscribe(subject, queue).await?;
     client.flush().await?;
-    if let Some(error) = refusal(&mut events) {
+    if let Some(error) = take_server_error(&mut events) {
         bail!("the server rejected the subscription: {error}");
     }
-    note(format_args!("Listening on {subject:?} in group {queue:?}"));
+    log(format_args!("Listening on {subject:?} in group {queue:?}"));
     let limit = args.count("count")?.unwrap_or(u64::MAX);
-    let most = args.duration(PAUSE)?.map_or(0, Nanos::as_u64);
+    let max = args.duration(SLEEP_FLAG)?.map_or(0, Nanos::as_u64);
     for count in 0..limit {
         let Some(request) = requests.next().await else {
             bail!("the connection was lost");
         };
-        note(format_args!(
+        log(format_args!(
             "[#{count}] Received on subject {:?}:",
             request.subject()
         ));
         payload::print_headers(session, &request)?;
-        say!(session, "{}\n", String::from_utf8_lossy(request.payload()))?;
+        outln!(session, "{}\n", String::from_utf8_lossy(request.payload()))?;
         session.out.flush()?;
-        if most > 0 {
-            let time = rand::rng().random_range(0..=most);
-            pause(Duration::from_nanos(time)).await;
+        if max > 0 {
+            let time = rand::rng().random_range(0..=max);
+            sleep(Duration::from_nanos(time)).await;
         }
         let Some(inbox) = request.reply() else { continue };
-        match answer(session, &request, count).await {
+        match build_reply(session, &request, count).await {
             Ok((headers, payload)) => client.publish_with_headers(&inbox, &headers, payload).await?,
-            Err(error) => note(format_args!("No reply was sent: {error:#}")),
+            Err(error) => log(format_args!("No reply was sent: {error:#}")),
         }
     }
     client.flush().await?;
@@ -171,7 +171,11 @@ pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Builds the headers and payload of a reply.
-async fn answer(session: &Session, request: &Message, count: u64) -> anyhow::Result<(HeaderBlock, Vec<u8>)> {
+async fn build_reply(
+    session: &Session,
+    request: &Message,
+    count: u64,
+) -> anyhow::Result<(HeaderBlock, Vec<u8>)> {
     let args = &session.args;
     let (subject, text) = (request.subject(), String::from_utf8_lossy(request.payload()));
     let values = Values {
@@ -180,16 +184,19 @@ async fn answer(session: &Session, request: &Message, count: u64) -> anyhow::Res
         subject: &subject,
         stream: "",
     };
-    let mut headers = args.headers_with(|header| template::fill(header, &values))?;
-    if let Some(command) = args.filled("command") {
+    let mut headers = args.headers_with(|header| template::expand(header, &values))?;
+    if let Some(command) = args.non_empty("command") {
         let variables = [("NATS_REQUEST_SUBJECT", &*subject), ("NATS_REQUEST_BODY", &*text)];
         return Ok((
             headers,
-            payload::run(&template::fill(command, &values), request.payload(), &variables).await?,
+            payload::run(&template::expand(command, &values), request.payload(), &variables).await?,
         ));
     }
-    if !args.on("echo") && args.given("body") {
-        return Ok((headers, template::fill(&args.owned("body"), &values).into_bytes()));
+    if !args.is_on("echo") && args.given("body") {
+        return Ok((
+            headers,
+            template::expand(&args.string("body"), &values).into_bytes(),
+        ));
     }
     for (name, value) in request.headers().iter() {
         headers.push(&String::from_utf8_lossy(name), &String::from_utf8_lossy(value))?;

@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::stream::backup;
 use crate::{
     account, audit, auth, backups, bench, consumer, contexts, counter, dev, doctor, error_codes, events, jwt,
-    kv, latency, manual, moving, object, publish, request, schema, server, service, stream, subscribe, top,
+    kv, latency, manual, migrate, object, publish, request, schema, server, service, stream, subscribe, top,
     trace, traffic,
 };
 
@@ -22,7 +22,7 @@ pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {
         return doctor::run(session).await;
     }
     match path {
-        "import" | "export" => return moving::run(session, path),
+        "import" | "export" => return migrate::run(session, path),
         "jwt decode" => return jwt::decode(session).map(|()| ExitCode::SUCCESS),
         "backup stream" => return backup::save(session).await.map(|()| ExitCode::SUCCESS),
         "backup account" => return backup::save_all(session).await.map(|()| ExitCode::SUCCESS),

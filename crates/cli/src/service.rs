@@ -11,8 +11,8 @@ use crate::account::nanos;
 use crate::server::system;
 use crate::session::Session;
 use crate::values::now;
-use crate::view::output::note;
-use crate::view::{Cell, Sheet, Table, human, say};
+use crate::view::output::log;
+use crate::view::{Cell, Sheet, Table, human, outln};
 use crate::{ids, payload, request};
 
 /// Runs the command `path`.
@@ -22,7 +22,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "service info" => info(session).await,
         "service stats" => stats(session).await,
         "service ping" => ping(session).await,
-        "service request" => ask(session).await,
+        "service request" => call_endpoint(session).await,
         "service serve" => serve(session).await,
         _ => bail!("{path} is not implemented"),
     }
@@ -37,7 +37,7 @@ async fn discover(session: &Session, verb: &str) -> anyhow::Result<Vec<(Value, D
     let args = &session.args;
     let mut subject = format!("$SRV.{verb}");
     for part in ["service", "id"] {
-        if let Some(name) = args.filled(part) {
+        if let Some(name) = args.non_empty(part) {
             subject = format!("{subject}.{name}");
         }
     }
@@ -60,7 +60,7 @@ async fn list(session: &Session) -> anyhow::Result<()> {
 async fn ping(session: &Session) -> anyhow::Result<()> {
     for (service, rtt) in discover(session, "PING").await? {
         let name = format!("{} {}", text(&service, "name"), text(&service, "id"));
-        say!(session, "{name:<50} rtt={}", human::duration(nanos(rtt)))?;
+        outln!(session, "{name:<50} rtt={}", human::duration(nanos(rtt)))?;
     }
     Ok(())
 }
@@ -72,7 +72,7 @@ async fn info(session: &Session) -> anyhow::Result<()> {
             .out
             .json(&found.into_iter().map(|(service, _)| service).collect());
     }
-    let endpoint = regex::Regex::new(session.args.filled("endpoint").unwrap_or("."))?;
+    let endpoint = regex::Regex::new(session.args.non_empty("endpoint").unwrap_or("."))?;
     for (service, _) in &found {
         let mut sheet = Sheet::new("Service Information");
         sheet.row(
@@ -83,10 +83,10 @@ async fn info(session: &Session) -> anyhow::Result<()> {
         sheet.row("Version", text(service, "version"));
         sheet.section("Endpoints");
         let endpoints = service["endpoints"].as_array().into_iter().flatten();
-        for one in endpoints.filter(|one| endpoint.is_match(text(one, "name"))) {
-            sheet.row("Name", text(one, "name"));
-            sheet.row("Subject", text(one, "subject"));
-            sheet.text("Queue Group", text(one, "queue_group"));
+        for item in endpoints.filter(|item| endpoint.is_match(text(item, "name"))) {
+            sheet.row("Name", text(item, "name"));
+            sheet.row("Subject", text(item, "subject"));
+            sheet.text("Queue Group", text(item, "queue_group"));
             sheet.blank();
         }
         session.out.sheet(&sheet)?;
@@ -105,7 +105,7 @@ async fn stats(session: &Session) -> anyhow::Result<()> {
         "Processing Time",
         "Average Time",
     ];
-    let name = session.args.need("service")?;
+    let name = session.args.require("service")?;
     let mut table = Table::new(format!("{name} Service Statistics"), &headers);
     let (mut requests, mut errors, mut time) = (0, 0, 0);
     for (service, _) in &found {
@@ -141,15 +141,18 @@ async fn stats(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Sends a request to the named endpoint.
-async fn ask(session: &Session) -> anyhow::Result<()> {
-    let (name, wanted) = (session.args.need("service")?, session.args.need("endpoint")?);
+async fn call_endpoint(session: &Session) -> anyhow::Result<()> {
+    let (name, wanted) = (
+        session.args.require("service")?,
+        session.args.require("endpoint")?,
+    );
     let found = system::gather_raw(session, &format!("$SRV.INFO.{name}"), b"").await;
     let found = found.map_err(|_| anyhow!("no service responded"))?;
     let endpoint = found[0].0["endpoints"]
         .as_array()
         .into_iter()
         .flatten()
-        .find(|one| text(one, "name") == wanted);
+        .find(|item| text(item, "name") == wanted);
     let endpoint = endpoint.with_context(|| format!("service {name} has no endpoint {wanted}"))?;
     request::send(session, text(endpoint, "subject"), "payload").await
 }
@@ -166,17 +169,17 @@ struct Echo {
 
 impl Echo {
     /// The service's response to the discovery request `verb`.
-    fn describe(&self, verb: &str) -> Value {
+    fn discovery_response(&self, verb: &str) -> Value {
         let subject = format!("{}.echo", self.name);
-        let mut answer = json!({
+        let mut response = json!({
             "name": self.name, "id": self.id, "version": "1.0.0", "metadata": {},
             "type": format!("io.nats.micro.v1.{}_response", verb.to_lowercase()),
         });
         let mut endpoint = json!({"name": "echo", "subject": subject, "queue_group": "q"});
         match verb {
             "INFO" => {
-                answer["description"] = "Echoes requests".into();
-                answer["endpoints"] = json!([endpoint]);
+                response["description"] = "Echoes requests".into();
+                response["endpoints"] = json!([endpoint]);
             }
             "STATS" => {
                 let spent = nanos(self.time).0;
@@ -186,17 +189,17 @@ impl Echo {
                 endpoint["processing_time"] = spent.into();
                 endpoint["average_processing_time"] =
                     (spent / i64::try_from(self.requests).unwrap_or(1).max(1)).into();
-                answer["started"] = self.started.to_string().into();
-                answer["endpoints"] = json!([endpoint]);
+                response["started"] = self.started.to_string().into();
+                response["endpoints"] = json!([endpoint]);
             }
             _ => {}
         }
-        answer
+        response
     }
 }
 
 async fn serve(session: &Session) -> anyhow::Result<()> {
-    let name = session.args.need("name")?.to_owned();
+    let name = session.args.require("name")?.to_owned();
     let client = session.client().await?;
     let mut service = Echo {
         id: ids::unique(),
@@ -205,36 +208,36 @@ async fn serve(session: &Session) -> anyhow::Result<()> {
         time: Duration::ZERO,
         name,
     };
-    let mut questions = client.subscribe("$SRV.>").await?;
+    let mut discovery_requests = client.subscribe("$SRV.>").await?;
     let subject = format!("{}.echo", service.name);
     let mut requests = client.queue_subscribe(&subject, "q").await?;
     client.flush().await?;
-    note(format_args!("Listening for requests on {subject}"));
+    log(format_args!("Listening for requests on {subject}"));
     loop {
         tokio::select! {
-            question = questions.next() => {
-                let question = question.context("the connection was lost")?;
-                let (subject, reply) = (question.subject(), question.reply());
+            discovery_request = discovery_requests.next() => {
+                let discovery_request = discovery_request.context("the connection was lost")?;
+                let (subject, reply) = (discovery_request.subject(), discovery_request.reply());
                 let mut parts = subject.trim_start_matches("$SRV.").split('.');
                 let verb = parts.next().unwrap_or_default();
                 let is_for_us = parts.next().is_none_or(|name| name == service.name) && parts.next().is_none_or(|id| id == service.id);
                 if let (true, Some(reply)) = (is_for_us, reply) {
-                    client.publish(&reply, serde_json::to_vec(&service.describe(verb))?).await?;
+                    client.publish(&reply, serde_json::to_vec(&service.discovery_response(verb))?).await?;
                 }
             }
             request = requests.next() => {
                 let request = request.context("the connection was lost")?;
-                let begun = Instant::now();
-                answer(session, &request).await?;
+                let started = Instant::now();
+                echo(session, &request).await?;
                 service.requests += 1;
-                service.time += begun.elapsed();
+                service.time += started.elapsed();
             }
         }
     }
 }
 
-async fn answer(session: &Session, request: &Message) -> anyhow::Result<()> {
-    note(format_args!("Handling request on subject {}", request.subject()));
+async fn echo(session: &Session, request: &Message) -> anyhow::Result<()> {
+    log(format_args!("Handling request on subject {}", request.subject()));
     payload::print_headers(session, request)?;
     session.out.flush()?;
     if let Some(reply) = request.reply() {

@@ -13,11 +13,11 @@ use tokio::sync::OnceCell;
 use crate::args::Args;
 use crate::context::Context;
 use crate::view::Output;
-use crate::view::output::note;
-use crate::{ask, connect};
+use crate::view::output::log;
+use crate::{connect, prompt};
 
 /// Maximum messages buffered per subscription.
-const QUEUE: usize = 512 * 1024;
+const SUBSCRIPTION_CAPACITY: usize = 512 * 1024;
 
 /// A running command.
 #[derive(Debug)]
@@ -31,12 +31,12 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(args: Args) -> anyhow::Result<Self> {
-        let context = Context::in_use(&args)?;
+        let context = Context::resolve(&args)?;
         let timeout = args
             .duration("timeout")?
             .map_or(5_000_000_000, natterjack_jsapi::Nanos::as_u64);
         Ok(Self {
-            out: Output::new(args.on("json"), &context.color_scheme),
+            out: Output::new(args.is_on("json"), &context.color_scheme),
             context,
             timeout: Duration::from_nanos(timeout),
             client: OnceCell::new(),
@@ -51,12 +51,12 @@ impl Session {
 
     /// Opens a new connection with the session's settings.
     pub(crate) async fn connect(&self) -> anyhow::Result<Client> {
-        let name = self.args.filled("connection-name").unwrap_or("natterjack");
+        let name = self.args.non_empty("connection-name").unwrap_or("natterjack");
         let options = ConnectOptions::new()
             .name(name)
             .request_timeout(self.timeout)
             .connect_timeout(self.timeout)
-            .subscription_messages(QUEUE)
+            .subscription_messages(SUBSCRIPTION_CAPACITY)
             .reconnect_attempts(usize::MAX);
         connect::open(&self.context, options).await
     }
@@ -79,9 +79,9 @@ impl Session {
         headers: &HeaderBlock,
         payload: &[u8],
     ) -> anyhow::Result<Message> {
-        let trace = self.args.on("trace");
+        let trace = self.args.is_on("trace");
         if trace {
-            note(format_args!(
+            log(format_args!(
                 ">>> {subject}\n{}\n",
                 String::from_utf8_lossy(payload)
             ));
@@ -89,7 +89,7 @@ impl Session {
         let client = self.client().await?;
         let reply = client.request_with_headers(subject, headers, payload).await?;
         if trace {
-            note(format_args!(
+            log(format_args!(
                 "<<< {subject}: {}\n",
                 String::from_utf8_lossy(reply.payload())
             ));
@@ -112,11 +112,11 @@ impl Session {
             }
             Err(error) => return Err(error.context(format!("{call} failed"))),
         };
-        answer(reply.payload())
+        parse_response(reply.payload())
     }
 
     /// Calls a paged API and returns the entries of `field` from all pages.
-    pub(crate) async fn pages(&self, call: &str, body: Value, field: &str) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn api_paged(&self, call: &str, body: Value, field: &str) -> anyhow::Result<Vec<Value>> {
         let mut all: Vec<Value> = Vec::new();
         loop {
             let mut body = body.clone();
@@ -135,25 +135,25 @@ impl Session {
     }
 
     /// Returns the argument `name`, prompting for it on a terminal if it is missing.
-    pub(crate) fn need(&self, name: &str, question: &str) -> anyhow::Result<String> {
-        if let Some(text) = self.args.filled(name) {
+    pub(crate) fn require_or_prompt(&self, name: &str, question: &str) -> anyhow::Result<String> {
+        if let Some(text) = self.args.non_empty(name) {
             return Ok(text.to_owned());
         }
-        if !ask::possible() {
+        if !prompt::is_interactive() {
             bail!("{name} is missing, and there is no terminal to prompt on");
         }
-        ask::line(question, "")
+        prompt::line(question, "")
     }
 
     /// Prompts for confirmation of a destructive action, unless `--force` is set. Fails if there is no terminal.
     pub(crate) fn confirm(&self, what: &str) -> anyhow::Result<()> {
-        if self.args.on("force") {
+        if self.args.is_on("force") {
             return Ok(());
         }
-        if !ask::possible() {
+        if !prompt::is_interactive() {
             bail!("to {what} without a terminal, add --force");
         }
-        if ask::yes(&format!("Really {what}"), false)? {
+        if prompt::confirm(&format!("Really {what}"), false)? {
             Ok(())
         } else {
             bail!("nothing was changed")
@@ -162,7 +162,7 @@ impl Session {
 }
 
 /// Parses an API response. An error response becomes an `ApiError`.
-pub(crate) fn answer(body: &[u8]) -> anyhow::Result<Value> {
+pub(crate) fn parse_response(body: &[u8]) -> anyhow::Result<Value> {
     let value: Value = serde_json::from_slice(body).context("the server's response is not valid JSON")?;
     let error = &value["error"];
     if error.is_null() {
@@ -187,19 +187,19 @@ pub(crate) fn answer(body: &[u8]) -> anyhow::Result<Value> {
 }
 
 /// Whether `error` is the API error with this `err_code`.
-pub(crate) fn is_refusal(error: &anyhow::Error, err_code: u16) -> bool {
+pub(crate) fn is_api_error(error: &anyhow::Error, err_code: u16) -> bool {
     error
         .downcast_ref::<ApiError>()
-        .is_some_and(|refusal| refusal.err_code == err_code)
+        .is_some_and(|api_error| api_error.err_code == err_code)
 }
 
 /// Deserializes `value` into an API type.
-pub(crate) fn typed<T: GoFields + Default>(value: &Value) -> anyhow::Result<T> {
+pub(crate) fn from_value<T: GoFields + Default>(value: &Value) -> anyhow::Result<T> {
     json::from_slice(&serde_json::to_vec(value)?).map_err(|error| anyhow!("{error}"))
 }
 
 /// Validates a name that will be used as a subject token.
-pub(crate) fn token(name: &str) -> anyhow::Result<&str> {
+pub(crate) fn validate_name(name: &str) -> anyhow::Result<&str> {
     match subjects::check_name(name) {
         Ok(()) => Ok(name),
         Err(_) => bail!(
@@ -210,7 +210,7 @@ pub(crate) fn token(name: &str) -> anyhow::Result<&str> {
 
 /// Returns the next queued `-ERR` from the server, without waiting. Call it after a flush: the server responds in
 /// order.
-pub(crate) fn refusal(events: &mut Events) -> Option<String> {
+pub(crate) fn take_server_error(events: &mut Events) -> Option<String> {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     loop {
         let next = std::pin::pin!(events.next());
@@ -223,7 +223,7 @@ pub(crate) fn refusal(events: &mut Events) -> Option<String> {
 }
 
 /// Sleeps for `time`.
-pub(crate) async fn pause(time: Duration) {
+pub(crate) async fn sleep(time: Duration) {
     // Even an expired timer takes at least a millisecond.
     if time.is_zero() {
         return;

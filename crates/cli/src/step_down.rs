@@ -6,12 +6,12 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::session::{Session, pause};
+use crate::session::{Session, sleep};
 
 /// Maximum wait for the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Wait for the first answer, doubled for each further request. A request sent during an election may never be answered.
-const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Asks the leader to step down, and returns the info of its successor. `kind` is `STREAM` or `CONSUMER`, and `name` is the
@@ -19,7 +19,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) async fn run(session: &Session, kind: &str, name: &str) -> anyhow::Result<Value> {
     let info = async || session.api(&format!("{kind}.INFO.{name}"), &Value::Null).await;
     let before = info().await?;
-    let preferred = session.args.filled("preferred");
+    let preferred = session.args.non_empty("preferred");
     let body = preferred.map_or(Value::Null, |name| json!({"placement": {"preferred": name}}));
     session
         .api(&format!("{kind}.LEADER.STEPDOWN.{name}"), &body)
@@ -37,11 +37,11 @@ async fn await_successor(before: &Value, info: impl AsyncFn() -> anyhow::Result<
             .as_str()
             .is_some_and(|name| !name.is_empty())
     };
-    let mut limit = FIRST_ANSWER_TIMEOUT;
+    let mut limit = FIRST_RESPONSE_TIMEOUT;
     loop {
         match timeout(limit, info()).await {
             Ok(Ok(info)) if has_leader(&info) && leadership(&info) != leadership(before) => return info,
-            Ok(_) => pause(RETRY_DELAY).await,
+            Ok(_) => sleep(RETRY_DELAY).await,
             Err(_) => limit *= 2,
         }
     }

@@ -18,22 +18,22 @@ pub(crate) struct Values<'a> {
 }
 
 /// Expands the placeholders in `text`.
-pub(crate) fn fill(text: &str, values: &Values<'_>) -> String {
-    let mut filled = String::with_capacity(text.len());
+pub(crate) fn expand(text: &str, values: &Values<'_>) -> String {
+    let mut output = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(start) = rest.find("{{") {
         let Some(length) = rest[start..].find("}}") else {
             break;
         };
         let end = start + length + 2;
-        filled += &rest[..start];
+        output += &rest[..start];
         match placeholder(rest[start + 2..end - 2].trim(), values) {
-            Some(value) => filled += &value,
-            None => filled += &rest[start..end],
+            Some(value) => output += &value,
+            None => output += &rest[start..end],
         }
         rest = &rest[end..];
     }
-    filled + rest
+    output + rest
 }
 
 fn placeholder(text: &str, values: &Values<'_>) -> Option<String> {
@@ -58,8 +58,8 @@ fn placeholder(text: &str, values: &Values<'_>) -> Option<String> {
             random(shortest, longest.min(RANDOM_MAX))
         }
         token if !values.subject.is_empty() => {
-            let at: usize = token.parse().ok()?;
-            values.subject.split('.').nth(at)?.to_owned()
+            let index: usize = token.parse().ok()?;
+            values.subject.split('.').nth(index)?.to_owned()
         }
         _ => return None,
     })
@@ -88,13 +88,13 @@ mod tests {
             subject: "weather.london",
             stream: "",
         };
-        let fill = |text| fill(text, &values);
-        assert_eq!(fill("n {{Count}} {{.Count}} {{ Cnt }}"), "n 7 7 7");
-        assert_eq!(fill("{{1}} says {{Request}}"), "london says hi");
-        assert_eq!(fill("{{Stream}} {{nothing}} {{"), "{{Stream}} {{nothing}} {{");
-        assert_eq!(fill("{{Random 5 5}}").len(), 5);
-        assert_eq!(fill("{{Random(3, 3)}}").len(), 3);
-        assert_ne!(fill("{{ID}}"), fill("{{ID}}"));
-        assert!(fill("{{Unix}}").parse::<u64>().is_ok());
+        let expanded = |text| expand(text, &values);
+        assert_eq!(expanded("n {{Count}} {{.Count}} {{ Cnt }}"), "n 7 7 7");
+        assert_eq!(expanded("{{1}} says {{Request}}"), "london says hi");
+        assert_eq!(expanded("{{Stream}} {{nothing}} {{"), "{{Stream}} {{nothing}} {{");
+        assert_eq!(expanded("{{Random 5 5}}").len(), 5);
+        assert_eq!(expanded("{{Random(3, 3)}}").len(), 3);
+        assert_ne!(expanded("{{ID}}"), expanded("{{ID}}"));
+        assert!(expanded("{{Unix}}").parse::<u64>().is_ok());
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
-use crate::server::system::{nothing, one};
-use crate::session::{Session, pause};
-use crate::values::whole;
-use crate::view::output::{clear, screen};
-use crate::view::{Cell, Table, csv, human, say};
+use crate::server::system::{empty_body, request_one};
+use crate::session::{Session, sleep};
+use crate::values::truncate;
+use crate::view::output::{clear, terminal_size};
+use crate::view::{Cell, Table, csv, human, outln};
 
 /// Counters that are shown as rates.
 const COUNTERS: [&str; 4] = ["in_msgs", "out_msgs", "in_bytes", "out_bytes"];
@@ -22,33 +22,33 @@ fn number(value: &Value) -> u64 {
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let server = args.need("name")?;
+    let server = args.require("name")?;
     let interval = args.count("interval")?.unwrap_or(1).max(1);
-    let looks = args
+    let max_polls = args
         .number("max-refresh")?
-        .filter(|looks| *looks > 0)
+        .filter(|max_polls| *max_polls > 0)
         .unwrap_or(i64::MAX);
     let mut before: HashMap<u64, [u64; 4]> = HashMap::new();
     let mut totals: Option<[u64; 4]> = None;
     let mut hosts = HashMap::new();
-    for look in 0..looks {
-        if look > 0 {
-            pause(Duration::from_secs(interval)).await;
+    for poll in 0..max_polls {
+        if poll > 0 {
+            sleep(Duration::from_secs(interval)).await;
         }
-        let varz = one(session, server, "VARZ", nothing()).await?;
+        let varz = request_one(session, server, "VARZ", empty_body()).await?;
         let limit = args.count("conns")?.unwrap_or(1024);
-        let question = json!({"limit": limit, "sort": args.text("sort").unwrap_or("cid"), "subscriptions": args.on("subs")});
-        let connz = one(session, server, "CONNZ", question).await?;
+        let request = json!({"limit": limit, "sort": args.text("sort").unwrap_or("cid"), "subscriptions": args.is_on("subs")});
+        let connz = request_one(session, server, "CONNZ", request).await?;
         let (varz, connections) = (&varz["data"], &connz["data"]["connections"]);
         let now = COUNTERS.map(|key| number(&varz[key]));
-        let growth = grown(totals.replace(now), now, interval);
-        if args.on("lookup") {
-            look_up(connections, &mut hosts).await;
+        let server_rates = rates(totals.replace(now), now, interval);
+        if args.is_on("lookup") {
+            resolve_hosts(connections, &mut hosts).await;
         }
         let table = table(session, connections, &hosts, &mut before, interval);
-        let text = summary(varz, growth);
-        if let Some(file) = args.filled("output") {
-            let delimiter = args.filled("delimiter").unwrap_or(",");
+        let text = summary(varz, server_rates);
+        if let Some(file) = args.non_empty("output") {
+            let delimiter = args.non_empty("delimiter").unwrap_or(",");
             let delimiter = match delimiter {
                 "\\t" => '\t',
                 text => text.parse().context("--delimiter must be a single character")?,
@@ -60,7 +60,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         }
         clear(&session.out)?;
         if !session.out.json {
-            say!(session, "{text}")?;
+            outln!(session, "{text}")?;
         }
         session.out.table(&table)?;
         session.out.flush()?;
@@ -69,7 +69,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Resolves addresses that are not yet in `hosts` by reverse DNS. An unresolved address maps to itself.
-async fn look_up(connections: &Value, hosts: &mut HashMap<String, String>) {
+async fn resolve_hosts(connections: &Value, hosts: &mut HashMap<String, String>) {
     for connection in connections.as_array().into_iter().flatten() {
         let ip = connection["ip"].as_str().unwrap_or_default();
         if hosts.contains_key(ip) {
@@ -85,14 +85,14 @@ async fn look_up(connections: &Value, hosts: &mut HashMap<String, String>) {
 }
 
 /// Per-second rates since the previous poll; zero on the first poll.
-fn grown(before: Option<[u64; 4]>, now: [u64; 4], interval: u64) -> [u64; 4] {
+fn rates(before: Option<[u64; 4]>, now: [u64; 4], interval: u64) -> [u64; 4] {
     let before = before.unwrap_or(now);
-    std::array::from_fn(|at| now[at].saturating_sub(before[at]) / interval)
+    std::array::from_fn(|index| now[index].saturating_sub(before[index]) / interval)
 }
 
 fn summary(varz: &Value, [in_msgs, out_msgs, in_bytes, out_bytes]: [u64; 4]) -> String {
     let text = |name: &str| varz[name].as_str().unwrap_or_default();
-    let cpu = whole(varz["cpu"].as_f64().unwrap_or(0.0));
+    let cpu = truncate(varz["cpu"].as_f64().unwrap_or(0.0));
     let (name, version, uptime) = (text("server_name"), text("version"), text("uptime"));
     let memory = human::bytes(number(&varz["mem"]));
     let (connections, slow) = (number(&varz["connections"]), number(&varz["slow_consumers"]));
@@ -129,21 +129,21 @@ fn table(
         "Version",
         "Uptime",
     ];
-    headers.extend(args.on("subs").then_some("Subscriptions"));
+    headers.extend(args.is_on("subs").then_some("Subscriptions"));
     let mut table = Table::new("", &headers);
-    let rows = screen().1.saturating_sub(12).max(5);
+    let rows = terminal_size().1.saturating_sub(12).max(5);
     let mut seen = HashMap::new();
-    for (at, connection) in connections.as_array().into_iter().flatten().enumerate() {
+    for (index, connection) in connections.as_array().into_iter().flatten().enumerate() {
         let text = |name: &str| connection[name].as_str().unwrap_or_default();
         let cid = number(&connection["cid"]);
         let now = COUNTERS.map(|key| number(&connection[key]));
-        let [from, to, bytes_from, bytes_to] = grown(before.get(&cid).copied(), now, interval);
+        let [from, to, bytes_from, bytes_to] = rates(before.get(&cid).copied(), now, interval);
         seen.insert(cid, now);
-        if at >= rows && !session.out.json && !args.given("output") {
+        if index >= rows && !session.out.json && !args.given("output") {
             continue;
         }
         let size = |bytes: u64| {
-            if args.on("raw") {
+            if args.is_on("raw") {
                 Cell::from(bytes)
             } else {
                 Cell::bytes(bytes)
@@ -167,7 +167,7 @@ fn table(
             Cell::from(text("version")),
             Cell::from(text("uptime")),
         ];
-        if args.on("subs") {
+        if args.is_on("subs") {
             let list = connection["subscriptions_list"]
                 .as_array()
                 .into_iter()

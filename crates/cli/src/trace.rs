@@ -7,33 +7,33 @@ use natterjack_jsapi::GoTime;
 use serde_json::Value;
 
 use crate::session::Session;
-use crate::view::{human, say};
+use crate::view::{human, outln};
 
 /// Maximum wait for the next server's trace event.
-const GAP: Duration = Duration::from_millis(500);
+const EVENT_GAP: Duration = Duration::from_millis(500);
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let client = session.client().await?;
     let inbox = client.new_inbox();
-    let mut told = client.subscribe(&inbox).await?;
+    let mut trace_events = client.subscribe(&inbox).await?;
     let mut headers = args.headers()?.with("Nats-Trace-Dest", &inbox)?;
-    if !args.on("deliver") {
+    if !args.is_on("deliver") {
         headers.push("Nats-Trace-Only", "true")?;
     }
-    let subject = args.need("subject")?;
+    let subject = args.require("subject")?;
     client
-        .publish_with_headers(subject, &headers, args.owned("payload"))
+        .publish_with_headers(subject, &headers, args.string("payload"))
         .await?;
     if !session.out.json {
-        say!(session, "Tracing message route to subject {subject}\n")?;
+        outln!(session, "Tracing message route to subject {subject}\n")?;
     }
     let mut events: Vec<Value> = Vec::new();
     let mut wait = session.timeout;
-    while let Ok(Some(event)) = tokio::time::timeout(wait, told.next()).await {
+    while let Ok(Some(event)) = tokio::time::timeout(wait, trace_events.next()).await {
         events.push(serde_json::from_slice(event.payload()).context("a server sent invalid JSON")?);
-        wait = GAP;
+        wait = EVENT_GAP;
     }
     events
         .first()
@@ -41,30 +41,31 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     if session.out.json {
         return session.out.json(&events.into());
     }
-    let mut reached = 0;
+    let mut egress_count = 0;
     for event in &events {
         let server = event["server"]["name"].as_str().unwrap_or_default();
         for step in event["events"].as_array().into_iter().flatten() {
             let time = GoTime::parse(step["ts"].as_str().unwrap_or_default()).unwrap_or_default();
-            let stamp = if args.on("timestamp") {
+            let stamp = if args.is_on("timestamp") {
                 format!("[{}] ", human::time(time))
             } else {
                 String::new()
             };
-            say!(session, "{stamp}{}", line(step, server))?;
+            outln!(session, "{stamp}{}", line(step, server))?;
             let error = step["error"].as_str().filter(|error| !error.is_empty());
-            reached += usize::from(matches!(step["type"].as_str(), Some("eg" | "js")) && error.is_none());
+            egress_count +=
+                usize::from(matches!(step["type"].as_str(), Some("eg" | "js")) && error.is_none());
             if let Some(error) = error {
-                say!(session, "--X {error}")?;
+                outln!(session, "--X {error}")?;
             }
         }
     }
-    if reached == 0 {
-        say!(session, "--X No active interest")?;
+    if egress_count == 0 {
+        outln!(session, "--X No active interest")?;
     }
-    Ok(say!(
+    Ok(outln!(
         session,
-        "\nEgress Count: {reached}\n\nLegend: Client: --C Router: --> Gateway: ==> Leafnode: ~~> JetStream: --J Error: --X"
+        "\nEgress Count: {egress_count}\n\nLegend: Client: --C Router: --> Gateway: ==> Leafnode: ~~> JetStream: --J Error: --X"
     )?)
 }
 
@@ -77,9 +78,9 @@ fn line(step: &Value, server: &str) -> String {
         4 => ("Leafnode", "~~>"),
         _ => ("Client", "--C"),
     };
-    let who = format!("{} {:?} cid:{}", kind.0, text("name"), step["cid"]);
+    let connection = format!("{} {:?} cid:{}", kind.0, text("name"), step["cid"]);
     match text("type") {
-        "in" => format!("{who} server:{server:?} subject:{:?}", text("subj")),
+        "in" => format!("{connection} server:{server:?} subject:{:?}", text("subj")),
         "sm" => format!("    Mapping subject:{:?}", text("to")),
         "se" => format!(
             "    Stream Export account:{:?} subject:{:?}",
@@ -111,7 +112,7 @@ fn line(step: &Value, server: &str) -> String {
             } else {
                 format!(" queue:{queue:?}")
             };
-            format!("{} {who} subject:{:?}{queue}", kind.1, text("sub"))
+            format!("{} {connection} subject:{:?}{queue}", kind.1, text("sub"))
         }
         other => format!("    {other}"),
     }
@@ -123,7 +124,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn steps_in_words() {
+    fn steps_are_formatted() {
         let step = json!({"type": "js", "stream": "ORDERS", "subject": "a"});
         assert_eq!(
             line(&step, "s"),

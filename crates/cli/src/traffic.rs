@@ -7,7 +7,7 @@ use anyhow::bail;
 use serde_json::{Map, Value};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::session::{Session, refusal};
+use crate::session::{Session, take_server_error};
 use crate::view::output::clear;
 use crate::view::{Cell, Table};
 
@@ -15,19 +15,19 @@ use crate::view::{Cell, Table};
 const SECONDS: usize = 11;
 
 /// A traffic category: its column header and subject prefixes.
-type Purpose = (&'static str, &'static [&'static str]);
+type Category = (&'static str, &'static [&'static str]);
 
 /// One table of the view.
 struct Section {
     title: &'static str,
-    purposes: &'static [Purpose],
+    categories: &'static [Category],
 }
 
 /// Sections in display order. The last one also counts unclassified messages.
 static SECTIONS: [Section; 3] = [
     Section {
         title: "Raft Traffic",
-        purposes: &[
+        categories: &[
             ("Proposal", &["$NRG.P."]),
             ("Vote", &["$NRG.V."]),
             ("Append", &["$NRG.AE."]),
@@ -37,7 +37,7 @@ static SECTIONS: [Section; 3] = [
     },
     Section {
         title: "Cluster Traffic",
-        purposes: &[
+        categories: &[
             ("JSA Update", &["$JSC.ARU."]),
             ("Stream Info", &["$JSC.SI."]),
             ("Consumer Info", &["$JSC.CI."]),
@@ -47,7 +47,7 @@ static SECTIONS: [Section; 3] = [
     },
     Section {
         title: "General Traffic",
-        purposes: &[
+        categories: &[
             ("Requests", &[]),
             ("JS API", &["$JS.API."]),
             ("JS ACK", &["$JS.ACK."]),
@@ -71,11 +71,12 @@ struct Second {
 
 impl Second {
     fn add(&mut self, subject: &str, is_request: bool, bytes: usize) {
-        let mut purposes = SECTIONS.iter().enumerate().flat_map(|(section, at)| {
-            let columns = at.purposes.iter().enumerate();
-            columns.map(move |(column, purpose)| (section, column, purpose.1))
+        let mut categories = SECTIONS.iter().enumerate().flat_map(|(section, definition)| {
+            let columns = definition.categories.iter().enumerate();
+            columns.map(move |(column, category)| (section, column, category.1))
         });
-        let known = purposes.find(|(.., begins)| begins.iter().any(|begin| subject.starts_with(begin)));
+        let known =
+            categories.find(|(.., prefixes)| prefixes.iter().any(|prefix| subject.starts_with(prefix)));
         let (section, column) = match known {
             Some((section, column, _)) => (section, column),
             None => (GENERAL, if is_request { REQUESTS } else { REST }),
@@ -101,8 +102,8 @@ fn table<'a>(section: usize, seconds: impl Iterator<Item = &'a Second> + Clone) 
     if section != GENERAL && !has_any {
         return None;
     }
-    let Section { title, purposes } = &SECTIONS[section];
-    let mut headers: Vec<&str> = purposes.iter().map(|purpose| purpose.0).collect();
+    let Section { title, categories } = &SECTIONS[section];
+    let mut headers: Vec<&str> = categories.iter().map(|category| category.0).collect();
     headers.extend((section == GENERAL).then_some("Total Bytes"));
     headers.push("Total Messages");
     let mut table = Table::new(*title, &headers);
@@ -136,9 +137,9 @@ fn show(session: &Session, seconds: &VecDeque<Second>) -> anyhow::Result<()> {
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let client = session.client().await?;
     let mut events = client.events();
-    let mut messages = client.subscribe(session.args.need("subjects")?).await?;
+    let mut messages = client.subscribe(session.args.require("subjects")?).await?;
     client.flush().await?;
-    if let Some(error) = refusal(&mut events) {
+    if let Some(error) = take_server_error(&mut events) {
         bail!("the server rejected the subscription: {error}");
     }
     let mut ticks = interval(Duration::from_secs(1));
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_by_purpose() {
+    fn messages_are_counted_by_category() {
         let mut second = Second::default();
         for (subject, is_request) in [
             ("orders.eu", false),

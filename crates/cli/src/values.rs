@@ -2,7 +2,7 @@
 
 use natterjack_jsapi::{GoTime, Nanos};
 
-const NANOS_A_DAY: f64 = 86_400e9;
+const NANOS_PER_DAY: f64 = 86_400e9;
 
 /// Parses an integer; `_` and `,` may group its digits.
 pub(crate) fn number(text: &str) -> Result<i64, String> {
@@ -48,7 +48,7 @@ pub(crate) fn size(text: &str) -> Result<i64, String> {
         .zip(power)
         .map(|(count, power)| count * 1024f64.powi(power));
     match bytes {
-        Some(bytes) if bytes < 9.2e18 => Ok(whole(bytes)),
+        Some(bytes) if bytes < 9.2e18 => Ok(truncate(bytes)),
         Some(_) => Err("too large".to_owned()),
         None => Err("not a size such as 4096, 64KB or 1.5GB".to_owned()),
     }
@@ -57,7 +57,7 @@ pub(crate) fn size(text: &str) -> Result<i64, String> {
 /// Parses a Go duration, extended with days, weeks, months and years: `1y`, `2d12h`, `1.5s`. A negative value means
 /// none.
 pub(crate) fn duration(text: &str) -> Result<Nanos, String> {
-    let wrong = || "not a duration such as 30s, 2h or 1y".to_owned();
+    let invalid = || "not a duration such as 30s, 2h or 1y".to_owned();
     let text = text.trim();
     if matches!(text, "0" | "-1") {
         return Ok(Nanos(text.parse().unwrap_or(0)));
@@ -70,24 +70,28 @@ pub(crate) fn duration(text: &str) -> Result<Nanos, String> {
     while !rest.is_empty() {
         let end = rest
             .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(wrong)?;
+            .ok_or_else(invalid)?;
         let (count, tail) = rest.split_at(end);
         let unit_end = tail
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_end);
-        let count: f64 = count.parse().map_err(|_| wrong())?;
-        total += count * nanos_of(unit).ok_or_else(wrong)?;
+        let count: f64 = count.parse().map_err(|_| invalid())?;
+        total += count * nanos_of(unit).ok_or_else(invalid)?;
         rest = tail;
     }
     if text.is_empty() || total > 9.2e18 {
         return Err(if text.is_empty() {
-            wrong()
+            invalid()
         } else {
             "too long".to_owned()
         });
     }
-    Ok(Nanos(if negative { -whole(total) } else { whole(total) }))
+    Ok(Nanos(if negative {
+        -truncate(total)
+    } else {
+        truncate(total)
+    }))
 }
 
 fn nanos_of(unit: &str) -> Option<f64> {
@@ -98,17 +102,17 @@ fn nanos_of(unit: &str) -> Option<f64> {
         "s" => 1e9,
         "m" => 60e9,
         "h" => 3600e9,
-        "d" | "D" => NANOS_A_DAY,
-        "w" | "W" => 7.0 * NANOS_A_DAY,
-        "M" => 30.0 * NANOS_A_DAY,
-        "y" | "Y" => 365.0 * NANOS_A_DAY,
+        "d" | "D" => NANOS_PER_DAY,
+        "w" | "W" => 7.0 * NANOS_PER_DAY,
+        "M" => 30.0 * NANOS_PER_DAY,
+        "y" | "Y" => 365.0 * NANOS_PER_DAY,
         _ => return None,
     })
 }
 
 /// Parses a timestamp in RFC 3339 or in local time (`2026-12-18 14:00:00`), or a duration relative to now: in the past
 /// if `direction` is -1, in the future if it is 1.
-pub(crate) fn when(text: &str, direction: i64) -> Result<GoTime, String> {
+pub(crate) fn time(text: &str, direction: i64) -> Result<GoTime, String> {
     if let Ok(time) = GoTime::parse(text) {
         return Ok(time);
     }
@@ -132,8 +136,8 @@ pub(crate) fn now() -> GoTime {
 
 /// Parses `Key=Value` or `Key:Value`.
 pub(crate) fn pair(text: &str) -> Result<(&str, &str), String> {
-    let at = text.find(['=', ':']).ok_or_else(|| "not Key=Value".to_owned())?;
-    Ok((text[..at].trim(), text[at + 1..].trim()))
+    let index = text.find(['=', ':']).ok_or_else(|| "not Key=Value".to_owned())?;
+    Ok((text[..index].trim(), text[index + 1..].trim()))
 }
 
 /// Splits at commas and whitespace, dropping empty parts.
@@ -143,7 +147,7 @@ pub(crate) fn split(text: &str) -> Vec<String> {
 }
 
 /// Splits a command line into words, with shell-style quotes and backslashes but no expansion.
-pub(crate) fn words(line: &str) -> Vec<String> {
+pub(crate) fn shell_words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -169,13 +173,16 @@ pub(crate) fn words(line: &str) -> Vec<String> {
     clippy::cast_possible_truncation,
     reason = "the callers have checked the range"
 )]
-pub(crate) const fn whole(number: f64) -> i64 {
+pub(crate) const fn truncate(number: f64) -> i64 {
     number as i64
 }
 
 /// Converts a count to a float. Values above 2^53 are rounded.
-#[expect(clippy::cast_precision_loss, reason = "the values are only displayed or compared with thresholds")]
-pub(crate) const fn ratio(count: u64) -> f64 {
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "the values are only displayed or compared with thresholds"
+)]
+pub(crate) const fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
@@ -184,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_as_people_type_them() {
+    fn durations_are_parsed() {
         for (text, seconds) in [
             ("1h30m", 5400),
             ("2d", 172_800),
@@ -204,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_as_people_type_them() {
+    fn sizes_are_parsed() {
         for (text, bytes) in [
             ("1", 1),
             ("1KB", 1024),
@@ -223,12 +230,12 @@ mod tests {
 
     #[test]
     fn times_lists_and_words() {
-        assert_eq!(when("1970-01-01T00:00:01Z", -1), Ok(GoTime(1_000_000_000)));
-        assert!(when("1h", -1).unwrap() < now() && when("1h", 1).unwrap() > now());
-        assert!(when("2026-01-02 03:04:05", -1).is_ok() && when("soon", -1).is_err());
+        assert_eq!(time("1970-01-01T00:00:01Z", -1), Ok(GoTime(1_000_000_000)));
+        assert!(time("1h", -1).unwrap() < now() && time("1h", 1).unwrap() > now());
+        assert!(time("2026-01-02 03:04:05", -1).is_ok() && time("soon", -1).is_err());
         assert_eq!(split("a, b  c,"), ["a", "b", "c"]);
         assert_eq!(
-            words(r#"printf "a b" 'c"d' e\ f"#),
+            shell_words(r#"printf "a b" 'c"d' e\ f"#),
             ["printf", "a b", "c\"d", "e f"]
         );
         assert_eq!(pair("a=b:c"), Ok(("a", "b:c")));

@@ -77,7 +77,7 @@ impl Server {
         };
         let (credentials, rest) = match rest.rsplit_once('@') {
             None => (None, rest),
-            Some((who, rest)) => (Some(credentials(who)), rest),
+            Some((userinfo, rest)) => (Some(credentials(userinfo)), rest),
         };
         let (host, path) = match rest.find('/') {
             Some(slash) if scheme.is_websocket() => rest.split_at(slash),
@@ -110,7 +110,7 @@ impl Server {
 
     /// Parses an address advertised by this server. It inherits the scheme, path and credentials. If it is an IP
     /// address, its certificate is verified against this server's name.
-    pub(crate) fn neighbour(&self, text: &str) -> Result<Self, ConnectError> {
+    pub(crate) fn discovered(&self, text: &str) -> Result<Self, ConnectError> {
         let mut server = Self::parse(text)?;
         server.scheme = self.scheme;
         server.path.clone_from(&self.path);
@@ -133,22 +133,22 @@ impl Server {
     }
 }
 
-pub(crate) fn credentials(who: &str) -> Credentials {
-    match who.split_once(':') {
+pub(crate) fn credentials(userinfo: &str) -> Credentials {
+    match userinfo.split_once(':') {
         Some((user, password)) => Credentials {
-            user: Some(unescaped(user)),
-            password: Some(unescaped(password)),
+            user: Some(percent_decode(user)),
+            password: Some(percent_decode(password)),
             token: None,
         },
         None => Credentials {
-            token: Some(unescaped(who)),
+            token: Some(percent_decode(userinfo)),
             ..Credentials::default()
         },
     }
 }
 
 /// Decodes escapes such as `%40` in a part of an address. Invalid escapes stay as they are.
-fn unescaped(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
     while let Some(&byte) = bytes.get(at) {
@@ -190,22 +190,22 @@ mod tests {
 
     #[test]
     fn escapes_in_credentials() {
-        let who = Server::parse("nats://joe:p%40ss%2g@h")
+        let userinfo = Server::parse("nats://joe:p%40ss%2g@h")
             .unwrap()
             .credentials
             .unwrap();
-        assert_eq!(who.password.as_deref(), Some("p@ss%2g"));
-        assert_eq!(unescaped("%é%"), "%é%");
+        assert_eq!(userinfo.password.as_deref(), Some("p@ss%2g"));
+        assert_eq!(percent_decode("%é%"), "%é%");
     }
 
     #[test]
-    fn neighbours_keep_scheme_and_name() {
+    fn discovered_servers_inherit_scheme_and_tls_name() {
         let seed = Server::parse("tls://joe:x@nats.example").unwrap();
-        let found = seed.neighbour("10.0.0.2:4222").unwrap();
+        let found = seed.discovered("10.0.0.2:4222").unwrap();
         assert_eq!((found.scheme, found.tls_name()), (Scheme::Tls, "nats.example"));
         assert_eq!(found.credentials, seed.credentials);
-        assert_eq!(seed.neighbour("b.example").unwrap().tls_name(), "b.example");
-        let next = found.neighbour("[::1]:4222").unwrap();
+        assert_eq!(seed.discovered("b.example").unwrap().tls_name(), "b.example");
+        let next = found.discovered("[::1]:4222").unwrap();
         assert_eq!((next.host(), next.tls_name()), ("::1", "nats.example"));
     }
 }

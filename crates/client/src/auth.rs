@@ -60,7 +60,7 @@ impl fmt::Debug for Auth {
     }
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Auth, AuthError>> + Send>>;
+type AuthFuture = Pin<Box<dyn Future<Output = Result<Auth, AuthError>> + Send>>;
 
 /// How the client signs the server's nonce. Independent of user, password and token.
 #[derive(Clone, Default)]
@@ -75,7 +75,7 @@ pub(crate) enum Signer {
     /// With a credentials file, reread on every connect.
     File(PathBuf),
     /// With credentials from a callback.
-    Callback(Arc<dyn Fn(Vec<u8>) -> Answer + Send + Sync>),
+    Callback(Arc<dyn Fn(Vec<u8>) -> AuthFuture + Send + Sync>),
 }
 
 impl fmt::Debug for Signer {
@@ -104,7 +104,7 @@ impl Signer {
         match self {
             Self::None => Ok(()),
             Self::Seed(seed) => {
-                let (key, signature) = signed(seed, nonce)?;
+                let (key, signature) = sign_nonce(seed, nonce)?;
                 connect.nkey = Some(key);
                 connect.sig = Some(signature);
                 Ok(())
@@ -129,13 +129,13 @@ impl Signer {
 }
 
 fn with_jwt(jwt: &str, seed: &str, nonce: &str, connect: &mut Connect) -> Result<(), AuthError> {
-    connect.sig = Some(signed(seed, nonce)?.1);
+    connect.sig = Some(sign_nonce(seed, nonce)?.1);
     connect.jwt = Some(jwt.to_owned());
     Ok(())
 }
 
 /// Returns the public key of `seed` and its signature of `nonce`.
-fn signed(seed: &str, nonce: &str) -> Result<(String, String), AuthError> {
+fn sign_nonce(seed: &str, nonce: &str) -> Result<(String, String), AuthError> {
     creds::sign(seed, nonce).map_err(AuthError::new)
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn parse(text: &str) -> Result<(String, String), AuthError> {
 }
 
 /// Sets the user, password and token fields of `connect`.
-pub(crate) fn put(credentials: &Credentials, connect: &mut Connect) {
+pub(crate) fn set_credentials(credentials: &Credentials, connect: &mut Connect) {
     connect.user.clone_from(&credentials.user);
     connect.pass.clone_from(&credentials.password);
     connect.auth_token.clone_from(&credentials.token);
@@ -165,7 +165,7 @@ mod tests {
     const SEED: &str = "SUACH75SWCM5D2JMJM6EKLR2WDARVGZT4QC6LX3AGHSWOMVAKERABBBRWM";
 
     #[tokio::test]
-    async fn signatures_are_of_the_nonce() {
+    async fn seed_signs_the_nonce() {
         let mut connect = Connect::default();
         Signer::Seed(SEED.into())
             .sign("nonce", &mut connect)
@@ -173,9 +173,9 @@ mod tests {
             .unwrap();
         let (key, signature) = (connect.nkey.unwrap(), connect.sig.unwrap());
         assert!(natterjack_auth::nkey::has_signed(&key, "nonce", &signature));
-        let refused = Signer::Seed("SUX".into())
+        let result = Signer::Seed("SUX".into())
             .sign("nonce", &mut Connect::default())
             .await;
-        assert!(!refused.unwrap_err().to_string().contains("SUX"));
+        assert!(!result.unwrap_err().to_string().contains("SUX"));
     }
 }

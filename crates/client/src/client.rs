@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::address::Server;
 use crate::conn;
-use crate::connect::first_of;
+use crate::connect::connect_any;
 use crate::error::{ConnectError, FlushError, PublishError, RequestError, SubscribeError};
 use crate::event::{Event, Events};
 use crate::headers::HeaderBlock;
@@ -21,7 +21,7 @@ use crate::message::Message;
 use crate::options::{ConnectOptions, Observer};
 use crate::publish::{Outgoing, outgoing};
 use crate::reply::PendingReply;
-use crate::shared::{Entry, Phase, Shared, Sink, Waiter};
+use crate::shared::{Phase, Shared, Sink, SubscriptionEntry, Waiter};
 use crate::statistics::Statistics;
 use crate::subscription::Subscription;
 
@@ -41,7 +41,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.close();
         // `main` may return now and take the connection task with it, so write from this thread.
-        self.shared.write_now();
+        self.shared.write_blocking();
     }
 }
 
@@ -97,9 +97,9 @@ impl ConnectOptions {
         // Cloned options share this `Arc`, but each client needs its own peer certificates.
         self.tls.peer = Arc::default();
         let servers = Server::parse_list(servers.as_ref())?;
-        let (phase, ready) = match first_of(&servers, &self).await {
+        let (phase, ready) = match connect_any(&servers, &self).await {
             Ok(ready) => (Phase::Connected, Some(ready)),
-            Err(_) if self.retry_first => (Phase::Reconnecting, None),
+            Err(_) if self.retry_initial => (Phase::Reconnecting, None),
             Err(error) => return Err(error),
         };
         let info = ready.as_ref().map(|ready| ready.info.as_ref().clone());
@@ -201,7 +201,7 @@ impl Client {
     /// Drops the connection and reconnects, e.g. to use new credentials or to rebalance clients across servers.
     pub fn force_reconnect(&self) {
         if self.is_connected() {
-            self.shared().renew.notify_one();
+            self.shared().reconnect_requested.notify_one();
         }
     }
 
@@ -257,13 +257,13 @@ impl Client {
         Filter::parse(subject.as_bytes())?;
         let (sender, receiver) = mpsc::channel(messages);
         let dropped = Arc::new(AtomicU64::new(0));
-        let entry = Entry {
+        let entry = SubscriptionEntry {
             subject: subject.into(),
             queue: queue.map(Into::into),
             sink: Sink::Queue(sender),
             max: None,
             delivered: 0,
-            before: 0,
+            delivered_earlier: 0,
             dropped: Arc::clone(&dropped),
             dropping: false,
         };
@@ -301,24 +301,27 @@ impl Client {
     ) -> Result<Message, RequestError> {
         let headers = headers.to_bytes();
         let message = outgoing(subject.as_ref(), None, &headers, payload.as_ref());
-        self.ask(message, None).await?.wait(self.request_timeout()).await
+        self.start_request(message, None)
+            .await?
+            .wait(self.request_timeout())
+            .await
     }
 
     /// Sends a request without waiting for the reply. Releases the permit, if any, when the reply arrives or the caller
     /// stops waiting.
-    pub(crate) async fn ask(
+    pub(crate) async fn start_request(
         &self,
         message: Outgoing<'_>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<PendingReply, PublishError> {
-        let prefix = self.replies().ok_or(PublishError::Closed)?;
-        let (sender, answer) = oneshot::channel();
+        let prefix = self.reply_prefix().ok_or(PublishError::Closed)?;
+        let (sender, receiver) = oneshot::channel();
         let token = {
             let mut state = self.shared().state.lock();
             state.token += 1;
             let token = state.token;
             let waiter = Waiter {
-                answer: sender,
+                reply: sender,
                 _permit: permit,
             };
             state.waiters.insert(token, waiter);
@@ -327,44 +330,44 @@ impl Client {
         let pending = PendingReply {
             client: self.clone(),
             token,
-            answer,
+            receiver,
         };
         let reply = format!("{prefix}.{token}");
         let message = Outgoing {
             reply: Some(&reply),
             ..message
         };
-        self.put_request(&message).await?;
+        self.enqueue_request(&message).await?;
         Ok(pending)
     }
 
     /// The prefix of the multiplexed reply inbox. The first request subscribes to it.
-    fn replies(&self) -> Option<Arc<str>> {
-        if let Some(prefix) = &self.shared().state.lock().replies {
+    fn reply_prefix(&self) -> Option<Arc<str>> {
+        if let Some(prefix) = &self.shared().state.lock().reply_prefix {
             return Some(Arc::clone(prefix));
         }
         let prefix: Arc<str> = self.new_inbox().into();
-        let entry = Entry {
+        let entry = SubscriptionEntry {
             subject: format!("{prefix}.*").into(),
             queue: None,
             sink: Sink::Replies,
             max: None,
             delivered: 0,
-            before: 0,
+            delivered_earlier: 0,
             dropped: Arc::default(),
             dropping: false,
         };
         let sid = self.shared().subscribe(entry)?;
         let mut state = self.shared().state.lock();
         // Two first requests can race. The loser uses the winner's inbox and unsubscribes from its own.
-        if let Some(first) = &state.replies {
+        if let Some(first) = &state.reply_prefix {
             let first = Arc::clone(first);
             drop(state);
-            self.shared().stop(sid);
-            self.shared().forget(sid);
+            self.shared().send_unsub(sid);
+            self.shared().remove_subscription(sid);
             return Some(first);
         }
-        state.replies = Some(Arc::clone(&prefix));
+        state.reply_prefix = Some(Arc::clone(&prefix));
         Some(prefix)
     }
 
@@ -379,12 +382,12 @@ impl Client {
             if state.phase == Phase::Closed {
                 return Err(FlushError::Closed);
             }
-            state.put_ping(Some(sender));
+            state.queue_ping(Some(sender));
         }
-        self.shared().work.notify_one();
-        let longest = self.request_timeout();
-        match timeout(longest, pong).await {
-            Err(_) => Err(FlushError::Timeout(longest)),
+        self.shared().write_ready.notify_one();
+        let max_wait = self.request_timeout();
+        match timeout(max_wait, pong).await {
+            Err(_) => Err(FlushError::Timeout(max_wait)),
             Ok(Err(_)) => Err(FlushError::Disconnected),
             Ok(Ok(())) => Ok(()),
         }
@@ -397,9 +400,9 @@ impl Client {
     /// # Errors
     /// [`FlushError`] if the server does not confirm; the client is closed anyway.
     pub async fn drain(&self) -> Result<(), FlushError> {
-        let sids: Vec<u64> = self.shared().state.lock().entries.keys().copied().collect();
+        let sids: Vec<u64> = self.shared().state.lock().subscriptions.keys().copied().collect();
         for sid in sids {
-            self.shared().stop(sid);
+            self.shared().send_unsub(sid);
         }
         let flushed = self.flush().await;
         self.shared().close();

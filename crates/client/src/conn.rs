@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::time::timeout;
 
 use crate::address::Server;
-use crate::connect::{self, Ready};
+use crate::connect::{self, Established};
 use crate::error::ConnectError;
 use crate::event::Event;
 use crate::limits;
@@ -30,7 +30,7 @@ use crate::shared::{Phase, Shared, State};
 use crate::transport::Io;
 
 /// Why a connection ended.
-enum End {
+enum ConnectionEnd {
     /// The client was closed, and the final write has finished or timed out.
     Closed,
     /// The connection was lost, with the reason.
@@ -46,9 +46,9 @@ pub(crate) struct Attached {
 }
 
 /// Installs the write half of a new connection in `shared`.
-pub(crate) fn attach(shared: &Shared, ready: Ready) -> Attached {
+pub(crate) fn attach(shared: &Shared, ready: Established) -> Attached {
     let (reader, writer) = tokio::io::split(ready.io);
-    shared.outlet.lock().open(writer);
+    shared.writer.lock().open(writer);
     Attached {
         reader,
         rest: ready.rest,
@@ -60,36 +60,36 @@ pub(crate) fn attach(shared: &Shared, ready: Ready) -> Attached {
 /// Serves one connection after another until the client is closed. Starts by connecting if `first` is `None`.
 pub(crate) async fn run(shared: Arc<Shared>, mut servers: Vec<Server>, first: Option<Attached>) {
     let mut ready = first;
-    let mut restored = Event::Connected;
+    let mut connected_event = Event::Connected;
     loop {
         let current = match ready.take() {
             Some(current) => current,
-            None => match again(&shared, &servers).await {
+            None => match reconnect(&shared, &servers).await {
                 Some(next) => {
                     let next = attach(&shared, next);
-                    restore(&shared, &next.info);
-                    shared.report(restored);
+                    resubscribe(&shared, &next.info);
+                    shared.report(connected_event);
                     next
                 }
                 None => return shared.close(),
             },
         };
-        if !shared.options.only_given {
-            learn(&mut servers, &current);
+        if !shared.options.ignore_discovered {
+            add_discovered_servers(&mut servers, &current);
         }
-        restored = Event::Reconnected;
+        connected_event = Event::Reconnected;
         shared.statistics.connects.fetch_add(1, Ordering::Relaxed);
-        let End::Lost(reason) = serve(&shared, current).await else {
+        let ConnectionEnd::Lost(reason) = serve(&shared, current).await else {
             return;
         };
-        lost(&shared, reason);
+        on_disconnect(&shared, reason);
     }
 }
 
 /// Adds the servers advertised in `connect_urls` to the server pool.
-fn learn(servers: &mut Vec<Server>, current: &Attached) {
+fn add_discovered_servers(servers: &mut Vec<Server>, current: &Attached) {
     for url in &current.info.connect_urls {
-        if let Ok(server) = current.server.neighbour(url)
+        if let Ok(server) = current.server.discovered(url)
             && servers.len() < limits::SERVERS_MAX
             && servers.iter().all(|known| known.address != server.address)
         {
@@ -99,15 +99,15 @@ fn learn(servers: &mut Vec<Server>, current: &Attached) {
 }
 
 /// Serves one connection until it ends, then requeues the publishes that it did not write.
-async fn serve(shared: &Shared, current: Attached) -> End {
+async fn serve(shared: &Shared, current: Attached) -> ConnectionEnd {
     let end = tokio::select! {
-        end = read(shared, current.reader, current.rest) => end,
-        end = write(shared) => end,
-        end = keep_alive(shared) => end,
-        () = shared.renew.notified() => End::Lost("a reconnect was requested".into()),
+        end = read_loop(shared, current.reader, current.rest) => end,
+        end = write_loop(shared) => end,
+        end = ping_loop(shared) => end,
+        () = shared.reconnect_requested.notified() => ConnectionEnd::Lost("a reconnect was requested".into()),
     };
-    let replies = shared.state.lock().replies.clone();
-    let mut unsent = shared.outlet.lock().close(replies.as_deref());
+    let replies = shared.state.lock().reply_prefix.clone();
+    let mut unsent = shared.writer.lock().close(replies.as_deref());
     let mut state = shared.state.lock();
     unsent.append(&mut state.out);
     state.out = unsent;
@@ -116,28 +116,28 @@ async fn serve(shared: &Shared, current: Attached) -> End {
 }
 
 /// Pings the server periodically. Returns when too many pings are unanswered.
-async fn keep_alive(shared: &Shared) -> End {
+async fn ping_loop(shared: &Shared) -> ConnectionEnd {
     let mut ticks = tokio::time::interval(shared.options.ping_interval);
     ticks.tick().await;
     loop {
         ticks.tick().await;
         let mut state = shared.state.lock();
-        let own = state.pongs.iter().filter(|pong| pong.is_none()).count();
-        if own >= limits::PINGS_OUT_MAX {
-            return End::Lost("stale connection".into());
+        let unanswered = state.pongs.iter().filter(|pong| pong.is_none()).count();
+        if unanswered >= limits::PINGS_OUT_MAX {
+            return ConnectionEnd::Lost("stale connection".into());
         }
-        state.put_ping(None);
+        state.queue_ping(None);
         drop(state);
-        shared.work.notify_one();
+        shared.write_ready.notify_one();
     }
 }
 
-async fn write(shared: &Shared) -> End {
+async fn write_loop(shared: &Shared) -> ConnectionEnd {
     loop {
         // Read the phase first, so that the write below includes everything queued before the close.
         let closed = shared.state.lock().phase == Phase::Closed;
         let written = if closed {
-            timeout(limits::CLOSE_TIMEOUT, finish(shared)).await
+            timeout(limits::CLOSE_TIMEOUT, flush_and_shutdown(shared)).await
         } else {
             tokio::select! {
                 written = shared.write_all() => Ok(written),
@@ -145,17 +145,17 @@ async fn write(shared: &Shared) -> End {
             }
         };
         match written {
-            Ok(Ok(())) if closed => return End::Closed,
-            Ok(Ok(())) => shared.work.notified().await,
-            Ok(Err(error)) => return End::Lost(error.to_string()),
-            Err(_) => return End::Closed,
+            Ok(Ok(())) if closed => return ConnectionEnd::Closed,
+            Ok(Ok(())) => shared.write_ready.notified().await,
+            Ok(Err(error)) => return ConnectionEnd::Lost(error.to_string()),
+            Err(_) => return ConnectionEnd::Closed,
         }
     }
 }
 
 /// Writes the remaining output of a closed client and shuts the socket down. The thread that dropped the client may be
 /// writing too; it notifies `write_ready` when it stops.
-async fn finish(shared: &Shared) -> std::io::Result<()> {
+async fn flush_and_shutdown(shared: &Shared) -> std::io::Result<()> {
     loop {
         tokio::select! {
             biased;
@@ -163,7 +163,7 @@ async fn finish(shared: &Shared) -> std::io::Result<()> {
                 written?;
                 break;
             }
-            () = shared.work.notified() => {}
+            () = shared.write_ready.notified() => {}
         }
     }
     // The server may already have closed the connection, and nobody is left to handle an error.
@@ -171,18 +171,18 @@ async fn finish(shared: &Shared) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn read(shared: &Shared, mut reader: ReadHalf<Io>, mut buffer: BytesMut) -> End {
-    let mut said = None;
+async fn read_loop(shared: &Shared, mut reader: ReadHalf<Io>, mut buffer: BytesMut) -> ConnectionEnd {
+    let mut last_error = None;
     let mut needed = 0;
     loop {
         if buffer.len() >= needed && !buffer.is_empty() {
             let chunk = buffer.split().freeze();
-            match hand_out(shared, &chunk, &mut said) {
+            match dispatch(shared, &chunk, &mut last_error) {
                 Ok((used, more)) => {
                     needed = more;
                     buffer.extend_from_slice(&chunk[used..]);
                 }
-                Err(reason) => return End::Lost(reason),
+                Err(reason) => return ConnectionEnd::Lost(reason),
             }
             // Yield, because a fast server keeps the socket readable and would overflow the queues of subscribers on
             // this thread.
@@ -193,23 +193,31 @@ async fn read(shared: &Shared, mut reader: ReadHalf<Io>, mut buffer: BytesMut) -
         }
         buffer.reserve(limits::READ_BYTES.max(needed.saturating_sub(buffer.len())));
         match reader.read_buf(&mut buffer).await {
-            Ok(0) => return End::Lost(said.unwrap_or_else(|| "connection closed by the server".into())),
+            Ok(0) => {
+                return ConnectionEnd::Lost(
+                    last_error.unwrap_or_else(|| "connection closed by the server".into()),
+                );
+            }
             Ok(_) => {}
-            Err(error) => return End::Lost(said.unwrap_or_else(|| error.to_string())),
+            Err(error) => return ConnectionEnd::Lost(last_error.unwrap_or_else(|| error.to_string())),
         }
     }
 }
 
 /// Handles all complete operations in `chunk`. Returns the bytes consumed, and the length needed to complete the next
 /// operation (0 if unknown).
-fn hand_out(shared: &Shared, chunk: &Bytes, said: &mut Option<String>) -> Result<(usize, usize), String> {
+fn dispatch(
+    shared: &Shared,
+    chunk: &Bytes,
+    last_error: &mut Option<String>,
+) -> Result<(usize, usize), String> {
     let parser = ServerParser::default();
     let mut at = 0;
     loop {
         match parser.parse(&chunk[at..]) {
             Step::Op { op, len } => {
                 at += len;
-                on_op(shared, chunk, &op, said);
+                on_op(shared, chunk, &op, last_error);
             }
             Step::Incomplete { needed } => return Ok((at, needed.unwrap_or(0))),
             Step::Fail(error) => return Err(error.to_string()),
@@ -217,12 +225,12 @@ fn hand_out(shared: &Shared, chunk: &Bytes, said: &mut Option<String>) -> Result
     }
 }
 
-fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, said: &mut Option<String>) {
+fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, last_error: &mut Option<String>) {
     match op {
         ServerOp::Msg(delivered) => shared.deliver(chunk, delivered),
         ServerOp::Ping => {
             shared.state.lock().out.extend_from_slice(encode::PONG);
-            shared.work.notify_one();
+            shared.write_ready.notify_one();
         }
         ServerOp::Pong => {
             let waiting = shared.state.lock().pongs.pop_front().flatten();
@@ -233,14 +241,14 @@ fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, said: &mut Option<St
         }
         ServerOp::Err { text } => {
             let text = String::from_utf8_lossy(text).into_owned();
-            *said = Some(text.clone());
+            *last_error = Some(text.clone());
             shared.report(Event::ServerError(text));
         }
         ServerOp::Info { json } => {
             if let Ok(info) = Info::parse(json) {
-                let leaving = info.ldm;
+                let is_lame_duck = info.ldm;
                 shared.state.lock().info = Arc::new(info);
-                if leaving {
+                if is_lame_duck {
                     shared.report(Event::LameDuck);
                 }
             }
@@ -250,7 +258,7 @@ fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, said: &mut Option<St
 }
 
 /// Handles a lost connection. Written bytes may not have arrived, so pending requests and flushes fail.
-fn lost(shared: &Shared, reason: String) {
+fn on_disconnect(shared: &Shared, reason: String) {
     let mut state = shared.state.lock();
     if state.phase == Phase::Closed {
         return;
@@ -262,36 +270,36 @@ fn lost(shared: &Shared, reason: String) {
     let waiters = std::mem::take(&mut state.waiters);
     drop(state);
     drop((pongs, waiters));
-    shared.room.notify_waiters();
+    shared.space_available.notify_waiters();
     shared.report(Event::Disconnected { reason });
 }
 
 /// Tries all servers in rounds, with a delay between rounds. Returns `None` if the client is closed or the attempts run
 /// out.
-async fn again(shared: &Shared, servers: &[Server]) -> Option<Ready> {
+async fn reconnect(shared: &Shared, servers: &[Server]) -> Option<Established> {
     let options = &shared.options;
     let mut wait = limits::RECONNECT_WAIT_MIN;
     // A client that has never connected keeps trying, even if reconnects are disabled.
     let is_first = shared.statistics.connects.load(Ordering::Relaxed) == 0;
-    let most = if is_first {
+    let max_attempts = if is_first {
         usize::MAX
     } else {
         options.reconnect_attempts
     };
-    for attempt in 1..=most {
+    for attempt in 1..=max_attempts {
         if shared.state.lock().phase == Phase::Closed {
             return None;
         }
         let error = tokio::select! {
-            ready = connect::first_of(servers, options) => match ready {
+            ready = connect::connect_any(servers, options) => match ready {
                 Ok(ready) => return Some(ready),
                 Err(error) => error,
             },
             () = shared.closed.notified() => return None,
         };
         // An unreachable server is expected during a restart, so that is not reported on reconnects.
-        let is_away = matches!(error, ConnectError::Io(_) | ConnectError::Timeout(_));
-        if !is_away || is_first {
+        let is_unreachable = matches!(error, ConnectError::Io(_) | ConnectError::Timeout(_));
+        if !is_unreachable || is_first {
             let reason = error.to_string();
             shared.report(Event::ConnectFailed { attempt, reason });
         }
@@ -313,13 +321,13 @@ fn jittered(wait: Duration) -> Duration {
 }
 
 /// Queues a `SUB` for every subscription ahead of the buffered output, and marks the client as connected.
-fn restore(shared: &Shared, info: &Info) {
+fn resubscribe(shared: &Shared, info: &Info) {
     let mut state = shared.state.lock();
     state.info = Arc::new(info.clone());
     let mut out = Vec::new();
-    for (sid, entry) in &mut state.entries {
-        entry.before = entry.delivered;
-        State::put_sub(&mut out, *sid, entry);
+    for (sid, entry) in &mut state.subscriptions {
+        entry.delivered_earlier = entry.delivered;
+        State::encode_sub(&mut out, *sid, entry);
     }
     out.append(&mut state.out);
     state.out = out;
@@ -327,27 +335,27 @@ fn restore(shared: &Shared, info: &Info) {
         state.phase = Phase::Connected;
     }
     drop(state);
-    shared.work.notify_one();
-    shared.room.notify_waiters();
+    shared.write_ready.notify_one();
+    shared.space_available.notify_waiters();
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::options::ConnectOptions;
-    use crate::shared::{Entry, Sink};
+    use crate::shared::{Sink, SubscriptionEntry};
     use tokio::sync::mpsc;
 
     fn shared_with(queue: usize) -> (Arc<Shared>, mpsc::Receiver<crate::message::Message>) {
         let shared = Shared::new(ConnectOptions::default(), Phase::Connected, Info::default());
         let (sender, receiver) = mpsc::channel(queue);
-        let entry = Entry {
+        let entry = SubscriptionEntry {
             subject: "a.>".into(),
             queue: None,
             sink: Sink::Queue(sender),
             max: None,
             delivered: 0,
-            before: 0,
+            delivered_earlier: 0,
             dropped: Arc::default(),
             dropping: false,
         };
@@ -360,13 +368,13 @@ mod tests {
         let text = b"MSG a.b 1 2\r\nhi\r\nPING\r\nHMSG a.c 1 r 18 20\r\nNATS/1.0\r\nK: v\r\n\r\nho\r\n+OK\r\nMSG x 9 0\r\n\r\n";
         for cut in 0..=text.len() {
             let (shared, mut messages) = shared_with(8);
-            let mut said = None;
+            let mut last_error = None;
             let first = Bytes::copy_from_slice(&text[..cut]);
-            let (used, needed) = hand_out(&shared, &first, &mut said).unwrap();
+            let (used, needed) = dispatch(&shared, &first, &mut last_error).unwrap();
             assert!(needed == 0 || needed > cut - used, "cut at {cut}");
             let rest = Bytes::copy_from_slice(&text[used..]);
             assert_eq!(
-                hand_out(&shared, &rest, &mut said),
+                dispatch(&shared, &rest, &mut last_error),
                 Ok((rest.len(), 0)),
                 "cut at {cut}"
             );
@@ -383,10 +391,10 @@ mod tests {
         let (shared, _messages) = shared_with(8);
         let (written, mut first) = tokio::sync::oneshot::channel();
         let (waiting, mut second) = tokio::sync::oneshot::channel();
-        shared.state.lock().put_ping(Some(written));
+        shared.state.lock().queue_ping(Some(written));
         shared.state.lock().out_pings = 0;
-        shared.state.lock().put_ping(Some(waiting));
-        lost(&shared, "test".into());
+        shared.state.lock().queue_ping(Some(waiting));
+        on_disconnect(&shared, "test".into());
         assert_eq!(
             first.try_recv(),
             Err(tokio::sync::oneshot::error::TryRecvError::Closed)
@@ -401,23 +409,23 @@ mod tests {
     #[test]
     fn a_new_connection_restores_open_subscriptions() {
         let (shared, mut messages) = shared_with(8);
-        shared.stop_after(1, 5);
+        shared.unsubscribe_after(1, 5);
         assert_eq!(shared.state.lock().out, b"SUB a.> 1\r\nUNSUB 1 5\r\n");
         let two = Bytes::from_static(b"MSG a.b 1 0\r\n\r\nMSG a.b 1 0\r\n\r\n");
-        assert!(hand_out(&shared, &two, &mut None).is_ok());
+        assert!(dispatch(&shared, &two, &mut None).is_ok());
         shared.state.lock().out.clear();
-        lost(&shared, "test".into());
+        on_disconnect(&shared, "test".into());
         encode::publish(&mut shared.state.lock().out, b"x", None, b"", b"");
-        restore(&shared, &Info::default());
+        resubscribe(&shared, &Info::default());
         assert_eq!(
             shared.state.lock().out,
             b"SUB a.> 1\r\nUNSUB 1 3\r\nPUB x 0\r\n\r\n"
         );
         shared.state.lock().out.clear();
-        shared.stop_after(1, 4);
+        shared.unsubscribe_after(1, 4);
         assert_eq!(shared.state.lock().out, b"UNSUB 1 2\r\n");
-        assert!(hand_out(&shared, &two, &mut None).is_ok());
-        assert!(shared.state.lock().entries.is_empty());
+        assert!(dispatch(&shared, &two, &mut None).is_ok());
+        assert!(shared.state.lock().subscriptions.is_empty());
         assert_eq!(std::iter::from_fn(|| messages.try_recv().ok()).count(), 4);
     }
 }

@@ -19,7 +19,7 @@ use crate::options::ConnectOptions;
 use crate::transport::{self, Io};
 
 /// A connection that has completed the handshake.
-pub(crate) struct Ready {
+pub(crate) struct Established {
     pub(crate) io: Io,
     /// Bytes already read beyond the end of the handshake.
     pub(crate) rest: BytesMut,
@@ -28,68 +28,71 @@ pub(crate) struct Ready {
 }
 
 /// Tries `servers` in order and returns the first connection that succeeds.
-pub(crate) async fn first_of(servers: &[Server], options: &ConnectOptions) -> Result<Ready, ConnectError> {
-    let mut last = ConnectError::Address(String::new());
+pub(crate) async fn connect_any(
+    servers: &[Server],
+    options: &ConnectOptions,
+) -> Result<Established, ConnectError> {
+    let mut last_error = ConnectError::Address(String::new());
     for server in servers {
-        match one(server, options).await {
+        match connect_one(server, options).await {
             Ok(ready) => return Ok(ready),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Connects to `server` within the connect timeout.
-async fn one(server: &Server, options: &ConnectOptions) -> Result<Ready, ConnectError> {
-    match tokio::time::timeout(options.connect_timeout, hello(server, options)).await {
+async fn connect_one(server: &Server, options: &ConnectOptions) -> Result<Established, ConnectError> {
+    match tokio::time::timeout(options.connect_timeout, handshake(server, options)).await {
         Ok(done) => done,
         Err(_) => Err(ConnectError::Timeout(options.connect_timeout)),
     }
 }
 
 /// A connection during its handshake.
-struct Greeting {
+struct Handshake {
     io: Io,
     buffer: BytesMut,
 }
 
-async fn hello(server: &Server, options: &ConnectOptions) -> Result<Ready, ConnectError> {
-    let mut greeting = Greeting {
+async fn handshake(server: &Server, options: &ConnectOptions) -> Result<Established, ConnectError> {
+    let mut conn = Handshake {
         io: transport::open(server, options).await?,
         buffer: BytesMut::with_capacity(limits::READ_BYTES),
     };
     let mut info = loop {
-        match greeting.next().await? {
-            Hello::Info(info) => break info,
-            Hello::Refused(text) => return Err(ConnectError::Refused(text)),
-            Hello::Pong | Hello::Ping | Hello::Other => {}
+        match conn.next().await? {
+            HandshakeOp::Info(info) => break info,
+            HandshakeOp::Refused(text) => return Err(ConnectError::Refused(text)),
+            HandshakeOp::Pong | HandshakeOp::Ping | HandshakeOp::Other => {}
         }
     };
-    greeting = greeting.secured(server, options, &info).await?;
+    conn = conn.upgrade_tls(server, options, &info).await?;
     let mut out = Vec::with_capacity(512);
     let connect = options.connect_for(server, &info.nonce).await?;
     connect.encode(&mut out);
     out.extend_from_slice(encode::PING);
-    greeting.send(&out).await?;
+    conn.send(&out).await?;
     loop {
-        match greeting.next().await? {
-            Hello::Pong => break,
-            Hello::Info(newer) => info = newer,
-            Hello::Refused(text) => return Err(ConnectError::Refused(text)),
-            Hello::Ping => greeting.send(encode::PONG).await?,
-            Hello::Other => {}
+        match conn.next().await? {
+            HandshakeOp::Pong => break,
+            HandshakeOp::Info(newer) => info = newer,
+            HandshakeOp::Refused(text) => return Err(ConnectError::Refused(text)),
+            HandshakeOp::Ping => conn.send(encode::PONG).await?,
+            HandshakeOp::Other => {}
         }
     }
-    Ok(Ready {
-        io: greeting.io,
-        rest: greeting.buffer,
+    Ok(Established {
+        io: conn.io,
+        rest: conn.buffer,
         info,
         server: server.clone(),
     })
 }
 
 /// Server operations that can arrive during the handshake.
-enum Hello {
+enum HandshakeOp {
     Info(Box<Info>),
     Refused(String),
     Ping,
@@ -97,9 +100,9 @@ enum Hello {
     Other,
 }
 
-impl Greeting {
+impl Handshake {
     /// Upgrades to TLS if either side requires it, unless the transport has already decided.
-    async fn secured(
+    async fn upgrade_tls(
         mut self,
         server: &Server,
         options: &ConnectOptions,
@@ -124,10 +127,10 @@ impl Greeting {
         Ok(self.io.flush().await?)
     }
 
-    async fn next(&mut self) -> Result<Hello, ConnectError> {
+    async fn next(&mut self) -> Result<HandshakeOp, ConnectError> {
         loop {
             let (found, used) = match ServerParser::default().parse(&self.buffer) {
-                Step::Op { op, len } => (read(&op)?, len),
+                Step::Op { op, len } => (classify(&op)?, len),
                 Step::Incomplete { .. } => {
                     if self.io.read_buf(&mut self.buffer).await? == 0 {
                         return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -142,15 +145,15 @@ impl Greeting {
     }
 }
 
-fn read(op: &ServerOp<'_>) -> Result<Hello, ConnectError> {
+fn classify(op: &ServerOp<'_>) -> Result<HandshakeOp, ConnectError> {
     Ok(match op {
         ServerOp::Info { json } => {
             let info = Info::parse(json).map_err(|error| ConnectError::Protocol(error.to_string()))?;
-            Hello::Info(Box::new(info))
+            HandshakeOp::Info(Box::new(info))
         }
-        ServerOp::Err { text } => Hello::Refused(String::from_utf8_lossy(text).into_owned()),
-        ServerOp::Ping => Hello::Ping,
-        ServerOp::Pong => Hello::Pong,
-        ServerOp::Msg(_) | ServerOp::Ok => Hello::Other,
+        ServerOp::Err { text } => HandshakeOp::Refused(String::from_utf8_lossy(text).into_owned()),
+        ServerOp::Ping => HandshakeOp::Ping,
+        ServerOp::Pong => HandshakeOp::Pong,
+        ServerOp::Msg(_) | ServerOp::Ok => HandshakeOp::Other,
     })
 }

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_is_the_bytes_of_the_wire() {
+    fn blocks_are_in_wire_format() {
         assert!(HeaderBlock::new().to_bytes().is_empty());
         let block = HeaderBlock::new()
             .with("A", "1")
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_are_refused() {
+    fn invalid_names_and_values_are_rejected() {
         let mut block = HeaderBlock::new();
         for name in ["", "a b", "a:b", "a\r\nb", "é"] {
             assert_eq!(block.push(name, "x"), Err(HeaderError::Name(name.into())));

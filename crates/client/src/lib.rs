@@ -34,7 +34,6 @@ pub mod jetstream;
 pub mod limits;
 pub mod message;
 pub mod options;
-mod outlet;
 mod publish;
 pub mod reply;
 pub mod request;
@@ -46,6 +45,7 @@ pub mod statistics;
 pub mod subscription;
 mod tls;
 mod transport;
+mod writer;
 
 pub use auth::{Auth, AuthError};
 pub use client::{Client, State, connect, connect_with_options};

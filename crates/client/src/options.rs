@@ -19,9 +19,9 @@ use crate::tls::TlsOptions;
 
 /// Computes the reconnect delay from the number of attempts so far.
 #[derive(Clone)]
-pub(crate) struct Delay(pub(crate) Arc<dyn Fn(usize) -> Duration + Send + Sync>);
+pub(crate) struct ReconnectDelay(pub(crate) Arc<dyn Fn(usize) -> Duration + Send + Sync>);
 
-impl fmt::Debug for Delay {
+impl fmt::Debug for ReconnectDelay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Delay")
     }
@@ -29,10 +29,10 @@ impl fmt::Debug for Delay {
 
 /// The event callback.
 #[derive(Clone)]
-pub(crate) struct Observer(pub(crate) Arc<dyn Fn(Event) -> Observed + Send + Sync>);
+pub(crate) struct Observer(pub(crate) Arc<dyn Fn(Event) -> ObserverFuture + Send + Sync>);
 
 /// The future returned by the event callback.
-pub(crate) type Observed = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type ObserverFuture = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,12 +58,12 @@ pub struct ConnectOptions {
     pub(crate) request_timeout: Duration,
     pub(crate) ping_interval: Duration,
     /// Whether a failed initial connect is retried in the background.
-    pub(crate) retry_first: bool,
+    pub(crate) retry_initial: bool,
     /// Whether servers advertised by the cluster are ignored.
-    pub(crate) only_given: bool,
+    pub(crate) ignore_discovered: bool,
     /// Maximum reconnect attempts; with 0, a lost connection closes the client.
     pub(crate) reconnect_attempts: usize,
-    pub(crate) reconnect_delay: Option<Delay>,
+    pub(crate) reconnect_delay: Option<ReconnectDelay>,
     pub(crate) reconnect_buffer_bytes: usize,
     pub(crate) subscription_messages: usize,
     pub(crate) observer: Option<Observer>,
@@ -88,8 +88,8 @@ impl Default for ConnectOptions {
             connect_timeout: limits::CONNECT_TIMEOUT,
             request_timeout: limits::REQUEST_TIMEOUT,
             ping_interval: limits::PING_INTERVAL,
-            retry_first: false,
-            only_given: false,
+            retry_initial: false,
+            ignore_discovered: false,
             reconnect_attempts: limits::RECONNECT_ATTEMPTS,
             reconnect_delay: None,
             reconnect_buffer_bytes: limits::RECONNECT_BUFFER_BYTES,
@@ -202,7 +202,7 @@ impl ConnectOptions {
     where
         F: Fn(usize) -> Duration + Send + Sync + 'static,
     {
-        self.reconnect_delay = Some(Delay(Arc::new(delay)));
+        self.reconnect_delay = Some(ReconnectDelay(Arc::new(delay)));
         self
     }
 
@@ -210,14 +210,14 @@ impl ConnectOptions {
     /// background, and buffers publishes as it does during a reconnect.
     #[must_use]
     pub const fn retry_on_initial_connect(mut self) -> Self {
-        self.retry_first = true;
+        self.retry_initial = true;
         self
     }
 
     /// Connects only to the given servers, ignoring those that the cluster advertises.
     #[must_use]
     pub const fn ignore_discovered_servers(mut self) -> Self {
-        self.only_given = true;
+        self.ignore_discovered = true;
         self
     }
 
@@ -469,7 +469,7 @@ impl ConnectOptions {
             no_responders: true,
             ..Connect::default()
         };
-        auth::put(
+        auth::set_credentials(
             server.credentials.as_ref().unwrap_or(&self.credentials),
             &mut connect,
         );
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_reconnects_of_async_nats_are_endless() {
+    fn zero_max_reconnects_is_unlimited() {
         let attempts = |options: ConnectOptions| options.reconnect_attempts;
         assert_eq!(attempts(ConnectOptions::new()), usize::MAX);
         assert_eq!(attempts(ConnectOptions::new().max_reconnects(None)), usize::MAX);

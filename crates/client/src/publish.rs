@@ -139,27 +139,27 @@ impl Client {
             // Parse only to get a detailed error.
             Subject::parse(message.subject.as_bytes())?;
         }
-        self.put(message).await
+        self.enqueue(message).await
     }
 
     /// Sends a request. Its subject may contain wildcards, because `CONSUMER.CREATE` ends with the consumer's filter.
-    pub(crate) async fn put_request(&self, message: &Outgoing<'_>) -> Result<(), PublishError> {
+    pub(crate) async fn enqueue_request(&self, message: &Outgoing<'_>) -> Result<(), PublishError> {
         if !is_valid_literal(message.subject.as_bytes()) {
             Filter::parse(message.subject.as_bytes())?;
         }
-        self.put(message).await
+        self.enqueue(message).await
     }
 
-    async fn put(&self, message: &Outgoing<'_>) -> Result<(), PublishError> {
+    async fn enqueue(&self, message: &Outgoing<'_>) -> Result<(), PublishError> {
         if let Some(reply) = message.reply {
             Subject::parse(reply.as_bytes())?;
         }
         loop {
-            let room = self.shared().room.notified();
-            tokio::pin!(room);
+            let space = self.shared().space_available.notified();
+            tokio::pin!(space);
             room.as_mut().enable();
             if self.try_send(message)? {
-                self.shared().work.notify_one();
+                self.shared().write_ready.notify_one();
                 return Ok(());
             }
             room.await;

@@ -13,7 +13,7 @@ use crate::message::Message;
 pub struct PendingReply {
     pub(crate) client: Client,
     pub(crate) token: u64,
-    pub(crate) answer: oneshot::Receiver<Message>,
+    pub(crate) receiver: oneshot::Receiver<Message>,
 }
 
 impl PendingReply {
@@ -21,9 +21,9 @@ impl PendingReply {
     ///
     /// # Errors
     /// [`RequestError`] if there are no responders, the wait times out, or the connection is lost.
-    pub async fn wait(mut self, longest: Duration) -> Result<Message, RequestError> {
-        match tokio::time::timeout(longest, &mut self.answer).await {
-            Err(_) => Err(RequestError::Timeout(longest)),
+    pub async fn wait(mut self, timeout: Duration) -> Result<Message, RequestError> {
+        match tokio::time::timeout(timeout, &mut self.receiver).await {
+            Err(_) => Err(RequestError::Timeout(timeout)),
             Ok(Err(_)) => Err(RequestError::Disconnected),
             Ok(Ok(message)) if message.is_no_responders() => Err(RequestError::NoResponders),
             Ok(Ok(message)) => Ok(message),

@@ -57,8 +57,8 @@ impl Request {
 
     /// Sets the timeout; `None` waits indefinitely.
     #[must_use]
-    pub const fn timeout(mut self, longest: Option<Duration>) -> Self {
-        self.timeout = Some(longest);
+    pub const fn timeout(mut self, max_wait: Option<Duration>) -> Self {
+        self.timeout = Some(max_wait);
         self
     }
 
@@ -84,8 +84,8 @@ impl Client {
             .headers
             .map(|headers| headers.to_bytes())
             .unwrap_or_default();
-        let longest = match request.timeout {
-            Some(longest) => longest.unwrap_or(FOREVER),
+        let max_wait = match request.timeout {
+            Some(max_wait) => max_wait.unwrap_or(FOREVER),
             None => self.request_timeout(),
         };
         let message = outgoing(
@@ -95,18 +95,18 @@ impl Client {
             &request.payload,
         );
         let Some(inbox) = &request.inbox else {
-            return self.ask(message, None).await?.wait(longest).await;
+            return self.start_request(message, None).await?.wait(max_wait).await;
         };
-        let mut answers = self.subscribe(inbox).await.map_err(|error| match error {
+        let mut responses = self.subscribe(inbox).await.map_err(|error| match error {
             SubscribeError::Subject(error) => PublishError::Subject(error),
             _ => PublishError::Closed,
         })?;
-        self.put_request(&message).await?;
-        match tokio::time::timeout(longest, answers.next()).await {
-            Err(_) => Err(RequestError::Timeout(longest)),
+        self.enqueue_request(&message).await?;
+        match tokio::time::timeout(max_wait, responses.next()).await {
+            Err(_) => Err(RequestError::Timeout(max_wait)),
             Ok(None) => Err(RequestError::Disconnected),
-            Ok(Some(answer)) if answer.is_no_responders() => Err(RequestError::NoResponders),
-            Ok(Some(answer)) => Ok(answer),
+            Ok(Some(response)) if response.is_no_responders() => Err(RequestError::NoResponders),
+            Ok(Some(response)) => Ok(response),
         }
     }
 }

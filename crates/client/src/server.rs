@@ -20,7 +20,7 @@ use natterjack_subject::names::nuid;
 use serde_json::Value;
 
 /// Maximum time for the server to start.
-const START: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum bytes of the server log included in an error.
 const LOG_BYTES: usize = 2000;
 /// Server binaries to search for, in order of preference.
@@ -45,7 +45,7 @@ pub enum StartError {
         log: String,
     },
     /// The server did not start listening in time.
-    #[error("the server did not start within {START:?}\n{log}")]
+    #[error("the server did not start within {START_TIMEOUT:?}\n{log}")]
     Timeout {
         /// The tail of the server log.
         log: String,
@@ -96,9 +96,13 @@ impl ServerBuilder {
     /// # Errors
     /// [`StartError`].
     pub fn start(self) -> Result<Server, StartError> {
-        let program = self.program.clone().or_else(find).ok_or(StartError::NoProgram)?;
+        let program = self
+            .program
+            .clone()
+            .or_else(find_program)
+            .ok_or(StartError::NoProgram)?;
         let name = format!("natterjack-test-{}", nuid(&mut rand::random));
-        let dir = Directory(std::env::temp_dir().join(name));
+        let dir = TempDir(std::env::temp_dir().join(name));
         std::fs::create_dir_all(&dir.0).map_err(|error| StartError::Io(dir.0.clone(), error))?;
         let mut server = Server {
             builder: self,
@@ -114,7 +118,7 @@ impl ServerBuilder {
 }
 
 /// Finds the default server binary.
-fn find() -> Option<PathBuf> {
+fn find_program() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("NATTERJACK_SERVER") {
         return Some(named.into());
     }
@@ -129,9 +133,9 @@ fn find() -> Option<PathBuf> {
 
 /// A temporary directory, removed on drop.
 #[derive(Debug)]
-struct Directory(PathBuf);
+struct TempDir(PathBuf);
 
-impl Drop for Directory {
+impl Drop for TempDir {
     fn drop(&mut self) {
         // A failure cannot be reported from `drop`.
         drop(std::fs::remove_dir_all(&self.0));
@@ -147,14 +151,14 @@ pub struct Server {
     ports: Value,
     /// The port from the first start, which restarts reuse.
     port: Option<u16>,
-    dir: Directory,
+    dir: TempDir,
 }
 
 impl Server {
     /// The default server binary, if one is found.
     #[must_use]
     pub fn program() -> Option<PathBuf> {
-        find()
+        find_program()
     }
 
     /// Returns a builder with JetStream enabled and no other settings.
@@ -243,7 +247,7 @@ impl Server {
         let name = self.program.file_name().unwrap_or_default().to_string_lossy();
         let file = self.dir.0.join(format!("{name}_{}.ports", process.id()));
         let process = self.process.insert(process);
-        let end = Instant::now() + START;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(ports) = read_ports(&file) {
                 let port = ports["nats"][0].as_str().and_then(|url| url.rsplit_once(':'));
@@ -255,7 +259,7 @@ impl Server {
                 let log = self.log();
                 return Err(StartError::Ended { status, log });
             }
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 let log = self.log();
                 return Err(StartError::Timeout { log });
             }

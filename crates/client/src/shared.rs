@@ -14,8 +14,8 @@ use crate::event::Event;
 use crate::limits;
 use crate::message::Message;
 use crate::options::ConnectOptions;
-use crate::outlet::Outlet;
 use crate::statistics::Statistics;
+use crate::writer::Writer;
 
 /// The state of the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum Sink {
 
 /// The connection's record of one subscription.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct SubscriptionEntry {
     pub(crate) subject: Box<str>,
     pub(crate) queue: Option<Box<str>>,
     pub(crate) sink: Sink,
@@ -44,7 +44,7 @@ pub(crate) struct Entry {
     pub(crate) max: Option<u64>,
     pub(crate) delivered: u64,
     /// Messages delivered on earlier connections, which the current server does not count.
-    pub(crate) before: u64,
+    pub(crate) delivered_earlier: u64,
     pub(crate) dropped: Arc<AtomicU64>,
     /// Whether the previous message was dropped, so that a run of drops is reported once.
     pub(crate) dropping: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Entry {
 /// A request awaiting its reply. Dropping it releases the permit, if any.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    pub(crate) answer: oneshot::Sender<Message>,
+    pub(crate) reply: oneshot::Sender<Message>,
     pub(crate) _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -68,12 +68,12 @@ pub(crate) struct State {
     pub(crate) out_pings: usize,
     /// One entry per outstanding ping, oldest first: the waiting flush, or `None` for a keep-alive ping.
     pub(crate) pongs: VecDeque<Option<oneshot::Sender<()>>>,
-    pub(crate) entries: HashMap<u64, Entry>,
+    pub(crate) subscriptions: HashMap<u64, SubscriptionEntry>,
     pub(crate) waiters: HashMap<u64, Waiter>,
     pub(crate) sid: u64,
     pub(crate) token: u64,
     /// Prefix of the multiplexed reply inbox, set by the first request.
-    pub(crate) replies: Option<Arc<str>>,
+    pub(crate) reply_prefix: Option<Arc<str>>,
 }
 
 /// The locked state, and the notifications for changes to it.
@@ -82,23 +82,23 @@ pub(crate) struct Shared {
     pub(crate) options: ConnectOptions,
     pub(crate) state: Mutex<State>,
     /// The write side of the connection. Lock it before `state` when both are needed.
-    pub(crate) outlet: Mutex<Outlet>,
+    pub(crate) writer: Mutex<Writer>,
     pub(crate) statistics: Arc<Statistics>,
     /// Notified when there is output to write, or the client is closed.
-    pub(crate) work: Notify,
+    pub(crate) write_ready: Notify,
     /// Notified when the write buffer has space again, or the phase changes.
-    pub(crate) room: Notify,
+    pub(crate) space_available: Notify,
     /// Notified when the client is closed.
     pub(crate) closed: Notify,
     /// Notified to force a reconnect.
-    pub(crate) renew: Notify,
+    pub(crate) reconnect_requested: Notify,
     /// Set when a delivery leaves a subscription queue more than half full; cleared by the read loop.
     pub(crate) crowded: AtomicBool,
     pub(crate) events: broadcast::Sender<Event>,
 }
 
 impl State {
-    pub(crate) fn put_sub(out: &mut Vec<u8>, sid: u64, entry: &Entry) {
+    pub(crate) fn encode_sub(out: &mut Vec<u8>, sid: u64, entry: &SubscriptionEntry) {
         let sid = sid.to_string();
         let queue = entry.queue.as_deref().map(str::as_bytes);
         encode::sub(out, entry.subject.as_bytes(), queue, sid.as_bytes());
@@ -109,10 +109,10 @@ impl State {
     }
 
     /// Queues a ping. `waiter`, if any, is notified when its pong arrives.
-    pub(crate) fn put_ping(&mut self, answer: Option<oneshot::Sender<()>>) {
+    pub(crate) fn queue_ping(&mut self, waiter: Option<oneshot::Sender<()>>) {
         self.out.extend_from_slice(encode::PING);
         self.out_pings += 1;
-        self.pongs.push_back(answer);
+        self.pongs.push_back(waiter);
     }
 }
 
@@ -124,21 +124,21 @@ impl Shared {
             out: Vec::new(),
             out_pings: 0,
             pongs: VecDeque::new(),
-            entries: HashMap::new(),
+            subscriptions: HashMap::new(),
             waiters: HashMap::new(),
             sid: 0,
             token: 0,
-            replies: None,
+            reply_prefix: None,
         };
         Arc::new(Self {
             options,
             state: Mutex::new(state),
-            outlet: Mutex::default(),
+            writer: Mutex::default(),
             statistics: Arc::default(),
-            work: Notify::new(),
-            room: Notify::new(),
+            write_ready: Notify::new(),
+            space_available: Notify::new(),
             closed: Notify::new(),
-            renew: Notify::new(),
+            reconnect_requested: Notify::new(),
             crowded: AtomicBool::new(false),
             events: broadcast::channel(limits::EVENTS).0,
         })
@@ -151,7 +151,7 @@ impl Shared {
 
     /// Registers a subscription and, if connected, queues its `SUB`. Returns the sid, or `None` if the client is
     /// closed.
-    pub(crate) fn subscribe(&self, entry: Entry) -> Option<u64> {
+    pub(crate) fn subscribe(&self, entry: SubscriptionEntry) -> Option<u64> {
         let mut state = self.state.lock();
         let sid = match state.phase {
             Phase::Closed => return None,
@@ -160,46 +160,50 @@ impl Shared {
         state.sid = sid;
         // While disconnected, the reconnect sends the `SUB` along with all others.
         if state.phase == Phase::Connected {
-            State::put_sub(&mut state.out, sid, &entry);
+            State::encode_sub(&mut state.out, sid, &entry);
         }
-        state.entries.insert(sid, entry);
+        state.subscriptions.insert(sid, entry);
         drop(state);
-        self.work.notify_one();
+        self.write_ready.notify_one();
         Some(sid)
     }
 
     /// Queues an `UNSUB`. Messages in flight are still delivered until [`Shared::remove_subscription`].
-    pub(crate) fn stop(&self, sid: u64) {
+    pub(crate) fn send_unsub(&self, sid: u64) {
         let mut state = self.state.lock();
-        if state.phase == Phase::Connected && state.entries.contains_key(&sid) {
+        if state.phase == Phase::Connected && state.subscriptions.contains_key(&sid) {
             encode::unsub(&mut state.out, sid.to_string().as_bytes(), None);
             drop(state);
-            self.work.notify_one();
+            self.write_ready.notify_one();
         }
     }
 
     /// Removes a subscription locally. The subscriber gets the queued messages, then `None`.
-    pub(crate) fn forget(&self, sid: u64) {
-        let entry = self.state.lock().entries.remove(&sid);
+    pub(crate) fn remove_subscription(&self, sid: u64) {
+        let entry = self.state.lock().subscriptions.remove(&sid);
         drop(entry);
     }
 
     /// Auto-unsubscribes after `max` messages in total.
-    pub(crate) fn stop_after(&self, sid: u64, max: u64) {
+    pub(crate) fn unsubscribe_after(&self, sid: u64, max: u64) {
         let mut state = self.state.lock();
-        let Some(entry) = state.entries.get_mut(&sid) else {
+        let Some(entry) = state.subscriptions.get_mut(&sid) else {
             return;
         };
         entry.max = Some(max);
-        let (done, before) = (entry.delivered >= max, entry.before);
+        let (done, before) = (entry.delivered >= max, entry.delivered_earlier);
         if state.phase == Phase::Connected {
-            let wire = usize::try_from(max - before.min(max)).ok().filter(|_| !done);
-            encode::unsub(&mut state.out, sid.to_string().as_bytes(), wire);
+            let remaining = usize::try_from(max - before.min(max)).ok().filter(|_| !done);
+            encode::unsub(&mut state.out, sid.to_string().as_bytes(), remaining);
         }
-        let gone = if done { state.entries.remove(&sid) } else { None };
+        let removed = if done {
+            state.subscriptions.remove(&sid)
+        } else {
+            None
+        };
         drop(state);
-        drop(gone);
-        self.work.notify_one();
+        drop(removed);
+        self.write_ready.notify_one();
     }
 
     /// Routes a message to its subscription or pending request.
@@ -210,7 +214,7 @@ impl Shared {
         self.statistics.received(delivered.body.len());
         let message = Message::new(chunk, delivered);
         let mut state = self.state.lock();
-        let Some(entry) = state.entries.get_mut(&sid) else {
+        let Some(entry) = state.subscriptions.get_mut(&sid) else {
             return;
         };
         entry.delivered += 1;
@@ -224,7 +228,7 @@ impl Shared {
                     entry.dropping = false;
                 }
                 Err(mpsc::error::TrySendError::Closed(_)) => {}
-                Err(mpsc::error::TrySendError::Full(_)) => slow = overflow(entry),
+                Err(mpsc::error::TrySendError::Full(_)) => slow = record_drop(entry),
             },
             Sink::Replies => {
                 let token = message
@@ -235,15 +239,19 @@ impl Shared {
                 if let Some(waiter) = token.and_then(|token| state.waiters.remove(&token)) {
                     drop(state);
                     // The requester may have just stopped waiting.
-                    drop(waiter.answer.send(message));
+                    drop(waiter.reply.send(message));
                 }
                 return;
             }
         }
         let done = entry.max.is_some_and(|max| entry.delivered >= max);
-        let gone = if done { state.entries.remove(&sid) } else { None };
+        let removed = if done {
+            state.subscriptions.remove(&sid)
+        } else {
+            None
+        };
         drop(state);
-        drop(gone);
+        drop(removed);
         if let Some(event) = slow {
             self.report(event);
         }
@@ -256,19 +264,19 @@ impl Shared {
         if state.phase == Phase::Closed {
             return;
         }
-        let lost = state.phase == Phase::Reconnecting;
+        let is_disconnected = state.phase == Phase::Reconnecting;
         state.phase = Phase::Closed;
-        let unsent = if lost { state.out.len() } else { 0 };
-        if lost {
+        let unsent = if is_disconnected { state.out.len() } else { 0 };
+        if is_disconnected {
             state.out.clear();
         }
-        let entries = std::mem::take(&mut state.entries);
+        let entries = std::mem::take(&mut state.subscriptions);
         let waiters = std::mem::take(&mut state.waiters);
         let pongs = std::mem::take(&mut state.pongs);
         drop(state);
         drop((entries, waiters, pongs));
-        self.work.notify_one();
-        self.room.notify_waiters();
+        self.write_ready.notify_one();
+        self.space_available.notify_waiters();
         self.closed.notify_one();
         if unsent > 0 {
             self.report(Event::Unsent { bytes: unsent });
@@ -278,7 +286,7 @@ impl Shared {
 }
 
 /// Counts a dropped message. Returns a slow consumer event for the first of a run of drops.
-fn overflow(entry: &mut Entry) -> Option<Event> {
+fn record_drop(entry: &mut SubscriptionEntry) -> Option<Event> {
     let dropped = entry.dropped.fetch_add(1, Ordering::Relaxed) + 1;
     let first = !std::mem::replace(&mut entry.dropping, true);
     first.then(|| Event::SlowConsumer {

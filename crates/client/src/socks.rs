@@ -11,8 +11,8 @@ use crate::address::{Credentials, credentials};
 use crate::error::ConnectError;
 
 const VERSION: u8 = 5;
-const NO_LOGIN: u8 = 0;
-const BY_PASSWORD: u8 = 2;
+const AUTH_NONE: u8 = 0;
+const AUTH_PASSWORD: u8 = 2;
 const CONNECT: u8 = 1;
 const DEFAULT_PORT: &str = "1080";
 
@@ -29,13 +29,13 @@ impl fmt::Debug for Proxy {
     }
 }
 
-fn refused(why: impl Into<String>) -> io::Error {
-    io::Error::other(format!("SOCKS proxy: {}", why.into()))
+fn proxy_error(reason_text: impl Into<String>) -> io::Error {
+    io::Error::other(format!("SOCKS proxy: {}", reason_text.into()))
 }
 
 /// Appends `text` with a one-byte length prefix.
-fn counted(out: &mut Vec<u8>, text: &str) -> io::Result<()> {
-    let length = u8::try_from(text.len()).map_err(|_| refused("a name is longer than 255 bytes"))?;
+fn push_with_length(out: &mut Vec<u8>, text: &str) -> io::Result<()> {
+    let length = u8::try_from(text.len()).map_err(|_| proxy_error("a name is longer than 255 bytes"))?;
     out.push(length);
     out.extend_from_slice(text.as_bytes());
     Ok(())
@@ -44,7 +44,7 @@ fn counted(out: &mut Vec<u8>, text: &str) -> io::Result<()> {
 /// Encodes a CONNECT request for `target` (`host:port`).
 fn request(target: &str) -> io::Result<Vec<u8>> {
     let (host, port) = target.rsplit_once(':').unwrap_or((target, ""));
-    let port: u16 = port.parse().map_err(|_| refused("the server has no port"))?;
+    let port: u16 = port.parse().map_err(|_| proxy_error("the server has no port"))?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let mut out = vec![VERSION, CONNECT, 0];
     match host.parse() {
@@ -58,7 +58,7 @@ fn request(target: &str) -> io::Result<Vec<u8>> {
         }
         Err(_) => {
             out.push(3);
-            counted(&mut out, host)?;
+            push_with_length(&mut out, host)?;
         }
     }
     out.extend_from_slice(&port.to_be_bytes());
@@ -87,7 +87,7 @@ impl Proxy {
             return Err(bad());
         }
         let (login, host) = match rest.rsplit_once('@') {
-            Some((who, host)) => (Some(credentials(who)), host),
+            Some((userinfo, host)) => (Some(credentials(userinfo)), host),
             None => (None, rest),
         };
         let host = host.trim_end_matches('/');
@@ -109,32 +109,32 @@ impl Proxy {
     pub(crate) async fn connect(&self, target: &str) -> io::Result<TcpStream> {
         let mut stream = TcpStream::connect(&self.address).await?;
         let methods: &[u8] = match self.login {
-            Some(_) => &[VERSION, 2, NO_LOGIN, BY_PASSWORD],
-            None => &[VERSION, 1, NO_LOGIN],
+            Some(_) => &[VERSION, 2, AUTH_NONE, AUTH_PASSWORD],
+            None => &[VERSION, 1, AUTH_NONE],
         };
         stream.write_all(methods).await?;
-        let mut answer = [0; 2];
-        stream.read_exact(&mut answer).await?;
-        match (answer, &self.login) {
-            ([VERSION, NO_LOGIN], _) => {}
-            ([VERSION, BY_PASSWORD], Some(login)) => {
+        let mut response = [0; 2];
+        stream.read_exact(&mut response).await?;
+        match (response, &self.login) {
+            ([VERSION, AUTH_NONE], _) => {}
+            ([VERSION, AUTH_PASSWORD], Some(login)) => {
                 let mut line = vec![1];
-                counted(&mut line, login.user.as_deref().unwrap_or_default())?;
-                counted(&mut line, login.password.as_deref().unwrap_or_default())?;
+                push_with_length(&mut line, login.user.as_deref().unwrap_or_default())?;
+                push_with_length(&mut line, login.password.as_deref().unwrap_or_default())?;
                 stream.write_all(&line).await?;
-                stream.read_exact(&mut answer).await?;
-                if answer[1] != 0 {
-                    return Err(refused("wrong user or password"));
+                stream.read_exact(&mut response).await?;
+                if response[1] != 0 {
+                    return Err(proxy_error("wrong user or password"));
                 }
             }
-            ([VERSION, _], _) => return Err(refused("unsupported authentication method")),
-            _ => return Err(refused("not a SOCKS5 proxy")),
+            ([VERSION, _], _) => return Err(proxy_error("unsupported authentication method")),
+            _ => return Err(proxy_error("not a SOCKS5 proxy")),
         }
         stream.write_all(&request(target)?).await?;
         let mut head = [0; 4];
         stream.read_exact(&mut head).await?;
         if head[1] != 0 {
-            return Err(refused(reason(head[1])));
+            return Err(proxy_error(reason(head[1])));
         }
         // Skip the proxy's bound address and port.
         let length = match head[3] {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn names_go_to_the_proxy_as_they_are() {
+    fn host_names_are_sent_unresolved() {
         assert_eq!(request("a.b:258").unwrap(), b"\x05\x01\x00\x03\x03a.b\x01\x02");
         assert_eq!(
             request("127.0.0.1:1").unwrap(),

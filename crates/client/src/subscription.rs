@@ -42,13 +42,13 @@ impl Subscription {
 
     /// Unsubscribes immediately. Queued messages can still be read.
     pub fn unsubscribe(&self) {
-        self.client.shared().stop(self.sid);
-        self.client.shared().forget(self.sid);
+        self.client.shared().send_unsub(self.sid);
+        self.client.shared().remove_subscription(self.sid);
     }
 
     /// Unsubscribes automatically after `messages` messages in total.
     pub fn unsubscribe_after(&self, messages: u64) {
-        self.client.shared().stop_after(self.sid, messages);
+        self.client.shared().unsubscribe_after(self.sid, messages);
     }
 
     /// Unsubscribes, but still receives the messages that the server has already sent. Keep reading until `None`.
@@ -56,9 +56,9 @@ impl Subscription {
     /// # Errors
     /// [`FlushError`] if the server does not confirm; the subscription ends anyway.
     pub async fn drain(&self) -> Result<(), FlushError> {
-        self.client.shared().stop(self.sid);
+        self.client.shared().send_unsub(self.sid);
         let flushed = self.client.flush().await;
-        self.client.shared().forget(self.sid);
+        self.client.shared().remove_subscription(self.sid);
         flushed
     }
 }

@@ -36,23 +36,23 @@ pub(crate) struct TlsOptions {
     pub(crate) peer: Arc<Mutex<Vec<CertificateDer<'static>>>>,
 }
 
-fn wrong(path: &Path, error: impl std::fmt::Display) -> ConnectError {
+fn file_error(path: &Path, error: impl std::fmt::Display) -> ConnectError {
     ConnectError::Tls(format!("{}: {error}", path.display()))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
-    let read = CertificateDer::pem_file_iter(path).map_err(|error| wrong(path, error))?;
+    let read = CertificateDer::pem_file_iter(path).map_err(|error| file_error(path, error))?;
     let all: Vec<_> = read
         .collect::<Result<_, _>>()
-        .map_err(|error| wrong(path, error))?;
+        .map_err(|error| file_error(path, error))?;
     if all.is_empty() {
-        return Err(wrong(path, "no certificate"));
+        return Err(file_error(path, "no certificate"));
     }
     Ok(all)
 }
 
 /// Describes a handshake failure. rustls prints custom verifier errors only in debug form.
-fn cause(error: &std::io::Error) -> String {
+fn handshake_error(error: &std::io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) => {
             format!("invalid peer certificate: {other}")
@@ -74,7 +74,9 @@ impl TlsOptions {
         }
         for path in &self.roots {
             for certificate in certificates(path)? {
-                verifier.trust(certificate).map_err(|error| wrong(path, error))?;
+                verifier
+                    .trust(certificate)
+                    .map_err(|error| file_error(path, error))?;
             }
         }
         let tls = |error: rustls::Error| ConnectError::Tls(error.to_string());
@@ -87,7 +89,7 @@ impl TlsOptions {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
-                let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, error))?;
+                let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, error))?;
                 let secret = provider.key_provider.load_private_key(secret).map_err(tls)?;
                 // rustls's own key check rejects X.509 version 1 certificates.
                 if !natterjack_tls::is_key_of(&*secret, &chain[0]).map_err(|error| tls(error.into()))? {
@@ -111,9 +113,12 @@ impl TlsOptions {
         let stream = TlsConnector::from(config)
             .connect(name, io)
             .await
-            .map_err(|error| ConnectError::Tls(cause(&error)))?;
+            .map_err(|error| ConnectError::Tls(handshake_error(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        *self.peer.lock() = certificates.iter().map(|one| one.clone().into_owned()).collect();
+        *self.peer.lock() = certificates
+            .iter()
+            .map(|item| item.clone().into_owned())
+            .collect();
         Ok(Box::new(stream))
     }
 }

@@ -35,12 +35,12 @@ pub(crate) async fn open(server: &Server, options: &ConnectOptions) -> Result<Io
     };
     stream.set_nodelay(true)?;
     let mut io: Io = Box::new(stream);
-    let first = match server.scheme {
+    let tls_first = match server.scheme {
         Scheme::Wss => true,
         Scheme::Ws => false,
         Scheme::Nats | Scheme::Tls => options.tls.first,
     };
-    if first {
+    if tls_first {
         io = options.tls.wrap(io, server.tls_name()).await?;
     }
     if !server.scheme.is_websocket() {
@@ -50,28 +50,28 @@ pub(crate) async fn open(server: &Server, options: &ConnectOptions) -> Result<Io
     let config = WebSocketConfig::default()
         .max_message_size(None)
         .max_frame_size(None);
-    let (socket, _answer) = tokio_tungstenite::client_async_with_config(uri, io, Some(config))
+    let (socket, _response) = tokio_tungstenite::client_async_with_config(uri, io, Some(config))
         .await
         .map_err(|error| ConnectError::WebSocket(error.to_string()))?;
     let rest = Bytes::new();
-    Ok(Box::new(Frames { socket, rest }))
+    Ok(Box::new(WebSocketIo { socket, rest }))
 }
 
 /// Adapts a WebSocket to a byte stream.
-struct Frames {
+struct WebSocketIo {
     socket: WebSocketStream<Io>,
     /// The unread remainder of the last frame.
     rest: Bytes,
 }
 
-fn failed(error: Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     match error {
         Error::Io(error) => error,
         other => io::Error::other(other),
     }
 }
 
-impl AsyncRead for Frames {
+impl AsyncRead for WebSocketIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -85,7 +85,7 @@ impl AsyncRead for Frames {
                 None | Some(Ok(Message::Close(_)) | Err(Error::ConnectionClosed | Error::AlreadyClosed)) => {
                     return Poll::Ready(Ok(()));
                 }
-                Some(Err(error)) => return Poll::Ready(Err(failed(error))),
+                Some(Err(error)) => return Poll::Ready(Err(to_io_error(error))),
             }
         }
         let count = self.rest.len().min(buffer.remaining());
@@ -95,20 +95,22 @@ impl AsyncRead for Frames {
     }
 }
 
-impl AsyncWrite for Frames {
+impl AsyncWrite for WebSocketIo {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(Pin::new(&mut self.socket).poll_ready(cx)).map_err(failed)?;
+        ready!(Pin::new(&mut self.socket).poll_ready(cx)).map_err(to_io_error)?;
         let count = bytes.len().min(FRAME_BYTES_MAX);
         let frame = Message::Binary(Bytes::copy_from_slice(&bytes[..count]));
-        Pin::new(&mut self.socket).start_send(frame).map_err(failed)?;
+        Pin::new(&mut self.socket)
+            .start_send(frame)
+            .map_err(to_io_error)?;
         Poll::Ready(Ok(count))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx).map_err(failed)
+        Pin::new(&mut self.socket).poll_flush(cx).map_err(to_io_error)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_close(cx).map_err(failed)
+        Pin::new(&mut self.socket).poll_close(cx).map_err(to_io_error)
     }
 }

@@ -18,10 +18,10 @@ const MANIFEST: &str = "capture/misc/manifest.json";
 /// Cluster tag of a server that is not clustered.
 const NO_CLUSTER: &str = "unclustered";
 /// Maximum size of a file read from an archive, in bytes. A corrupt archive may declare more than fits in memory.
-const FILE_MAX: u64 = 1 << 30;
+const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// Monitoring endpoints, each with the artifact type of its responses.
-pub(super) const KINDS: [(&str, &str); 9] = [
+pub(super) const SERVER_ENDPOINTS: [(&str, &str); 9] = [
     ("VARZ", "variables"),
     ("CONNZ", "connections"),
     ("ROUTEZ", "routes"),
@@ -54,7 +54,7 @@ pub(super) fn tags_of(info: &Value, kind: &str) -> Tags {
 }
 
 /// Archive path for an artifact with these tags, without a file extension.
-fn place(tags: &Tags) -> anyhow::Result<String> {
+fn artifact_path(tags: &Tags) -> anyhow::Result<String> {
     for (name, value) in tags {
         if value.is_empty() || value == "." || value == ".." || value.contains(['/', '\\']) {
             bail!("{name} {value:?} cannot be part of a path");
@@ -63,14 +63,18 @@ fn place(tags: &Tags) -> anyhow::Result<String> {
     if let Some(name) = tags.get("special") {
         return Ok(format!("{ROOT}/misc/{name}"));
     }
-    let need = |name: &str| {
+    let required_tag = |name: &str| {
         tags.get(name)
             .with_context(|| format!("the tag {name} is missing"))
     };
     let domain = tags
         .get("domain")
         .map_or_else(String::new, |domain| format!("{domain}__"));
-    let (server, cluster, kind) = (need("server")?, need("cluster")?, need("artifact_type")?);
+    let (server, cluster, kind) = (
+        required_tag("server")?,
+        required_tag("cluster")?,
+        required_tag("artifact_type")?,
+    );
     Ok(
         match (tags.get("account"), tags.get("stream"), tags.get("profile_name")) {
             (Some(account), Some(stream), _) => {
@@ -121,16 +125,16 @@ impl Writer {
 
     /// Adds a server response. Responses with the same tags become consecutive pages.
     pub(super) fn add(&mut self, value: &Value, tags: &Tags) -> anyhow::Result<()> {
-        let folder = place(tags)?;
-        let page = self.pages.entry(folder.clone()).or_default();
+        let dir = artifact_path(tags)?;
+        let page = self.pages.entry(dir.clone()).or_default();
         *page += 1;
-        let path = format!("{folder}/{page:04}.json");
+        let path = format!("{dir}/{page:04}.json");
         self.file(path, &serde_json::to_vec_pretty(value)?, tags)
     }
 
     /// Adds an unpaged file.
-    pub(super) fn add_file(&mut self, bytes: &[u8], ending: &str, tags: &Tags) -> anyhow::Result<()> {
-        self.file(format!("{}.{ending}", place(tags)?), bytes, tags)
+    pub(super) fn add_file(&mut self, bytes: &[u8], extension: &str, tags: &Tags) -> anyhow::Result<()> {
+        self.file(format!("{}.{extension}", artifact_path(tags)?), bytes, tags)
     }
 
     fn file(&mut self, path: String, bytes: &[u8], tags: &Tags) -> anyhow::Result<()> {
@@ -186,8 +190,8 @@ impl Archive {
         let file = File::open(path).with_context(|| path.to_owned())?;
         let mut zip =
             ZipArchive::new(BufReader::new(file)).with_context(|| format!("{path} is not a zip file"))?;
-        let manifest =
-            read(&mut zip, MANIFEST).with_context(|| format!("{path} is not an archive from `audit gather`"))?;
+        let manifest = read(&mut zip, MANIFEST)
+            .with_context(|| format!("{path} is not an archive from `audit gather`"))?;
         let manifest: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&manifest)?;
         let pair = |tag: &Value| {
             Some((
@@ -205,12 +209,12 @@ impl Archive {
 
     /// All artifacts of type `kind`, with pages in order.
     pub(super) fn all(&mut self, kind: &str) -> anyhow::Result<Vec<Artifact>> {
-        self.wanted(|tags| tags.get("artifact_type").is_some_and(|found| found == kind))
+        self.artifacts_matching(|tags| tags.get("artifact_type").is_some_and(|found| found == kind))
     }
 
     /// Capture metadata: user, time and connected server.
     pub(super) fn metadata(&mut self) -> anyhow::Result<Value> {
-        let found = self.wanted(|tags| {
+        let found = self.artifacts_matching(|tags| {
             tags.get("special")
                 .is_some_and(|name| name == "audit_gather_metadata")
         })?;
@@ -220,7 +224,7 @@ impl Archive {
             .map_or(Value::Null, |artifact| artifact.body))
     }
 
-    fn wanted(&mut self, is_wanted: impl Fn(&Tags) -> bool) -> anyhow::Result<Vec<Artifact>> {
+    fn artifacts_matching(&mut self, is_wanted: impl Fn(&Tags) -> bool) -> anyhow::Result<Vec<Artifact>> {
         let zip = &mut self.zip;
         let files = self.files.iter().filter(|(_, tags)| is_wanted(tags));
         let artifact = |(path, tags): &(String, Tags)| {
@@ -234,38 +238,38 @@ impl Archive {
     }
 
     /// The recorded responses to a system request on `subject`.
-    pub(crate) fn answers(&mut self, subject: &str) -> anyhow::Result<Vec<Value>> {
-        let question = subject.rsplit('.').next().unwrap_or_default();
-        let is_statistics = subject.starts_with("$SYS.REQ.SERVER") && matches!(question, "PING" | "STATSZ");
-        let asked = if is_statistics { "VARZ" } else { question };
-        let kind = KINDS
+    pub(crate) fn responses(&mut self, subject: &str) -> anyhow::Result<Vec<Value>> {
+        let endpoint = subject.rsplit('.').next().unwrap_or_default();
+        let is_statistics = subject.starts_with("$SYS.REQ.SERVER") && matches!(endpoint, "PING" | "STATSZ");
+        let recorded_endpoint = if is_statistics { "VARZ" } else { endpoint };
+        let kind = SERVER_ENDPOINTS
             .iter()
-            .find(|(name, _)| *name == asked && subject.starts_with("$SYS.REQ.SERVER"));
+            .find(|(name, _)| *name == recorded_endpoint && subject.starts_with("$SYS.REQ.SERVER"));
         let (_, kind) = kind.with_context(|| format!("archives do not contain responses to {subject}"))?;
         let found = self.all(kind)?;
         if found.is_empty() {
-            bail!("the archive has no responses to {asked}");
+            bail!("the archive has no responses to {recorded_endpoint}");
         }
-        let answer = |artifact: Artifact| match is_statistics {
-            true => statistics(&artifact.body),
+        let response = |artifact: Artifact| match is_statistics {
+            true => statsz_from_varz(&artifact.body),
             false => artifact.body,
         };
-        Ok(found.into_iter().map(answer).collect())
+        Ok(found.into_iter().map(response).collect())
     }
 }
 
 fn read(zip: &mut ZipArchive<BufReader<File>>, path: &str) -> anyhow::Result<Vec<u8>> {
     let file = zip.by_name(path).with_context(|| path.to_owned())?;
-    if file.size() > FILE_MAX {
+    if file.size() > FILE_BYTES_MAX {
         bail!("{path} is larger than 1 GiB");
     }
     let mut bytes = Vec::new();
-    file.take(FILE_MAX).read_to_end(&mut bytes)?;
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
 /// Builds a STATSZ response from a VARZ response.
-fn statistics(varz: &Value) -> Value {
+fn statsz_from_varz(varz: &Value) -> Value {
     let data = &varz["data"];
     let list = |key: &str| {
         vec![
@@ -293,20 +297,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archives_keep_their_pages() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.zip");
+    fn pages_round_trip() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.zip");
         let path = path.to_str().unwrap();
         let server = json!({"name": "s1", "cluster": "C1", "id": "N"});
         let mut writer = Writer::create(path).unwrap();
         for connections in [1, 2] {
-            let answer = json!({"server": server, "data": {"connections": connections, "routes": 2}});
-            writer.add(&answer, &tags_of(&server, "variables")).unwrap();
+            let response = json!({"server": server, "data": {"connections": connections, "routes": 2}});
+            writer.add(&response, &tags_of(&server, "variables")).unwrap();
         }
         let log = Tags::from([("special".to_owned(), "audit_gather_log".to_owned())]);
         writer.add_file(b"a line\n", "log", &log).unwrap();
-        let odd = json!({"name": "../s1"});
-        writer.add(&odd, &tags_of(&odd, "variables")).unwrap_err();
+        let invalid = json!({"name": "../s1"});
+        writer.add(&invalid, &tags_of(&invalid, "variables")).unwrap_err();
         writer.finish().unwrap();
 
         let mut archive = Archive::open(path).unwrap();
@@ -329,26 +333,26 @@ mod tests {
             .collect();
         assert_eq!(seen, [Some(1), Some(2)]);
         assert_eq!(pages[0].tag("server"), "s1");
-        let servers = archive.answers("$SYS.REQ.SERVER.PING").unwrap();
+        let servers = archive.responses("$SYS.REQ.SERVER.PING").unwrap();
         assert_eq!(servers[1]["statsz"]["connections"], 2);
         assert_eq!(servers[1]["statsz"]["routes"].as_array().map(Vec::len), Some(2));
-        archive.answers("$SYS.REQ.ACCOUNT.PING.STATZ").unwrap_err();
+        archive.responses("$SYS.REQ.ACCOUNT.PING.STATZ").unwrap_err();
     }
 
     #[test]
-    fn streams_of_several_domains_lie_apart() {
+    fn stream_paths_include_the_domain() {
         let server = json!({"name": "s1", "domain": "hub"});
         let mut tags = tags_of(&server, "stream_info");
         tags.insert("account".to_owned(), "A".to_owned());
         tags.insert("stream".to_owned(), "S".to_owned());
         let path = "capture/accounts/A/streams/hub__S/replicas/unclustered__s1/stream_info";
-        assert_eq!(place(&tags).unwrap(), path);
+        assert_eq!(artifact_path(&tags).unwrap(), path);
     }
 
     #[test]
-    fn other_files_are_refused_by_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notes.txt");
+    fn non_zip_error_names_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notes.txt");
         std::fs::write(&path, "notes").unwrap();
         let error = Archive::open(path.to_str().unwrap()).err().unwrap();
         assert!(

@@ -104,7 +104,7 @@ impl Findings {
 }
 
 /// All artifacts of type `kind`. Fails if there are none, which skips the check.
-pub(super) fn need(archive: &mut Archive, kind: &str) -> anyhow::Result<Vec<Artifact>> {
+pub(super) fn require_artifacts(archive: &mut Archive, kind: &str) -> anyhow::Result<Vec<Artifact>> {
     let found = archive.all(kind)?;
     if found.is_empty() {
         bail!("the archive has no {kind} data");
@@ -127,7 +127,7 @@ checks! {
     "CLUSTER_001" "cluster" "Cluster Memory Usage Outliers" "Memory usage is uniform across nodes in a cluster" Warning servers::memory [
         number("memory", "Threshold of memory usage above average", 1.5, "")]
     "CLUSTER_002" "cluster" "Cluster Uniform Gateways" "All nodes in a cluster share the same gateways configuration" Failure servers::gateways []
-    "CLUSTER_003" "cluster" "Cluster High HA Assets" "Number of HA assets is below a given threshold" Warning servers::assets [
+    "CLUSTER_003" "cluster" "Cluster High HA Assets" "Number of HA assets is below a given threshold" Warning servers::ha_assets [
         number("assets", "Number of HA assets per server", 1000.0, "uint")]
     "CLUSTER_004" "cluster" "Whitespace in cluster name" "No cluster name contains whitespace" Failure servers::cluster_names []
     "JETSTREAM_001" "jetstream" "Stream Lagging Replicas" "All replicas of a stream are keeping up" Failure streams::lagging [
@@ -147,7 +147,7 @@ checks! {
     "SERVER_002" "server" "Server Version" "All known nodes are running the same software version" Failure servers::versions []
     "SERVER_003" "server" "Server CPU Usage" "CPU usage for all known nodes is below a given threshold" Failure servers::cpu [
         percent("cpu", "CPU Limit Threshold", 90.0)]
-    "SERVER_004" "server" "Server Slow Consumers" "No node is reporting slow consumers" Warning servers::slow []
+    "SERVER_004" "server" "Server Slow Consumers" "No node is reporting slow consumers" Warning servers::slow_consumers []
     "SERVER_005" "server" "Server Resources Limits" "Resources are below a given threshold compared to the configured limit" Warning servers::resources [
         percent("memory", "Threshold for memory usage", 90.0),
         percent("store", "Threshold for store usage", 90.0)]
@@ -178,7 +178,7 @@ fn outcome(check: &Check, findings: &Findings) -> (u8, &'static str) {
 /// Runs all checks except those whose code or suite is in `skip`. Returns a report in the format of the official `nats`
 /// CLI.
 pub(super) fn analyze(archive: &mut Archive, skip: &[String]) -> anyhow::Result<Value> {
-    let names = |name: &str| skip.iter().any(|skipped| skipped.eq_ignore_ascii_case(name));
+    let is_skipped = |name: &str| skip.iter().any(|skipped| skipped.eq_ignore_ascii_case(name));
     if let Some(unknown) = skip.iter().find(|name| {
         all().all(|check| !check.code.eq_ignore_ascii_case(name) && !check.suite.eq_ignore_ascii_case(name))
     }) {
@@ -188,16 +188,16 @@ pub(super) fn analyze(archive: &mut Archive, skip: &[String]) -> anyhow::Result<
     let mut results = Vec::new();
     for check in all() {
         let mut findings = Findings::default();
-        let (mut code, mut word, mut error) = (3, "SKIP", String::new());
-        if !names(check.code) && !names(check.suite) {
+        let (mut code, mut label, mut error) = (3, "SKIP", String::new());
+        if !is_skipped(check.code) && !is_skipped(check.suite) {
             match (check.run)(check, archive, &mut findings) {
-                Ok(()) => (code, word) = outcome(check, &findings),
+                Ok(()) => (code, label) = outcome(check, &findings),
                 Err(reason) => error = format!("{reason:#}"),
             }
         }
-        outcomes[word] = (outcomes[word].as_u64().unwrap_or(0) + 1).into();
+        outcomes[label] = (outcomes[label].as_u64().unwrap_or(0) + 1).into();
         results.push(json!({
-            "check": check.to_json(), "outcome": code, "outcome_string": word,
+            "check": check.to_json(), "outcome": code, "outcome_string": label,
             "examples": {"examples": findings.examples, "error": error},
         }));
     }

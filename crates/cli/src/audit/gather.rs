@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
-use super::archive::{KINDS, Tags, Writer, tags_of};
+use super::archive::{SERVER_ENDPOINTS, Tags, Writer, tags_of};
 use crate::server::system::gather_raw;
 use crate::session::Session;
 use crate::values::now;
 
 /// Per-account monitoring endpoints, each with the artifact type of its responses.
-const OF_ACCOUNTS: [(&str, &str); 5] = [
+const ACCOUNT_ENDPOINTS: [(&str, &str); 5] = [
     ("CONNZ", "account_connections"),
     ("LEAFZ", "account_leafs"),
     ("SUBSZ", "account_subs"),
@@ -31,7 +31,7 @@ const PROFILES: [&str; 7] = [
     "cpu",
 ];
 /// Connections or subscriptions requested per page.
-const PAGE: u64 = 1024;
+const PAGE_SIZE: u64 = 1024;
 /// Maximum pages per server and endpoint.
 const PAGES_MAX: u64 = 9999;
 
@@ -45,63 +45,71 @@ struct Gatherer<'a> {
 
 impl Gatherer<'_> {
     /// Appends a line to the archive's log, and prints it unless `--no-progress` is set.
-    fn note(&mut self, text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
+    fn log_progress(&mut self, text: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
         // Writing to a string cannot fail.
         let _ = writeln!(self.log, "{text}");
         if self.session.args.switch("progress") != Some(false) {
-            self.session.out.tell(text)?;
+            self.session.out.status(text)?;
             self.session.out.flush()?;
         }
         Ok(())
     }
 
     /// Sends a request and returns the successful responses from discovered servers. Errors are logged.
-    async fn ask(&mut self, subject: &str, body: &Value) -> anyhow::Result<Vec<Value>> {
-        let answers = match gather_raw(self.session, subject, &serde_json::to_vec(body)?).await {
-            Ok(answers) => answers,
+    async fn request(&mut self, subject: &str, body: &Value) -> anyhow::Result<Vec<Value>> {
+        let responses = match gather_raw(self.session, subject, &serde_json::to_vec(body)?).await {
+            Ok(responses) => responses,
             Err(error) => {
-                self.note(format_args!("{subject}: {error:#}"))?;
+                self.log_progress(format_args!("{subject}: {error:#}"))?;
                 return Ok(Vec::new());
             }
         };
-        let mut good = Vec::new();
-        for (answer, _) in answers {
-            let server = &answer["server"];
-            if let Some(error) = answer["error"]["description"].as_str() {
+        let mut successful = Vec::new();
+        for (response, _) in responses {
+            let server = &response["server"];
+            if let Some(error) = response["error"]["description"].as_str() {
                 let name = server["name"].as_str().unwrap_or_default().to_owned();
-                self.note(format_args!("{subject}: server {name} returned an error: {error}"))?;
+                self.log_progress(format_args!(
+                    "{subject}: server {name} returned an error: {error}"
+                ))?;
             } else if self
                 .servers
                 .contains_key(server["id"].as_str().unwrap_or_default())
             {
-                good.push(answer);
+                successful.push(response);
             }
         }
-        Ok(good)
+        Ok(successful)
     }
 
-    async fn find_servers(&mut self) -> anyhow::Result<()> {
-        let only = self.session.args.filled("cluster").map(str::to_owned);
-        let answers = gather_raw(self.session, "$SYS.REQ.SERVER.PING", b"").await?;
-        for (answer, _) in answers {
-            let server = answer["server"].clone();
+    async fn discover_servers(&mut self) -> anyhow::Result<()> {
+        let cluster_filter = self.session.args.non_empty("cluster").map(str::to_owned);
+        let responses = gather_raw(self.session, "$SYS.REQ.SERVER.PING", b"").await?;
+        for (response, _) in responses {
+            let server = response["server"].clone();
             let id = server["id"].as_str().unwrap_or_default().to_owned();
-            if only.as_deref().is_none_or(|cluster| server["cluster"] == cluster) {
+            if cluster_filter
+                .as_deref()
+                .is_none_or(|cluster| server["cluster"] == cluster)
+            {
                 self.servers.insert(id, server);
             }
         }
         if self.servers.is_empty() {
-            bail!("no server of cluster {:?} responded", only.unwrap_or_default());
+            bail!(
+                "no server of cluster {:?} responded",
+                cluster_filter.unwrap_or_default()
+            );
         }
         let count = self.servers.len();
-        self.note(format_args!("Discovered {count} servers"))
+        self.log_progress(format_args!("Discovered {count} servers"))
     }
 
     /// Accounts known to any server, except the system account.
     async fn accounts(&mut self) -> anyhow::Result<Vec<String>> {
         let mut accounts = std::collections::BTreeSet::new();
-        for answer in self.ask("$SYS.REQ.SERVER.PING.ACCOUNTZ", &json!({})).await? {
-            let data = &answer["data"];
+        for response in self.request("$SYS.REQ.SERVER.PING.ACCOUNTZ", &json!({})).await? {
+            let data = &response["data"];
             let names = data["accounts"]
                 .as_array()
                 .into_iter()
@@ -113,41 +121,41 @@ impl Gatherer<'_> {
                     .map(str::to_owned),
             );
         }
-        self.note(format_args!("Discovered {} accounts", accounts.len()))?;
+        self.log_progress(format_args!("Discovered {} accounts", accounts.len()))?;
         Ok(accounts.into_iter().collect())
     }
 
     async fn endpoints(&mut self) -> anyhow::Result<()> {
         let mut count = 0;
         for (id, server) in self.servers.clone() {
-            for (question, kind) in KINDS {
-                count += self.endpoint(&id, question, &tags_of(&server, kind)).await?;
+            for (endpoint, kind) in SERVER_ENDPOINTS {
+                count += self.endpoint(&id, endpoint, &tags_of(&server, kind)).await?;
             }
         }
-        self.note(format_args!("Captured {count} server responses"))
+        self.log_progress(format_args!("Captured {count} server responses"))
     }
 
     /// Captures one endpoint of one server, paging if the endpoint supports it. Returns the number of responses.
-    async fn endpoint(&mut self, id: &str, question: &str, tags: &Tags) -> anyhow::Result<usize> {
+    async fn endpoint(&mut self, id: &str, endpoint: &str, tags: &Tags) -> anyhow::Result<usize> {
         let has_details = self.session.args.switch("details") != Some(false);
-        let mut body = if has_details { details(question) } else { json!({}) };
-        let subject = format!("$SYS.REQ.SERVER.{id}.{question}");
-        let is_paged = matches!(question, "CONNZ" | "SUBSZ");
+        let mut body = if has_details { details(endpoint) } else { json!({}) };
+        let subject = format!("$SYS.REQ.SERVER.{id}.{endpoint}");
+        let is_paged = matches!(endpoint, "CONNZ" | "SUBSZ");
         let mut count = 0;
         for page in 0..PAGES_MAX {
             if is_paged {
-                body["limit"] = PAGE.into();
-                body["offset"] = (page * PAGE).into();
+                body["limit"] = PAGE_SIZE.into();
+                body["offset"] = (page * PAGE_SIZE).into();
             }
-            let answers = self.ask(&subject, &body).await?;
-            for answer in &answers {
-                self.writer.add(answer, tags)?;
+            let responses = self.request(&subject, &body).await?;
+            for response in &responses {
+                self.writer.add(response, tags)?;
             }
-            count += answers.len();
-            let total = answers
+            count += responses.len();
+            let total = responses
                 .first()
-                .and_then(|answer| answer["data"]["total"].as_u64());
-            if !is_paged || total.unwrap_or(0) <= (page + 1) * PAGE {
+                .and_then(|response| response["data"]["total"].as_u64());
+            if !is_paged || total.unwrap_or(0) <= (page + 1) * PAGE_SIZE {
                 break;
             }
         }
@@ -177,21 +185,21 @@ impl Gatherer<'_> {
                 client
                     .publish_request(&subject, &inbox, serde_json::to_vec(&body)?)
                     .await?;
-                let answer = match tokio::time::timeout(wait, replies.next()).await {
+                let response = match tokio::time::timeout(wait, replies.next()).await {
                     Ok(Some(reply)) => serde_json::from_slice(reply.payload()).unwrap_or_default(),
                     _ => Value::Null,
                 };
-                let profile = answer["data"]["profile"].as_str().unwrap_or_default();
+                let profile = response["data"]["profile"].as_str().unwrap_or_default();
                 let profile = base64::engine::general_purpose::STANDARD.decode(profile)?;
                 if profile.is_empty() {
-                    let reason = [&answer["data"]["error"], &answer["error"]["description"]];
+                    let reason = [&response["data"]["error"], &response["error"]["description"]];
                     let reason = reason
                         .into_iter()
                         .find_map(Value::as_str)
                         .unwrap_or("no answer")
                         .to_owned();
                     let server = server["name"].as_str().unwrap_or_default();
-                    self.note(format_args!("No {name} profile of server {server}: {reason}"))?;
+                    self.log_progress(format_args!("No {name} profile of server {server}: {reason}"))?;
                     continue;
                 }
                 let mut tags = tags_of(&server, "profile");
@@ -200,23 +208,23 @@ impl Gatherer<'_> {
                 count += 1;
             }
         }
-        self.note(format_args!("Captured {count} server profiles"))
+        self.log_progress(format_args!("Captured {count} server profiles"))
     }
 
-    async fn of_accounts(&mut self, accounts: &[String]) -> anyhow::Result<()> {
+    async fn account_endpoints(&mut self, accounts: &[String]) -> anyhow::Result<()> {
         let mut count = 0;
         for account in accounts {
-            for (question, kind) in OF_ACCOUNTS {
-                let subject = format!("$SYS.REQ.ACCOUNT.{account}.{question}");
-                for answer in self.ask(&subject, &json!({})).await? {
-                    let mut tags = tags_of(&answer["server"], kind);
+            for (endpoint, kind) in ACCOUNT_ENDPOINTS {
+                let subject = format!("$SYS.REQ.ACCOUNT.{account}.{endpoint}");
+                for response in self.request(&subject, &json!({})).await? {
+                    let mut tags = tags_of(&response["server"], kind);
                     tags.insert("account".to_owned(), account.clone());
-                    self.writer.add(&answer, &tags)?;
+                    self.writer.add(&response, &tags)?;
                     count += 1;
                 }
             }
         }
-        self.note(format_args!("Captured {count} account responses"))
+        self.log_progress(format_args!("Captured {count} account responses"))
     }
 
     async fn streams(&mut self, accounts: &[String]) -> anyhow::Result<()> {
@@ -226,8 +234,11 @@ impl Gatherer<'_> {
             let body = json!({
                 "account": account, "streams": true, "consumer": has_consumers, "config": true, "raft": true,
             });
-            for answer in self.ask("$SYS.REQ.SERVER.PING.JSZ", &body).await? {
-                let details = answer["data"]["account_details"].as_array().into_iter().flatten();
+            for response in self.request("$SYS.REQ.SERVER.PING.JSZ", &body).await? {
+                let details = response["data"]["account_details"]
+                    .as_array()
+                    .into_iter()
+                    .flatten();
                 // A server that does not have this account reports other accounts instead.
                 let details =
                     details.filter(|detail| detail["name"] == **account || detail["id"] == **account);
@@ -235,7 +246,7 @@ impl Gatherer<'_> {
                     details.flat_map(|detail| detail["stream_detail"].as_array().into_iter().flatten())
                 {
                     let name = stream["name"].as_str().unwrap_or_default();
-                    let mut tags = tags_of(&answer["server"], "stream_info");
+                    let mut tags = tags_of(&response["server"], "stream_info");
                     tags.insert("account".to_owned(), account.clone());
                     tags.insert("stream".to_owned(), name.to_owned());
                     self.writer.add(stream, &tags)?;
@@ -243,13 +254,13 @@ impl Gatherer<'_> {
                 }
             }
         }
-        self.note(format_args!("Captured {} streams", found.len()))
+        self.log_progress(format_args!("Captured {} streams", found.len()))
     }
 }
 
 /// Request body that enables all detail options of `endpoint`.
-fn details(question: &str) -> Value {
-    match question {
+fn details(endpoint: &str) -> Value {
+    match endpoint {
         "CONNZ" | "ROUTEZ" => json!({"subscriptions": true, "subscriptions_detail": true}),
         "GATEWAYZ" => json!({"accounts": true, "subscriptions": true, "subscriptions_detail": true}),
         "HEALTHZ" => json!({"details": true}),
@@ -263,8 +274,8 @@ fn details(question: &str) -> Value {
 fn without_password(urls: &str) -> String {
     let shown = |url: &str| {
         let (scheme, rest) = url.split_once("://").unwrap_or(("nats", url));
-        let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
-        format!("{scheme}://{place}")
+        let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);
+        format!("{scheme}://{host}")
     };
     urls.split(',')
         .map(|url| shown(url.trim()))
@@ -282,7 +293,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let seconds = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |time| time.as_secs());
-    let target = match args.filled("output") {
+    let target = match args.non_empty("output") {
         Some(file) => file.to_owned(),
         None => {
             let file = std::env::temp_dir().join(format!("audit-archive-{seconds}.zip"));
@@ -291,7 +302,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
                 .to_owned()
         }
     };
-    let begun = now();
+    let started = now();
     let info = session.client().await?.server_info();
     let mut gatherer = Gatherer {
         session,
@@ -300,7 +311,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         servers: BTreeMap::new(),
     };
     let wants = |flag: &str| args.switch(flag) != Some(false);
-    gatherer.find_servers().await?;
+    gatherer.discover_servers().await?;
     let accounts = gatherer.accounts().await?;
     if wants("server-endpoints") {
         gatherer.endpoints().await?;
@@ -309,14 +320,14 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         gatherer.profiles().await?;
     }
     if wants("account-endpoints") {
-        gatherer.of_accounts(&accounts).await?;
+        gatherer.account_endpoints(&accounts).await?;
     }
     if wants("streams") {
         gatherer.streams(&accounts).await?;
     }
     let user = std::env::var("USER").unwrap_or_default();
     let metadata = json!({
-        "capture_timestamp": begun.to_string(),
+        "capture_timestamp": started.to_string(),
         "connected_server_name": info.server_name,
         "connected_server_version": info.version,
         "connect_url": without_password(&session.context.url),
@@ -341,7 +352,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             "archive": target, "servers": servers.len(), "accounts": accounts.len(),
         }));
     }
-    session.out.tell(format_args!("Archive created at: {target}"))?;
+    session.out.status(format_args!("Archive created at: {target}"))?;
     Ok(())
 }
 
@@ -350,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archives_hold_no_password() {
+    fn urls_are_stripped_of_credentials() {
         assert_eq!(
             without_password("nats://a:p@ss@h:4222, h2"),
             "nats://h:4222,nats://h2"

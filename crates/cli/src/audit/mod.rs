@@ -47,7 +47,7 @@ fn list(session: &Session) -> anyhow::Result<()> {
 
 fn analyze(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let report: Value = match (args.filled("load"), args.filled("archive")) {
+    let report: Value = match (args.non_empty("load"), args.non_empty("archive")) {
         (Some(file), _) => {
             let text = std::fs::read(file).with_context(|| file.to_owned())?;
             serde_json::from_slice(&text).with_context(|| format!("{file} is not an audit report"))?
@@ -55,8 +55,8 @@ fn analyze(session: &Session) -> anyhow::Result<()> {
         (None, Some(file)) => checks::analyze(&mut Archive::open(file)?, &args.list("skip"))?,
         (None, None) => bail!("specify an archive from `audit gather`, or a report with --load"),
     };
-    if let Some(file) = args.filled("save") {
-        if Path::new(file).exists() && !args.on("force") {
+    if let Some(file) = args.non_empty("save") {
+        if Path::new(file).exists() && !args.is_on("force") {
             bail!("{file} already exists; use --force to overwrite it");
         }
         std::fs::write(file, serde_json::to_vec_pretty(&report)?).with_context(|| file.to_owned())?;
@@ -64,12 +64,12 @@ fn analyze(session: &Session) -> anyhow::Result<()> {
     if session.out.json {
         return session.out.json(&report);
     }
-    let most = usize::try_from(args.count("max-examples")?.unwrap_or(0)).unwrap_or(0);
-    let most = if most == 0 { usize::MAX } else { most };
-    let text = if args.on("markdown") {
-        report::markdown(&report, most)
+    let max = usize::try_from(args.count("max-examples")?.unwrap_or(0)).unwrap_or(0);
+    let max = if max == 0 { usize::MAX } else { max };
+    let text = if args.is_on("markdown") {
+        report::markdown(&report, max)
     } else {
-        report::text(&report, most, args.on("verbose"))
+        report::text(&report, max, args.is_on("verbose"))
     };
     Ok(session.out.bytes(text.as_bytes())?)
 }

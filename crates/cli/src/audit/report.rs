@@ -6,7 +6,7 @@ use natterjack_jsapi::GoTime;
 use serde_json::Value;
 
 use crate::view::human;
-use crate::view::output::paint;
+use crate::view::output::colorize;
 
 /// Outcomes and their colors, worst first.
 const OUTCOMES: [(&str, &str); 4] = [
@@ -34,7 +34,7 @@ fn results(report: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Renders findings with up to `max` examples each. Passed checks are only counted, unless `is_verbose`.
-pub(super) fn text(report: &Value, most: usize, is_verbose: bool) -> String {
+pub(super) fn text(report: &Value, max: usize, is_verbose: bool) -> String {
     let metadata = &report["metadata"];
     let mut text = format!(
         "NATS Audit Report of {}, gathered {} by {}\n\n",
@@ -58,15 +58,15 @@ pub(super) fn text(report: &Value, most: usize, is_verbose: bool) -> String {
         let _ = writeln!(
             text,
             "[{}] {}: {}",
-            paint(outcome, color),
+            colorize(outcome, color),
             text_of(check, "code"),
             text_of(check, "description")
         );
-        for example in found.iter().take(most) {
+        for example in found.iter().take(max) {
             let _ = writeln!(text, "   - {example}");
         }
-        if found.len() > most {
-            let _ = writeln!(text, "   - and {} more", found.len() - most);
+        if found.len() > max {
+            let _ = writeln!(text, "   - and {} more", found.len() - max);
         }
         if !error.is_empty() {
             let _ = writeln!(text, "   {error}");
@@ -74,7 +74,7 @@ pub(super) fn text(report: &Value, most: usize, is_verbose: bool) -> String {
     }
     let count = |(name, color): &(&str, &str)| {
         let count = report["outcomes"][*name].as_u64().unwrap_or(0);
-        format!("{count} {}", paint(name, color))
+        format!("{count} {}", colorize(name, color))
     };
     let counts: Vec<String> = OUTCOMES.iter().map(count).collect();
     let _ = writeln!(text, "\n{}", counts.join(", "));
@@ -82,7 +82,7 @@ pub(super) fn text(report: &Value, most: usize, is_verbose: bool) -> String {
 }
 
 /// Renders the full report as Markdown.
-pub(super) fn markdown(report: &Value, most: usize) -> String {
+pub(super) fn markdown(report: &Value, max: usize) -> String {
     let metadata = &report["metadata"];
     let mut text = format!(
         "# NATS Audit Report produced {}\n\nArchive of **{}**, gathered by **{}** on **{}**\n\n|Status|Count|\n|------|-----|\n",
@@ -116,7 +116,7 @@ pub(super) fn markdown(report: &Value, most: usize) -> String {
         if !found.is_empty() {
             text.push('\n');
         }
-        for example in found.iter().take(most) {
+        for example in found.iter().take(max) {
             let _ = writeln!(text, "- {example}");
         }
     }

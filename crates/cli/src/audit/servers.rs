@@ -7,8 +7,8 @@ use natterjack_jsapi::GoTime;
 use serde_json::Value;
 
 use super::archive::{Archive, Artifact};
-use super::checks::{Check, Findings, need};
-use crate::values::{now, ratio, whole};
+use super::checks::{Check, Findings, require_artifacts};
+use crate::values::{now, to_f64, truncate};
 use crate::view::human;
 
 fn number(value: &Value) -> f64 {
@@ -16,7 +16,7 @@ fn number(value: &Value) -> f64 {
 }
 
 fn bytes(value: f64) -> String {
-    human::bytes(whole(value).unsigned_abs())
+    human::bytes(truncate(value).unsigned_abs())
 }
 
 fn has_space(text: &str) -> bool {
@@ -36,7 +36,7 @@ fn by_cluster(files: &[Artifact]) -> BTreeMap<(&str, &str), Vec<&Artifact>> {
 }
 
 pub(super) fn health(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "health")? {
+    for file in require_artifacts(archive, "health")? {
         let status = file.data()["status"].as_str().unwrap_or_default();
         if !matches!(status, "ok" | "") {
             let code = number(&file.data()["status_code"]);
@@ -48,7 +48,7 @@ pub(super) fn health(_: &Check, archive: &mut Archive, findings: &mut Findings) 
 
 pub(super) fn versions(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
     let mut versions: BTreeMap<String, String> = BTreeMap::new();
-    for file in need(archive, "variables")? {
+    for file in require_artifacts(archive, "variables")? {
         let version = file.data()["version"].as_str().unwrap_or_default().to_owned();
         versions
             .entry(version)
@@ -63,7 +63,7 @@ pub(super) fn versions(_: &Check, archive: &mut Archive, findings: &mut Findings
 }
 
 pub(super) fn cpu(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "variables")? {
+    for file in require_artifacts(archive, "variables")? {
         // CPU usage is summed over all cores: 350% on four cores is 87.5%.
         let share = number(&file.data()["cpu"]) / number(&file.data()["cores"]).max(1.0);
         if share > check.limit("cpu") {
@@ -77,8 +77,12 @@ pub(super) fn cpu(check: &Check, archive: &mut Archive, findings: &mut Findings)
     Ok(())
 }
 
-pub(super) fn slow(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "variables")? {
+pub(super) fn slow_consumers(
+    _: &Check,
+    archive: &mut Archive,
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
+    for file in require_artifacts(archive, "variables")? {
         let count = number(&file.data()["slow_consumers"]);
         if count > 0.0 {
             findings.add(format!(
@@ -92,18 +96,18 @@ pub(super) fn slow(_: &Check, archive: &mut Archive, findings: &mut Findings) ->
 }
 
 pub(super) fn resources(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "jetstream_info")? {
-        for (name, used, most) in [
+    for file in require_artifacts(archive, "jetstream_info")? {
+        for (name, used, max) in [
             ("memory", "memory", "max_memory"),
             ("store", "storage", "max_storage"),
         ] {
-            let (used, most) = (number(&file.data()[used]), number(&file.data()["config"][most]));
-            if most > 0.0 && used > most * check.limit(name) / 100.0 {
+            let (used, max) = (number(&file.data()[used]), number(&file.data()["config"][max]));
+            if max > 0.0 && used > max * check.limit(name) / 100.0 {
                 findings.add(format!(
                     "{} {name} usage: {} of {}",
                     file.tag("server"),
                     bytes(used),
-                    bytes(most)
+                    bytes(max)
                 ));
             }
         }
@@ -112,7 +116,7 @@ pub(super) fn resources(check: &Check, archive: &mut Archive, findings: &mut Fin
 }
 
 pub(super) fn domains(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "jetstream_info")? {
+    for file in require_artifacts(archive, "jetstream_info")? {
         let domain = file.data()["config"]["domain"].as_str().unwrap_or_default();
         if has_space(domain) {
             findings.add(format!(
@@ -130,7 +134,7 @@ pub(super) fn authentication(
     archive: &mut Archive,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    for file in need(archive, "variables")? {
+    for file in require_artifacts(archive, "variables")? {
         if file.data()["auth_required"] != true {
             findings.add(format!("{}: authentication not required", file.tag("server")));
         }
@@ -143,8 +147,8 @@ pub(super) fn certificates(
     archive: &mut Archive,
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    let mut has_some = false;
-    for file in need(archive, "variables")? {
+    let mut uses_tls = false;
+    for file in require_artifacts(archive, "variables")? {
         let blocks = ["", "cluster", "gateway", "leaf", "mqtt", "websocket"];
         for block in blocks {
             let data = if block.is_empty() {
@@ -162,32 +166,32 @@ pub(super) fn certificates(
             if end.0 <= 0 {
                 continue;
             }
-            has_some = true;
-            let days = ratio(human::since(now(), end).as_u64()) / 86_400e9;
+            uses_tls = true;
+            let days = to_f64(human::since(now(), end).as_u64()) / 86_400e9;
             if end.0 <= now().0 || days <= check.limit("tls_expire_warning") {
                 findings.is_critical |= days <= check.limit("tls_expire_critical");
-                let place = if block.is_empty() { "clients" } else { block };
+                let listener = if block.is_empty() { "clients" } else { block };
                 findings.add(format!(
-                    "{}: the certificate for {place} expires {}",
+                    "{}: the certificate for {listener} expires {}",
                     file.tag("server"),
                     human::time(end)
                 ));
             }
         }
     }
-    if !has_some {
+    if !uses_tls {
         bail!("no server uses TLS");
     }
     Ok(())
 }
 
 pub(super) fn memory(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for ((_, cluster), files) in by_cluster(&need(archive, "variables")?) {
+    for ((_, cluster), files) in by_cluster(&require_artifacts(archive, "variables")?) {
         let used: Vec<(&str, f64)> = files
             .iter()
             .map(|file| (file.tag("server"), number(&file.data()["mem"])))
             .collect();
-        let average = used.iter().map(|(_, bytes)| bytes).sum::<f64>() / ratio(used.len() as u64);
+        let average = used.iter().map(|(_, bytes)| bytes).sum::<f64>() / to_f64(used.len() as u64);
         for (server, used) in used {
             if used > average * check.limit("memory") {
                 findings.add(format!(
@@ -215,14 +219,14 @@ fn configured<'a>(file: &'a Artifact, direction: &str) -> BTreeSet<&'a str> {
 }
 
 pub(super) fn gateways(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for ((_, cluster), files) in by_cluster(&need(archive, "gateways")?) {
+    for ((_, cluster), files) in by_cluster(&require_artifacts(archive, "gateways")?) {
         for direction in ["inbound", "outbound"] {
             for pair in files.windows(2) {
-                let [one, other] =
+                let [first, other] =
                     [pair[0], pair[1]].map(|file| configured(file, &format!("{direction}_gateways")));
-                if one != other {
+                if first != other {
                     findings.add(format!(
-                        "Cluster {cluster}, {direction} gateways server {}: {one:?} != server {}: {other:?}",
+                        "Cluster {cluster}, {direction} gateways server {}: {first:?} != server {}: {other:?}",
                         pair[0].tag("server"),
                         pair[1].tag("server")
                     ));
@@ -233,8 +237,8 @@ pub(super) fn gateways(_: &Check, archive: &mut Archive, findings: &mut Findings
     Ok(())
 }
 
-pub(super) fn assets(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "jetstream_info")? {
+pub(super) fn ha_assets(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
+    for file in require_artifacts(archive, "jetstream_info")? {
         let count = number(&file.data()["ha_assets"]);
         if count > check.limit("assets") {
             findings.add(format!("{}: {count} HA assets", file.tag("server")));
@@ -244,7 +248,7 @@ pub(super) fn assets(check: &Check, archive: &mut Archive, findings: &mut Findin
 }
 
 pub(super) fn cluster_names(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for (_, cluster) in by_cluster(&need(archive, "variables")?).into_keys() {
+    for (_, cluster) in by_cluster(&require_artifacts(archive, "variables")?).into_keys() {
         if has_space(cluster) {
             findings.add(format!("Cluster: {cluster}"));
         }
@@ -253,7 +257,7 @@ pub(super) fn cluster_names(_: &Check, archive: &mut Archive, findings: &mut Fin
 }
 
 pub(super) fn leaf_names(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for ((_, cluster), files) in by_cluster(&need(archive, "leafs")?) {
+    for ((_, cluster), files) in by_cluster(&require_artifacts(archive, "leafs")?) {
         let leafs = files
             .iter()
             .flat_map(|file| file.data()["leafs"].as_array().into_iter().flatten());
@@ -269,7 +273,7 @@ pub(super) fn leaf_names(_: &Check, archive: &mut Archive, findings: &mut Findin
 }
 
 pub(super) fn offline(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for file in need(archive, "jetstream_info")? {
+    for file in require_artifacts(archive, "jetstream_info")? {
         let replicas = file.data()["meta_cluster"]["replicas"]
             .as_array()
             .into_iter()
@@ -287,7 +291,7 @@ pub(super) fn offline(_: &Check, archive: &mut Archive, findings: &mut Findings)
 }
 
 pub(super) fn leaders(_: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
-    for ((_, cluster), files) in by_cluster(&need(archive, "jetstream_info")?) {
+    for ((_, cluster), files) in by_cluster(&require_artifacts(archive, "jetstream_info")?) {
         let mut leaders: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for file in files {
             let group = &file.data()["meta_cluster"];
@@ -317,13 +321,13 @@ pub(super) fn accounts(check: &Check, archive: &mut Archive, findings: &mut Find
             ("leaf connections", "leafnode_connections", "leaf", "connections"),
             ("subscriptions", "subscriptions", "subs", "subscriptions"),
         ] {
-            let (used, most) = (number(&info[used]), number(&limits[limit]));
-            if most > 0.0 && used > most * check.limit(setting) / 100.0 {
+            let (used, max) = (number(&info[used]), number(&limits[limit]));
+            if max > 0.0 && used > max * check.limit(setting) / 100.0 {
                 findings.add(format!(
-                    "account {} (on {}) using {:.1}% of {name} limit ({used}/{most})",
+                    "account {} (on {}) using {:.1}% of {name} limit ({used}/{max})",
                     file.tag("account"),
                     file.tag("server"),
-                    used * 100.0 / most
+                    used * 100.0 / max
                 ));
             }
         }

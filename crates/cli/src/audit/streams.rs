@@ -10,8 +10,8 @@ use super::checks::{Check, Findings};
 use crate::server::check::jetstream;
 use crate::server::check::outcome::Outcome;
 use crate::server::check::thresholds::Thresholds;
-use crate::session::typed;
-use crate::values::ratio;
+use crate::session::from_value;
+use crate::values::to_f64;
 
 /// A stream replica, as reported by its server.
 struct Replica {
@@ -37,7 +37,7 @@ impl Replica {
     }
 
     /// Whether this replica's server is `leader`. True if there is no raft group.
-    fn leads(&self, leader: Option<&str>) -> bool {
+    fn is_leader(&self, leader: Option<&str>) -> bool {
         leader.is_none_or(|leader| leader == self.server())
     }
 }
@@ -46,7 +46,7 @@ fn replicas(archive: &mut Archive) -> anyhow::Result<Vec<Replica>> {
     let files = archive.all("stream_info")?.into_iter();
     let replica = |file: Artifact| {
         Ok(Replica {
-            info: typed(file.data())?,
+            info: from_value(file.data())?,
             file,
         })
     };
@@ -67,10 +67,10 @@ pub(super) fn lagging(check: &Check, archive: &mut Archive, findings: &mut Findi
         let Some(newest) = replicas.iter().max_by_key(|replica| last(replica)) else {
             continue;
         };
-        let least = ratio(last(newest)) * (1.0 - check.limit("last_seq") / 100.0);
+        let min = to_f64(last(newest)) * (1.0 - check.limit("last_seq") / 100.0);
         for replica in replicas
             .iter()
-            .filter(|replica| ratio(last(replica)) < least.floor())
+            .filter(|replica| to_f64(last(replica)) < min.floor())
         {
             findings.add(format!(
                 "{account}/{stream} server {} lastSequence: {} is behind highest lastSequence: {} on server: {}",
@@ -87,7 +87,7 @@ pub(super) fn lagging(check: &Check, archive: &mut Archive, findings: &mut Findi
 pub(super) fn subjects(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
     for replica in replicas(archive)? {
         let count = replica.info.state.num_subjects;
-        if ratio(count) > check.limit("subjects") {
+        if to_f64(count) > check.limit("subjects") {
             findings.add(format!(
                 "{}/{}: {count} subjects",
                 replica.account(),
@@ -101,18 +101,18 @@ pub(super) fn subjects(check: &Check, archive: &mut Archive, findings: &mut Find
 pub(super) fn limits(check: &Check, archive: &mut Archive, findings: &mut Findings) -> anyhow::Result<()> {
     for replica in replicas(archive)? {
         let (config, state) = (&replica.info.config, &replica.info.state);
-        for (name, used, most) in [
+        for (name, used, max) in [
             ("messages", state.messages, config.max_msgs),
             ("bytes", state.bytes, config.max_bytes),
             ("consumers", state.consumer_count, config.max_consumers),
         ] {
-            let Some(most) = u64::try_from(most).ok().filter(|most| *most > 0) else {
+            let Some(max) = u64::try_from(max).ok().filter(|max| *max > 0) else {
                 continue;
             };
-            let share = ratio(used) * 100.0 / ratio(most);
+            let share = to_f64(used) * 100.0 / to_f64(max);
             if share > check.limit(name) {
                 findings.add(format!(
-                    "stream {} (in {} on {}) using {share:.1}% of {name} limit ({used}/{most})",
+                    "stream {} (in {} on {}) using {share:.1}% of {name} limit ({used}/{max})",
                     replica.stream(),
                     replica.account(),
                     replica.server()
@@ -124,12 +124,12 @@ pub(super) fn limits(check: &Check, archive: &mut Archive, findings: &mut Findin
 }
 
 /// Adds the warnings and critical results of a monitoring check on `asset` to `findings`.
-fn take(findings: &mut Findings, outcome: &Outcome, whom: &str) {
+fn add_findings(findings: &mut Findings, outcome: &Outcome, asset: &str) {
     for warning in &outcome.warnings {
-        findings.add(format!("WARNING: {whom}: {warning}"));
+        findings.add(format!("WARNING: {asset}: {warning}"));
     }
     for critical in &outcome.criticals {
-        findings.add(format!("CRITICAL: {whom}: {critical}"));
+        findings.add(format!("CRITICAL: {asset}: {critical}"));
         findings.is_critical = true;
     }
 }
@@ -138,10 +138,11 @@ pub(super) fn health(_: &Check, archive: &mut Archive, findings: &mut Findings) 
     for replica in replicas(archive)? {
         let info = &replica.info;
         let limits = Thresholds::new(None, &info.config.metadata);
-        if limits.is_wanted() && replica.leads(info.cluster.as_ref().map(|group| group.leader.as_str())) {
+        if limits.is_enabled() && replica.is_leader(info.cluster.as_ref().map(|group| group.leader.as_str()))
+        {
             let mut outcome = Outcome::new(replica.stream(), "stream");
             jetstream::stream(&limits, &mut outcome, info)?;
-            take(
+            add_findings(
                 findings,
                 &outcome,
                 &format!("stream {} in {}", replica.stream(), replica.account()),
@@ -155,18 +156,20 @@ pub(super) fn consumers(_: &Check, archive: &mut Archive, findings: &mut Finding
     for replica in replicas(archive)? {
         let consumers = replica.file.data()["consumer_detail"].as_array();
         for consumer in consumers.into_iter().flatten() {
-            let info: ConsumerInfo = typed(consumer)?;
+            let info: ConsumerInfo = from_value(consumer)?;
             let limits = Thresholds::new(None, &info.config.metadata);
-            if limits.is_wanted() && replica.leads(info.cluster.as_ref().map(|group| group.leader.as_str())) {
+            if limits.is_enabled()
+                && replica.is_leader(info.cluster.as_ref().map(|group| group.leader.as_str()))
+            {
                 let mut outcome = Outcome::new(info.name.as_str(), "consumer");
                 jetstream::consumer(&limits, &mut outcome, &info)?;
-                let whom = format!(
+                let asset = format!(
                     "consumer {} in stream {} in {}",
                     info.name,
                     replica.stream(),
                     replica.account()
                 );
-                take(findings, &outcome, &whom);
+                add_findings(findings, &outcome, &asset);
             }
         }
     }

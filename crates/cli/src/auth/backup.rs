@@ -14,24 +14,25 @@ use super::keys::{curve, seed};
 use super::show;
 use super::store::{Entry, Store};
 use crate::session::Session;
-use crate::view::say;
+use crate::view::outln;
 
 /// The seed for the key `public` in backup format, or null if the store does not have it.
-fn secret(store: &Store, public: &str) -> Value {
+fn seed_entry(store: &Store, public: &str) -> Value {
     let seed = store.key(public).ok().and_then(|key| key.seed().ok());
     seed.map_or(Value::Null, |seed| json!({"key": seed}))
 }
 
-fn describe(store: &Store, entry: &Entry) -> anyhow::Result<Value> {
+fn backup_entry(store: &Store, entry: &Entry) -> anyhow::Result<Value> {
     let token = std::fs::read_to_string(&entry.path).with_context(|| entry.path.display().to_string())?;
-    let mut all = json!({"name": entry.name, "key": secret(store, entry.subject()), "token": token.trim()});
+    let mut all =
+        json!({"name": entry.name, "key": seed_entry(store, entry.subject()), "token": token.trim()});
     let signing = entry.claims["nats"]["signing_keys"]
         .as_array()
         .into_iter()
         .flatten();
     let signing: Vec<Value> = signing
         .map(|key| {
-            secret(
+            seed_entry(
                 store,
                 key.as_str().or_else(|| key["key"].as_str()).unwrap_or_default(),
             )
@@ -46,23 +47,23 @@ fn describe(store: &Store, entry: &Entry) -> anyhow::Result<Value> {
 
 pub(super) fn save(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
-    let operator = store.operator(args.filled("name"))?;
-    let mut all = describe(store, &operator)?;
+    let operator = store.operator(args.non_empty("name"))?;
+    let mut all = backup_entry(store, &operator)?;
     let mut accounts = Vec::new();
     for name in store.accounts(&operator.name) {
-        let mut account = describe(store, &store.account(&operator.name, Some(&name))?)?;
+        let mut account = backup_entry(store, &store.account(&operator.name, Some(&name))?)?;
         let users = store.users(&operator.name, &name);
         let users: anyhow::Result<Vec<Value>> = users
             .iter()
-            .map(|user| describe(store, &store.user(&operator.name, &name, user)?))
+            .map(|user| backup_entry(store, &store.user(&operator.name, &name, user)?))
             .collect();
         account["users"] = users?.into();
         accounts.push(account);
     }
     all["accounts"] = accounts.into();
     let mut text = serde_json::to_vec_pretty(&all)?;
-    let file = args.need("output")?;
-    if let Some(key) = args.filled("key") {
+    let file = args.require("output")?;
+    if let Some(key) = args.non_empty("key") {
         let key = curve(&seed(key)?)?;
         let sealed = key.seal(&text, &key).map_err(|error| anyhow!("{error}"))?;
         text = STANDARD.encode(sealed).into_bytes();
@@ -71,21 +72,24 @@ pub(super) fn save(session: &Session, store: &Store) -> anyhow::Result<()> {
     options.write(true).create(true).truncate(true).mode(0o600);
     let written = options.open(file).and_then(|mut out| out.write_all(&text));
     written.with_context(|| file.to_owned())?;
-    say!(session, "Wrote backup for {} to {file}", operator.name)?;
+    outln!(session, "Wrote backup for {} to {file}", operator.name)?;
     if !args.given("key") {
-        say!(session, "\nThe file contains secret keys; use `--key` to encrypt it")?;
+        outln!(
+            session,
+            "\nThe file contains secret keys; use `--key` to encrypt it"
+        )?;
     }
     Ok(())
 }
 
 pub(super) fn restore(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
-    let (name, file) = (args.need("name")?, args.need("input")?);
+    let (name, file) = (args.require("name")?, args.require("input")?);
     if store.operators().iter().any(|known| known == name) {
         bail!("operator {name:?} already exists");
     }
     let mut text = std::fs::read(file).with_context(|| file.to_owned())?;
-    if let Some(key) = args.filled("key") {
+    if let Some(key) = args.non_empty("key") {
         let key = curve(&seed(key)?)?;
         let sealed = STANDARD
             .decode(text.trim_ascii())
@@ -94,7 +98,8 @@ pub(super) fn restore(session: &Session, store: &Store) -> anyhow::Result<()> {
             .open(&sealed, &key)
             .map_err(|_| anyhow!("the file was encrypted with another key"))?;
     }
-    let all: Value = serde_json::from_slice(&text).with_context(|| format!("{file} is not an operator backup"))?;
+    let all: Value =
+        serde_json::from_slice(&text).with_context(|| format!("{file} is not an operator backup"))?;
     let part = |part: &Value| -> anyhow::Result<(String, String)> {
         let keys = part["signingKeys"].as_array().into_iter().flatten();
         for key in keys.chain([&part["key"]]).filter_map(|key| key["key"].as_str()) {

@@ -7,26 +7,26 @@ use nkeys::{KeyPair, KeyPairType, XKey};
 
 use crate::ids;
 use crate::session::Session;
-use crate::view::say;
+use crate::view::outln;
 
 /// Runs the command `path`.
 pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
-        "auth nuid gen" => Ok(say!(session, "{}", ids::unique())?),
+        "auth nuid gen" => Ok(outln!(session, "{}", ids::unique())?),
         "auth nkey gen" => generate(session),
         "auth nkey show" => {
-            let seed = seed(session.args.need("key")?)?;
+            let seed = seed(session.args.require("key")?)?;
             let public = if seed.starts_with("SX") {
                 curve(&seed)?.public_key()
             } else {
                 pair(&seed)?.public_key()
             };
-            Ok(say!(session, "{public}")?)
+            Ok(outln!(session, "{public}")?)
         }
         "auth nkey sign" => {
-            let signature = pair(&seed(session.args.need("key")?)?)?.sign(&contents(session)?);
+            let signature = pair(&seed(session.args.require("key")?)?)?.sign(&contents(session)?);
             let signature = signature.map_err(|error| anyhow!("cannot sign: {error}"))?;
-            Ok(say!(session, "{}", URL_SAFE_NO_PAD.encode(signature))?)
+            Ok(outln!(session, "{}", URL_SAFE_NO_PAD.encode(signature))?)
         }
         "auth nkey verify" => verify(session),
         "auth nkey seal" | "auth nkey unseal" => encrypt(session, path.ends_with("unseal")),
@@ -35,7 +35,7 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 }
 
 fn contents(session: &Session) -> anyhow::Result<Vec<u8>> {
-    let file = session.args.need("file")?;
+    let file = session.args.require("file")?;
     std::fs::read(file).with_context(|| file.to_owned())
 }
 
@@ -80,11 +80,11 @@ fn entropy(file: &str) -> anyhow::Result<[u8; 32]> {
 
 fn generate(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let random = match args.filled("entropy") {
+    let random = match args.non_empty("entropy") {
         Some(file) => entropy(file)?,
         None => rand::random(),
     };
-    let (seed, public) = match args.need("type")?.to_lowercase().as_str() {
+    let (seed, public) = match args.require("type")?.to_lowercase().as_str() {
         "x25519" | "curve" | "x" => {
             let key = XKey::new_from_raw(random);
             (key.seed(), key.public_key())
@@ -98,13 +98,13 @@ fn generate(session: &Session) -> anyhow::Result<()> {
                 "cluster" | "c" => KeyPairType::Cluster,
                 _ => bail!("type {kind:?}: expected one of user, account, operator, server, cluster, curve"),
             };
-            let key =
-                KeyPair::new_from_raw(kind, random).map_err(|error| anyhow!("cannot generate a key: {error}"))?;
+            let key = KeyPair::new_from_raw(kind, random)
+                .map_err(|error| anyhow!("cannot generate a key: {error}"))?;
             (key.seed(), key.public_key())
         }
     };
     let seed = seed.map_err(|error| anyhow!("cannot generate a key: {error}"))?;
-    match args.filled("output") {
+    match args.non_empty("output") {
         Some(file) => {
             use std::io::Write;
             let mut options = std::fs::OpenOptions::new();
@@ -116,49 +116,53 @@ fn generate(session: &Session) -> anyhow::Result<()> {
                 .with_context(|| file.to_owned())?
                 .write_all(seed.as_bytes())?;
         }
-        None => say!(session, "{seed}")?,
+        None => outln!(session, "{seed}")?,
     }
-    if args.on("public") || args.given("output") {
-        say!(session, "{public}")?;
+    if args.is_on("public") || args.given("output") {
+        outln!(session, "{public}")?;
     }
     Ok(())
 }
 
 fn verify(session: &Session) -> anyhow::Result<()> {
-    let given = session.args.need("signature")?;
+    let given = session.args.require("signature")?;
     let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
     let text = text.trim().trim_end_matches('=');
     let signature = URL_SAFE_NO_PAD
         .decode(text)
         .or_else(|_| STANDARD.decode(text))
         .context("the signature is not valid base64")?;
-    let key = pair(&seed(session.args.need("key")?)?)?;
+    let key = pair(&seed(session.args.require("key")?)?)?;
     key.verify(&contents(session)?, &signature)
         .map_err(|_| anyhow!("the signature does not match"))?;
-    Ok(say!(session, "Verified OK")?)
+    Ok(outln!(session, "Verified OK")?)
 }
 
-fn encrypt(session: &Session, opens: bool) -> anyhow::Result<()> {
+fn encrypt(session: &Session, decrypt: bool) -> anyhow::Result<()> {
     let args = &session.args;
-    let own = curve(&seed(args.need("key")?)?)?;
-    let other = curve(&seed(args.need(if opens { "sender" } else { "recipient" })?)?)?;
+    let own = curve(&seed(args.require("key")?)?)?;
+    let other = curve(&seed(args.require(if decrypt {
+        "sender"
+    } else {
+        "recipient"
+    })?)?)?;
     let is_base64 = args.switch("b64") != Some(false);
     let mut data = contents(session)?;
-    if opens && is_base64 {
+    if decrypt && is_base64 {
         data = STANDARD
             .decode(data.trim_ascii())
             .context("the file is not valid base64")?;
     }
-    let result = if opens {
+    let result = if decrypt {
         own.open(&data, &other)
     } else {
         own.seal(&data, &other)
     };
     let mut result = result.map_err(|error| anyhow!("{error}"))?;
-    if !opens && is_base64 {
+    if !decrypt && is_base64 {
         result = format!("{}\n", STANDARD.encode(result)).into_bytes();
     }
-    match args.filled("output") {
+    match args.non_empty("output") {
         Some(file) => std::fs::write(file, result).with_context(|| file.to_owned()),
         None => Ok(session.out.bytes(&result)?),
     }

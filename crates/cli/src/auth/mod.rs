@@ -2,9 +2,9 @@
 //! servers.
 
 mod backup;
-mod change;
+mod edit;
+mod imports_exports;
 mod keys;
-mod links;
 mod store;
 
 use anyhow::{Context as _, bail};
@@ -15,11 +15,11 @@ use store::{Entry, Store, sign};
 use crate::server::system;
 use crate::session::Session;
 use crate::values::now;
-use crate::view::{Cell, Sheet, Table, say};
-use crate::{ask, ids};
+use crate::view::{Cell, Sheet, Table, outln};
+use crate::{ids, prompt};
 
 /// Default maximum payload of a user.
-const PAYLOAD: i64 = 1024 * 1024;
+const DEFAULT_MAX_PAYLOAD: i64 = 1024 * 1024;
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -31,49 +31,56 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
         "auth operator add" => return add_operator(session, &store),
         "auth operator list" => return operators(session, &store),
-        "auth operator select" => return store.select(args.need("name")?),
-        "auth operator info" => return show(session, &store.operator(args.filled("name"))?),
+        "auth operator select" => return store.select(args.require("name")?),
+        "auth operator info" => return show(session, &store.operator(args.non_empty("name"))?),
         "auth operator backup" => return backup::save(session, &store),
         "auth operator restore" => return backup::restore(session, &store),
-        "auth operator import" => return change::import(session, &store),
-        path if path.starts_with("auth operator ") => return change::operator(session, path, &store),
+        "auth operator import" => return edit::import(session, &store),
+        path if path.starts_with("auth operator ") => return edit::operator(session, path, &store),
         _ => {}
     }
-    let operator = store.operator(args.filled("operator"))?;
-    let account = || store.account(&operator.name, args.filled("account"));
+    let operator = store.operator(args.non_empty("operator"))?;
+    let account = || store.account(&operator.name, args.non_empty("account"));
     match path {
         "auth account add" => add_account(session, &store, &operator),
         "auth account info" => show(session, &account()?),
         "auth account ls" => accounts(session, &store, &operator),
         "auth account push" => push(session, &account()?).await,
-        "auth account query" => change::query(session, &store, &operator).await,
-        "auth account edit" => change::account(session, &store, &operator, account()?),
+        "auth account query" => edit::query(session, &store, &operator).await,
+        "auth account edit" => edit::account(session, &store, &operator, account()?),
         path if path.starts_with("auth account keys ") => {
-            change::keys(session, path, &store, &operator, account()?)
+            edit::keys(session, path, &store, &operator, account()?)
         }
-        path if path.starts_with("auth account ") => links::run(session, path, &store, &operator, account()?),
-        "auth user edit" => change::user(session, &store, &operator, &account()?),
+        path if path.starts_with("auth account ") => {
+            imports_exports::run(session, path, &store, &operator, account()?)
+        }
+        "auth user edit" => edit::user(session, &store, &operator, &account()?),
         "auth user add" => add_user(session, &store, &operator, &account()?),
         "auth user info" => show(
             session,
-            &store.user(&operator.name, &account()?.name, args.need("name")?)?,
+            &store.user(&operator.name, &account()?.name, args.require("name")?)?,
         ),
         "auth user ls" => users(session, &store, &operator, &account()?),
         "auth user rm" => {
             let account = account()?;
-            let user = store.user(&operator.name, &account.name, args.need("name")?)?;
-            let revoked = args.on("revoke");
-            let then = if revoked { "are revoked" } else { "stay valid" };
-            session.confirm(&format!("delete user {}; its credentials {then}", user.name))?;
+            let user = store.user(&operator.name, &account.name, args.require("name")?)?;
+            let revoked = args.is_on("revoke");
+            let consequence = if revoked { "are revoked" } else { "stay valid" };
+            session.confirm(&format!(
+                "delete user {}; its credentials {consequence}",
+                user.name
+            ))?;
             if revoked {
-                change::revoke(&store, &operator, account, &user)?;
+                edit::revoke(&store, &operator, account, &user)?;
             }
             std::fs::remove_file(&user.path).with_context(|| user.path.display().to_string())
         }
         "auth user credential" => {
-            let name = args.filled("name").context("the name of the user is missing")?;
+            let name = args
+                .non_empty("name")
+                .context("the name of the user is missing")?;
             let user = store.user(&operator.name, &account()?.name, name)?;
-            credential(session, &store, &user, args.need("file")?)
+            write_credentials(session, &store, &user, args.require("file")?)
         }
         _ => bail!("{path} is not implemented"),
     }
@@ -122,7 +129,7 @@ fn show(session: &Session, entry: &Entry) -> anyhow::Result<()> {
     let kind = nats["type"].as_str().unwrap_or_default();
     let mut sheet = Sheet::new(format!(
         "{} {} ({})",
-        crate::stream::show::capital(kind),
+        crate::stream::show::capitalize(kind),
         entry.name,
         entry.subject()
     ));
@@ -135,12 +142,12 @@ fn show(session: &Session, entry: &Entry) -> anyhow::Result<()> {
             Cell::time(natterjack_jsapi::GoTime(expires.saturating_mul(1_000_000_000))),
         );
     }
-    rows(&mut sheet, "", nats);
+    claim_rows(&mut sheet, "", nats);
     session.out.sheet(&sheet)
 }
 
 /// Adds a row for each claim, flattening nested objects. -1 is shown as unlimited.
-fn rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
+fn claim_rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
     for (name, value) in value.as_object().into_iter().flatten() {
         let label = if prefix.is_empty() {
             name.clone()
@@ -148,7 +155,7 @@ fn rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
             format!("{prefix} {name}")
         };
         match value {
-            Value::Object(_) => rows(sheet, &label, value),
+            Value::Object(_) => claim_rows(sheet, &label, value),
             Value::Number(number) if number.as_i64() == Some(-1) => {
                 sheet.row(label, Cell::new("unlimited", -1))
             }
@@ -156,7 +163,7 @@ fn rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
             Value::Array(list) => {
                 let list: Vec<String> = list
                     .iter()
-                    .map(|one| one.as_str().unwrap_or_default().to_owned())
+                    .map(|item| item.as_str().unwrap_or_default().to_owned())
                     .collect();
                 sheet.row(label, list.as_slice());
             }
@@ -167,15 +174,15 @@ fn rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
 
 /// Returns the value of `argument`, prompting for it on a terminal if it is missing.
 fn name(session: &Session, argument: &str, question: &str) -> anyhow::Result<String> {
-    match session.args.filled(argument) {
+    match session.args.non_empty(argument) {
         Some(name) => Ok(name.to_owned()),
-        None if ask::possible() => ask::line(question, ""),
+        None if prompt::is_interactive() => prompt::line(question, ""),
         None => bail!("{argument} is missing"),
     }
 }
 
 /// Default account claims, with all limits disabled.
-fn unlimited() -> Value {
+fn unlimited_claims() -> Value {
     json!({
         "limits": {
             "subs": -1, "data": -1, "payload": -1, "imports": -1, "exports": -1, "wildcards": true, "conn": -1, "leaf": -1,
@@ -199,7 +206,7 @@ fn add_operator(session: &Session, store: &Store) -> anyhow::Result<()> {
         store.save_key(&signing)?;
         nats["signing_keys"] = json!([signing.public_key()]);
     }
-    if let Some(url) = args.filled("account-server") {
+    if let Some(url) = args.non_empty("account-server") {
         nats["account_server_url"] = url.into();
     }
     for (flag, field) in [("service", "operator_service_urls"), ("tags", "tags")] {
@@ -211,7 +218,7 @@ fn add_operator(session: &Session, store: &Store) -> anyhow::Result<()> {
     store.save_account(
         &name,
         "SYSTEM",
-        &sign(&key, &system.public_key(), "SYSTEM", 0, &unlimited())?,
+        &sign(&key, &system.public_key(), "SYSTEM", 0, &unlimited_claims())?,
     )?;
     show(session, &store.operator(Some(&name))?)
 }
@@ -220,8 +227,8 @@ fn operators(session: &Session, store: &Store) -> anyhow::Result<()> {
     let mut table = Table::new("Operators", &["Name", "Subject", "Accounts"]);
     for name in store.operators() {
         let operator = store.operator(Some(&name))?;
-        if session.args.on("names") {
-            say!(session, "{name}")?;
+        if session.args.is_on("names") {
+            outln!(session, "{name}")?;
         }
         table.row([
             Cell::from(&name),
@@ -229,7 +236,7 @@ fn operators(session: &Session, store: &Store) -> anyhow::Result<()> {
             store.accounts(&name).len().into(),
         ]);
     }
-    if session.args.on("names") {
+    if session.args.is_on("names") {
         Ok(())
     } else {
         session.out.table(&table)
@@ -248,9 +255,9 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
     if store.accounts(&operator.name).contains(&name) {
         bail!("account {name:?} already exists");
     }
-    let mut nats = unlimited();
+    let mut nats = unlimited_claims();
     let limits = &mut nats["limits"];
-    limits["disallow_bearer"] = (!args.on("bearer")).into();
+    limits["disallow_bearer"] = (!args.is_on("bearer")).into();
     for (flag, field) in [
         ("subscriptions", "subs"),
         ("connections", "conn"),
@@ -265,7 +272,7 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
     if let Some(payload) = args.size("payload")? {
         limits["payload"] = payload.into();
     }
-    if args.on("jetstream") {
+    if args.is_on("jetstream") {
         for (flag, field) in [("js-memory", "mem_storage"), ("js-disk", "disk_storage")] {
             limits[field] = args.size(flag)?.unwrap_or(-1).into();
         }
@@ -284,17 +291,17 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
                 limits[field] = limit.into();
             }
         }
-        limits["max_bytes_required"] = args.on("js-stream-size-required").into();
+        limits["max_bytes_required"] = args.is_on("js-stream-size-required").into();
     }
     if args.given("tags") {
         nats["tags"] = args.list("tags").into();
     }
-    if let Some(traffic) = args.filled("js-cluster-traffic") {
+    if let Some(traffic) = args.non_empty("js-cluster-traffic") {
         nats["cluster_traffic"] = traffic.into();
     }
     let key = KeyPair::new_account();
     store.save_key(&key)?;
-    let signer = signer(store, operator, args.filled("key"))?;
+    let signer = signer(store, operator, args.non_empty("key"))?;
     let token = sign(
         &signer,
         &key.public_key(),
@@ -322,8 +329,8 @@ fn accounts(session: &Session, store: &Store, operator: &Entry) -> anyhow::Resul
     let mut table = Table::new("Accounts", &["Name", "Subject", "Users", "JetStream", "System"]);
     for name in store.accounts(&operator.name) {
         let account = store.account(&operator.name, Some(&name))?;
-        if session.args.on("names") {
-            say!(session, "{name}")?;
+        if session.args.is_on("names") {
+            outln!(session, "{name}")?;
         }
         let has_jetstream = !account.claims["nats"]["limits"]["disk_storage"].is_null();
         table.row([
@@ -334,7 +341,7 @@ fn accounts(session: &Session, store: &Store, operator: &Entry) -> anyhow::Resul
             Cell::from(operator.claims["nats"]["system_account"] == account.subject()),
         ]);
     }
-    if session.args.on("names") {
+    if session.args.is_on("names") {
         Ok(())
     } else {
         session.out.table(&table)
@@ -344,27 +351,27 @@ fn accounts(session: &Session, store: &Store, operator: &Entry) -> anyhow::Resul
 /// Sends an account JWT to all servers.
 async fn push(session: &Session, account: &Entry) -> anyhow::Result<()> {
     let token = std::fs::read_to_string(&account.path)?;
-    if session.args.on("show") {
-        say!(session, "{token}\n")?;
+    if session.args.is_on("show") {
+        outln!(session, "{token}\n")?;
     }
     let subject = format!("$SYS.REQ.ACCOUNT.{}.CLAIMS.UPDATE", account.subject());
-    let answers = system::gather_raw(session, &subject, token.trim().as_bytes()).await?;
+    let responses = system::gather_raw(session, &subject, token.trim().as_bytes()).await?;
     let mut failed = 0;
-    for (answer, _) in &answers {
-        let server = answer["server"]["name"].as_str().unwrap_or_default();
-        match answer["error"]["description"].as_str() {
+    for (response, _) in &responses {
+        let server = response["server"]["name"].as_str().unwrap_or_default();
+        match response["error"]["description"].as_str() {
             Some(error) => {
                 failed += 1;
-                say!(session, "{server}: {error}")?;
+                outln!(session, "{server}: {error}")?;
             }
-            None => say!(
+            None => outln!(
                 session,
                 "{server}: {}",
-                answer["data"]["message"].as_str().unwrap_or("updated")
+                response["data"]["message"].as_str().unwrap_or("updated")
             )?,
         }
     }
-    say!(session, "\nSuccess {} Failed {failed}", answers.len() - failed)?;
+    outln!(session, "\nSuccess {} Failed {failed}", responses.len() - failed)?;
     if failed > 0 {
         bail!("{failed} servers rejected the account")
     } else {
@@ -374,12 +381,12 @@ async fn push(session: &Session, account: &Entry) -> anyhow::Result<()> {
 
 fn add_user(session: &Session, store: &Store, operator: &Entry, account: &Entry) -> anyhow::Result<()> {
     let args = &session.args;
-    let name = args.need("name")?;
+    let name = args.require("name")?;
     if store
         .users(&operator.name, &account.name)
         .iter()
         .any(|user| user == name)
-        && !args.on("force")
+        && !args.is_on("force")
     {
         bail!("user {name:?} already exists");
     }
@@ -396,14 +403,14 @@ fn add_user(session: &Session, store: &Store, operator: &Entry, account: &Entry)
     }
     nats["subs"] = args.number("subscriptions")?.unwrap_or(-1).into();
     nats["data"] = args.number("data")?.unwrap_or(-1).into();
-    nats["payload"] = args.size("payload")?.unwrap_or(PAYLOAD).into();
-    if args.on("bearer") {
+    nats["payload"] = args.size("payload")?.unwrap_or(DEFAULT_MAX_PAYLOAD).into();
+    if args.is_on("bearer") {
         nats["bearer_token"] = true.into();
     }
     if args.given("tags") {
         nats["tags"] = args.list("tags").into();
     }
-    let signer = signer(store, account, args.filled("key"))?;
+    let signer = signer(store, account, args.non_empty("key"))?;
     if signer.public_key() != account.subject() {
         nats["issuer_account"] = account.subject().into();
     }
@@ -417,8 +424,8 @@ fn add_user(session: &Session, store: &Store, operator: &Entry, account: &Entry)
     )?;
     let user = store.user(&operator.name, &account.name, name)?;
     show(session, &user)?;
-    args.filled("credential")
-        .map_or(Ok(()), |file| credential(session, store, &user, file))
+    args.non_empty("credential")
+        .map_or(Ok(()), |file| write_credentials(session, store, &user, file))
 }
 
 fn users(session: &Session, store: &Store, operator: &Entry, account: &Entry) -> anyhow::Result<()> {
@@ -428,8 +435,8 @@ fn users(session: &Session, store: &Store, operator: &Entry, account: &Entry) ->
     );
     for name in store.users(&operator.name, &account.name) {
         let user = store.user(&operator.name, &account.name, &name)?;
-        if session.args.on("names") {
-            say!(session, "{name}")?;
+        if session.args.is_on("names") {
+            outln!(session, "{name}")?;
         }
         let nats = &user.claims["nats"];
         let has = |kind: &str| nats[kind].as_object().is_some_and(|lists| !lists.is_empty());
@@ -439,7 +446,7 @@ fn users(session: &Session, store: &Store, operator: &Entry, account: &Entry) ->
             (has("pub") || has("sub")).into(),
         ]);
     }
-    if session.args.on("names") {
+    if session.args.is_on("names") {
         Ok(())
     } else {
         session.out.table(&table)
@@ -447,7 +454,7 @@ fn users(session: &Session, store: &Store, operator: &Entry, account: &Entry) ->
 }
 
 /// Writes a credentials file with the user's JWT and seed.
-fn credential(session: &Session, store: &Store, user: &Entry, file: &str) -> anyhow::Result<()> {
+fn write_credentials(session: &Session, store: &Store, user: &Entry, file: &str) -> anyhow::Result<()> {
     use std::io::Write;
     let args = &session.args;
     let mut token = std::fs::read_to_string(&user.path)?.trim().to_owned();
@@ -466,16 +473,14 @@ fn credential(session: &Session, store: &Store, user: &Entry, file: &str) -> any
         .seed()
         .map_err(|error| anyhow::anyhow!("{error}"))?;
     let path = std::path::Path::new(file);
-    if path.exists() && !args.on("force") {
+    if path.exists() && !args.is_on("force") {
         bail!("{file} already exists; use --force to overwrite it");
     }
-    let folder = path
+    let dir = path
         .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
+        .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or_else(|| std::path::Path::new("."));
-    let mut new = tempfile::Builder::new()
-        .prefix(&ids::unique())
-        .tempfile_in(folder)?;
+    let mut new = tempfile::Builder::new().prefix(&ids::unique()).tempfile_in(dir)?;
     write!(
         new,
         "-----BEGIN NATS USER JWT-----\n{token}\n------END NATS USER JWT------\n\n\
@@ -483,5 +488,5 @@ fn credential(session: &Session, store: &Store, user: &Entry, file: &str) -> any
          -----BEGIN USER NKEY SEED-----\n{seed}\n------END USER NKEY SEED------\n"
     )?;
     new.persist(path).with_context(|| file.to_owned())?;
-    Ok(say!(session, "Wrote credential for {} to {file}", user.name)?)
+    Ok(outln!(session, "Wrote credential for {} to {file}", user.name)?)
 }

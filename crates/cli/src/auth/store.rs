@@ -42,33 +42,31 @@ impl Entry {
 
 impl Store {
     pub(super) fn open() -> anyhow::Result<Self> {
-        let folder = |variable: &str, below: &str| {
+        let dir = |variable: &str, home_subdir: &str| {
             let set = std::env::var_os(variable)
                 .filter(|value| !value.is_empty())
                 .map(PathBuf::from);
-            set.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(below)))
+            set.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(home_subdir)))
         };
-        let data =
-            folder("XDG_DATA_HOME", ".local/share").context("neither XDG_DATA_HOME nor HOME is set")?;
-        let config =
-            folder("XDG_CONFIG_HOME", ".config").context("neither XDG_CONFIG_HOME nor HOME is set")?;
+        let data = dir("XDG_DATA_HOME", ".local/share").context("neither XDG_DATA_HOME nor HOME is set")?;
+        let config = dir("XDG_CONFIG_HOME", ".config").context("neither XDG_CONFIG_HOME nor HOME is set")?;
         Ok(Self {
             root: data.join("nats/nsc"),
             config: config.join("nats/cli/config.json"),
         })
     }
 
-    fn operator_folder(&self, operator: &str) -> PathBuf {
+    fn operator_dir(&self, operator: &str) -> PathBuf {
         self.root.join("stores").join(operator)
     }
 
-    fn account_folder(&self, operator: &str, account: &str) -> PathBuf {
-        self.operator_folder(operator).join("accounts").join(account)
+    fn account_dir(&self, operator: &str, account: &str) -> PathBuf {
+        self.operator_dir(operator).join("accounts").join(account)
     }
 
     /// Sorted names of the non-hidden entries in `dir` that end in `suffix`, with the suffix removed.
-    fn names(folder: &Path, suffix: &str) -> Vec<String> {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    fn names(dir: &Path, suffix: &str) -> Vec<String> {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         let name = |entry: fs::DirEntry| {
             entry
                 .file_name()
@@ -111,12 +109,15 @@ impl Store {
             self.operators().as_slice(),
         ) {
             (Some(name), _) => name,
-            (None, [one]) => one.clone(),
+            (None, [item]) => item.clone(),
             (None, []) => bail!("there is no operator; create one with `natterjack auth operator add NAME`"),
-            (None, _) => bail!("there are several operators; choose one with `natterjack auth operator select NAME`"),
+            (None, _) => {
+                bail!("there are several operators; choose one with `natterjack auth operator select NAME`")
+            }
         };
         Self::read(
-            self.operator_folder(checked(&name)?).join(format!("{name}.jwt")),
+            self.operator_dir(validate_name(&name)?)
+                .join(format!("{name}.jwt")),
             &name,
             "operator",
         )
@@ -131,7 +132,7 @@ impl Store {
     }
 
     pub(super) fn accounts(&self, operator: &str) -> Vec<String> {
-        Self::names(&self.operator_folder(operator).join("accounts"), "")
+        Self::names(&self.operator_dir(operator).join("accounts"), "")
     }
 
     /// Loads the named account, else the only one apart from the system account.
@@ -140,11 +141,11 @@ impl Store {
         accounts.retain(|account| account != "SYSTEM");
         let name = match (name, accounts.as_slice()) {
             (Some(name), _) => name.to_owned(),
-            (None, [one]) => one.clone(),
+            (None, [item]) => item.clone(),
             (None, _) => bail!("the name of the account is missing"),
         };
         Self::read(
-            self.account_folder(operator, checked(&name)?)
+            self.account_dir(operator, validate_name(&name)?)
                 .join(format!("{name}.jwt")),
             &name,
             "account",
@@ -152,29 +153,29 @@ impl Store {
     }
 
     pub(super) fn users(&self, operator: &str, account: &str) -> Vec<String> {
-        Self::names(&self.account_folder(operator, account).join("users"), ".jwt")
+        Self::names(&self.account_dir(operator, account).join("users"), ".jwt")
     }
 
     pub(super) fn user(&self, operator: &str, account: &str, name: &str) -> anyhow::Result<Entry> {
         let path = self
-            .account_folder(operator, account)
+            .account_dir(operator, account)
             .join("users")
-            .join(format!("{}.jwt", checked(name)?));
+            .join(format!("{}.jwt", validate_name(name)?));
         Self::read(path, name, "user")
     }
 
     /// Writes an operator JWT and the `.nsc` metadata file that `nsc` expects next to it.
     pub(super) fn save_operator(&self, name: &str, token: &str) -> anyhow::Result<()> {
-        let folder = self.operator_folder(checked(name)?);
-        let note = json!({"managed": false, "name": name, "kind": "operator", "version": "1"});
-        write(&folder.join(".nsc"), note.to_string().as_bytes())?;
-        write(&folder.join(format!("{name}.jwt")), token.as_bytes())
+        let dir = self.operator_dir(validate_name(name)?);
+        let nsc_info = json!({"managed": false, "name": name, "kind": "operator", "version": "1"});
+        write(&dir.join(".nsc"), nsc_info.to_string().as_bytes())?;
+        write(&dir.join(format!("{name}.jwt")), token.as_bytes())
     }
 
     pub(super) fn save_account(&self, operator: &str, name: &str, token: &str) -> anyhow::Result<()> {
         write(
             &self
-                .account_folder(operator, checked(name)?)
+                .account_dir(operator, validate_name(name)?)
                 .join(format!("{name}.jwt")),
             token.as_bytes(),
         )
@@ -187,8 +188,11 @@ impl Store {
         name: &str,
         token: &str,
     ) -> anyhow::Result<()> {
-        let users = self.account_folder(operator, account).join("users");
-        write(&users.join(format!("{}.jwt", checked(name)?)), token.as_bytes())
+        let users = self.account_dir(operator, account).join("users");
+        write(
+            &users.join(format!("{}.jwt", validate_name(name)?)),
+            token.as_bytes(),
+        )
     }
 
     /// Saves a seed in a file named after its public key.
@@ -211,14 +215,14 @@ impl Store {
     /// Loads the key pair for the public key `public`.
     pub(super) fn key(&self, public: &str) -> anyhow::Result<KeyPair> {
         let path = self.key_path(public)?;
-        let seed =
-            fs::read_to_string(&path).with_context(|| format!("the seed for {public} is not in the key store"))?;
+        let seed = fs::read_to_string(&path)
+            .with_context(|| format!("the seed for {public} is not in the key store"))?;
         KeyPair::from_seed(seed.trim()).map_err(|error| anyhow!("{}: {error}", path.display()))
     }
 }
 
 /// Rejects names that could escape their directory.
-fn checked(name: &str) -> anyhow::Result<&str> {
+fn validate_name(name: &str) -> anyhow::Result<&str> {
     if name.is_empty() || name.contains(['/', '\\']) || name.starts_with('.') {
         bail!("{name:?} is not a valid name");
     }
@@ -227,9 +231,9 @@ fn checked(name: &str) -> anyhow::Result<&str> {
 
 /// Atomically writes a file that only its owner can read.
 fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
-    let folder = path.parent().context("the path has no parent directory")?;
-    fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
+    let dir = path.parent().context("the path has no parent directory")?;
+    fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
     file.write_all(text)?;
     file.persist(path).with_context(|| path.display().to_string())?;
     Ok(())
@@ -267,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_signed_and_kept() {
+    fn jwts_are_signed_and_stored() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store {
             root: dir.path().join("data"),

@@ -8,16 +8,16 @@ use natterjack_jetstream::archive::Entry;
 use natterjack_jsapi::{GoTime, headers as known};
 use serde_json::{Value, json};
 
-use super::filters::{Dropped, Filters};
-use super::folder::{Backup, Item, Target, headers, stored_size};
-use super::names::Names;
+use super::directory::{Backup, BackupWriter, Item, headers, stored_size};
+use super::filters::{DropReason, Filters};
+use super::obfuscate::Obfuscator;
 use crate::args::Args;
 use crate::session::Session;
 use crate::values::now;
-use crate::view::{Sheet, human, say};
+use crate::view::{Sheet, human, outln};
 
 /// Flags recorded in `backup.json` to document how the copy was made.
-const RECORDED: [&str; 12] = [
+const RECORDED_FLAGS: [&str; 12] = [
     "subject",
     "exclude-subject",
     "after",
@@ -43,16 +43,20 @@ struct Report {
     first: u64,
     /// Messages older than `max_age`, which a restore would discard immediately.
     too_old: u64,
-    dropped: BTreeMap<Dropped, u64>,
+    dropped: BTreeMap<DropReason, u64>,
     consumers: [u64; 2],
     state: Value,
     state_ts_ns: i64,
 }
 
 /// Sequences to keep under `--last-per-subject` or `--kv-compact`; `None` if neither is set.
-fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Result<Option<HashSet<u64>>> {
+fn newest_sequences(
+    session: &Session,
+    backup: &Backup,
+    filters: &Filters,
+) -> anyhow::Result<Option<HashSet<u64>>> {
     let args = &session.args;
-    let compacts = args.on("kv-compact");
+    let compacts = args.is_on("kv-compact");
     let count = match args.number("last-per-subject")? {
         Some(_) if compacts => bail!("--kv-compact and --last-per-subject cannot be used together"),
         Some(count) if count < 1 => bail!("--last-per-subject must be at least 1"),
@@ -69,7 +73,7 @@ fn newest(session: &Session, backup: &Backup, filters: &Filters) -> anyhow::Resu
     let mut newest: HashMap<Box<[u8]>, VecDeque<(u64, bool)>> = HashMap::new();
     backup.read(session, |item| {
         if let Item::Message(entry) = item
-            && filters.drops(&entry).is_none()
+            && filters.drop_reason(&entry).is_none()
         {
             let deletes = compacts && is_deletion(&entry.headers);
             let of_subject = newest.entry(entry.name.into()).or_default();
@@ -96,25 +100,29 @@ fn is_deletion(block: &[u8]) -> bool {
 }
 
 /// Returns the obfuscator if `--obfuscate` is set.
-fn names(args: &Args) -> anyhow::Result<Option<Names>> {
-    Ok(match (args.on("obfuscate"), args.filled("obfuscation-key")) {
-        (true, Some(file)) => Some(Names::load(Path::new(file))?),
-        (true, None) => Some(Names::new()),
-        (false, Some(_)) => bail!("--obfuscation-key needs --obfuscate"),
-        (false, None) => None,
-    })
+fn obfuscator(args: &Args) -> anyhow::Result<Option<Obfuscator>> {
+    Ok(
+        match (args.is_on("obfuscate"), args.non_empty("obfuscation-key")) {
+            (true, Some(file)) => Some(Obfuscator::load(Path::new(file))?),
+            (true, None) => Some(Obfuscator::new()),
+            (false, Some(_)) => bail!("--obfuscation-key needs --obfuscate"),
+            (false, None) => None,
+        },
+    )
 }
 
 /// Runs the command.
 pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let backup = Backup::open(Path::new(args.need("source")?))?;
+    let backup = Backup::open(Path::new(args.require("source")?))?;
     let filters = Filters::new(args)?;
-    let folder = Path::new(args.need("target")?);
-    let mut names = names(args)?;
-    let newest = newest(session, &backup, &filters)?;
-    let mut target = (!args.on("dry-run")).then(|| Target::new(folder)).transpose()?;
-    let (config, renumbers) = (&backup.meta["config"], args.on("renumber"));
+    let dir = Path::new(args.require("target")?);
+    let mut obfuscator = obfuscator(args)?;
+    let newest = newest_sequences(session, &backup, &filters)?;
+    let mut target = (!args.is_on("dry-run"))
+        .then(|| BackupWriter::new(dir))
+        .transpose()?;
+    let (config, renumbers) = (&backup.meta["config"], args.is_on("renumber"));
     let max_age_ns = config["max_age"].as_i64().filter(|ns| *ns > 0);
     let mut report = Report::default();
     backup.read(session, |item| {
@@ -128,8 +136,8 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
                 if renumbers {
                     return Ok(());
                 }
-                match &mut names {
-                    Some(names) => names.consumer(entry)?,
+                match &mut obfuscator {
+                    Some(obfuscator) => obfuscator.consumer(entry)?,
                     None => entry,
                 }
             }
@@ -137,57 +145,57 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
                 report.messages += 1;
                 report.subjects.insert(entry.name.clone().into());
                 let is_older = || newest.as_ref().is_some_and(|newest| !newest.contains(&entry.seq));
-                if let Some(why) = filters
-                    .drops(&entry)
-                    .or_else(|| is_older().then_some(Dropped::Older))
+                if let Some(reason) = filters
+                    .drop_reason(&entry)
+                    .or_else(|| is_older().then_some(DropReason::Superseded))
                 {
-                    *report.dropped.entry(why).or_default() += 1;
+                    *report.dropped.entry(reason).or_default() += 1;
                     return Ok(());
                 }
-                if let Some(names) = &mut names {
-                    entry = names.message(entry, config["allow_msg_counter"] == true);
+                if let Some(obfuscator) = &mut obfuscator {
+                    entry = obfuscator.message(entry, config["allow_msg_counter"] == true);
                 }
                 report.kept += 1;
                 if renumbers {
                     entry.seq = report.kept;
                 }
-                report.keep(&entry, &config["storage"], max_age_ns);
+                report.record_kept(&entry, &config["storage"], max_age_ns);
                 entry
             }
         };
         target.as_mut().map_or(Ok(()), |target| target.add(&entry))
     })?;
-    let state = restored(&report, &backup.meta, renumbers);
+    let state = restored_state(&report, &backup.meta, renumbers);
     if let Some(target) = target {
-        let meta = described(args, &backup, &state, names.as_mut())?;
+        let meta = build_meta(args, &backup, &state, obfuscator.as_mut())?;
         let mut head = state.clone();
         if !renumbers {
             head["first_seq"] = report.state["first_seq"].clone();
         }
         // Write the key file first: without it the names in the copy cannot be recovered.
-        if let Some(names) = &names {
-            names.save(folder, args.filled("obfuscation-key"))?;
+        if let Some(obfuscator) = &obfuscator {
+            obfuscator.save(dir, args.non_empty("obfuscation-key"))?;
         }
         target.finish(&head, report.state_ts_ns, &meta)?;
     }
     show(session, &report, config, &state)?;
-    match names {
-        Some(_) if !args.on("dry-run") => Ok(tell_of_names(session, folder)?),
+    match obfuscator {
+        Some(_) if !args.is_on("dry-run") => Ok(print_key_file_notice(session, dir)?),
         _ => Ok(()),
     }
 }
 
 /// Prints the location of the key file that maps hashes back to names.
-fn tell_of_names(session: &Session, folder: &Path) -> std::io::Result<()> {
-    say!(
+fn print_key_file_notice(session: &Session, dir: &Path) -> std::io::Result<()> {
+    outln!(
         session,
         "{} maps the hashes to the original names: share the backup, but keep this file private",
-        Names::file(folder).display()
+        Obfuscator::key_file(dir).display()
     )
 }
 
 /// The stream state that restoring the copy will produce.
-fn restored(report: &Report, meta: &Value, renumbers: bool) -> Value {
+fn restored_state(report: &Report, meta: &Value, renumbers: bool) -> Value {
     let last = last_seq(report, meta);
     let (first, last) = match () {
         () if renumbers => (1, report.kept),
@@ -201,14 +209,14 @@ fn restored(report: &Report, meta: &Value, renumbers: bool) -> Value {
 }
 
 /// Builds the copy's `backup.json`.
-fn described(
+fn build_meta(
     args: &Args,
     backup: &Backup,
     state: &Value,
-    names: Option<&mut Names>,
+    obfuscator: Option<&mut Obfuscator>,
 ) -> anyhow::Result<Value> {
     let mut meta = json!({"config": backup.meta["config"], "state": state});
-    if args.on("renumber")
+    if args.is_on("renumber")
         && let Some(config) = meta["config"].as_object_mut()
     {
         config.remove("first_seq");
@@ -217,10 +225,10 @@ fn described(
         meta["source"] = source.clone();
     }
     meta["edit"] = json!({
-        "version": format!("natterjack {}", env!("CARGO_PKG_VERSION")), "options": recorded(args), "source_digest": backup.digest()?,
+        "version": format!("natterjack {}", env!("CARGO_PKG_VERSION")), "options": recorded_flags(args), "source_digest": backup.digest()?,
     });
-    if let Some(names) = names {
-        names.meta(&mut meta);
+    if let Some(obfuscator) = obfuscator {
+        obfuscator.meta(&mut meta);
         meta["edit"]["obfuscated"] = true.into();
     }
     Ok(meta)
@@ -233,7 +241,7 @@ fn last_seq(report: &Report, meta: &Value) -> u64 {
 }
 
 impl Report {
-    fn keep(&mut self, entry: &Entry, storage: &Value, max_age_ns: Option<i64>) {
+    fn record_kept(&mut self, entry: &Entry, storage: &Value, max_age_ns: Option<i64>) {
         if self.first == 0 {
             self.first = entry.seq;
         }
@@ -245,18 +253,20 @@ impl Report {
 }
 
 /// The edit's flags in canonical order, for `backup.json`.
-fn recorded(args: &Args) -> Vec<String> {
+fn recorded_flags(args: &Args) -> Vec<String> {
     let mut all = Vec::new();
-    for flag in RECORDED {
+    for flag in RECORDED_FLAGS {
         let mut values = args.all(flag).to_vec();
         values.sort_unstable();
         if flag == "kv-compact" {
-            all.extend(args.on(flag).then(|| flag.to_owned()));
+            all.extend(args.is_on(flag).then(|| flag.to_owned()));
         } else {
             all.extend(values.iter().map(|value| format!("{flag}={value}")));
         }
     }
-    let switches = ["renumber", "obfuscate"].into_iter().filter(|flag| args.on(flag));
+    let switches = ["renumber", "obfuscate"]
+        .into_iter()
+        .filter(|flag| args.is_on(flag));
     all.extend(switches.map(str::to_owned));
     all
 }
@@ -291,21 +301,21 @@ fn warnings(report: &Report, config: &Value) -> Vec<String> {
 }
 
 fn show(session: &Session, report: &Report, config: &Value, state: &Value) -> anyhow::Result<()> {
-    let is_dry = session.args.on("dry-run");
+    let is_dry = session.args.is_on("dry-run");
     let mut sheet = Sheet::new(if is_dry {
         "Dry Run, Nothing Was Written"
     } else {
         "Backup Edit Report"
     });
     sheet.row("Stream", config["name"].as_str().unwrap_or_default());
-    sheet.row("Target", session.args.need("target")?);
+    sheet.row("Target", session.args.require("target")?);
     sheet.section("Messages");
     sheet.row("Source Messages", report.messages);
     sheet.row("Source Subjects", report.subjects.len());
     sheet.row("Messages Kept", report.kept);
     sheet.row("Subjects Kept", report.kept_subjects.len());
-    for (why, count) in &report.dropped {
-        sheet.row(why.label(), *count);
+    for (reason, count) in &report.dropped {
+        sheet.row(reason.label(), *count);
     }
     sheet.row("Consumers Kept", report.consumers[0]);
     sheet.row("Consumers Dropped", report.consumers[1]);

@@ -5,23 +5,23 @@ use natterjack_jetstream::archive::Entry;
 use natterjack_jsapi::GoTime;
 use regex::bytes::Regex;
 
-use super::folder::headers;
+use super::directory::headers;
 use crate::args::Args;
 use crate::subscribe::matches;
 
 /// Why a message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Dropped {
+pub(super) enum DropReason {
     Sequence,
     Time,
     Subject,
     Header,
     Payload,
     /// Superseded by newer messages on the same subject.
-    Older,
+    Superseded,
 }
 
-impl Dropped {
+impl DropReason {
     pub(super) const fn label(self) -> &'static str {
         match self {
             Self::Sequence => "Dropped by Sequence Filter",
@@ -29,7 +29,7 @@ impl Dropped {
             Self::Subject => "Dropped by Subject Filter",
             Self::Header => "Dropped by Header Filter",
             Self::Payload => "Dropped by Payload Filter",
-            Self::Older => "Dropped for Newer Messages",
+            Self::Superseded => "Dropped for Newer Messages",
         }
     }
 }
@@ -37,19 +37,19 @@ impl Dropped {
 /// Message filters from the command line.
 pub(super) struct Filters {
     subjects: Vec<String>,
-    without_subjects: Vec<String>,
+    exclude_subjects: Vec<String>,
     after: Option<GoTime>,
     before: Option<GoTime>,
     first: u64,
     last: u64,
     /// Header names to match, each with an optional required value.
     headers: Vec<(String, Option<String>)>,
-    without_headers: Vec<String>,
+    exclude_headers: Vec<String>,
     payloads: Vec<Regex>,
-    without_payloads: Vec<Regex>,
+    exclude_payloads: Vec<Regex>,
 }
 
-fn expressions(args: &Args, flag: &str) -> anyhow::Result<Vec<Regex>> {
+fn regexes(args: &Args, flag: &str) -> anyhow::Result<Vec<Regex>> {
     let all = args.all(flag).iter();
     all.map(|text| Regex::new(text).with_context(|| format!("--{flag} {text:?}")))
         .collect()
@@ -63,15 +63,15 @@ impl Filters {
         };
         let filters = Self {
             subjects: args.all("subject").to_vec(),
-            without_subjects: args.all("exclude-subject").to_vec(),
-            after: args.when("after")?,
-            before: args.when("before")?,
+            exclude_subjects: args.all("exclude-subject").to_vec(),
+            after: args.time("after")?,
+            before: args.time("before")?,
             first: args.count("first-seq")?.unwrap_or(0),
             last: args.count("last-seq")?.unwrap_or(u64::MAX),
             headers: args.all("header").iter().map(pair).collect(),
-            without_headers: args.all("exclude-header").to_vec(),
-            payloads: expressions(args, "payload-match")?,
-            without_payloads: expressions(args, "exclude-payload-match")?,
+            exclude_headers: args.all("exclude-header").to_vec(),
+            payloads: regexes(args, "payload-match")?,
+            exclude_payloads: regexes(args, "exclude-payload-match")?,
         };
         if filters.first > filters.last {
             bail!("--first-seq is greater than --last-seq");
@@ -81,7 +81,7 @@ impl Filters {
         {
             bail!("--after is not earlier than --before");
         }
-        for subject in filters.subjects.iter().chain(&filters.without_subjects) {
+        for subject in filters.subjects.iter().chain(&filters.exclude_subjects) {
             if !natterjack_subject::is_valid_subject(subject.as_bytes()) {
                 bail!("{subject:?} is not a valid subject");
             }
@@ -90,18 +90,18 @@ impl Filters {
     }
 
     /// Why `message` is dropped; `None` if it is kept.
-    pub(super) fn drops(&self, message: &Entry) -> Option<Dropped> {
+    pub(super) fn drop_reason(&self, message: &Entry) -> Option<DropReason> {
         if !(self.first..=self.last).contains(&message.seq) {
-            return Some(Dropped::Sequence);
+            return Some(DropReason::Sequence);
         }
         let is_early = self.after.is_some_and(|after| message.ts_ns < after.0);
         if is_early || self.before.is_some_and(|before| message.ts_ns >= before.0) {
-            return Some(Dropped::Time);
+            return Some(DropReason::Time);
         }
         let subject = String::from_utf8_lossy(&message.name);
         let is_in = |filters: &[String]| filters.iter().any(|filter| matches(filter, &subject));
-        if is_in(&self.without_subjects) || !(self.subjects.is_empty() || is_in(&self.subjects)) {
-            return Some(Dropped::Subject);
+        if is_in(&self.exclude_subjects) || !(self.subjects.is_empty() || is_in(&self.subjects)) {
+            return Some(DropReason::Subject);
         }
         let has = |name: &str, value: Option<&str>| {
             headers(&message.headers).any(|(known, given)| {
@@ -109,13 +109,13 @@ impl Filters {
             })
         };
         let is_wanted = |(name, value): &(String, Option<String>)| has(name, value.as_deref());
-        if self.without_headers.iter().any(|name| has(name, None))
+        if self.exclude_headers.iter().any(|name| has(name, None))
             || !(self.headers.is_empty() || self.headers.iter().any(is_wanted))
         {
-            return Some(Dropped::Header);
+            return Some(DropReason::Header);
         }
-        let fits = |all: &[Regex]| all.iter().any(|one| one.is_match(&message.payload));
-        (fits(&self.without_payloads) || !(self.payloads.is_empty() || fits(&self.payloads)))
-            .then_some(Dropped::Payload)
+        let any_matches = |all: &[Regex]| all.iter().any(|regex| regex.is_match(&message.payload));
+        (any_matches(&self.exclude_payloads) || !(self.payloads.is_empty() || any_matches(&self.payloads)))
+            .then_some(DropReason::Payload)
     }
 }

@@ -1,9 +1,9 @@
 //! Offline commands for stream backups: inspect, validate, and copy with filters. No server is needed.
 
+mod directory;
 mod edit;
 mod filters;
-mod folder;
-mod names;
+mod obfuscate;
 mod record;
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use crate::session::Session;
-use crate::view::{Cell, Sheet, Table, human, say};
-use folder::{Backup, Item, stored_size};
+use crate::view::{Cell, Sheet, Table, human, outln};
+use directory::{Backup, Item, stored_size};
 pub(crate) use record::Recorder;
 
 /// Runs `backup edit`, `info`, `validate` and `lookup`.
@@ -25,9 +25,9 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "backup info" => info(session),
         "backup validate" => validate(session),
         "backup lookup" => {
-            let names = names::Names::load(Path::new(session.args.need("keyfile")?))?;
+            let names = obfuscate::Obfuscator::load(Path::new(session.args.require("keyfile")?))?;
             for value in session.args.all("value") {
-                say!(session, "{}", names.reveal(value))?;
+                outln!(session, "{}", names.reveal(value))?;
             }
             Ok(())
         }
@@ -37,19 +37,19 @@ pub(crate) fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 
 /// Summary of a backup, collected by reading all of it.
 #[derive(Default)]
-struct Content {
+struct Summary {
     declared: Value,
     consumers: Vec<String>,
     entries: u64,
     messages: u64,
     bytes: u64,
     /// Sequence and timestamp of the first and the last message.
-    ends: Option<[(u64, i64); 2]>,
+    first_and_last: Option<[(u64, i64); 2]>,
     subjects: BTreeMap<String, u64>,
 }
 
-fn read(session: &Session, backup: &Backup) -> anyhow::Result<Content> {
-    let mut content = Content::default();
+fn read(session: &Session, backup: &Backup) -> anyhow::Result<Summary> {
+    let mut content = Summary::default();
     let storage = &backup.meta["config"]["storage"];
     // The end marker counts as an entry.
     content.entries = 1;
@@ -67,7 +67,7 @@ fn read(session: &Session, backup: &Backup) -> anyhow::Result<Content> {
                 let at = (entry.seq, entry.ts_ns);
                 content.messages += 1;
                 content.bytes += stored_size(storage, &entry);
-                content.ends = Some([content.ends.map_or(at, |ends| ends[0]), at]);
+                content.first_and_last = Some([content.first_and_last.map_or(at, |ends| ends[0]), at]);
                 let subject = String::from_utf8_lossy(&entry.name).into_owned();
                 *content.subjects.entry(subject).or_default() += 1;
             }
@@ -78,13 +78,13 @@ fn read(session: &Session, backup: &Backup) -> anyhow::Result<Content> {
 }
 
 fn validate(session: &Session) -> anyhow::Result<()> {
-    let backup = Backup::open(Path::new(session.args.need("source")?))?;
+    let backup = Backup::open(Path::new(session.args.require("source")?))?;
     let content = read(session, &backup)?;
-    let sequences = match content.ends {
+    let sequences = match content.first_and_last {
         Some([first, last]) => format!("sequences {} to {}", first.0, last.0),
         None => "no messages".to_owned(),
     };
-    Ok(say!(
+    Ok(outln!(
         session,
         "OK: {} entries, {} consumers, {} messages, {} subjects, {sequences}",
         content.entries,
@@ -96,33 +96,33 @@ fn validate(session: &Session) -> anyhow::Result<()> {
 
 /// The summary as JSON, with the field names of the official `nats` CLI. Includes per-subject counts if
 /// `list_subjects`.
-fn as_json(meta: &Value, content: &Content, lists: bool) -> anyhow::Result<Value> {
-    let ends = content.ends.unwrap_or_default();
+fn as_json(meta: &Value, content: &Summary, list_subjects: bool) -> anyhow::Result<Value> {
+    let ends = content.first_and_last.unwrap_or_default();
     let mut all = json!({
         "config": meta["config"], "declared": content.declared, "consumers": content.consumers, "messages": content.messages,
         "num_subjects": content.subjects.len(), "bytes": content.bytes, "first_seq": ends[0].0, "last_seq": ends[1].0,
         "first_time": GoTime(ends[0].1).to_string(), "last_time": GoTime(ends[1].1).to_string(),
     });
-    for made in ["edit", "source"] {
-        if !meta[made].is_null() {
-            all[made] = meta[made].clone();
+    for provenance in ["edit", "source"] {
+        if !meta[provenance].is_null() {
+            all[provenance] = meta[provenance].clone();
         }
     }
-    if lists {
+    if list_subjects {
         all["subjects"] = serde_json::to_value(&content.subjects)?;
     }
     Ok(all)
 }
 
 fn info(session: &Session) -> anyhow::Result<()> {
-    let source = session.args.need("source")?;
+    let source = session.args.require("source")?;
     let backup = Backup::open(Path::new(source))?;
     let content = read(session, &backup)?;
     let (meta, config) = (&backup.meta, &backup.meta["config"]);
-    let ends = content.ends.unwrap_or_default();
-    let lists = session.args.on("subjects");
+    let ends = content.first_and_last.unwrap_or_default();
+    let list_subjects = session.args.is_on("subjects");
     if session.out.json {
-        return session.out.json(&as_json(&backup.meta, &content, lists)?);
+        return session.out.json(&as_json(&backup.meta, &content, list_subjects)?);
     }
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
@@ -163,19 +163,19 @@ fn info(session: &Session) -> anyhow::Result<()> {
     }
     sheet.row("Subjects", content.subjects.len());
     for (title, key) in [("Edit", "edit"), ("Source", "source")] {
-        let Some(made) = meta[key].as_object() else {
+        let Some(provenance) = meta[key].as_object() else {
             continue;
         };
         sheet.section(title);
-        for (label, value) in made {
+        for (label, value) in provenance {
             sheet.row(
-                crate::stream::show::capital(&label.replace('_', " ")),
+                crate::stream::show::capitalize(&label.replace('_', " ")),
                 text(value),
             );
         }
     }
     session.out.sheet(&sheet)?;
-    if lists {
+    if list_subjects {
         let title = format!("{} Subjects in backup of stream {name}", content.subjects.len());
         let mut table = Table::new(title, &["Subject", "Messages"]);
         for (subject, count) in &content.subjects {

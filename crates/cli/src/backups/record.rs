@@ -8,19 +8,19 @@ use natterjack_jetstream::archive::Entry;
 use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
-use super::folder::{Target, stored_size};
-use crate::pull::delivery;
-use crate::session::token;
+use super::directory::{BackupWriter, stored_size};
+use crate::pull::parse_metadata;
+use crate::session::validate_name;
 use crate::values::now;
 
 /// Appends received messages to a new backup.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    target: Target,
+    target: BackupWriter,
     config: Value,
     source: Value,
     /// Whether the messages come from a stream, whose sequences are then preserved.
-    is_of_stream: bool,
+    is_from_stream: bool,
     started: GoTime,
     first: u64,
     last: u64,
@@ -30,13 +30,13 @@ pub(crate) struct Recorder {
 
 impl Recorder {
     /// Starts recording messages on `subjects` into `dir`. `stream` is the configuration of the source stream, if any.
-    pub(crate) fn new(folder: &Path, subjects: &[String], stream: Option<Value>) -> anyhow::Result<Self> {
-        let is_of_stream = stream.is_some();
+    pub(crate) fn new(dir: &Path, subjects: &[String], stream: Option<Value>) -> anyhow::Result<Self> {
+        let is_from_stream = stream.is_some();
         let config = match stream {
             Some(config) => config,
             None => {
-                let name = folder.file_name().and_then(|name| name.to_str());
-                let name = token(name.context("the --backup directory has no name")?)
+                let name = dir.file_name().and_then(|name| name.to_str());
+                let name = validate_name(name.context("the --backup directory has no name")?)
                     .context("the --backup directory name is used as the stream name")?;
                 json!({
                     "name": name, "subjects": subjects, "retention": "limits", "storage": "file", "num_replicas": 1,
@@ -51,14 +51,14 @@ impl Recorder {
         };
         let started = now();
         let mut source = json!({"subjects": subjects, "started": started.to_string()});
-        if is_of_stream {
+        if is_from_stream {
             source["stream"] = config["name"].clone();
         }
         Ok(Self {
-            target: Target::new(folder)?,
+            target: BackupWriter::new(dir)?,
             config,
             source,
-            is_of_stream,
+            is_from_stream,
             started,
             first: 0,
             last: 0,
@@ -68,10 +68,10 @@ impl Recorder {
     }
 
     pub(crate) fn add(&mut self, message: &Message) -> anyhow::Result<()> {
-        let at = delivery(message);
-        let seq = match &at {
-            Some(at) if self.is_of_stream => at.stream_seq,
-            None if self.is_of_stream => bail!("a message on {} has no stream sequence", message.subject()),
+        let metadata = parse_metadata(message);
+        let seq = match &metadata {
+            Some(metadata) if self.is_from_stream => metadata.stream_seq,
+            None if self.is_from_stream => bail!("a message on {} has no stream sequence", message.subject()),
             _ => self.last + 1,
         };
         // Skip redeliveries.
@@ -80,7 +80,7 @@ impl Recorder {
         }
         let entry = Entry {
             name: message.subject().as_bytes().to_vec(),
-            ts_ns: at.map_or_else(now, |at| at.time).0,
+            ts_ns: metadata.map_or_else(now, |metadata| metadata.time).0,
             seq,
             headers: message.headers().as_bytes().to_vec(),
             payload: message.payload().to_vec(),

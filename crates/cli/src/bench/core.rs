@@ -5,17 +5,17 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 
 use super::Worker;
-use crate::session::refusal;
+use crate::session::take_server_error;
 
 impl Worker<'_> {
     pub(super) async fn publish(&mut self) -> anyhow::Result<()> {
         let (bench, client) = (self.bench, self.client.clone());
-        let base = bench.session.args.need("subject")?;
+        let base = bench.session.args.require("subject")?;
         let mut events = client.events();
-        self.begin();
-        while self.goes_on(self.figures.messages).await {
-            let subject = self.subject(base, self.figures.messages);
-            let begun = Instant::now();
+        self.start_clock();
+        while self.should_continue(self.stats.messages).await {
+            let subject = self.subject(base, self.stats.messages);
+            let started = Instant::now();
             if bench.headers.is_empty() {
                 client.publish(&subject, &bench.payload).await?;
             } else {
@@ -23,13 +23,13 @@ impl Worker<'_> {
                     .publish_with_headers(&subject, &bench.headers, &bench.payload)
                     .await?;
             }
-            self.figures.record(begun.elapsed());
-            self.figures.messages += 1;
-            self.count(1);
+            self.stats.record(started.elapsed());
+            self.stats.messages += 1;
+            self.add_progress(1);
         }
         client.flush().await?;
-        self.figures.end();
-        match refusal(&mut events) {
+        self.stats.end();
+        match take_server_error(&mut events) {
             Some(error) => bail!("the server rejected messages: {error}"),
             None => Ok(()),
         }
@@ -37,8 +37,8 @@ impl Worker<'_> {
 
     pub(super) async fn subscribe(&mut self) -> anyhow::Result<()> {
         let args = &self.bench.session.args;
-        let subject = args.need("subject")?;
-        let subject = if args.on("multisubject") {
+        let subject = args.require("subject")?;
+        let subject = if args.is_on("multisubject") {
             format!("{subject}.>")
         } else {
             subject.to_owned()
@@ -46,37 +46,37 @@ impl Worker<'_> {
         let mut messages = self.client.subscribe(&subject).await?;
         self.client.flush().await?;
         // Each subscriber gets all messages.
-        while self.figures.messages < self.bench.messages {
+        while self.stats.messages < self.bench.messages {
             messages.next().await.context("the connection was lost")?;
             // The clock starts with the first message.
-            self.begin();
-            self.figures.messages += 1;
-            self.count(1);
+            self.start_clock();
+            self.stats.messages += 1;
+            self.add_progress(1);
         }
-        self.figures.end();
+        self.stats.end();
         Ok(())
     }
 
     pub(super) async fn request(&mut self) -> anyhow::Result<()> {
         let (bench, client) = (self.bench, self.client.clone());
-        let subject = bench.session.args.need("subject")?;
-        self.begin();
-        while self.goes_on(self.figures.messages).await {
-            let begun = Instant::now();
+        let subject = bench.session.args.require("subject")?;
+        self.start_clock();
+        while self.should_continue(self.stats.messages).await {
+            let started = Instant::now();
             client
                 .request_with_headers(subject, &bench.headers, &bench.payload)
                 .await?;
-            self.figures.record(begun.elapsed());
-            self.figures.messages += 1;
-            self.count(1);
+            self.stats.record(started.elapsed());
+            self.stats.messages += 1;
+            self.add_progress(1);
         }
-        self.figures.end();
+        self.stats.end();
         Ok(())
     }
 
     /// Replies to requests until interrupted.
     pub(super) async fn serve(&self) -> anyhow::Result<()> {
-        let subject = self.bench.session.args.need("subject")?;
+        let subject = self.bench.session.args.require("subject")?;
         let mut requests = self.client.queue_subscribe(subject, "natterjack-bench").await?;
         while let Some(request) = requests.next().await {
             if let Some(reply) = request.reply() {

@@ -3,8 +3,8 @@
 
 mod consume;
 mod core;
-mod figures;
 mod publish;
+mod stats;
 
 use std::borrow::Cow;
 use std::sync::Barrier;
@@ -12,24 +12,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
-use figures::Figures;
 use natterjack_client::{Client, HeaderBlock};
 use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
+use stats::Stats;
 
-use crate::publish::PAUSE;
-use crate::session::{Session, pause};
-use crate::values::ratio;
-use crate::view::output::note;
+use crate::publish::SLEEP_FLAG;
+use crate::session::{Session, sleep};
+use crate::values::to_f64;
+use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
-use crate::view::{human, say};
+use crate::view::{human, outln};
 
 /// Largest `max_payload` that a server can have.
 const PAYLOAD_MAX: i64 = 64 * 1024 * 1024;
 /// Maximum number of clients; each is a thread.
 const CLIENTS_MAX: u64 = 1024;
 /// A client updates the progress bar once per this many messages.
-const TICK: u64 = 256;
+const PROGRESS_BATCH: u64 = 256;
 
 /// Shared by all clients of a benchmark.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ struct Bench<'a> {
     duration: Duration,
     /// Messages per second per client; 0 is unlimited.
     rate: f64,
-    between: Duration,
+    sleep: Duration,
     progress: Progress,
     failed: AtomicU64,
     /// Only in multi-subject mode.
@@ -55,7 +55,7 @@ struct Bench<'a> {
 #[derive(Debug)]
 struct Subjects {
     /// Maximum number of subjects; 0 is unlimited.
-    most: u64,
+    max: u64,
     random: bool,
 }
 
@@ -68,8 +68,8 @@ struct Worker<'a> {
     count: u64,
     /// Number of messages assigned to the clients before this one.
     offset: u64,
-    figures: Figures,
-    uncounted: u64,
+    stats: Stats,
+    unreported: u64,
 }
 
 /// Name of a benchmark in its results.
@@ -99,37 +99,41 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let (clients, size, messages) = (bench.clients, bench.payload.len() as u64, bench.messages);
     let size_text = human::bytes(size);
     let count = human::count(messages.into());
-    note(format_args!(
+    log(format_args!(
         "Starting {} benchmark [clients={clients}, msg-size={size_text}, msgs={count}]",
         title(path)
     ));
     prepare(session, path).await?;
     let barrier = Barrier::new(usize::try_from(clients)?);
-    let results: Vec<anyhow::Result<Figures>> = std::thread::scope(|scope| {
+    let results: Vec<anyhow::Result<Stats>> = std::thread::scope(|scope| {
         let (bench, barrier) = (&bench, &barrier);
         let threads: Vec<_> = (0..clients)
             .map(|index| scope.spawn(move || client(bench, barrier, index)))
             .collect();
         threads
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("a benchmark client panicked"))))
+            .map(|thread| {
+                thread
+                    .join()
+                    .unwrap_or_else(|_| Err(anyhow!("a benchmark client panicked")))
+            })
             .collect()
     });
     drop(bench);
-    let results: Vec<Figures> = results.into_iter().collect::<anyhow::Result<_>>()?;
+    let results: Vec<Stats> = results.into_iter().collect::<anyhow::Result<_>>()?;
     if session.out.json {
-        return session.out.json(&figures::to_json(&results, size));
+        return session.out.json(&stats::to_json(&results, size));
     }
-    say!(session, "\n{}", figures::report(title(path), &results, size))?;
-    if let Some(file) = session.args.filled("csv") {
-        std::fs::write(file, figures::csv(&results, size)).with_context(|| file.to_owned())?;
-        say!(session, "Saved metric data in csv file {file}")?;
+    outln!(session, "\n{}", stats::report(title(path), &results, size))?;
+    if let Some(file) = session.args.non_empty("csv") {
+        std::fs::write(file, stats::csv(&results, size)).with_context(|| file.to_owned())?;
+        outln!(session, "Saved metric data in csv file {file}")?;
     }
     Ok(())
 }
 
 /// Connects one client, runs the benchmark and returns its statistics.
-fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<Figures> {
+fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<Stats> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -146,19 +150,19 @@ fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<Fi
         }
         let share = |index: u64| index * bench.messages / bench.clients;
         let (offset, count) = (share(index), share(index + 1) - share(index));
-        let figures = Figures::new()?;
+        let stats = Stats::new()?;
         let mut worker = Worker {
             bench,
             client,
             index,
             count,
             offset,
-            figures,
-            uncounted: 0,
+            stats,
+            unreported: 0,
         };
         let done = Box::pin(worker.run()).await;
         worker.client.close().await;
-        done.map(|()| worker.figures)
+        done.map(|()| worker.stats)
     })
 }
 
@@ -174,9 +178,9 @@ async fn prepare(session: &Session, path: &str) -> anyhow::Result<()> {
     if matches!(path, "bench js consume" | "bench js fetch") {
         consume::prepare(session).await?;
     }
-    if args.on("purge") && path.starts_with("bench js ") {
+    if args.is_on("purge") && path.starts_with("bench js ") {
         session
-            .api(&format!("STREAM.PURGE.{}", args.need("stream")?), &Value::Null)
+            .api(&format!("STREAM.PURGE.{}", args.require("stream")?), &Value::Null)
             .await?;
     }
     Ok(())
@@ -185,7 +189,7 @@ async fn prepare(session: &Session, path: &str) -> anyhow::Result<()> {
 impl<'a> Bench<'a> {
     fn new(session: &'a Session, path: &'a str) -> anyhow::Result<Self> {
         let args = &session.args;
-        let payload = match args.filled("payload") {
+        let payload = match args.non_empty("payload") {
             Some(file) => std::fs::read(file).with_context(|| file.to_owned())?,
             None => vec![b'x'; size(session, 128)?],
         };
@@ -197,9 +201,9 @@ impl<'a> Bench<'a> {
             args.duration(flag)
                 .map(|time| Duration::from_nanos(time.map_or(0, Nanos::as_u64)))
         };
-        let most = args.count("multisubjectmax")?.unwrap_or(0);
-        let random = args.on("multisubjectrandomize");
-        let subjects = args.on("multisubject").then_some(Subjects { most, random });
+        let max = args.count("multisubjectmax")?.unwrap_or(0);
+        let random = args.is_on("multisubjectrandomize");
+        let subjects = args.is_on("multisubject").then_some(Subjects { max, random });
         let duration = time("duration")?;
         let throughput = args.count("throughput")?.unwrap_or(0);
         let messages = if duration.is_zero() || throughput == 0 {
@@ -216,8 +220,8 @@ impl<'a> Bench<'a> {
             clients,
             messages,
             duration,
-            rate: ratio(throughput) / ratio(clients),
-            between: time(PAUSE)?,
+            rate: to_f64(throughput) / to_f64(clients),
+            sleep: time(SLEEP_FLAG)?,
             progress: Progress::new(args.switch("progress") != Some(false), messages, Unit::Messages),
             failed: AtomicU64::new(0),
             subjects,
@@ -247,27 +251,27 @@ impl Worker<'_> {
     }
 
     /// Whether to continue after `done` messages. Sleeps first, as `--sleep` and `--throughput` require.
-    async fn goes_on(&self, done: u64) -> bool {
+    async fn should_continue(&self, done: u64) -> bool {
         let bench = self.bench;
-        if done > 0 && !bench.between.is_zero() {
-            pause(bench.between).await;
+        if done > 0 && !bench.sleep.is_zero() {
+            sleep(bench.sleep).await;
         }
         if bench.rate > 0.0 {
-            let due = Duration::from_secs_f64(ratio(done) / bench.rate);
-            pause(due.saturating_sub(self.figures.elapsed())).await;
+            let due = Duration::from_secs_f64(to_f64(done) / bench.rate);
+            sleep(due.saturating_sub(self.stats.elapsed())).await;
         }
         if bench.duration.is_zero() || bench.rate > 0.0 {
             done < self.count
         } else {
-            self.figures.elapsed() < bench.duration
+            self.stats.elapsed() < bench.duration
         }
     }
 
     /// Adds messages to the progress bar, in batches.
-    fn count(&mut self, more: u64) {
-        self.uncounted += more;
-        if self.uncounted >= TICK {
-            self.bench.progress.add(std::mem::take(&mut self.uncounted));
+    fn add_progress(&mut self, more: u64) {
+        self.unreported += more;
+        if self.unreported >= PROGRESS_BATCH {
+            self.bench.progress.add(std::mem::take(&mut self.unreported));
         }
     }
 
@@ -281,22 +285,22 @@ impl Worker<'_> {
         } else {
             self.offset + number
         };
-        let number = if subjects.most > 0 {
-            number % subjects.most
+        let number = if subjects.max > 0 {
+            number % subjects.max
         } else {
             number
         };
         Cow::Owned(format!("{base}.{number}"))
     }
 
-    fn begin(&mut self) -> Instant {
-        self.figures.begin()
+    fn start_clock(&mut self) -> Instant {
+        self.stats.begin()
     }
 }
 
 /// The payload size from `--size`, or `default`.
-pub(crate) fn size(session: &Session, otherwise: i64) -> anyhow::Result<usize> {
-    let size = session.args.size("size")?.unwrap_or(otherwise).max(0);
+pub(crate) fn size(session: &Session, default: i64) -> anyhow::Result<usize> {
+    let size = session.args.size("size")?.unwrap_or(default).max(0);
     if size > PAYLOAD_MAX {
         bail!("--size {size}: no server accepts more than {PAYLOAD_MAX} bytes");
     }
@@ -305,10 +309,10 @@ pub(crate) fn size(session: &Session, otherwise: i64) -> anyhow::Result<usize> {
 
 /// The stream of the benchmark.
 fn stream(session: &Session) -> anyhow::Result<&str> {
-    session.args.need("stream")
+    session.args.require("stream")
 }
 
 /// Direct get request for `count` messages starting at `seq`.
-fn from_sequence(seq: u64, count: u64, filter: &str) -> Value {
+fn batch_request(seq: u64, count: u64, filter: &str) -> Value {
     json!({"seq": seq, "batch": count, "next_by_subj": filter})
 }

@@ -5,45 +5,45 @@ use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
 
 use crate::args::Args;
-use crate::fields::{self, As, Field};
-use crate::{ask, pull, values};
+use crate::fields::{self, Field, FieldType};
+use crate::{prompt, pull, values};
 
-const ACK: As = As::Word(&[
+const ACK: FieldType = FieldType::Keyword(&[
     ("none", "none"),
     ("all", "all"),
     ("explicit", "explicit"),
     ("flow_control", "flow_control"),
 ]);
-const REPLAY: As = As::Word(&[("instant", "instant"), ("original", "original")]);
+const REPLAY: FieldType = FieldType::Keyword(&[("instant", "instant"), ("original", "original")]);
 
 /// Flags of `consumer add`, `edit` and `copy`.
 const FIELDS: &[Field] = &[
-    ("description", "description", As::Text),
-    ("target", "deliver_subject", As::Text),
-    ("deliver-group", "deliver_group", As::Text),
+    ("description", "description", FieldType::Text),
+    ("target", "deliver_subject", FieldType::Text),
+    ("deliver-group", "deliver_group", FieldType::Text),
     ("ack", "ack_policy", ACK),
-    ("wait", "ack_wait", As::Duration),
+    ("wait", "ack_wait", FieldType::Duration),
     ("replay", "replay_policy", REPLAY),
-    ("max-deliver", "max_deliver", As::Number),
-    ("max-outstanding", "max_ack_pending", As::Number),
-    ("max-pending", "max_ack_pending", As::Number),
-    ("max-waiting", "max_waiting", As::Number),
-    ("max-pull-batch", "max_batch", As::Number),
-    ("max-pull-expire", "max_expires", As::Duration),
-    ("max-pull-bytes", "max_bytes", As::Number),
-    ("bps", "rate_limit_bps", As::Number),
-    ("heartbeat", "idle_heartbeat", As::Duration),
-    ("flow-control", "flow_control", As::Switch),
-    ("headers-only", "headers_only", As::Switch),
-    ("inactive-threshold", "inactive_threshold", As::Duration),
-    ("memory", "mem_storage", As::Switch),
-    ("replicas", "num_replicas", As::Number),
-    ("metadata", "metadata", As::Pairs),
-    ("pinned-ttl", "priority_timeout", As::Duration),
+    ("max-deliver", "max_deliver", FieldType::Number),
+    ("max-outstanding", "max_ack_pending", FieldType::Number),
+    ("max-pending", "max_ack_pending", FieldType::Number),
+    ("max-waiting", "max_waiting", FieldType::Number),
+    ("max-pull-batch", "max_batch", FieldType::Number),
+    ("max-pull-expire", "max_expires", FieldType::Duration),
+    ("max-pull-bytes", "max_bytes", FieldType::Number),
+    ("bps", "rate_limit_bps", FieldType::Number),
+    ("heartbeat", "idle_heartbeat", FieldType::Duration),
+    ("flow-control", "flow_control", FieldType::Switch),
+    ("headers-only", "headers_only", FieldType::Switch),
+    ("inactive-threshold", "inactive_threshold", FieldType::Duration),
+    ("memory", "mem_storage", FieldType::Switch),
+    ("replicas", "num_replicas", FieldType::Number),
+    ("metadata", "metadata", FieldType::Pairs),
+    ("pinned-ttl", "priority_timeout", FieldType::Duration),
 ];
 
 /// Flags that name priority groups, each with the priority policy it selects.
-const GROUPS: [(&str, &str); 3] = [
+const PRIORITY_GROUP_FLAGS: [(&str, &str); 3] = [
     ("pinned-groups", "pinned_client"),
     ("overflow-groups", "overflow"),
     ("prioritized-groups", "prioritized"),
@@ -51,23 +51,23 @@ const GROUPS: [(&str, &str); 3] = [
 
 /// Builds the configuration for `consumer add`.
 pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
-    let may_ask = ask::possible() && !args.on("defaults") && !args.given("config");
+    let may_prompt = prompt::is_interactive() && !args.is_on("defaults") && !args.given("config");
     let mut config = args
-        .filled("config")
+        .non_empty("config")
         .map_or_else(|| Ok(json!({})), fields::from_file)?;
-    if let Some(name) = args.filled("consumer") {
-        set_name(&mut config, name, args.on("ephemeral"));
-    } else if config["durable_name"].is_null() && config["name"].is_null() && !args.on("ephemeral") {
-        if !may_ask {
+    if let Some(name) = args.non_empty("consumer") {
+        set_name(&mut config, name, args.is_on("ephemeral"));
+    } else if config["durable_name"].is_null() && config["name"].is_null() && !args.is_on("ephemeral") {
+        if !may_prompt {
             bail!("the name of the consumer is missing; use --ephemeral for an unnamed consumer");
         }
-        set_name(&mut config, &ask::line("Name of the consumer", "")?, false);
+        set_name(&mut config, &prompt::line("Name of the consumer", "")?, false);
     }
     apply(&mut config, args)?;
-    if may_ask {
-        questions(&mut config, args)?;
+    if may_prompt {
+        prompt_for_settings(&mut config, args)?;
     }
-    if args.on("pull") || config["deliver_subject"].as_str() == Some("") {
+    if args.is_on("pull") || config["deliver_subject"].as_str() == Some("") {
         remove(&mut config, "deliver_subject");
     }
     let is_push = !config["deliver_subject"].is_null();
@@ -102,17 +102,17 @@ fn remove(config: &mut Value, key: &str) {
 }
 
 /// Prompts for the main settings that no flag has set.
-fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
-    if !args.given("target") && !args.on("pull") {
-        let target = ask::line("Deliver subject, or pull for a pull consumer", "pull")?;
+fn prompt_for_settings(config: &mut Value, args: &Args) -> anyhow::Result<()> {
+    if !args.given("target") && !args.is_on("pull") {
+        let target = prompt::line("Deliver subject, or pull for a pull consumer", "pull")?;
         if target != "pull" {
             config["deliver_subject"] = target.into();
         }
     }
     if !args.given("deliver") {
-        start(
+        set_deliver_policy(
             config,
-            &ask::line(
+            &prompt::line(
                 "Start at (all, new, last, subject, a sequence, or an age such as 1h)",
                 "all",
             )?,
@@ -125,12 +125,12 @@ fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
             "none"
         };
         let question = "Ack policy (explicit, all, none)";
-        config["ack_policy"] = ask::value(question, default, |text| fields::value(ACK, text))?;
+        config["ack_policy"] = prompt::value(question, default, |text| fields::value(ACK, text))?;
     }
     if !args.given("filter") {
-        let filter = ask::line("Filter subjects, separated by commas", "all")?;
+        let filter = prompt::line("Filter subjects, separated by commas", "all")?;
         if filter != "all" {
-            pull::filters(config, &values::split(&filter));
+            pull::set_filters(config, &values::split(&filter));
         }
     }
     Ok(())
@@ -139,13 +139,13 @@ fn questions(config: &mut Value, args: &Args) -> anyhow::Result<()> {
 /// Applies the command-line flags to `config`.
 pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     fields::apply(config, args, FIELDS)?;
-    if let Some(deliver) = args.filled("deliver") {
-        start(config, deliver)?;
+    if let Some(deliver) = args.non_empty("deliver") {
+        set_deliver_policy(config, deliver)?;
     }
     if args.given("filter") {
         remove(config, "filter_subject");
         remove(config, "filter_subjects");
-        pull::filters(config, &args.list("filter"));
+        pull::set_filters(config, &args.list("filter"));
     }
     if config["deliver_policy"] == "last_per_subject"
         && config["filter_subject"].is_null()
@@ -159,18 +159,21 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
         }
         config["sample_freq"] = percent.to_string().into();
     }
-    if let Some(until) = args.filled("pause") {
-        config["pause_until"] = values::when(until, 1)
+    if let Some(until) = args.non_empty("pause") {
+        config["pause_until"] = values::time(until, 1)
             .map_err(anyhow::Error::msg)?
             .to_string()
             .into();
     }
-    match args.filled("backoff") {
+    match args.non_empty("backoff") {
         Some("none") => remove(config, "backoff"),
         Some(_) => config["backoff"] = backoff(args)?,
         None => {}
     }
-    let groups: Vec<_> = GROUPS.iter().filter(|(flag, _)| args.given(flag)).collect();
+    let groups: Vec<_> = PRIORITY_GROUP_FLAGS
+        .iter()
+        .filter(|(flag, _)| args.given(flag))
+        .collect();
     match groups.as_slice() {
         [] => {}
         [(flag, policy)] => {
@@ -183,7 +186,7 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
 }
 
 /// Sets the deliver policy from a `--deliver` value.
-fn start(config: &mut Value, text: &str) -> anyhow::Result<()> {
+fn set_deliver_policy(config: &mut Value, text: &str) -> anyhow::Result<()> {
     remove(config, "opt_start_seq");
     remove(config, "opt_start_time");
     let policy = match text.to_lowercase().as_str() {
@@ -196,7 +199,7 @@ fn start(config: &mut Value, text: &str) -> anyhow::Result<()> {
             "by_start_sequence"
         }
         _ => {
-            let time = values::when(text, -1);
+            let time = values::time(text, -1);
             let time = time.map_err(|_| {
                 anyhow::anyhow!("--deliver {text:?}: expected all, new, last, subject, a sequence or an age")
             })?;
@@ -211,13 +214,13 @@ fn start(config: &mut Value, text: &str) -> anyhow::Result<()> {
 /// Builds a linear backoff schedule for redeliveries.
 fn backoff(args: &Args) -> anyhow::Result<Value> {
     let steps = args.number("backoff-steps")?.unwrap_or(10).clamp(1, 1000);
-    let least = args.duration("backoff-min")?.unwrap_or(Nanos::from_secs(60)).0;
-    let most = args.duration("backoff-max")?.unwrap_or(Nanos::from_secs(1200)).0;
-    if least <= 0 || most < least {
+    let min = args.duration("backoff-min")?.unwrap_or(Nanos::from_secs(60)).0;
+    let max = args.duration("backoff-max")?.unwrap_or(Nanos::from_secs(1200)).0;
+    if min <= 0 || max < min {
         bail!("--backoff-min must be positive and at most --backoff-max");
     }
-    let step = (most - least) / (steps - 1).max(1);
-    Ok((0..steps).map(|at| least + at * step).collect())
+    let step = (max - min) / (steps - 1).max(1);
+    Ok((0..steps).map(|index| min + index * step).collect())
 }
 
 #[cfg(test)]
@@ -225,13 +228,13 @@ mod tests {
     use super::*;
     use std::ffi::OsString;
 
-    fn made(line: &str) -> anyhow::Result<Value> {
-        new(&Args::read(line.split(' ').map(OsString::from).collect()).unwrap())
+    fn build(line: &str) -> anyhow::Result<Value> {
+        new(&Args::parse(line.split(' ').map(OsString::from).collect()).unwrap())
     }
 
     #[test]
-    fn flags_make_a_configuration() {
-        let config = made(
+    fn flags_build_a_configuration() {
+        let config = build(
             "con add ORDERS C --pull --filter a,b --ack explicit --deliver last --replay instant --sample 100 \
              --max-deliver 20 --max-pending 5 --backoff linear --backoff-steps 3",
         );
@@ -245,14 +248,14 @@ mod tests {
             config["backoff"],
             json!([60_000_000_000u64, 630_000_000_000u64, 1_200_000_000_000u64])
         );
-        let config = made("con add ORDERS M --target m.x --deliver 5 --filter=").unwrap();
+        let config = build("con add ORDERS M --target m.x --deliver 5 --filter=").unwrap();
         assert_eq!(
             (&config["ack_policy"], &config["opt_start_seq"]),
             (&json!("none"), &json!(5))
         );
         assert!(config["filter_subject"].is_null());
-        assert!(made("con add ORDERS").is_err() && made("con add O C --deliver soon").is_err());
-        assert!(made("con add O C --sample 101").is_err());
-        assert!(made("con add O --ephemeral").unwrap()["durable_name"].is_null());
+        assert!(build("con add ORDERS").is_err() && build("con add O C --deliver soon").is_err());
+        assert!(build("con add O C --sample 101").is_err());
+        assert!(build("con add O --ephemeral").unwrap()["durable_name"].is_null());
     }
 }

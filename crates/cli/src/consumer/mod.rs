@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 
 use crate::balance::Group;
 use crate::expression::Expression;
-use crate::session::{Session, token, typed};
+use crate::session::{Session, from_value, validate_name};
 use crate::stream::report::{leaders, number, replicas};
-use crate::stream::{self, show::capital};
-use crate::values::{self, now, ratio};
-use crate::view::output::note;
-use crate::view::{Cell, Table, human, say};
-use crate::{ask, balance, fields, graph};
+use crate::stream::{self, show::capitalize};
+use crate::values::{self, now, to_f64};
+use crate::view::output::log;
+use crate::view::{Cell, Table, human, outln};
+use crate::{balance, fields, graph, prompt};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -27,9 +27,9 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "consumer copy" => copy(session).await,
         "consumer edit" => edit(session).await,
         "consumer ls" => list(session).await,
-        "consumer info" => print_chosen(session, false).await,
+        "consumer info" => print_selected(session, false).await,
         "consumer explain" => explain(session).await,
-        "consumer state" => print_chosen(session, true).await,
+        "consumer state" => print_selected(session, true).await,
         "consumer rm" => remove(session).await,
         "consumer next" => next::run(session).await,
         "consumer sub" => next::subscribe(session).await,
@@ -41,7 +41,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "consumer unpin" => unpin(session).await,
         "consumer cluster step-down" => step_down(session).await,
         "consumer cluster balance" => {
-            let consumers = found(session).await?;
+            let consumers = matching(session).await?;
             let name = |c: &ConsumerInfo| format!("{}.{}", c.stream_name, c.name);
             let groups = consumers
                 .iter()
@@ -49,8 +49,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             balance::leaders(session, "CONSUMER", groups.collect()).await
         }
         "consumer cluster evacuate" => {
-            let (stream, consumer) = both(session).await?;
-            let peer = session.need("peer", "Server to evacuate")?;
+            let (stream, consumer) = select_stream_and_consumer(session).await?;
+            let peer = session.require_or_prompt("peer", "Server to evacuate")?;
             session.confirm(&format!(
                 "move consumer {consumer} of stream {stream} off server {peer}"
             ))?;
@@ -60,31 +60,31 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
                     &json!({"peer": peer}),
                 )
                 .await?;
-            Ok(say!(
+            Ok(outln!(
                 session,
                 "Consumer {stream} > {consumer} is being moved off server {peer}"
             )?)
         }
         "consumer graph" => {
-            let (stream, consumer) = both(session).await?;
+            let (stream, consumer) = select_stream_and_consumer(session).await?;
             let title = format!("Statistics of consumer {stream} > {consumer}");
-            let look = async || Ok(graph::of_consumer(&info(session, &stream, &consumer).await?));
-            graph::run(session, &title, look).await
+            let poll = async || Ok(graph::consumer_samples(&info(session, &stream, &consumer).await?));
+            graph::run(session, &title, poll).await
         }
         _ => bail!("{path} is not implemented"),
     }
 }
 
 /// The consumer name from the arguments. If it is missing, offers a choice on a terminal.
-async fn chosen(session: &Session, stream: &str) -> anyhow::Result<String> {
-    if let Some(name) = session.args.filled("consumer") {
-        return Ok(token(name)?.to_owned());
+async fn select_consumer(session: &Session, stream: &str) -> anyhow::Result<String> {
+    if let Some(name) = session.args.non_empty("consumer") {
+        return Ok(validate_name(name)?.to_owned());
     }
-    if !ask::possible() || session.args.on("no-select") {
+    if !prompt::is_interactive() || session.args.is_on("no-select") {
         bail!("the name of the consumer is missing");
     }
     let names = session
-        .pages(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
+        .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
         .await?;
     let names: Vec<String> = names
         .iter()
@@ -93,37 +93,41 @@ async fn chosen(session: &Session, stream: &str) -> anyhow::Result<String> {
     if names.is_empty() {
         bail!("stream {stream} has no consumers");
     }
-    ask::choose("Which consumer", &names)
+    prompt::choose("Which consumer", &names)
 }
 
-async fn both(session: &Session) -> anyhow::Result<(String, String)> {
-    let stream = stream::chosen(session).await?;
-    let consumer = chosen(session, &stream).await?;
+async fn select_stream_and_consumer(session: &Session) -> anyhow::Result<(String, String)> {
+    let stream = stream::select_stream(session).await?;
+    let consumer = select_consumer(session, &stream).await?;
     Ok((stream, consumer))
 }
 
 /// Prints why a consumer is not delivering, using Natterjack's `CONSUMER.EXPLAIN` API.
 async fn explain(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
-    let call = format!("CONSUMER.EXPLAIN.{}.{}", token(&stream)?, token(&consumer)?);
-    let answer = session.api(&call, &Value::Null).await?;
-    let reasons = answer["reasons"].as_array().cloned().unwrap_or_default();
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
+    let call = format!(
+        "CONSUMER.EXPLAIN.{}.{}",
+        validate_name(&stream)?,
+        validate_name(&consumer)?
+    );
+    let response = session.api(&call, &Value::Null).await?;
+    let reasons = response["reasons"].as_array().cloned().unwrap_or_default();
     if session.out.json {
         return session.out.json(&reasons.into());
     }
     if reasons.is_empty() {
-        return Ok(say!(
+        return Ok(outln!(
             session,
             "Consumer {stream} > {consumer} is delivering: nothing is blocking it"
         )?);
     }
-    say!(
+    outln!(
         session,
         "Consumer {stream} > {consumer} is not delivering at the moment:\n"
     )?;
     for reason in &reasons {
         let text = |key: &str| reason[key].as_str().unwrap_or_default();
-        say!(session, "  - {}: {}", text("text"), text("advice"))?;
+        outln!(session, "  - {}: {}", text("text"), text("advice"))?;
     }
     Ok(())
 }
@@ -131,7 +135,11 @@ async fn explain(session: &Session) -> anyhow::Result<()> {
 async fn info(session: &Session, stream: &str, consumer: &str) -> anyhow::Result<Value> {
     session
         .api(
-            &format!("CONSUMER.INFO.{}.{}", token(stream)?, token(consumer)?),
+            &format!(
+                "CONSUMER.INFO.{}.{}",
+                validate_name(stream)?,
+                validate_name(consumer)?
+            ),
             &Value::Null,
         )
         .await
@@ -146,19 +154,24 @@ fn print(session: &Session, mut info: Value, only_state: bool) -> anyhow::Result
     }
     session
         .out
-        .sheet(&show::sheet(&typed::<ConsumerInfo>(&info)?, only_state))
+        .sheet(&show::sheet(&from_value::<ConsumerInfo>(&info)?, only_state))
 }
 
-async fn print_chosen(session: &Session, only_state: bool) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
+async fn print_selected(session: &Session, only_state: bool) -> anyhow::Result<()> {
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
     print(session, info(session, &stream, &consumer).await?, only_state)
 }
 
 /// Creates or updates a consumer.
-async fn put(session: &Session, stream: &str, config: &Value, action: &str) -> anyhow::Result<Value> {
-    let mut call = format!("CONSUMER.CREATE.{}", token(stream)?);
+async fn create_or_update(
+    session: &Session,
+    stream: &str,
+    config: &Value,
+    action: &str,
+) -> anyhow::Result<Value> {
+    let mut call = format!("CONSUMER.CREATE.{}", validate_name(stream)?);
     if let Some(name) = config["name"].as_str().filter(|name| !name.is_empty()) {
-        call = format!("{call}.{}", token(name)?);
+        call = format!("{call}.{}", validate_name(name)?);
         if let Some(filter) = config["filter_subject"]
             .as_str()
             .filter(|filter| !filter.is_empty())
@@ -176,41 +189,45 @@ async fn put(session: &Session, stream: &str, config: &Value, action: &str) -> a
 
 async fn create(session: &Session, stream: &str, config: &Value) -> anyhow::Result<()> {
     let args = &session.args;
-    if args.on("validate") {
+    if args.is_on("validate") {
         session.out.json(config)?;
-        typed::<natterjack_jsapi::consumer::ConsumerConfig>(config)?;
-        return Ok(say!(session, "\nThe configuration is valid")?);
+        from_value::<natterjack_jsapi::consumer::ConsumerConfig>(config)?;
+        return Ok(outln!(session, "\nThe configuration is valid")?);
     }
-    if let Some(file) = args.filled("output") {
+    if let Some(file) = args.non_empty("output") {
         return Ok(std::fs::write(file, serde_json::to_vec_pretty(config)?)?);
     }
-    print(session, put(session, stream, config, "create").await?, false)
+    print(
+        session,
+        create_or_update(session, stream, config, "create").await?,
+        false,
+    )
 }
 
 async fn add(session: &Session) -> anyhow::Result<()> {
-    let stream = stream::chosen(session).await?;
+    let stream = stream::select_stream(session).await?;
     let config = config::new(&session.args)?;
     create(session, &stream, &config).await
 }
 
 async fn copy(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let stream = args.need("stream")?;
-    let mut config = info(session, stream, args.need("source")?).await?["config"].take();
-    fields::without_server_metadata(&mut config);
-    config::set_name(&mut config, args.need("destination")?, args.on("ephemeral"));
+    let stream = args.require("stream")?;
+    let mut config = info(session, stream, args.require("source")?).await?["config"].take();
+    fields::strip_server_metadata(&mut config);
+    config::set_name(&mut config, args.require("destination")?, args.is_on("ephemeral"));
     config::apply(&mut config, args)?;
     create(session, stream, &config).await
 }
 
 async fn edit(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let (stream, consumer) = both(session).await?;
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
     let mut old = info(session, &stream, &consumer).await?["config"].take();
-    fields::without_server_metadata(&mut old);
-    let mut new = match args.filled("config") {
+    fields::strip_server_metadata(&mut old);
+    let mut new = match args.non_empty("config") {
         Some(file) => fields::from_file(file)?,
-        None if args.on("interactive") => crate::edit::json(&old)?,
+        None if args.is_on("interactive") => crate::edit::json(&old)?,
         None => old.clone(),
     };
     config::apply(&mut new, args)?;
@@ -221,45 +238,49 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     }
     let differences = fields::differences(&old, &new);
     if differences.is_empty() {
-        note("No difference in configuration");
+        log("No difference in configuration");
         return Ok(());
     }
     if !session.out.json {
-        say!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
+        outln!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
     }
-    if args.on("dry-run") {
+    if args.is_on("dry-run") {
         bail!("nothing was changed because of --dry-run");
     }
-    if ask::possible() {
+    if prompt::is_interactive() {
         session.confirm(&format!("edit consumer {consumer} of stream {stream}"))?;
     }
-    print(session, put(session, &stream, &new, "update").await?, false)
+    print(
+        session,
+        create_or_update(session, &stream, &new, "update").await?,
+        false,
+    )
 }
 
-async fn all(session: &Session, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
+async fn list_infos(session: &Session, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
     let all = session
-        .pages(&format!("CONSUMER.LIST.{stream}"), json!({}), "consumers")
+        .api_paged(&format!("CONSUMER.LIST.{stream}"), json!({}), "consumers")
         .await?;
-    all.iter().map(typed).collect()
+    all.iter().map(from_value).collect()
 }
 
 async fn list(session: &Session) -> anyhow::Result<()> {
-    let stream = stream::chosen(session).await?;
-    if session.out.json || session.args.on("names") {
+    let stream = stream::select_stream(session).await?;
+    if session.out.json || session.args.is_on("names") {
         let names = session
-            .pages(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
+            .api_paged(&format!("CONSUMER.NAMES.{stream}"), json!({}), "consumers")
             .await?;
         if session.out.json {
             return session.out.json(&names.into());
         }
         for name in names.iter().filter_map(Value::as_str) {
-            say!(session, "{name}")?;
+            outln!(session, "{name}")?;
         }
         return Ok(());
     }
-    let consumers = all(session, &stream).await?;
+    let consumers = list_infos(session, &stream).await?;
     if consumers.is_empty() {
-        return Ok(say!(session, "No Consumers defined")?);
+        return Ok(outln!(session, "No Consumers defined")?);
     }
     session.out.table(&table(&consumers))
 }
@@ -289,7 +310,7 @@ fn table(consumers: &[ConsumerInfo]) -> Table {
 }
 
 async fn remove(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
     session.confirm(&format!("delete consumer {consumer} of stream {stream}"))?;
     session
         .api(&format!("CONSUMER.DELETE.{stream}.{consumer}"), &Value::Null)
@@ -298,11 +319,11 @@ async fn remove(session: &Session) -> anyhow::Result<()> {
 }
 
 async fn report(session: &Session) -> anyhow::Result<()> {
-    let stream = stream::chosen(session).await?;
+    let stream = stream::select_stream(session).await?;
     let messages = stream::info(session, &stream).await?["state"]["messages"]
         .as_u64()
         .unwrap_or(0);
-    let consumers = all(session, &stream).await?;
+    let consumers = list_infos(session, &stream).await?;
     let headers = [
         "Consumer",
         "Mode",
@@ -319,7 +340,7 @@ async fn report(session: &Session) -> anyhow::Result<()> {
     let mut table = Table::new(title, &headers);
     for consumer in &consumers {
         let config = &consumer.config;
-        let share = values::whole(100.0 * ratio(consumer.num_pending) / ratio(messages.max(1)));
+        let share = values::truncate(100.0 * to_f64(consumer.num_pending) / to_f64(messages.max(1)));
         let pending = human::count(consumer.num_pending.into());
         let pending = if consumer.num_pending > 0 {
             format!("{pending} / {share}%")
@@ -333,7 +354,7 @@ async fn report(session: &Session) -> anyhow::Result<()> {
             } else {
                 "Push"
             }),
-            Cell::from(capital(config.ack_policy.as_str())),
+            Cell::from(capitalize(config.ack_policy.as_str())),
             Cell::from(config.ack_wait),
             number(session, consumer.num_ack_pending.unsigned_abs()),
             number(session, consumer.num_redelivered.unsigned_abs()),
@@ -344,7 +365,7 @@ async fn report(session: &Session) -> anyhow::Result<()> {
         ]);
     }
     session.out.table(&table)?;
-    if session.args.on("leaders") {
+    if session.args.is_on("leaders") {
         let groups = consumers.iter().filter_map(|consumer| consumer.cluster.as_ref());
         session.out.table(&leaders(groups, "Consumers"))?;
     }
@@ -353,26 +374,26 @@ async fn report(session: &Session) -> anyhow::Result<()> {
 
 type Condition = Box<dyn Fn(&ConsumerInfo) -> bool>;
 /// Extracts a counter from a consumer's info.
-type Count = fn(&ConsumerInfo) -> u64;
+type Counter = fn(&ConsumerInfo) -> u64;
 
 /// The stream's consumers that match the filter flags.
-async fn found(session: &Session) -> anyhow::Result<Vec<ConsumerInfo>> {
+async fn matching(session: &Session) -> anyhow::Result<Vec<ConsumerInfo>> {
     let args = &session.args;
-    let stream = stream::chosen(session).await?;
+    let stream = stream::select_stream(session).await?;
     let conditions = conditions(session)?;
-    let wanted = !args.on("invert");
-    let mut consumers = all(session, &stream).await?;
+    let wanted = !args.is_on("invert");
+    let mut consumers = list_infos(session, &stream).await?;
     consumers.retain(|consumer| conditions.iter().all(|condition| condition(consumer) == wanted));
     Ok(consumers)
 }
 
 async fn find(session: &Session) -> anyhow::Result<()> {
-    let consumers = found(session).await?;
+    let consumers = matching(session).await?;
     if session.out.json {
         return session.out.table(&table(&consumers));
     }
     for consumer in consumers {
-        say!(session, "{}", consumer.name)?;
+        outln!(session, "{}", consumer.name)?;
     }
     Ok(())
 }
@@ -381,14 +402,14 @@ async fn find(session: &Session) -> anyhow::Result<()> {
 fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
     let args = &session.args;
     let mut all: Vec<Condition> = Vec::new();
-    let fewer: [(&str, Count); 3] = [
+    let upper_bounds: [(&str, Counter); 3] = [
         ("waiting", |c| c.num_waiting.unsigned_abs()),
         ("ack-pending", |c| c.num_ack_pending.unsigned_abs()),
         ("pending", |c| c.num_pending),
     ];
-    for (flag, value) in fewer {
-        if let Some(most) = args.count(flag)? {
-            all.push(Box::new(move |consumer| value(consumer) < most));
+    for (flag, value) in upper_bounds {
+        if let Some(max) = args.count(flag)? {
+            all.push(Box::new(move |consumer| value(consumer) < max));
         }
     }
     if let Some(idle) = args.duration("idle")? {
@@ -398,10 +419,10 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
     if let Some(age) = args.duration("created")? {
         all.push(Box::new(move |c| human::since(c.created, now()) >= age));
     }
-    if let Some(most) = args.number("replicas")? {
-        all.push(Box::new(move |c| c.config.num_replicas <= most));
+    if let Some(max) = args.number("replicas")? {
+        all.push(Box::new(move |c| c.config.num_replicas <= max));
     }
-    if let Some(leader) = args.filled("leader").map(Regex::new).transpose()? {
+    if let Some(leader) = args.non_empty("leader").map(Regex::new).transpose()? {
         all.push(Box::new(move |c| {
             c.cluster
                 .as_ref()
@@ -412,20 +433,22 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
         let required = |c: &ConsumerInfo| c.config.metadata.get("_nats.req.level")?.parse::<i64>().ok();
         all.push(Box::new(move |c| required(c).unwrap_or(0) >= level));
     }
-    if let Some(text) = args.filled("expression") {
+    if let Some(text) = args.non_empty("expression") {
         let expression = Expression::parse(text)?;
-        all.push(Box::new(move |c| expression.holds(&crate::expression::fields(c))));
+        all.push(Box::new(move |c| {
+            expression.is_true(&crate::expression::fields(c))
+        }));
     }
-    if args.on("pull") {
+    if args.is_on("pull") {
         all.push(Box::new(|c| c.config.deliver_subject.is_empty()));
     }
-    if args.on("push") {
+    if args.is_on("push") {
         all.push(Box::new(|c| !c.config.deliver_subject.is_empty()));
     }
-    if args.on("bound") {
+    if args.is_on("bound") {
         all.push(Box::new(|c| c.push_bound || c.num_waiting > 0));
     }
-    if args.on("pinned") {
+    if args.is_on("pinned") {
         all.push(Box::new(|c| {
             !c.priority_groups.is_empty()
                 && c.priority_groups
@@ -437,18 +460,18 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
 }
 
 async fn pause(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
-    let until = session.need("until", "Pause until (a time, or a duration such as 1h)")?;
-    let until = values::when(&until, 1).map_err(|error| anyhow::anyhow!("until {until:?}: {error}"))?;
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
+    let until = session.require_or_prompt("until", "Pause until (a time, or a duration such as 1h)")?;
+    let until = values::time(&until, 1).map_err(|error| anyhow::anyhow!("until {until:?}: {error}"))?;
     let body = json!({"pause_until": until.to_string()});
-    let answer = session
+    let response = session
         .api(&format!("CONSUMER.PAUSE.{stream}.{consumer}"), &body)
         .await?;
     if session.out.json {
-        return session.out.json(&answer);
+        return session.out.json(&response);
     }
-    let left = show::seconds(Nanos(answer["pause_remaining"].as_i64().unwrap_or(0)));
-    Ok(say!(
+    let left = show::round_to_seconds(Nanos(response["pause_remaining"].as_i64().unwrap_or(0)));
+    Ok(outln!(
         session,
         "Paused {stream} > {consumer} until {} ({left})",
         human::time(until)
@@ -456,26 +479,26 @@ async fn pause(session: &Session) -> anyhow::Result<()> {
 }
 
 async fn resume(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
-    let before: ConsumerInfo = typed(&info(session, &stream, &consumer).await?)?;
-    let answer = session
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
+    let before: ConsumerInfo = from_value(&info(session, &stream, &consumer).await?)?;
+    let response = session
         .api(&format!("CONSUMER.PAUSE.{stream}.{consumer}"), &json!({}))
         .await?;
     if session.out.json {
-        return session.out.json(&answer);
+        return session.out.json(&response);
     }
     if !before.paused {
-        return Ok(say!(session, "Consumer {stream} > {consumer} was not paused")?);
+        return Ok(outln!(session, "Consumer {stream} > {consumer} was not paused")?);
     }
-    Ok(say!(
+    Ok(outln!(
         session,
         "Consumer {stream} > {consumer} was resumed while previously paused until {}",
-        human::time(show::until(&before))
+        human::time(show::paused_until(&before))
     )?)
 }
 
 async fn reset(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
     session.confirm(&format!("reset consumer {consumer} of stream {stream}"))?;
     let seq = session.args.count("sequence")?;
     let body = seq.map_or_else(|| json!({}), |seq| json!({"seq": seq}));
@@ -486,18 +509,18 @@ async fn reset(session: &Session) -> anyhow::Result<()> {
 }
 
 async fn unpin(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
-    let now: ConsumerInfo = typed(&info(session, &stream, &consumer).await?)?;
-    let mut pinned = now
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
+    let current: ConsumerInfo = from_value(&info(session, &stream, &consumer).await?)?;
+    let mut pinned = current
         .priority_groups
         .iter()
         .filter(|group| !group.pinned_client_id.is_empty());
     let Some(first) = pinned.next() else {
         bail!("no priority group of {stream} > {consumer} has a pinned client");
     };
-    let group = match session.args.filled("group") {
+    let group = match session.args.non_empty("group") {
         None if pinned.next().is_none() => first.group.clone(),
-        _ => session.need("group", "Group")?,
+        _ => session.require_or_prompt("group", "Group")?,
     };
     session.confirm(&format!("unpin the client of group {group}"))?;
     session
@@ -506,15 +529,15 @@ async fn unpin(session: &Session) -> anyhow::Result<()> {
             &json!({"group": group}),
         )
         .await?;
-    Ok(say!(
+    Ok(outln!(
         session,
         "Unpinned the client of {stream} > {consumer} > {group}"
     )?)
 }
 
 async fn step_down(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = both(session).await?;
-    let name = format!("{}.{}", token(&stream)?, token(&consumer)?);
+    let (stream, consumer) = select_stream_and_consumer(session).await?;
+    let name = format!("{}.{}", validate_name(&stream)?, validate_name(&consumer)?);
     print(
         session,
         crate::step_down::run(session, "CONSUMER", &name).await?,

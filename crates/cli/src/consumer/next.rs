@@ -7,18 +7,18 @@ use natterjack_client::Message;
 use natterjack_jsapi::Nanos;
 
 use crate::payload;
-use crate::pull::{Pull, delivery};
+use crate::pull::{Pull, parse_metadata};
 use crate::session::Session;
-use crate::view::{human, say};
+use crate::view::{human, outln};
 
 /// The ack payload selected by the flags, and the confirmation to print.
-fn answer(session: &Session) -> Option<(&'static str, &'static str)> {
+fn ack_kind(session: &Session) -> Option<(&'static str, &'static str)> {
     let args = &session.args;
-    if args.on("term") {
+    if args.is_on("term") {
         Some(("+TERM", "Terminated message"))
-    } else if args.on("nak") {
+    } else if args.is_on("nak") {
         Some(("-NAK", "Negative Acknowledged message"))
-    } else if args.on("ack") {
+    } else if args.is_on("ack") {
         Some(("+ACK", "Acknowledged message"))
     } else {
         None
@@ -27,7 +27,7 @@ fn answer(session: &Session) -> Option<(&'static str, &'static str)> {
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let (stream, consumer) = (args.need("stream")?, args.need("consumer")?);
+    let (stream, consumer) = (args.require("stream")?, args.require("consumer")?);
     let info = super::info(session, stream, consumer).await?;
     if info["config"]["deliver_subject"]
         .as_str()
@@ -42,7 +42,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let count = args.count("count")?.unwrap_or(1).max(1);
     let needs_ack = info["config"]["ack_policy"] != "none";
     let mut pull = Pull::new(session, stream, consumer).await?;
-    pull.ask(count, Some(wait)).await?;
+    pull.request(count, Some(wait)).await?;
     let mut received = 0;
     while let Some(message) = pull.next().await? {
         received += 1;
@@ -60,32 +60,32 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 
 async fn show(session: &Session, message: &Message, needs_ack: bool) -> anyhow::Result<()> {
     let is_json = session.out.json;
-    let is_raw = session.args.on("raw") || is_json;
-    let at = delivery(message).unwrap_or_default();
+    let is_raw = session.args.is_on("raw") || is_json;
+    let metadata = parse_metadata(message).unwrap_or_default();
     let subject = message.subject();
     if !is_raw {
         let time = jiff::Zoned::now().strftime("%H:%M:%S");
-        say!(
+        outln!(
             session,
             "[{time}] subj: {subject} / tries: {} / cons seq: {} / str seq: {} / pending: {}\n",
-            at.tries,
-            at.consumer_seq,
-            at.stream_seq,
-            human::count(at.pending.into())
+            metadata.delivered,
+            metadata.consumer_seq,
+            metadata.stream_seq,
+            human::count(metadata.pending.into())
         )?;
         payload::print_headers(session, message)?;
     }
     if is_json {
         payload::print_json(session, message).await?;
     } else {
-        payload::print(session, message.payload(), &subject, &at.stream).await?;
+        payload::print(session, message.payload(), &subject, &metadata.stream).await?;
     }
-    let answer = answer(session).filter(|_| needs_ack);
-    if let (Some((word, text)), Some(reply)) = (answer, message.reply()) {
+    let ack = ack_kind(session).filter(|_| needs_ack);
+    if let (Some((ack_body, text)), Some(reply)) = (ack, message.reply()) {
         // Wait for the server to confirm the ack, so that the message is not redelivered after the command exits.
-        session.request(&reply, word.as_bytes()).await?;
+        session.request(&reply, ack_body.as_bytes()).await?;
         if !is_raw {
-            say!(session, "\n{text}\n")?;
+            outln!(session, "\n{text}\n")?;
         }
     }
     Ok(())
@@ -94,15 +94,15 @@ async fn show(session: &Session, message: &Message, needs_ack: bool) -> anyhow::
 /// Prints messages until interrupted.
 pub(super) async fn subscribe(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let stream = crate::stream::chosen(session).await?;
-    let consumer = super::chosen(session, &stream).await?;
+    let stream = crate::stream::select_stream(session).await?;
+    let consumer = super::select_consumer(session, &stream).await?;
     let info = super::info(session, &stream, &consumer).await?;
     let needs_ack = info["config"]["ack_policy"] != "none";
     let subject = info["config"]["deliver_subject"].as_str().unwrap_or_default();
     if !subject.is_empty() {
         let client = session.client().await?;
         let group = args
-            .filled("deliver-group")
+            .non_empty("deliver-group")
             .or_else(|| info["config"]["deliver_group"].as_str());
         let mut messages = match group.filter(|group| !group.is_empty()) {
             Some(group) => client.queue_subscribe(subject, group).await?,
@@ -121,7 +121,7 @@ pub(super) async fn subscribe(session: &Session) -> anyhow::Result<()> {
     }
     let mut pull = Pull::new(session, &stream, &consumer).await?;
     loop {
-        pull.ask(1, Some(Duration::from_secs(30))).await?;
+        pull.request(1, Some(Duration::from_secs(30))).await?;
         while let Some(message) = pull.next().await? {
             show(session, &message, needs_ack).await?;
             session.out.flush()?;

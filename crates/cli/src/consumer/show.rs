@@ -3,7 +3,7 @@
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, PriorityPolicy, SequenceInfo};
 use natterjack_jsapi::{GoTime, Nanos};
 
-use crate::stream::show::{capital, capitals, cluster, levels};
+use crate::stream::show::{api_levels, capitalize, cluster, title_case};
 use crate::view::{Cell, Sheet, human};
 
 /// Shows a consumer's configuration and state, or only its state.
@@ -23,7 +23,7 @@ pub(super) fn sheet(info: &ConsumerInfo, only_state: bool) -> Sheet {
 }
 
 /// Describes the deliver policy.
-fn start(config: &ConsumerConfig) -> String {
+fn deliver_policy(config: &ConsumerConfig) -> String {
     match config.deliver_policy.as_str() {
         "by_start_time" => format!(
             "Since {}",
@@ -32,7 +32,7 @@ fn start(config: &ConsumerConfig) -> String {
                 .map_or_else(String::new, |time| time.to_string())
         ),
         "by_start_sequence" => format!("From Sequence {}", config.opt_start_seq),
-        policy => capitals(policy),
+        policy => title_case(policy),
     }
 }
 
@@ -52,11 +52,11 @@ fn configuration(sheet: &mut Sheet, info: &ConsumerInfo) {
         "Filter Subjects",
         config.filter_subjects.as_slice(),
     );
-    sheet.row("Deliver Policy", start(config));
+    sheet.row("Deliver Policy", deliver_policy(config));
     sheet.text("Deliver Queue Group", &config.deliver_group);
-    sheet.row("Ack Policy", capital(config.ack_policy.as_str()));
+    sheet.row("Ack Policy", capitalize(config.ack_policy.as_str()));
     sheet.row_if(config.ack_policy != AckPolicy::None, "Ack Wait", config.ack_wait);
-    sheet.row("Replay Policy", capital(config.replay_policy.as_str()));
+    sheet.row("Replay Policy", capitalize(config.replay_policy.as_str()));
     sheet.row_if(config.max_deliver > 0, "Maximum Deliveries", config.max_deliver);
     sheet.text("Sampling Rate", &config.sample_freq);
     limits(sheet, info);
@@ -99,7 +99,7 @@ fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
     sheet.row_if(config.mem_storage, "Memory Storage", true);
     if let Some(until) = config.pause_until.filter(|until| !until.is_zero()) {
         let left = if info.paused {
-            format!("{} remaining", seconds(info.pause_remaining))
+            format!("{} remaining", round_to_seconds(info.pause_remaining))
         } else {
             "passed".into()
         };
@@ -109,7 +109,7 @@ fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
         );
     }
     if config.priority_policy != PriorityPolicy::None {
-        sheet.row("Priority Policy", capitals(config.priority_policy.as_str()));
+        sheet.row("Priority Policy", title_case(config.priority_policy.as_str()));
         sheet.row("Priority Groups", config.priority_groups.as_slice());
         sheet.row_if(
             config.priority_timeout.0 > 0,
@@ -117,13 +117,13 @@ fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
             config.priority_timeout,
         );
     }
-    for (at, (key, value)) in config
+    for (index, (key, value)) in config
         .metadata
         .iter()
         .filter(|(key, _)| !key.starts_with("_nats."))
         .enumerate()
     {
-        if at == 0 {
+        if index == 0 {
             sheet.section("Metadata");
         }
         sheet.row(key, value);
@@ -131,13 +131,13 @@ fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
 }
 
 /// Formats a consumer and stream sequence pair, with the time since its last activity.
-fn sequences(info: &ConsumerInfo, at: &SequenceInfo, what: &str) -> String {
+fn sequences(info: &ConsumerInfo, position: &SequenceInfo, what: &str) -> String {
     let sequences = format!(
         "Consumer sequence: {} Stream sequence: {}",
-        human::count(at.consumer_seq.into()),
-        human::count(at.stream_seq.into())
+        human::count(position.consumer_seq.into()),
+        human::count(position.stream_seq.into())
     );
-    match at.last_active {
+    match position.last_active {
         Some(time) => format!(
             "{sequences} {what}: {} ago",
             human::duration(human::since(time, info.ts))
@@ -147,55 +147,55 @@ fn sequences(info: &ConsumerInfo, at: &SequenceInfo, what: &str) -> String {
 }
 
 /// When a paused consumer resumes.
-pub(super) fn until(info: &ConsumerInfo) -> GoTime {
+pub(super) fn paused_until(info: &ConsumerInfo) -> GoTime {
     GoTime(info.ts.0.saturating_add(info.pause_remaining.0))
 }
 
 /// Rounds a duration to whole seconds.
-pub(super) fn seconds(time: Nanos) -> Nanos {
+pub(super) fn round_to_seconds(time: Nanos) -> Nanos {
     Nanos(time.0.saturating_add(500_000_000) / 1_000_000_000 * 1_000_000_000)
 }
 
 fn state(sheet: &mut Sheet, info: &ConsumerInfo) {
     let config = &info.config;
     sheet.section("State");
-    levels(sheet, &config.metadata);
+    api_levels(sheet, &config.metadata);
     sheet.row(
         "Last Delivered Message",
         sequences(info, &info.delivered, "Last delivery"),
     );
-    let out_of = |count: i64, most: i64, no_limit: &str| {
-        let most = if most > 0 {
-            format!(" {}", human::count(most.into()))
+    let out_of = |count: i64, max: i64, no_limit: &str| {
+        let max = if max > 0 {
+            format!(" {}", human::count(max.into()))
         } else {
             no_limit.to_owned()
         };
-        (human::count(count.into()), most)
+        (human::count(count.into()), max)
     };
     if config.ack_policy != AckPolicy::None {
         sheet.row(
             "Acknowledgment Floor",
             sequences(info, &info.ack_floor, "Last Ack"),
         );
-        let (count, most) = out_of(info.num_ack_pending, config.max_ack_pending, "");
-        let of = if most.is_empty() { "" } else { " out of maximum" };
+        let (count, max) = out_of(info.num_ack_pending, config.max_ack_pending, "");
+        let of = if max.is_empty() { "" } else { " out of maximum" };
         sheet.row(
             "Outstanding Acks",
-            Cell::new(format!("{count}{of}{most}"), info.num_ack_pending),
+            Cell::new(format!("{count}{of}{max}"), info.num_ack_pending),
         );
         sheet.row("Redelivered Messages", info.num_redelivered);
     }
     sheet.row("Unprocessed Messages", info.num_pending);
     if config.deliver_subject.is_empty() {
-        let (count, most) = out_of(info.num_waiting, config.max_waiting, "");
-        let of = if most.is_empty() {
+        let (count, max) = out_of(info.num_waiting, config.max_waiting, "");
+        let of = if max.is_empty() {
             " of unlimited"
         } else {
             " of maximum"
         };
         sheet.row(
             "Waiting Pulls",
-            Cell::new(format!("{count}{of}{most}"), info.num_waiting),
+            Cell::new(format!("{count}{of}{max}"), info.num_waiting),
         );
     } else {
         sheet.row(
@@ -208,20 +208,20 @@ fn state(sheet: &mut Sheet, info: &ConsumerInfo) {
         );
     }
     if info.paused {
-        let until = until(info);
-        let left = seconds(info.pause_remaining);
+        let until = paused_until(info);
+        let left = round_to_seconds(info.pause_remaining);
         sheet.row(
             "Paused Until",
             format!("{} ({left} remaining)", human::time(until)),
         );
     }
-    for (at, group) in info.priority_groups.iter().enumerate() {
+    for (index, group) in info.priority_groups.iter().enumerate() {
         let client = match group.pinned_client_id.as_str() {
             "" => "No client".to_owned(),
             id => format!("pinned {id} at {}", human::time(group.pinned_ts)),
         };
         sheet.row(
-            if at == 0 { "Priority Groups" } else { "" },
+            if index == 0 { "Priority Groups" } else { "" },
             format!("{}: {client}", group.group),
         );
     }

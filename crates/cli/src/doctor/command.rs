@@ -45,7 +45,7 @@ mod tests {
             .strip_suffix(b"\0")
             .unwrap()
             .split(|byte| *byte == 0);
-        Args::read(
+        Args::parse(
             words
                 .map(|word| std::ffi::OsString::from_vec(word.to_vec()))
                 .collect(),
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn names_reach_the_tool_unchanged() {
+    fn names_survive_shell_quoting() {
         for name in [
             "ORDERS", "a;echo", "$(echo)", "`echo`", "it's", "\"", "~", "#", "-f", "--force", "--",
         ] {
@@ -66,7 +66,7 @@ mod tests {
                 [args.text("stream"), args.text("consumer")],
                 [Some(name), Some("NAME")]
             );
-            assert!(args.on("pull"));
+            assert!(args.is_on("pull"));
         }
     }
 

@@ -15,14 +15,14 @@ use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
-use crate::session::{Session, typed};
+use crate::session::{Session, from_value};
 use crate::values::now;
-use crate::view::output::paint;
-use crate::view::say;
+use crate::view::outln;
+use crate::view::output::colorize;
 
 /// The data that the checks inspect.
 #[derive(Debug, Default)]
-struct Facts {
+struct Snapshot {
     url: String,
     has_password: bool,
     info: Info,
@@ -43,19 +43,19 @@ struct Finding {
     subject: String,
     cause: String,
     /// The suggested command.
-    mend: String,
+    fix: String,
 }
 
-fn finding(subject: impl Into<String>, cause: impl Into<String>, mend: impl Into<String>) -> Finding {
+fn finding(subject: impl Into<String>, cause: impl Into<String>, fix: impl Into<String>) -> Finding {
     Finding {
         subject: subject.into(),
         cause: cause.into(),
-        mend: mend.into(),
+        fix: fix.into(),
     }
 }
 
 /// A check's name and function.
-type Check = (&'static str, fn(&Facts) -> Vec<Finding>);
+type Check = (&'static str, fn(&Snapshot) -> Vec<Finding>);
 
 fn checks() -> impl Iterator<Item = &'static Check> {
     server::CHECKS
@@ -66,36 +66,33 @@ fn checks() -> impl Iterator<Item = &'static Check> {
 
 /// Runs all checks.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
-    let facts = facts(session).await?;
-    let found: Vec<(&str, Vec<Finding>)> = checks().map(|(name, check)| (*name, check(&facts))).collect();
+    let snapshot = collect_snapshot(session).await?;
+    let found: Vec<(&str, Vec<Finding>)> = checks().map(|(name, check)| (*name, check(&snapshot))).collect();
     let count: usize = found.iter().map(|(_, findings)| findings.len()).sum();
     if session.out.json {
         let all = found
             .iter()
-            .flat_map(|(name, findings)| findings.iter().map(move |one| (name, one)));
-        let object = |name: &str, one: &Finding| json!({"check": name, "subject": one.subject, "cause": one.cause, "mend": one.mend});
+            .flat_map(|(name, findings)| findings.iter().map(move |item| (name, item)));
+        let object = |name: &str, item: &Finding| json!({"check": name, "subject": item.subject, "cause": item.cause, "mend": item.fix});
         session
             .out
-            .json(&all.map(|(name, one)| object(name, one)).collect())?;
+            .json(&all.map(|(name, item)| object(name, item)).collect())?;
     } else {
         for (name, findings) in &found {
-            if findings.is_empty() && session.args.on("all") {
-                say!(session, "{} {name}", paint("ok  ", "green"))?;
+            if findings.is_empty() && session.args.is_on("all") {
+                outln!(session, "{} {name}", colorize("ok  ", "green"))?;
             }
-            for Finding { subject, cause, mend } in findings {
-                say!(
+            for Finding { subject, cause, fix } in findings {
+                outln!(
                     session,
-                    "{} {name}: {subject}\n       {cause}\n       $ {mend}",
-                    paint("warn", "yellow")
+                    "{} {name}: {subject}\n       {cause}\n       $ {fix}",
+                    colorize("warn", "yellow")
                 )?;
             }
         }
-        say!(session, "{} checks, {count} findings", found.len())?;
-        if facts.varz.is_none() {
-            say!(
-                session,
-                "Server checks require a system account user"
-            )?;
+        outln!(session, "{} checks, {count} findings", found.len())?;
+        if snapshot.varz.is_none() {
+            outln!(session, "Server checks require a system account user")?;
         }
     }
     Ok(if count == 0 {
@@ -105,46 +102,46 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn facts(session: &Session) -> anyhow::Result<Facts> {
+async fn collect_snapshot(session: &Session) -> anyhow::Result<Snapshot> {
     let client = session.client().await?;
-    let begun = Instant::now();
+    let started = Instant::now();
     client.flush().await?;
-    let mut facts = Facts {
-        rtt: begun.elapsed(),
+    let mut snapshot = Snapshot {
+        rtt: started.elapsed(),
         url: session.context.url.clone(),
         has_password: !session.context.password.is_empty() || !session.context.token.is_empty(),
         info: client.server_info().as_ref().clone(),
         now: now(),
-        ..Facts::default()
+        ..Snapshot::default()
     };
     // Without JetStream there are no streams to check; a separate check reports that.
     if let Ok(account) = session.api("INFO", &Value::Null).await {
-        facts.account = Some(typed(&account)?);
-        for stream in session.pages("STREAM.LIST", json!({}), "streams").await? {
-            let stream: StreamInfo = typed(&stream)?;
+        snapshot.account = Some(from_value(&account)?);
+        for stream in session.api_paged("STREAM.LIST", json!({}), "streams").await? {
+            let stream: StreamInfo = from_value(&stream)?;
             if stream.state.consumer_count > 0 {
                 let call = format!("CONSUMER.LIST.{}", stream.config.name);
-                for consumer in session.pages(&call, json!({}), "consumers").await? {
-                    facts.consumers.push(typed(&consumer)?);
+                for consumer in session.api_paged(&call, json!({}), "consumers").await? {
+                    snapshot.consumers.push(from_value(&consumer)?);
                 }
             }
-            facts.streams.push(stream);
+            snapshot.streams.push(stream);
         }
     }
-    let id = facts.info.server_id.clone();
-    let ask = async |what: &str| {
+    let id = snapshot.info.server_id.clone();
+    let request_endpoint = async |endpoint: &str| {
         let reply = session
-            .request(&format!("$SYS.REQ.SERVER.{id}.{what}"), b"{}")
+            .request(&format!("$SYS.REQ.SERVER.{id}.{endpoint}"), b"{}")
             .await
             .ok()?;
-        let answer: Value = serde_json::from_slice(reply.payload()).ok()?;
-        Some(answer["data"].clone()).filter(Value::is_object)
+        let response: Value = serde_json::from_slice(reply.payload()).ok()?;
+        Some(response["data"].clone()).filter(Value::is_object)
     };
-    if facts.info.acc_is_sys {
-        facts.varz = ask("VARZ").await;
-        facts.health = ask("HEALTHZ").await;
+    if snapshot.info.acc_is_sys {
+        snapshot.varz = request_endpoint("VARZ").await;
+        snapshot.health = request_endpoint("HEALTHZ").await;
     }
-    Ok(facts)
+    Ok(snapshot)
 }
 
 #[cfg(test)]
@@ -152,19 +149,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checks_have_names_of_their_own_and_find_nothing_in_nothing() {
+    fn check_names_are_unique_and_an_empty_snapshot_passes() {
         let mut names: Vec<&str> = checks().map(|(name, _)| *name).collect();
         assert_eq!(names.len(), 40);
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), 40);
-        let mut facts = Facts {
+        let mut snapshot = Snapshot {
             account: Some(AccountInfo::default()),
-            ..Facts::default()
+            ..Snapshot::default()
         };
-        facts.info.headers = true;
+        snapshot.info.headers = true;
         for (name, check) in checks() {
-            assert_eq!(check(&facts), [], "{name}");
+            assert_eq!(check(&snapshot), [], "{name}");
         }
     }
 }

@@ -4,53 +4,53 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{Check, Facts, Finding, finding};
+use super::{Check, Finding, Snapshot, finding};
 use crate::connect::without_password;
 use crate::server::report::percent;
-use crate::values::whole;
+use crate::values::truncate;
 
 /// Usage of a limit, in percent, at which it is reported.
-const FULL: i64 = 80;
+const USAGE_WARNING_PERCENT: i64 = 80;
 
-fn if_so(condition: bool, found: impl FnOnce() -> Finding) -> Vec<Finding> {
+fn finding_if(condition: bool, found: impl FnOnce() -> Finding) -> Vec<Finding> {
     condition.then(found).into_iter().collect()
 }
 
-fn is_local(facts: &Facts) -> bool {
+fn is_local(snapshot: &Snapshot) -> bool {
     ["127.", "localhost", "[::1]"]
         .iter()
-        .any(|host| facts.url.contains(host))
-        || facts.url.is_empty()
+        .any(|host| snapshot.url.contains(host))
+        || snapshot.url.is_empty()
 }
 
 /// Checks the usage of an account limit.
-fn limit(facts: &Facts, what: &str, used: u64, limit: i64, mend: &str) -> Vec<Finding> {
+fn check_limit(snapshot: &Snapshot, what: &str, used: u64, limit: i64, fix: &str) -> Vec<Finding> {
     let share = percent(used, u64::try_from(limit).unwrap_or(0));
-    let account = &facts.account;
-    if_so(account.is_some() && share >= FULL, || {
+    let account = &snapshot.account;
+    finding_if(account.is_some() && share >= USAGE_WARNING_PERCENT, || {
         finding(
             "the account",
             format!("{share}% of its limit on {what} is used; at 100%, publishes or create requests fail"),
-            mend,
+            fix,
         )
     })
 }
 
-fn server(facts: &Facts, is_bad: impl Fn(&Value) -> bool, cause: &str, mend: &str) -> Vec<Finding> {
-    let varz = facts.varz.iter().filter(|varz| is_bad(varz));
-    varz.map(|varz| finding(varz["server_name"].as_str().unwrap_or("the server"), cause, mend))
+fn check_varz(snapshot: &Snapshot, is_bad: impl Fn(&Value) -> bool, cause: &str, fix: &str) -> Vec<Finding> {
+    let varz = snapshot.varz.iter().filter(|varz| is_bad(varz));
+    varz.map(|varz| finding(varz["server_name"].as_str().unwrap_or("the server"), cause, fix))
         .collect()
 }
 
 fn number(value: &Value) -> i64 {
     value
         .as_i64()
-        .unwrap_or_else(|| whole(value.as_f64().unwrap_or(0.0)))
+        .unwrap_or_else(|| truncate(value.as_f64().unwrap_or(0.0)))
 }
 
 pub(super) const CHECKS: &[Check] = &[
     ("distance to the server", |f| {
-        if_so(f.rtt > Duration::from_millis(100), || {
+        finding_if(f.rtt > Duration::from_millis(100), || {
             let cause = format!(
                 "a round trip takes {:?}; requests and acknowledgements wait that long",
                 f.rtt
@@ -63,7 +63,7 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("encryption", |f| {
-        if_so(
+        finding_if(
             !is_local(f) && !f.info.tls_required && !f.info.tls_available,
             || {
                 let cause = "messages cross the network in plain text: the server has no certificate";
@@ -77,7 +77,7 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     ("passwords in plain text", |f| {
         let is_plain = !f.info.tls_required && !f.url.starts_with("tls://") && !f.url.starts_with("wss://");
-        if_so(f.has_password && !is_local(f) && is_plain, || {
+        finding_if(f.has_password && !is_local(f) && is_plain, || {
             let cause = "the password is sent without encryption";
             finding(
                 without_password(&f.url),
@@ -87,7 +87,7 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("server about to stop", |f| {
-        if_so(f.info.ldm, || {
+        finding_if(f.info.ldm, || {
             let cause = "the server is in lame duck mode and closes its connections";
             finding(
                 &f.info.server_name,
@@ -97,7 +97,7 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("headers", |f| {
-        if_so(!f.info.headers, || {
+        finding_if(!f.info.headers, || {
             let cause = "the server does not support headers; message IDs, expectations and TTLs do not work";
             finding(
                 &f.info.server_name,
@@ -107,7 +107,7 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("largest message", |f| {
-        if_so(f.info.max_payload > 8 * 1024 * 1024, || {
+        finding_if(f.info.max_payload > 8 * 1024 * 1024, || {
             let cause = format!(
                 "max_payload is {} bytes; a large message delays all others on its connection",
                 f.info.max_payload
@@ -120,7 +120,7 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("JetStream", |f| {
-        if_so(f.account.is_none() && !f.info.acc_is_sys, || {
+        finding_if(f.account.is_none() && !f.info.acc_is_sys, || {
             let cause = "JetStream does not respond: it is off, or not enabled for this account";
             finding(
                 "the account",
@@ -130,48 +130,48 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("storage limit", |f| {
-        let (used, most) = f
+        let (used, max) = f
             .account
             .as_ref()
             .map_or((0, 0), |a| (a.storage, a.limits.max_storage));
-        limit(
+        check_limit(
             f,
             "storage",
             used,
-            most,
+            max,
             "natterjack stream report   # the largest streams come last",
         )
     }),
     ("memory limit", |f| {
-        let (used, most) = f
+        let (used, max) = f
             .account
             .as_ref()
             .map_or((0, 0), |a| (a.memory, a.limits.max_memory));
-        limit(f, "memory", used, most, "natterjack stream report --storage")
+        check_limit(f, "memory", used, max, "natterjack stream report --storage")
     }),
     ("limit on streams", |f| {
-        let (used, most) = f
+        let (used, max) = f
             .account
             .as_ref()
             .map_or((0, 0), |a| (a.streams, a.limits.max_streams));
-        limit(f, "streams", used, most, "natterjack stream find --empty")
+        check_limit(f, "streams", used, max, "natterjack stream find --empty")
     }),
     ("limit on consumers", |f| {
-        let (used, most) = f
+        let (used, max) = f
             .account
             .as_ref()
             .map_or((0, 0), |a| (a.consumers, a.limits.max_consumers));
-        limit(
+        check_limit(
             f,
             "consumers",
             used,
-            most,
+            max,
             "natterjack consumer find STREAM --idle 30d",
         )
     }),
     ("refused API requests", |f| {
         let (errors, total) = f.account.as_ref().map_or((0, 0), |a| (a.api.errors, a.api.total));
-        if_so(total > 100 && percent(errors, total) >= 20, || {
+        finding_if(total > 100 && percent(errors, total) >= 20, || {
             let cause = format!(
                 "{errors} of {total} API requests failed: a client may be requesting something that does not exist"
             );
@@ -202,7 +202,7 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     ("slow consumers", |f| {
         let cause = "clients could not keep up, and were disconnected or lost messages";
-        server(
+        check_varz(
             f,
             |varz| number(&varz["slow_consumers"]) > 0,
             cause,
@@ -211,7 +211,7 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     ("processor", |f| {
         let is_busy = |varz: &Value| number(&varz["cpu"]) > 90 * number(&varz["cores"]).max(1);
-        server(
+        check_varz(
             f,
             is_busy,
             "CPU usage is above 90%",
@@ -220,7 +220,7 @@ pub(super) const CHECKS: &[Check] = &[
     }),
     ("authentication", |f| {
         let is_open = |varz: &Value| varz["auth_required"] != true && !is_local(f);
-        server(
+        check_varz(
             f,
             is_open,
             "the server does not require authentication",

@@ -4,56 +4,60 @@ use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::{Discard, Retention, StreamInfo};
 
 use super::command::suggest;
-use super::{Check, Facts, Finding, finding};
+use super::{Check, Finding, Snapshot, finding};
 use crate::server::report::percent;
 use crate::view::human;
 
 const DAY: i64 = 86_400_000_000_000;
 
 /// Returns a finding for each stream for which `cause` returns a text. `{}` in `fix` stands for the stream name.
-fn each(facts: &Facts, mend: &str, cause: impl Fn(&StreamInfo) -> Option<String>) -> Vec<Finding> {
+fn for_each_stream(
+    snapshot: &Snapshot,
+    fix: &str,
+    cause: impl Fn(&StreamInfo) -> Option<String>,
+) -> Vec<Finding> {
     let found = |stream: &StreamInfo| {
         let name = &stream.config.name;
-        cause(stream).map(|cause| finding(format!("stream {name}"), cause, suggest(mend, &[name])))
+        cause(stream).map(|cause| finding(format!("stream {name}"), cause, suggest(fix, &[name])))
     };
-    facts.streams.iter().filter_map(found).collect()
+    snapshot.streams.iter().filter_map(found).collect()
 }
 
 /// Returns `text` if `condition` holds.
-fn so(condition: bool, words: &str) -> Option<String> {
-    condition.then(|| words.to_owned())
+fn cause_if(condition: bool, text: &str) -> Option<String> {
+    condition.then(|| text.to_owned())
 }
 
-fn since(facts: &Facts, stream: &StreamInfo) -> Nanos {
-    human::since(stream.state.first_ts, facts.now)
+fn oldest_message_age(snapshot: &Snapshot, stream: &StreamInfo) -> Nanos {
+    human::since(stream.state.first_ts, snapshot.now)
 }
 
 pub(super) const CHECKS: &[Check] = &[
     ("streams without limits", |f| {
-        each(f, "natterjack stream edit {} --max-age 30d", |s| {
+        for_each_stream(f, "natterjack stream edit {} --max-age 30d", |s| {
             let c = &s.config;
-            let is_open =
+            let is_unlimited =
                 c.max_msgs <= 0 && c.max_bytes <= 0 && c.max_age.0 <= 0 && c.retention == Retention::Limits;
-            let keeps_one = c.max_msgs_per_subject > 0;
-            so(
-                is_open && !keeps_one && !c.sealed && c.mirror.is_none(),
+            let has_subject_limit = c.max_msgs_per_subject > 0;
+            cause_if(
+                is_unlimited && !has_subject_limit && !c.sealed && c.mirror.is_none(),
                 "nothing is ever removed; it grows until the disk is full",
             )
         })
     }),
     ("streams about to refuse messages", |f| {
-        each(f, "natterjack stream edit {} --max-bytes 10GB", |s| {
+        for_each_stream(f, "natterjack stream edit {} --max-bytes 10GB", |s| {
             let c = &s.config;
             let bytes = percent(s.state.bytes, u64::try_from(c.max_bytes).unwrap_or(0));
             let messages = percent(s.state.messages, u64::try_from(c.max_msgs).unwrap_or(0));
-            so(
+            cause_if(
                 c.discard == Discard::New && bytes.max(messages) >= 90,
                 "it is nearly full and will then reject new messages",
             )
         })
     }),
     ("damaged messages", |f| {
-        each(f, "natterjack stream restore BACKUP   # of {}", |s| {
+        for_each_stream(f, "natterjack stream restore BACKUP   # of {}", |s| {
             let lost = s
                 .state
                 .lost
@@ -64,104 +68,100 @@ pub(super) const CHECKS: &[Check] = &[
         })
     }),
     ("mirrors and sources behind", |f| {
-        each(f, "natterjack stream info {}", |s| {
-            let behind = s
+        for_each_stream(f, "natterjack stream info {}", |s| {
+            let lagging = s
                 .mirror
                 .iter()
                 .chain(&s.sources)
                 .find(|source| source.lag > 10_000)?;
-            Some(format!("it is {} messages behind {}", behind.lag, behind.name))
+            Some(format!("it is {} messages behind {}", lagging.lag, lagging.name))
         })
     }),
     ("mirrors and sources cut off", |f| {
-        each(f, "natterjack stream info {}", |s| {
-            let is_silent = |active: Nanos| active.0 < 0 || active.0 > 60_000_000_000;
-            let silent = s
+        for_each_stream(f, "natterjack stream info {}", |s| {
+            let is_inactive = |active: Nanos| active.0 < 0 || active.0 > 60_000_000_000;
+            let inactive = s
                 .mirror
                 .iter()
                 .chain(&s.sources)
-                .find(|source| is_silent(source.active))?;
-            let error = silent
+                .find(|source| is_inactive(source.active))?;
+            let error = inactive
                 .error
                 .as_ref()
                 .map_or_else(String::new, |error| format!(": {}", error.description));
-            Some(format!(
-                "{} has not been seen for a minute{error}",
-                silent.name
-            ))
+            Some(format!("{} has not been seen for a minute{error}", inactive.name))
         })
     }),
     ("replicas away", |f| {
-        each(f, "natterjack server list", |s| {
+        for_each_stream(f, "natterjack server list", |s| {
             let group = s.cluster.as_ref()?;
-            let away = group.replicas.iter().find(|peer| peer.offline || !peer.current)?;
+            let unhealthy = group.replicas.iter().find(|peer| peer.offline || !peer.current)?;
             Some(format!(
                 "replica {} is offline or lagging; another failure may stop the stream",
-                away.name
+                unhealthy.name
             ))
         })
     }),
     ("streams without leader", |f| {
-        each(f, "natterjack stream cluster step-down {}", |s| {
+        for_each_stream(f, "natterjack stream cluster step-down {}", |s| {
             let group = s.cluster.as_ref().filter(|_| s.config.num_replicas > 1)?;
-            so(
+            cause_if(
                 group.leader.is_empty(),
                 "it has no leader, so it neither stores nor delivers messages",
             )
         })
     }),
     ("single copies in a cluster", |f| {
-        each(f, "natterjack stream edit {} --replicas 3", |s| {
+        for_each_stream(f, "natterjack stream edit {} --replicas 3", |s| {
             let is_clustered = s.cluster.as_ref().is_some_and(|group| !group.name.is_empty());
-            so(
+            cause_if(
                 is_clustered && s.config.num_replicas == 1,
                 "it has one replica, so it is unavailable when that server is down",
             )
         })
     }),
     ("holes in streams", |f| {
-        each(f, "natterjack stream gaps {}", |s| {
+        for_each_stream(f, "natterjack stream gaps {}", |s| {
             let (deleted, kept) = (s.state.num_deleted, s.state.messages);
-            (deleted > 1_000_000 && deleted > kept * 10).then(|| {
-                format!("{deleted} interior deletes are tracked, which costs memory")
-            })
+            (deleted > 1_000_000 && deleted > kept * 10)
+                .then(|| format!("{deleted} interior deletes are tracked, which costs memory"))
         })
     }),
     ("streams nobody is interested in", |f| {
-        each(f, "natterjack consumer add {} NAME --pull", |s| {
+        for_each_stream(f, "natterjack consumer add {} NAME --pull", |s| {
             let is_unused = s.config.retention == Retention::Interest && s.state.consumer_count == 0;
-            so(
+            cause_if(
                 is_unused,
                 "it has interest retention and no consumers, so messages are dropped",
             )
         })
     }),
     ("work nobody takes", |f| {
-        each(f, "natterjack consumer report {}", |s| {
-            let is_old = s.state.messages > 0 && since(f, s).0 > DAY;
-            so(
+        for_each_stream(f, "natterjack consumer report {}", |s| {
+            let is_old = s.state.messages > 0 && oldest_message_age(f, s).0 > DAY;
+            cause_if(
                 s.config.retention == Retention::WorkQueue && is_old,
                 "its oldest message has been waiting for more than a day",
             )
         })
     }),
     ("long memories for duplicates", |f| {
-        each(f, "natterjack stream edit {} --dupe-window 2m", |s| {
-            so(
+        for_each_stream(f, "natterjack stream edit {} --dupe-window 2m", |s| {
+            cause_if(
                 s.config.duplicate_window.0 > DAY,
                 "its duplicate window is longer than a day, which costs memory",
             )
         })
     }),
     ("very many subjects", |f| {
-        each(f, "natterjack stream subjects {} --names", |s| {
+        for_each_stream(f, "natterjack stream subjects {} --names", |s| {
             (s.state.num_subjects > 5_000_000)
                 .then(|| format!("it has {} subjects, all held in memory", s.state.num_subjects))
         })
     }),
     ("publishes without acknowledgement", |f| {
-        each(f, "natterjack stream edit {} --ack", |s| {
-            so(
+        for_each_stream(f, "natterjack stream edit {} --ack", |s| {
+            cause_if(
                 s.config.no_ack,
                 "publishers do not learn whether their messages were stored",
             )

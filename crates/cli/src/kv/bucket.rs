@@ -6,13 +6,13 @@ use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
 use crate::args::Args;
-use crate::fields::{self, As, Field};
-use crate::session::{Session, is_refusal, token, typed};
+use crate::fields::{self, Field, FieldType};
+use crate::session::{Session, from_value, is_api_error, validate_name};
 use crate::stream::config::placement;
-use crate::stream::show::capital;
+use crate::stream::show::capitalize;
 use crate::view::{Cell, Sheet, Table, human};
 
-const STORAGE: As = As::Word(&[
+const STORAGE: FieldType = FieldType::Keyword(&[
     ("file", "file"),
     ("memory", "memory"),
     ("f", "file"),
@@ -20,66 +20,66 @@ const STORAGE: As = As::Word(&[
 ]);
 const STREAM_NOT_FOUND: u16 = 10059;
 /// Maximum duplicate window of a bucket.
-const DUPLICATES: Nanos = Nanos::from_secs(120);
+const DUPLICATE_WINDOW_MAX: Nanos = Nanos::from_secs(120);
 
 /// Flags common to KV and object store buckets.
 const FIELDS: &[Field] = &[
-    ("description", "description", As::Text),
+    ("description", "description", FieldType::Text),
     ("storage", "storage", STORAGE),
-    ("replicas", "num_replicas", As::Number),
-    ("ttl", "max_age", As::Duration),
-    ("max-bucket-size", "max_bytes", As::Size),
-    ("max-value-size", "max_msg_size", As::Size),
-    ("history", "max_msgs_per_subject", As::Number),
-    ("metadata", "metadata", As::Pairs),
+    ("replicas", "num_replicas", FieldType::Number),
+    ("ttl", "max_age", FieldType::Duration),
+    ("max-bucket-size", "max_bytes", FieldType::Size),
+    ("max-value-size", "max_msg_size", FieldType::Size),
+    ("history", "max_msgs_per_subject", FieldType::Number),
+    ("metadata", "metadata", FieldType::Pairs),
 ];
 
 /// The type of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A key-value store.
-    Values,
+    KeyValue,
     /// An object store.
-    Objects,
+    ObjectStore,
 }
 
 impl Kind {
     const fn prefix(self) -> &'static str {
         match self {
-            Self::Values => "KV_",
-            Self::Objects => "OBJ_",
+            Self::KeyValue => "KV_",
+            Self::ObjectStore => "OBJ_",
         }
     }
 
     /// Name of the backing stream of `bucket`.
     pub(crate) fn stream(self, bucket: &str) -> anyhow::Result<String> {
-        Ok(format!("{}{}", self.prefix(), token(bucket)?))
+        Ok(format!("{}{}", self.prefix(), validate_name(bucket)?))
     }
 
     fn subjects(self, bucket: &str) -> Vec<String> {
         match self {
-            Self::Values => vec![format!("$KV.{bucket}.>")],
-            Self::Objects => vec![format!("$O.{bucket}.C.>"), format!("$O.{bucket}.M.>")],
+            Self::KeyValue => vec![format!("$KV.{bucket}.>")],
+            Self::ObjectStore => vec![format!("$O.{bucket}.C.>"), format!("$O.{bucket}.M.>")],
         }
     }
 
     const fn name(self) -> &'static str {
         match self {
-            Self::Values => "Key-Value Store Bucket",
-            Self::Objects => "Object Store Bucket",
+            Self::KeyValue => "Key-Value Store Bucket",
+            Self::ObjectStore => "Object Store Bucket",
         }
     }
 }
 
 /// Creates a bucket from the arguments.
 pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
-    let bucket = session.args.need("bucket")?;
+    let bucket = session.args.require("bucket")?;
     let mut config = json!({
         "name": kind.stream(bucket)?, "subjects": kind.subjects(bucket), "retention": "limits", "discard": "new",
         "max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "max_msg_size": -1, "max_age": 0, "storage": "file",
         "num_replicas": 1, "allow_rollup_hdrs": true, "allow_direct": true,
     });
-    if kind == Kind::Values {
+    if kind == Kind::KeyValue {
         config["max_msgs_per_subject"] = 1.into();
         config["deny_delete"] = true.into();
     } else {
@@ -94,9 +94,9 @@ pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
 
 /// Updates a bucket from the arguments.
 pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
-    let bucket = session.args.need("bucket")?;
+    let bucket = session.args.require("bucket")?;
     let mut config = info(session, kind, bucket).await?["config"].take();
-    fields::without_server_metadata(&mut config);
+    fields::strip_server_metadata(&mut config);
     apply(&mut config, &session.args, kind)?;
     let info = session
         .api(&format!("STREAM.UPDATE.{}", kind.stream(bucket)?), &config)
@@ -106,8 +106,11 @@ pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
 
 fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
     fields::apply(config, args, FIELDS)?;
-    if !(1..=64).contains(&config["max_msgs_per_subject"].as_i64().unwrap_or(1)) && kind == Kind::Values {
-        bail!("--history {}: must be between 1 and 64", config["max_msgs_per_subject"]);
+    if !(1..=64).contains(&config["max_msgs_per_subject"].as_i64().unwrap_or(1)) && kind == Kind::KeyValue {
+        bail!(
+            "--history {}: must be between 1 and 64",
+            config["max_msgs_per_subject"]
+        );
     }
     if let Some(compress) = args.switch("compress") {
         config["compression"] = if compress { "s2" } else { "none" }.into();
@@ -116,38 +119,39 @@ fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
         .as_i64()
         .filter(|age| *age > 0)
         .unwrap_or(i64::MAX);
-    config["duplicate_window"] = age.min(DUPLICATES.0).into();
+    config["duplicate_window"] = age.min(DUPLICATE_WINDOW_MAX.0).into();
     if let Some(ttl) = args.duration("marker-ttl")? {
         config["allow_msg_ttl"] = true.into();
         config["subject_delete_marker_ttl"] = ttl.0.into();
     }
-    if let Some(destination) = args.filled("republish-destination") {
-        let source = args.filled("republish-source").unwrap_or(">");
+    if let Some(destination) = args.non_empty("republish-destination") {
+        let source = args.non_empty("republish-source").unwrap_or(">");
         config["republish"] =
-            json!({"src": source, "dest": destination, "headers_only": args.on("republish-headers")});
+            json!({"src": source, "dest": destination, "headers_only": args.is_on("republish-headers")});
     }
     placement(config, args);
-    let own = config["name"]
+    let bucket_name = config["name"]
         .as_str()
         .unwrap_or_default()
         .trim_start_matches("KV_")
         .to_owned();
-    if let Some(mirror) = args.filled("mirror") {
+    if let Some(mirror) = args.non_empty("mirror") {
         config["mirror"] = json!({"name": kind.stream(mirror)?});
-        if let Some(domain) = args.filled("mirror-domain") {
+        if let Some(domain) = args.non_empty("mirror-domain") {
             config["mirror"]["external"] = json!({"api": format!("$JS.{domain}.API"), "deliver": ""});
         }
         config["mirror_direct"] = true.into();
         remove(config, "subjects");
     }
-    if args.on("no-mirror") {
+    if args.is_on("no-mirror") {
         remove(config, "mirror");
         config["mirror_direct"] = false.into();
-        config["subjects"] = kind.subjects(&own).into();
+        config["subjects"] = kind.subjects(&bucket_name).into();
     }
     if args.given("source") {
         let source = |bucket: &String| -> anyhow::Result<Value> {
-            let transforms = json!([{"src": format!("$KV.{bucket}.>"), "dest": format!("$KV.{own}.>")}]);
+            let transforms =
+                json!([{"src": format!("$KV.{bucket}.>"), "dest": format!("$KV.{bucket_name}.>")}]);
             Ok(json!({"name": kind.stream(bucket)?, "subject_transforms": transforms}))
         };
         config["sources"] = args
@@ -171,13 +175,13 @@ pub(crate) async fn info(session: &Session, kind: Kind, bucket: &str) -> anyhow:
         .api(&format!("STREAM.INFO.{}", kind.stream(bucket)?), &Value::Null)
         .await
     {
-        Err(error) if is_refusal(&error, STREAM_NOT_FOUND) => bail!("bucket {bucket:?} was not found"),
+        Err(error) if is_api_error(&error, STREAM_NOT_FOUND) => bail!("bucket {bucket:?} was not found"),
         info => info,
     }
 }
 
 /// Deletes a bucket and its contents.
-pub(crate) async fn remove_all(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<()> {
+pub(crate) async fn delete(session: &Session, kind: Kind, bucket: &str) -> anyhow::Result<()> {
     info(session, kind, bucket).await?;
     session.confirm(&format!("delete bucket {bucket} and all its contents"))?;
     session
@@ -188,7 +192,7 @@ pub(crate) async fn remove_all(session: &Session, kind: Kind, bucket: &str) -> a
 
 /// Prints a bucket's configuration and state.
 pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Result<()> {
-    let info: StreamInfo = typed(info)?;
+    let info: StreamInfo = from_value(info)?;
     let (config, state) = (&info.config, &info.state);
     let bucket = config.name.trim_start_matches(kind.prefix());
     let mut sheet = Sheet::new(format!(
@@ -200,7 +204,7 @@ pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Resu
     sheet.row("Bucket Name", bucket);
     sheet.text("Description", &config.description);
     let compressed = config.compression.as_str() != "none";
-    if kind == Kind::Values {
+    if kind == Kind::KeyValue {
         sheet.row("History Kept", config.max_msgs_per_subject);
         sheet.row("Values Stored", state.messages);
         sheet.row("Compressed", compressed);
@@ -213,14 +217,14 @@ pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Resu
         sheet.row("Maximum Value Size", Cell::size_limit(config.max_msg_size.into()));
         sheet.row("Maximum Age", Cell::duration_limit(config.max_age));
         sheet.row("JetStream Stream", &config.name);
-        sheet.row("Storage", capital(config.storage.as_str()));
+        sheet.row("Storage", capitalize(config.storage.as_str()));
     } else {
         sheet.row("Replicas", config.num_replicas);
         sheet.row("TTL", Cell::duration_limit(config.max_age));
         sheet.row("Sealed", config.sealed);
         sheet.row("Size", Cell::bytes(state.bytes));
         sheet.row("Maximum Bucket Size", Cell::size_limit(config.max_bytes));
-        sheet.row("Storage", capital(config.storage.as_str()));
+        sheet.row("Storage", capitalize(config.storage.as_str()));
         sheet.row_if(compressed, "Compressed", true);
         sheet.row("Backing Store Kind", "JetStream");
         sheet.row("JetStream Stream", &config.name);
@@ -256,16 +260,16 @@ pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Resu
 /// Prints all buckets of a kind.
 pub(crate) async fn list(session: &Session, kind: Kind) -> anyhow::Result<()> {
     let mut buckets: Vec<StreamInfo> = Vec::new();
-    for info in session.pages("STREAM.LIST", json!({}), "streams").await? {
+    for info in session.api_paged("STREAM.LIST", json!({}), "streams").await? {
         if info["config"]["name"]
             .as_str()
             .is_some_and(|name| name.starts_with(kind.prefix()))
         {
-            buckets.push(typed(&info)?);
+            buckets.push(from_value(&info)?);
         }
     }
     let name = |bucket: &StreamInfo| bucket.config.name.trim_start_matches(kind.prefix()).to_owned();
-    if session.args.on("names") {
+    if session.args.is_on("names") {
         let names: Vec<String> = buckets.iter().map(name).collect();
         if session.out.json {
             return session.out.json(&names.into());
@@ -280,7 +284,7 @@ pub(crate) async fn list(session: &Session, kind: Kind) -> anyhow::Result<()> {
     }
     buckets.sort_by_key(|bucket| bucket.state.bytes);
     let mut table = match kind {
-        Kind::Values => Table::new(
+        Kind::KeyValue => Table::new(
             "Key-Value Buckets",
             &[
                 "Bucket",
@@ -291,14 +295,14 @@ pub(crate) async fn list(session: &Session, kind: Kind) -> anyhow::Result<()> {
                 "Last Update",
             ],
         ),
-        Kind::Objects => Table::new(
+        Kind::ObjectStore => Table::new(
             "Object Store Buckets",
             &["Bucket", "Description", "Created", "Size", "Last Update"],
         ),
     };
     for bucket in &buckets {
         let state = &bucket.state;
-        let values = (kind == Kind::Values).then(|| Cell::from(state.messages));
+        let values = (kind == Kind::KeyValue).then(|| Cell::from(state.messages));
         let mut row = vec![
             name(bucket).into(),
             Cell::from(&bucket.config.description),

@@ -14,16 +14,16 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::headers::{EXPECTED_LAST_SUBJECT_SEQ, KV_OPERATION, MARKER_REASON, ROLLUP, TTL};
 use serde_json::{Value, json};
 
-use crate::pull::{self, Pull, delivery};
-use crate::session::{Session, answer, is_refusal};
+use crate::pull::{self, Pull, parse_metadata};
+use crate::session::{Session, is_api_error, parse_response};
 use crate::values::now;
-use crate::view::{Cell, Table, human, say};
+use crate::view::{Cell, Table, human, outln};
 
 const BATCH: u64 = 500;
 const NO_MESSAGE: u16 = 10037;
 const WRONG_SEQUENCE: [u16; 2] = [10071, 10164];
 /// Compaction keeps delete markers younger than this many nanoseconds, so that watchers see them.
-const FRESH: i64 = 30 * 60 * 1_000_000_000;
+const MARKER_RETENTION_NS: i64 = 30 * 60 * 1_000_000_000;
 
 /// One revision of a key.
 #[derive(Debug, Clone, Default)]
@@ -49,29 +49,29 @@ fn operation(operation: Option<&str>, reason: Option<&str>) -> &'static str {
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let args = &session.args;
     match path {
-        "kv add" => return bucket::add(session, Kind::Values).await,
-        "kv edit" => return bucket::edit(session, Kind::Values).await,
-        "kv info" | "kv ls" if !args.given("bucket") => return bucket::list(session, Kind::Values).await,
+        "kv add" => return bucket::add(session, Kind::KeyValue).await,
+        "kv edit" => return bucket::edit(session, Kind::KeyValue).await,
+        "kv info" | "kv ls" if !args.given("bucket") => return bucket::list(session, Kind::KeyValue).await,
         _ => {}
     }
-    let name = args.need("bucket")?;
+    let name = args.require("bucket")?;
     let bucket = Bucket {
         session,
         name,
-        stream: Kind::Values.stream(name)?,
+        stream: Kind::KeyValue.stream(name)?,
     };
     match path {
         "kv info" => bucket::print(
             session,
-            &bucket::info(session, Kind::Values, name).await?,
-            Kind::Values,
+            &bucket::info(session, Kind::KeyValue, name).await?,
+            Kind::KeyValue,
         ),
         "kv ls" => bucket.list().await,
         "kv put" => bucket.put(None).await,
         "kv create" => bucket.create().await,
         "kv update" => bucket.put(Some(args.count("revision")?.unwrap_or(0))).await,
         "kv get" => bucket.print().await,
-        "kv del" if args.filled("key").is_none() => bucket::remove_all(session, Kind::Values, name).await,
+        "kv del" if args.non_empty("key").is_none() => bucket::delete(session, Kind::KeyValue, name).await,
         "kv del" => bucket.remove("DEL").await,
         "kv purge" => bucket.remove("PURGE").await,
         "kv history" => bucket.history().await,
@@ -94,13 +94,15 @@ impl Bucket<'_> {
     fn subject(&self, key: &str) -> anyhow::Result<String> {
         let is_valid = |c: char| c.is_ascii_alphanumeric() || "-/_=.".contains(c);
         if key.is_empty() || !key.chars().all(is_valid) || key.starts_with('.') || key.ends_with('.') {
-            bail!("{key:?} is not a valid key: use only letters, digits and -/_=. with no leading or trailing dot");
+            bail!(
+                "{key:?} is not a valid key: use only letters, digits and -/_=. with no leading or trailing dot"
+            );
         }
         Ok(format!("$KV.{}.{key}", self.name))
     }
 
     fn key(&self) -> anyhow::Result<&str> {
-        self.session.args.need("key")
+        self.session.args.require("key")
     }
 
     /// Stores a message and returns its revision.
@@ -115,7 +117,7 @@ impl Bucket<'_> {
         };
         let reply = self.session.request_with(&subject, headers, value).await;
         let reply = reply.with_context(|| format!("bucket {:?} did not respond", self.name))?;
-        Ok(answer(reply.payload())?["seq"].as_u64().unwrap_or(0))
+        Ok(parse_response(reply.payload())?["seq"].as_u64().unwrap_or(0))
     }
 
     fn reads_stdin(&self) -> bool {
@@ -125,7 +127,7 @@ impl Bucket<'_> {
     /// The value from the command line or standard input.
     fn value(&self) -> anyhow::Result<Vec<u8>> {
         if !self.reads_stdin() {
-            return Ok(self.session.args.owned("value").into_bytes());
+            return Ok(self.session.args.string("value").into_bytes());
         }
         let mut value = Vec::new();
         std::io::stdin().read_to_end(&mut value)?;
@@ -139,7 +141,7 @@ impl Bucket<'_> {
             headers.push(EXPECTED_LAST_SUBJECT_SEQ, &revision.to_string())?;
         }
         self.store(self.key()?, &headers, &value).await?;
-        self.stored(&value).await
+        self.print_stored(&value).await
     }
 
     async fn create(&self) -> anyhow::Result<()> {
@@ -154,7 +156,7 @@ impl Bucket<'_> {
         };
         let first = self.store(key, &headers(0)?, &value).await;
         if let Err(error) = first {
-            if !WRONG_SEQUENCE.iter().any(|code| is_refusal(&error, *code)) {
+            if !WRONG_SEQUENCE.iter().any(|code| is_api_error(&error, *code)) {
                 return Err(error);
             }
             // A key that was deleted may be created again.
@@ -165,13 +167,13 @@ impl Bucket<'_> {
                 _ => bail!("key {key:?} already exists"),
             }
         }
-        self.stored(&value).await
+        self.print_stored(&value).await
     }
 
     /// Prints a stored value, unless it came from standard input: scripts pass secrets that way.
-    async fn stored(&self, value: &[u8]) -> anyhow::Result<()> {
+    async fn print_stored(&self, value: &[u8]) -> anyhow::Result<()> {
         if self.session.out.json {
-            let mut entry = self.describe(&self.current(self.key()?, None).await?);
+            let mut entry = self.entry_json(&self.current(self.key()?, None).await?);
             if let Some(fields) = entry.as_object_mut().filter(|_| self.reads_stdin()) {
                 fields.shift_remove("value");
             }
@@ -180,20 +182,20 @@ impl Bucket<'_> {
         if self.reads_stdin() {
             return Ok(());
         }
-        Ok(say!(self.session, "{}", String::from_utf8_lossy(value))?)
+        Ok(outln!(self.session, "{}", String::from_utf8_lossy(value))?)
     }
 
     /// Fetches one entry with a `STREAM.MSG.GET` request.
-    async fn get(&self, which: Value) -> anyhow::Result<Option<Entry>> {
-        let mut answer = match self
+    async fn get(&self, request: Value) -> anyhow::Result<Option<Entry>> {
+        let mut response = match self
             .session
-            .api(&format!("STREAM.MSG.GET.{}", self.stream), &which)
+            .api(&format!("STREAM.MSG.GET.{}", self.stream), &request)
             .await
         {
-            Err(error) if is_refusal(&error, NO_MESSAGE) => return Ok(None),
-            answer => answer?,
+            Err(error) if is_api_error(&error, NO_MESSAGE) => return Ok(None),
+            response => response?,
         };
-        let message = answer["message"].take();
+        let message = response["message"].take();
         let text = |name: &str| message[name].as_str().unwrap_or_default();
         let headers = STANDARD.decode(text("hdrs"))?;
         let headers = String::from_utf8_lossy(&headers).into_owned();
@@ -221,28 +223,28 @@ impl Bucket<'_> {
     }
 
     fn entry(&self, message: &Message) -> Entry {
-        let at = delivery(message).unwrap_or_default();
+        let metadata = parse_metadata(message).unwrap_or_default();
         Entry {
             key: self.key_of(&message.subject()),
             value: message.payload().to_vec(),
-            revision: at.stream_seq,
-            time: at.time,
+            revision: metadata.stream_seq,
+            time: metadata.time,
             operation: operation(message.header(KV_OPERATION), message.header(MARKER_REASON)),
-            pending: at.pending,
+            pending: metadata.pending,
         }
     }
 
     /// The entry of `key` at `revision`, or its latest entry. Fails for a delete marker.
     async fn current(&self, key: &str, revision: Option<u64>) -> anyhow::Result<Entry> {
         let subject = self.subject(key)?;
-        let which = revision.map_or_else(|| json!({"last_by_subj": subject}), |seq| json!({"seq": seq}));
-        match self.get(which).await? {
+        let request = revision.map_or_else(|| json!({"last_by_subj": subject}), |seq| json!({"seq": seq}));
+        match self.get(request).await? {
             Some(entry) if entry.key == key && entry.operation == "PUT" => Ok(entry),
             _ => bail!("key not found"),
         }
     }
 
-    fn describe(&self, entry: &Entry) -> Value {
+    fn entry_json(&self, entry: &Entry) -> Value {
         json!({
             "bucket": self.name, "key": entry.key, "revision": entry.revision,
             "created": entry.time.to_string(), "value": human::payload(&entry.value),
@@ -252,19 +254,23 @@ impl Bucket<'_> {
     async fn print(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
         let entry = self.current(self.key()?, args.count("revision")?).await?;
-        if args.on("raw") {
+        if args.is_on("raw") {
             return Ok(self.session.out.bytes(&entry.value)?);
         }
         if self.session.out.json {
-            return self.session.out.json(&self.describe(&entry));
+            return self.session.out.json(&self.entry_json(&entry));
         }
         let (key, revision, time) = (&entry.key, entry.revision, human::time(entry.time));
-        say!(
+        outln!(
             self.session,
             "{} > {key} revision: {revision} created @ {time}\n",
             self.name
         )?;
-        Ok(say!(self.session, "{}\n", String::from_utf8_lossy(&entry.value))?)
+        Ok(outln!(
+            self.session,
+            "{}\n",
+            String::from_utf8_lossy(&entry.value)
+        )?)
     }
 
     async fn remove(&self, operation: &str) -> anyhow::Result<()> {
@@ -285,11 +291,11 @@ impl Bucket<'_> {
     /// Reads the entries of the keys that match `filter`, oldest first.
     async fn read(&self, filter: &str, mut config: Value) -> anyhow::Result<Vec<Entry>> {
         config["filter_subject"] = format!("$KV.{}.{filter}", self.name).into();
-        let (consumer, mut pending) = pull::reader(self.session, &self.stream, config).await?;
+        let (consumer, mut pending) = pull::create_ephemeral(self.session, &self.stream, config).await?;
         let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
         let mut entries = Vec::new();
         while pending > 0 {
-            pull.ask(BATCH, None).await?;
+            pull.request(BATCH, None).await?;
             let before = entries.len();
             while let Some(message) = pull.next().await? {
                 entries.push(self.entry(&message));
@@ -300,7 +306,7 @@ impl Bucket<'_> {
                 entries.last().map_or(0, |entry| entry.pending)
             };
         }
-        pull::done(self.session, &self.stream, &consumer).await;
+        pull::delete_ephemeral(self.session, &self.stream, &consumer).await;
         Ok(entries)
     }
 
@@ -338,12 +344,12 @@ impl Bucket<'_> {
 
     async fn list(&self) -> anyhow::Result<()> {
         let args = &self.session.args;
-        bucket::info(self.session, Kind::Values, self.name).await?;
-        let shows_values = args.on("verbose") && args.on("display-value");
+        bucket::info(self.session, Kind::KeyValue, self.name).await?;
+        let shows_values = args.is_on("verbose") && args.is_on("display-value");
         let config = json!({"deliver_policy": "last_per_subject", "headers_only": !shows_values});
-        let mut entries = self.read(args.filled("key").unwrap_or(">"), config).await?;
+        let mut entries = self.read(args.non_empty("key").unwrap_or(">"), config).await?;
         entries.retain(|entry| entry.operation == "PUT");
-        if !args.on("verbose") {
+        if !args.is_on("verbose") {
             if self.session.out.json {
                 return self
                     .session
@@ -351,10 +357,10 @@ impl Bucket<'_> {
                     .json(&entries.into_iter().map(|entry| entry.key).collect());
             }
             if entries.is_empty() {
-                say!(self.session, "No keys found in bucket")?;
+                outln!(self.session, "No keys found in bucket")?;
             }
             for entry in entries {
-                say!(self.session, "{}", entry.key)?;
+                outln!(self.session, "{}", entry.key)?;
             }
             return Ok(());
         }
@@ -377,28 +383,29 @@ impl Bucket<'_> {
         let args = &self.session.args;
         let mut config = match args.count("revision")? {
             Some(revision) => json!({"deliver_policy": "by_start_sequence", "opt_start_seq": revision}),
-            None if args.on("history") => json!({"deliver_policy": "all"}),
-            None if args.on("updates") => json!({"deliver_policy": "new"}),
+            None if args.is_on("history") => json!({"deliver_policy": "all"}),
+            None if args.is_on("updates") => json!({"deliver_policy": "new"}),
             None => json!({"deliver_policy": "last_per_subject"}),
         };
-        config["filter_subject"] = format!("$KV.{}.{}", self.name, args.filled("key").unwrap_or(">")).into();
-        bucket::info(self.session, Kind::Values, self.name).await?;
-        let (consumer, _) = pull::reader(self.session, &self.stream, config).await?;
+        config["filter_subject"] =
+            format!("$KV.{}.{}", self.name, args.non_empty("key").unwrap_or(">")).into();
+        bucket::info(self.session, Kind::KeyValue, self.name).await?;
+        let (consumer, _) = pull::create_ephemeral(self.session, &self.stream, config).await?;
         let mut pull = Pull::new(self.session, &self.stream, &consumer).await?;
         loop {
-            pull.ask(BATCH, Some(Duration::from_secs(30))).await?;
+            pull.request(BATCH, Some(Duration::from_secs(30))).await?;
             while let Some(message) = pull.next().await? {
                 let entry = self.entry(&message);
                 let (time, key, name) = (human::time(entry.time), &entry.key, self.name);
                 match entry.operation {
-                    "PUT" => say!(
+                    "PUT" => outln!(
                         self.session,
                         "[{time}] PUT {name} > {key}: {}",
                         human::payload(&entry.value)
                     )?,
                     _ if args.switch("deletes") == Some(false) => {}
-                    "DEL" => say!(self.session, "[{time}] DELETE {name} > {key}")?,
-                    other => say!(self.session, "[{time}] {other} {name} > {key}")?,
+                    "DEL" => outln!(self.session, "[{time}] DELETE {name} > {key}")?,
+                    other => outln!(self.session, "[{time}] {other} {name} > {key}")?,
                 }
                 self.session.out.flush()?;
             }
@@ -415,12 +422,12 @@ impl Bucket<'_> {
             .iter()
             .filter(|entry| entry.operation != "PUT")
         {
-            let mut which = json!({"filter": self.subject(&entry.key)?});
-            if now().0 - entry.time.0 < FRESH {
-                which["keep"] = 1.into();
+            let mut request = json!({"filter": self.subject(&entry.key)?});
+            if now().0 - entry.time.0 < MARKER_RETENTION_NS {
+                request["keep"] = 1.into();
             }
             self.session
-                .api(&format!("STREAM.PURGE.{}", self.stream), &which)
+                .api(&format!("STREAM.PURGE.{}", self.stream), &request)
                 .await?;
         }
         Ok(())

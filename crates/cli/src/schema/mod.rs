@@ -11,7 +11,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::session::Session;
-use crate::view::say;
+use crate::view::outln;
 
 const SCHEMAS: &str = include_str!("schemas.txt");
 
@@ -38,7 +38,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 }
 
 fn search(session: &Session) -> anyhow::Result<()> {
-    let pattern = session.args.filled("pattern").unwrap_or(".");
+    let pattern = session.args.non_empty("pattern").unwrap_or(".");
     let wanted = Regex::new(pattern)?;
     let names: Vec<&str> = all()
         .map(|(name, _)| name)
@@ -48,14 +48,14 @@ fn search(session: &Session) -> anyhow::Result<()> {
         return session.out.json(&names.into());
     }
     if names.is_empty() {
-        return Ok(say!(session, "No schemas matched {pattern:?}")?);
+        return Ok(outln!(session, "No schemas matched {pattern:?}")?);
     }
-    Ok(say!(session, "Matched Schemas:\n\n  {}", names.join("\n  "))?)
+    Ok(outln!(session, "Matched Schemas:\n\n  {}", names.join("\n  "))?)
 }
 
 fn info(session: &Session) -> anyhow::Result<()> {
-    let schema = schema(session.args.need("schema")?)?;
-    if session.args.on("yaml") {
+    let schema = schema(session.args.require("schema")?)?;
+    if session.args.is_on("yaml") {
         return Ok(session.out.bytes(yaml::text(&schema).as_bytes())?);
     }
     session.out.json(&schema)
@@ -64,7 +64,7 @@ fn info(session: &Session) -> anyhow::Result<()> {
 /// Validates a file. Unlike in the official `nats` CLI, the exit code reflects the result.
 fn check(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let (name, file) = (args.need("schema")?, args.need("file")?);
+    let (name, file) = (args.require("schema")?, args.require("file")?);
     let schema = schema(name)?;
     let mut text = Vec::new();
     if file == "-" {
@@ -77,9 +77,9 @@ fn check(session: &Session) -> anyhow::Result<()> {
     if session.out.json {
         session.out.json(&errors.clone().into())?;
     } else if errors.is_empty() {
-        say!(session, "{file} validates against {name}")?;
+        outln!(session, "{file} validates against {name}")?;
     } else {
-        say!(
+        outln!(
             session,
             "Validation errors in {file}:\n\n  {}",
             errors.join("\n  ")
@@ -94,24 +94,24 @@ fn check(session: &Session) -> anyhow::Result<()> {
 async fn request(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let reply = session
-        .request(args.need("subject")?, args.owned("body").as_bytes())
+        .request(args.require("subject")?, args.string("body").as_bytes())
         .await?;
     let data: Value = serde_json::from_slice(reply.payload()).context("the reply is not valid JSON")?;
-    if args.on("show") {
+    if args.is_on("show") {
         session.out.json(&data)?;
-        say!(session, "")?;
+        outln!(session, "")?;
     }
     let Some(kind) = data["type"].as_str() else {
         bail!("the reply has no type field");
     };
-    if args.filled("schema").is_some_and(|wanted| wanted != kind) {
+    if args.non_empty("schema").is_some_and(|wanted| wanted != kind) {
         bail!("the reply is a message of type {kind}");
     }
     let errors = validate::errors(&schema(kind)?, &data);
     if errors.is_empty() {
-        return Ok(say!(session, "Response is a valid {kind} message")?);
+        return Ok(outln!(session, "Response is a valid {kind} message")?);
     }
-    say!(
+    outln!(
         session,
         "Message did not pass validation against {kind}\n\n   {}",
         errors.join("\n   ")

@@ -11,35 +11,41 @@ pub(super) fn errors(schema: &Value, data: &Value) -> Vec<String> {
     errors
 }
 
-fn check(schema: &Value, data: &Value, at: &str, errors: &mut Vec<String>) {
+fn check(schema: &Value, data: &Value, path: &str, errors: &mut Vec<String>) {
     let Some(rules) = schema.as_object() else {
         return;
     };
-    let place = if at.is_empty() { "the document" } else { at };
+    let location = if path.is_empty() { "the document" } else { path };
     if !has_type(rules.get("type"), data) {
-        errors.push(format!("{place}: {data} is not of type {}", words(&schema["type"])));
+        errors.push(format!(
+            "{location}: {data} is not of type {}",
+            format_choices(&schema["type"])
+        ));
         return;
     }
     if let Some(wanted) = rules.get("const").filter(|wanted| *wanted != data) {
-        errors.push(format!("{place}: {data} must be {wanted}"));
+        errors.push(format!("{location}: {data} must be {wanted}"));
     }
     if let Some(Value::Array(choices)) = rules.get("enum")
         && !choices.contains(data)
     {
-        errors.push(format!("{place}: {data} is not one of {}", words(&schema["enum"])));
+        errors.push(format!(
+            "{location}: {data} is not one of {}",
+            format_choices(&schema["enum"])
+        ));
     }
     match data {
-        Value::Number(number) => range(rules, number.as_f64().unwrap_or(0.0), place, errors),
-        Value::String(text) => string(rules, text, place, errors),
+        Value::Number(number) => range(rules, number.as_f64().unwrap_or(0.0), location, errors),
+        Value::String(text) => string(rules, text, location, errors),
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                check(&schema["items"], item, &format!("{at}/{index}"), errors);
+                check(&schema["items"], item, &format!("{path}/{index}"), errors);
             }
         }
-        Value::Object(fields) => object(rules, fields, at, errors),
+        Value::Object(fields) => object(rules, fields, path, errors),
         Value::Null | Value::Bool(_) => {}
     }
-    several(rules, data, at, errors);
+    combinators(rules, data, path, errors);
 }
 
 /// Checks `type`, which may be a name, a list of names, or absent.
@@ -63,36 +69,36 @@ fn has_type(wanted: Option<&Value>, data: &Value) -> bool {
     }
 }
 
-fn words(names: &Value) -> String {
+fn format_choices(names: &Value) -> String {
     match names {
         Value::String(name) => name.clone(),
-        Value::Array(names) => names.iter().map(words).collect::<Vec<_>>().join(" or "),
+        Value::Array(names) => names.iter().map(format_choices).collect::<Vec<_>>().join(" or "),
         other => other.to_string(),
     }
 }
 
-fn range(rules: &Map<String, Value>, number: f64, place: &str, errors: &mut Vec<String>) {
+fn range(rules: &Map<String, Value>, number: f64, location: &str, errors: &mut Vec<String>) {
     let limit = |name: &str| rules.get(name).and_then(Value::as_f64);
-    if limit("minimum").is_some_and(|least| number < least) {
-        errors.push(format!("{place}: {number} is less than {}", rules["minimum"]));
+    if limit("minimum").is_some_and(|min| number < min) {
+        errors.push(format!("{location}: {number} is less than {}", rules["minimum"]));
     }
-    if limit("maximum").is_some_and(|most| number > most) {
-        errors.push(format!("{place}: {number} is more than {}", rules["maximum"]));
+    if limit("maximum").is_some_and(|max| number > max) {
+        errors.push(format!("{location}: {number} is more than {}", rules["maximum"]));
     }
 }
 
-fn string(rules: &Map<String, Value>, text: &str, place: &str, errors: &mut Vec<String>) {
+fn string(rules: &Map<String, Value>, text: &str, location: &str, errors: &mut Vec<String>) {
     let length = text.chars().count() as u64;
     let limit = |name: &str| rules.get(name).and_then(Value::as_u64);
-    if limit("minLength").is_some_and(|least| length < least) {
+    if limit("minLength").is_some_and(|min| length < min) {
         errors.push(format!(
-            "{place}: {text:?} is shorter than {} characters",
+            "{location}: {text:?} is shorter than {} characters",
             rules["minLength"]
         ));
     }
-    if limit("maxLength").is_some_and(|most| length > most) {
+    if limit("maxLength").is_some_and(|max| length > max) {
         errors.push(format!(
-            "{place}: {text:?} is longer than {} characters",
+            "{location}: {text:?} is longer than {} characters",
             rules["maxLength"]
         ));
     }
@@ -101,15 +107,15 @@ fn string(rules: &Map<String, Value>, text: &str, place: &str, errors: &mut Vec<
     if let Some(Ok(pattern)) = pattern.map(Regex::new)
         && !pattern.is_match(text)
     {
-        errors.push(format!("{place}: {text:?} does not match {pattern}"));
+        errors.push(format!("{location}: {text:?} does not match {pattern}"));
     }
     if rules.get("format").is_some_and(|format| format == "date-time") && GoTime::parse(text).is_err() {
-        errors.push(format!("{place}: {text:?} is not a valid time"));
+        errors.push(format!("{location}: {text:?} is not a valid time"));
     }
 }
 
-fn object(rules: &Map<String, Value>, fields: &Map<String, Value>, at: &str, errors: &mut Vec<String>) {
-    let place = if at.is_empty() { "the document" } else { at };
+fn object(rules: &Map<String, Value>, fields: &Map<String, Value>, path: &str, errors: &mut Vec<String>) {
+    let location = if path.is_empty() { "the document" } else { path };
     for name in rules
         .get("required")
         .and_then(Value::as_array)
@@ -118,7 +124,7 @@ fn object(rules: &Map<String, Value>, fields: &Map<String, Value>, at: &str, err
         .filter_map(Value::as_str)
     {
         if !fields.contains_key(name) {
-            errors.push(format!("{place}: {name} is missing"));
+            errors.push(format!("{location}: {name} is missing"));
         }
     }
     let patterns: Vec<(Regex, &Value)> = rules
@@ -129,7 +135,7 @@ fn object(rules: &Map<String, Value>, fields: &Map<String, Value>, at: &str, err
         .filter_map(|(pattern, schema)| Some((Regex::new(pattern).ok()?, schema)))
         .collect();
     for (name, value) in fields {
-        let below = format!("{at}/{name}");
+        let child_path = format!("{path}/{name}");
         let own = rules
             .get("properties")
             .and_then(|properties| properties.get(name));
@@ -138,35 +144,37 @@ fn object(rules: &Map<String, Value>, fields: &Map<String, Value>, at: &str, err
             own.or_else(|| matched.map(|(_, schema)| *schema)),
             rules.get("additionalProperties"),
         ) {
-            (Some(schema), _) => check(schema, value, &below, errors),
-            (None, Some(Value::Bool(false))) => errors.push(format!("{place}: {name} is not allowed")),
-            (None, Some(schema)) => check(schema, value, &below, errors),
+            (Some(schema), _) => check(schema, value, &child_path, errors),
+            (None, Some(Value::Bool(false))) => errors.push(format!("{location}: {name} is not allowed")),
+            (None, Some(schema)) => check(schema, value, &child_path, errors),
             (None, None) => {}
         }
     }
 }
 
 /// Checks `allOf`, `anyOf`, `oneOf` and `not`.
-fn several(rules: &Map<String, Value>, data: &Value, at: &str, errors: &mut Vec<String>) {
-    let place = if at.is_empty() { "the document" } else { at };
+fn combinators(rules: &Map<String, Value>, data: &Value, path: &str, errors: &mut Vec<String>) {
+    let location = if path.is_empty() { "the document" } else { path };
     let list = |name: &str| rules.get(name).and_then(Value::as_array);
     for schema in list("allOf").into_iter().flatten() {
-        check(schema, data, at, errors);
+        check(schema, data, path, errors);
     }
     let fits = |schema: &Value| {
         let mut inner = Vec::new();
-        check(schema, data, at, &mut inner);
+        check(schema, data, path, &mut inner);
         inner.is_empty()
     };
     let count = |schemas: &Vec<Value>| schemas.iter().filter(|schema| fits(schema)).count();
     if list("anyOf").is_some_and(|schemas| count(schemas) == 0) {
-        errors.push(format!("{place}: matches none of the allowed schemas"));
+        errors.push(format!("{location}: matches none of the allowed schemas"));
     }
     if list("oneOf").is_some_and(|schemas| count(schemas) != 1) {
-        errors.push(format!("{place}: not exactly one of the allowed schemas matches"));
+        errors.push(format!(
+            "{location}: not exactly one of the allowed schemas matches"
+        ));
     }
     if rules.get("not").is_some_and(fits) {
-        errors.push(format!("{place}: matches a forbidden schema"));
+        errors.push(format!("{location}: matches a forbidden schema"));
     }
 }
 
@@ -191,7 +199,7 @@ mod tests {
             json!({"name": "n", "size": 5, "kind": "a", "at": "2026-01-02T03:04:05Z", "list": [1, "x"]});
         assert_eq!(errors(&schema, &good), Vec::<String>::new());
         let bad = json!({"size": 6.5, "kind": "c", "at": "soon", "list": [2], "more": 1});
-        let said = errors(&schema, &bad).join("\n");
+        let output = errors(&schema, &bad).join("\n");
         for part in [
             "the document: name is missing",
             "/size: 6.5 is not of type integer",
@@ -200,7 +208,7 @@ mod tests {
             "/list/0: not exactly one",
             "more is not allowed",
         ] {
-            assert!(said.contains(part), "{part}: {said}");
+            assert!(output.contains(part), "{part}: {output}");
         }
         assert!(errors(&schema, &json!({"name": "N"}))[0].contains("does not match"));
         assert!(errors(&schema, &json!([]))[0].contains("is not of type object"));

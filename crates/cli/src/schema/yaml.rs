@@ -15,7 +15,7 @@ fn write(value: &Value, depth: usize, text: &mut String) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 *text += &format!("{indent}{}:", scalar(name));
-                below(value, depth + 1, text);
+                write_nested(value, depth + 1, text);
             }
         }
         Value::Array(items) => {
@@ -29,7 +29,7 @@ fn write(value: &Value, depth: usize, text: &mut String) {
                     // The first field goes on the same line as the dash.
                     *text += &format!(" {}", inner.trim_start());
                 } else {
-                    below(item, depth + 1, text);
+                    write_nested(item, depth + 1, text);
                 }
             }
         }
@@ -38,7 +38,7 @@ fn write(value: &Value, depth: usize, text: &mut String) {
 }
 
 /// Writes the value after a key or dash. Scalars and empty collections stay on the same line.
-fn below(value: &Value, depth: usize, text: &mut String) {
+fn write_nested(value: &Value, depth: usize, text: &mut String) {
     let is_empty = match value {
         Value::Object(fields) => fields.is_empty(),
         Value::Array(items) => items.is_empty(),

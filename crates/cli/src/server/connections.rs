@@ -12,7 +12,7 @@ use crate::values::now;
 use crate::view::{Cell, Table};
 
 /// `--sort` values that sort in descending order, with their CONNZ fields.
-const KEYS: [(&str, &str); 5] = [
+const SORT_KEYS: [(&str, &str); 5] = [
     ("in-bytes", "in_bytes"),
     ("out-bytes", "out_bytes"),
     ("in-msgs", "in_msgs"),
@@ -36,52 +36,53 @@ const HEADERS: [&str; 12] = [
     "Subs",
 ];
 /// Connections requested per page.
-const PAGE: u64 = 2048;
+const PAGE_SIZE: u64 = 2048;
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
 }
 
 /// Requests all pages of connections from `subject`. Returns one response per server and page.
-pub(crate) async fn all(session: &Session, subject: &str, mut question: Value) -> anyhow::Result<Vec<Value>> {
-    let mut answers = Vec::new();
+pub(crate) async fn all(session: &Session, subject: &str, mut request: Value) -> anyhow::Result<Vec<Value>> {
+    let mut responses = Vec::new();
     for page in 0.. {
-        question["limit"] = PAGE.into();
-        question["offset"] = (page * PAGE).into();
-        let more = system::gather(session, subject, &question).await?;
+        request["limit"] = PAGE_SIZE.into();
+        request["offset"] = (page * PAGE_SIZE).into();
+        let more = system::gather(session, subject, &request).await?;
         let is_last = more
             .iter()
-            .all(|answer| number(&answer["data"]["total"]) <= (page + 1) * PAGE)
+            .all(|response| number(&response["data"]["total"]) <= (page + 1) * PAGE_SIZE)
             // An archive returns all pages at once.
             || session.args.given("archive");
-        answers.extend(more);
+        responses.extend(more);
         if is_last {
             break;
         }
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// Requests connections from `subject` and prints them.
 pub(crate) async fn report(session: &Session, subject: &str) -> anyhow::Result<()> {
     let args = &session.args;
-    let mut body = system::only(session, json!({"auth": true, "state": state(args.text("state"))}));
+    let mut body =
+        system::with_server_filters(session, json!({"auth": true, "state": state(args.text("state"))}));
     for (flag, key) in [
         ("account", "acc"),
         ("username", "user"),
         ("subject", "filter_subject"),
     ] {
-        if let Some(value) = args.filled(flag) {
+        if let Some(value) = args.non_empty(flag) {
             body[key] = value.into();
         }
     }
-    let answers = all(session, subject, body).await?;
+    let responses = all(session, subject, body).await?;
     let mut all: Vec<(&Value, &Value)> = Vec::new();
-    for answer in &answers {
-        let connections = answer["data"]["connections"].as_array().into_iter().flatten();
-        all.extend(connections.map(|connection| (&answer["server"], connection)));
+    for response in &responses {
+        let connections = response["data"]["connections"].as_array().into_iter().flatten();
+        all.extend(connections.map(|connection| (&response["server"], connection)));
     }
-    if let Some(reason) = args.filled("closed-reason") {
+    if let Some(reason) = args.non_empty("closed-reason") {
         let reason = reason.to_lowercase();
         all.retain(|(_, c)| {
             c["reason"]
@@ -89,24 +90,24 @@ pub(crate) async fn report(session: &Session, subject: &str) -> anyhow::Result<(
                 .is_some_and(|r| r.to_lowercase().contains(&reason))
         });
     }
-    if let Some(text) = args.filled("filter") {
+    if let Some(text) = args.non_empty("filter") {
         let filter = Expression::parse(text)?;
         all.retain(|(server, connection)| {
-            filter.holds(&json!({"server": server, "conn": connection, "conns": connection}))
+            filter.is_true(&json!({"server": server, "conn": connection, "conns": connection}))
         });
     }
-    let sort = args.filled("sort").unwrap_or("subs");
-    match KEYS.iter().find(|(flag, _)| *flag == sort) {
+    let sort = args.non_empty("sort").unwrap_or("subs");
+    match SORT_KEYS.iter().find(|(flag, _)| *flag == sort) {
         Some((_, key)) => all.sort_by_key(|(_, connection)| std::cmp::Reverse(number(&connection[*key]))),
         None if sort == "uptime" => all.sort_by_key(|(_, c)| c["start"].as_str().map(str::to_owned)),
         None => all.sort_by_key(|(_, connection)| number(&connection["cid"])),
     }
-    if args.on("reverse") {
+    if args.is_on("reverse") {
         all.reverse();
     }
-    let most = args.count("limit")?.or(args.count("top")?).unwrap_or(1000);
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    session.out.table(&table(&all, most, sort))?;
+    let max = args.count("limit")?.or(args.count("top")?).unwrap_or(1000);
+    let max = usize::try_from(max).unwrap_or(usize::MAX);
+    session.out.table(&table(&all, max, sort))?;
     if !session.out.json {
         session.out.table(&by_server(&all))?;
     }
@@ -122,27 +123,27 @@ fn state(state: Option<&str>) -> u8 {
 }
 
 /// A table of the first `max` connections, with totals over all of them.
-fn table(all: &[(&Value, &Value)], most: usize, sort: &str) -> Table {
+fn table(all: &[(&Value, &Value)], max: usize, sort: &str) -> Table {
     let mut headers = HEADERS.to_vec();
     let has_closed = all.iter().any(|(_, connection)| connection["reason"].is_string());
     headers.extend(has_closed.then_some("Reason"));
     let mut table = Table::new(
         format!(
             "Top {} Connections out of {} by {sort}",
-            most.min(all.len()),
+            max.min(all.len()),
             all.len()
         ),
         &headers,
     );
     let mut sums = [0; 5];
-    for (at, (server, connection)) in all.iter().enumerate() {
+    for (index, (server, connection)) in all.iter().enumerate() {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let counts = ["in_msgs", "out_msgs", "in_bytes", "out_bytes", "subscriptions"]
             .map(|key| number(&connection[key]));
         for (sum, count) in sums.iter_mut().zip(counts) {
             *sum += count;
         }
-        if at >= most {
+        if index >= max {
             continue;
         }
         let address = format!("{}:{}", text(&connection["ip"]), connection["port"]);

@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 use super::system::gather;
 use crate::session::Session;
-use crate::view::{Cell, Table, say};
+use crate::view::{Cell, Table, outln};
 
 /// Accounts requested per page.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 
 fn level(config: &Value) -> u64 {
     let required = config["metadata"]["_nats.req.level"].as_str();
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             }
             for consumer in stream["consumer_detail"].as_array().into_iter().flatten() {
                 let required = level(&consumer["config"]);
-                if required > wanted || (args.on("all") && too_new) {
+                if required > wanted || (args.is_on("all") && too_new) {
                     consumers.push(json!({
                         "account": name, "stream": stream_name, "name": consumer["name"], "api_level": required,
                     }));
@@ -50,7 +50,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             .json(&json!({"streams": streams, "consumers": consumers}));
     }
     if streams.is_empty() && consumers.is_empty() {
-        return Ok(say!(
+        return Ok(outln!(
             session,
             "All assets are compatible with the specified API level."
         )?);
@@ -84,18 +84,18 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 async fn accounts(session: &Session) -> anyhow::Result<Vec<Value>> {
     let mut all = Vec::new();
     loop {
-        let question = json!({
-            "accounts": true, "streams": true, "consumer": true, "config": true, "limit": PAGE, "offset": all_pages(&all),
+        let request = json!({
+            "accounts": true, "streams": true, "consumer": true, "config": true, "limit": PAGE_SIZE, "offset": next_offset(&all),
         });
-        let answers = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &question).await?;
-        let page = |answer: &Value| {
-            answer["data"]["account_details"]
+        let responses = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &request).await?;
+        let page = |response: &Value| {
+            response["data"]["account_details"]
                 .as_array()
                 .cloned()
                 .unwrap_or_default()
         };
-        let pages: Vec<Vec<Value>> = answers.iter().map(page).collect();
-        let is_last = pages.iter().all(|page| page.len() < PAGE);
+        let pages: Vec<Vec<Value>> = responses.iter().map(page).collect();
+        let is_last = pages.iter().all(|page| page.len() < PAGE_SIZE);
         all.push(pages.into_iter().flatten().collect::<Vec<_>>());
         if is_last {
             return Ok(all.into_iter().flatten().collect());
@@ -104,6 +104,6 @@ async fn accounts(session: &Session) -> anyhow::Result<Vec<Value>> {
 }
 
 /// The offset of the next page.
-fn all_pages(pages: &[Vec<Value>]) -> usize {
-    pages.len() * PAGE
+fn next_offset(pages: &[Vec<Value>]) -> usize {
+    pages.len() * PAGE_SIZE
 }

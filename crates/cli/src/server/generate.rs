@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 
 use crate::session::Session;
-use crate::view::say;
-use crate::{ask, auth, ids};
+use crate::view::outln;
+use crate::{auth, ids, prompt};
 
 /// The available configurations, with their descriptions.
 const KINDS: [(&str, &str); 4] = [
@@ -21,7 +21,7 @@ const KINDS: [(&str, &str); 4] = [
 /// Runs the command.
 pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let target = Path::new(args.need("target")?);
+    let target = Path::new(args.require("target")?);
     if target.exists() {
         bail!("{} already exists", target.display());
     }
@@ -36,7 +36,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
     for (name, text) in files {
         let path = target.join(name);
         std::fs::write(&path, text).with_context(|| path.display().to_string())?;
-        say!(session, "{}", path.display())?;
+        outln!(session, "{}", path.display())?;
     }
     Ok(())
 }
@@ -45,7 +45,7 @@ pub(super) fn run(session: &Session) -> anyhow::Result<()> {
 /// `server`.
 fn kind(session: &Session) -> anyhow::Result<String> {
     let names: Vec<String> = KINDS.iter().map(|(name, _)| (*name).to_owned()).collect();
-    if let Some(source) = session.args.filled("source") {
+    if let Some(source) = session.args.non_empty("source") {
         if !names.iter().any(|name| name == source) {
             bail!(
                 "--source {source:?} is not one of {}; external bundles are not supported",
@@ -54,12 +54,12 @@ fn kind(session: &Session) -> anyhow::Result<String> {
         }
         return Ok(source.to_owned());
     }
-    if ask::possible() {
+    if prompt::is_interactive() {
         let all: Vec<String> = KINDS
             .iter()
             .map(|(name, what)| format!("{name}: {what}"))
             .collect();
-        let chosen = ask::choose("Which configuration", &all)?;
+        let chosen = prompt::choose("Which configuration", &all)?;
         return Ok(chosen.split(':').next().unwrap_or_default().to_owned());
     }
     let has_operator = auth::preload(None).is_ok();
@@ -67,25 +67,25 @@ fn kind(session: &Session) -> anyhow::Result<String> {
 }
 
 /// Prompts for a value, or returns `default` if there is no terminal.
-fn answer(question: &str, default: &str) -> anyhow::Result<String> {
-    let answer = if ask::possible() {
-        ask::line(question, default)?
+fn prompt_or_default(question: &str, default: &str) -> anyhow::Result<String> {
+    let value = if prompt::is_interactive() {
+        prompt::line(question, default)?
     } else {
         default.to_owned()
     };
-    if answer.contains(['"', '\n']) {
-        bail!("{answer:?} cannot be used in a configuration");
+    if value.contains(['"', '\n']) {
+        bail!("{value:?} cannot be used in a configuration");
     }
-    Ok(answer)
+    Ok(value)
 }
 
 /// Prompts for the basic server settings and renders them.
-fn head(name: &str, port: &str) -> anyhow::Result<String> {
-    let name = answer("Unique server name", name)?;
-    let address = answer("Address to listen on", "0.0.0.0")?;
-    let port = answer("Port for clients", port)?;
-    let monitor = answer("Port for monitoring", "8222")?;
-    let store = answer("Directory for JetStream, or - for none", "./jetstream")?;
+fn basic_settings(name: &str, port: &str) -> anyhow::Result<String> {
+    let name = prompt_or_default("Unique server name", name)?;
+    let address = prompt_or_default("Address to listen on", "0.0.0.0")?;
+    let port = prompt_or_default("Port for clients", port)?;
+    let monitor = prompt_or_default("Port for monitoring", "8222")?;
+    let store = prompt_or_default("Directory for JetStream, or - for none", "./jetstream")?;
     let mut text = format!(
         "# Unique server name.\nserver_name: \"{name}\"\n\n# Where clients connect.\n\
          listen: \"{address}:{port}\"\n\n# Where monitoring data is served.\nhttp: \"{address}:{monitor}\"\n"
@@ -100,10 +100,10 @@ fn head(name: &str, port: &str) -> anyhow::Result<String> {
 }
 
 fn operator(session: &Session) -> anyhow::Result<String> {
-    let preload = auth::preload(session.args.filled("operator"))?;
+    let preload = auth::preload(session.args.non_empty("operator"))?;
     let mut text = format!("# A server of the operator {}.\n\n", preload.name);
-    text += &head("nats-1", "4222")?;
-    let folder = answer("Directory for account JWTs", "./resolver")?;
+    text += &basic_settings("nats-1", "4222")?;
+    let dir = prompt_or_default("Directory for account JWTs", "./resolver")?;
     write!(
         text,
         "\n# The operator that signs accounts.\noperator: {}\n",
@@ -117,7 +117,7 @@ fn operator(session: &Session) -> anyhow::Result<String> {
     }
     write!(
         text,
-        "\n# Stores the account JWTs sent by `auth account push`.\nresolver {{\n  type: full\n  dir: \"{folder}\"\n  \
+        "\n# Stores the account JWTs sent by `auth account push`.\nresolver {{\n  type: full\n  dir: \"{dir}\"\n  \
          allow_delete: true\n  interval: \"2m\"\n  limit: 1000\n}}\n"
     )?;
     Ok(text)
@@ -134,7 +134,7 @@ fn accounts() -> String {
 }
 
 fn single() -> anyhow::Result<String> {
-    Ok(head("nats-1", "4222")? + &accounts())
+    Ok(basic_settings("nats-1", "4222")? + &accounts())
 }
 
 fn cluster() -> anyhow::Result<Vec<(String, String)>> {
@@ -158,9 +158,9 @@ fn cluster() -> anyhow::Result<Vec<(String, String)>> {
 }
 
 fn leafnode() -> anyhow::Result<String> {
-    let mut text = head("leaf-1", "4222")?;
-    let url = answer("URL of the other server", "tls://connect.ngs.global")?;
-    let credentials = answer("Credentials file for that server", "./leaf.creds")?;
+    let mut text = basic_settings("leaf-1", "4222")?;
+    let url = prompt_or_default("URL of the other server", "tls://connect.ngs.global")?;
+    let credentials = prompt_or_default("Credentials file for that server", "./leaf.creds")?;
     write!(
         text,
         "\nleafnodes {{\n  remotes: [{{url: \"{url}\", credentials: \"{credentials}\"}}]\n}}\n"

@@ -6,19 +6,19 @@ use anyhow::bail;
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
-use super::system::{self, nothing, one, timed};
+use super::system::{self, empty_body, gather_timed, request_one};
 use crate::account::nanos;
 use crate::session::Session;
-use crate::values::{now, ratio, whole};
-use crate::view::compact::Compact;
-use crate::view::{Cell, Sheet, Table, human, plot, say};
+use crate::values::{now, to_f64, truncate};
+use crate::view::compact::NameShortener;
+use crate::view::{Cell, Sheet, Table, human, outln, plot};
 
 const PING: &str = "$SYS.REQ.SERVER.PING";
 
 fn number(value: &Value) -> u64 {
     value
         .as_u64()
-        .unwrap_or_else(|| value.as_f64().map_or(0, |n| whole(n).unsigned_abs()))
+        .unwrap_or_else(|| value.as_f64().map_or(0, |n| truncate(n).unsigned_abs()))
 }
 
 fn text<'a>(value: &'a Value, name: &str) -> &'a str {
@@ -26,7 +26,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 }
 
 /// Fails if fewer servers responded than the `expect` argument requires.
-fn expect(session: &Session, found: usize) -> anyhow::Result<()> {
+fn check_expected(session: &Session, found: usize) -> anyhow::Result<()> {
     match session.args.count("expect")? {
         Some(expected) if expected > found as u64 => {
             bail!("{found} servers responded, {expected} were expected")
@@ -36,16 +36,16 @@ fn expect(session: &Session, found: usize) -> anyhow::Result<()> {
 }
 
 /// Returns a name shortener, which does nothing with `--no-compact`.
-pub(super) fn compact<'a>(session: &Session, names: impl Iterator<Item = &'a str>) -> Compact {
+pub(super) fn compact<'a>(session: &Session, names: impl Iterator<Item = &'a str>) -> NameShortener {
     if session.args.switch("compact") == Some(false) {
-        Compact::default()
+        NameShortener::default()
     } else {
-        Compact::new(names)
+        NameShortener::new(names)
     }
 }
 
 /// A server's response and its round-trip time.
-type Answer = (Value, Duration);
+type TimedResponse = (Value, Duration);
 
 /// Length of the array `key` in a server's statistics.
 fn count(value: &Value, key: &str) -> usize {
@@ -53,7 +53,7 @@ fn count(value: &Value, key: &str) -> usize {
 }
 
 /// Compares two servers by the `--sort` key.
-fn order((a, rtt_a): &Answer, (b, rtt_b): &Answer, key: &str) -> std::cmp::Ordering {
+fn compare((a, rtt_a): &TimedResponse, (b, rtt_b): &TimedResponse, key: &str) -> std::cmp::Ordering {
     let by = |key: &str| number(&b["statsz"][key]).cmp(&number(&a["statsz"][key]));
     match key {
         "name" => text(&a["server"], "name").cmp(text(&b["server"], "name")),
@@ -72,17 +72,17 @@ fn order((a, rtt_a): &Answer, (b, rtt_b): &Answer, key: &str) -> std::cmp::Order
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let mut servers = timed(session, PING, &nothing()).await?;
+    let mut servers = gather_timed(session, PING, &empty_body()).await?;
     let key = args.text("sort").unwrap_or("rtt");
-    servers.sort_by(|a, b| order(a, b, key));
-    if args.on("reverse") {
+    servers.sort_by(|a, b| compare(a, b, key));
+    if args.is_on("reverse") {
         servers.reverse();
     }
     if session.out.json {
         session
             .out
             .json(&servers.iter().map(|(server, _)| server.clone()).collect())?;
-        return expect(session, servers.len());
+        return check_expected(session, servers.len());
     }
     let headers = [
         "Name", "Cluster", "Host", "Version", "JS", "Conns", "Subs", "Routes", "GWs", "Mem", "CPU %",
@@ -92,12 +92,12 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let [names, hosts] = ["name", "host"].map(|key| {
         compact(
             session,
-            servers.iter().map(|(answer, _)| text(&answer["server"], key)),
+            servers.iter().map(|(response, _)| text(&response["server"], key)),
         )
     });
     let mut sums = [0; 4];
-    for (answer, rtt) in &servers {
-        let (server, stats) = (&answer["server"], &answer["statsz"]);
+    for (response, rtt) in &servers {
+        let (server, stats) = (&response["server"], &response["statsz"]);
         let counts = ["connections", "subscriptions", "mem", "slow_consumers"].map(|key| number(&stats[key]));
         for (sum, count) in sums.iter_mut().zip(counts) {
             *sum += count;
@@ -111,8 +111,8 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
             Cell::from(if server["jetstream"] == true { "yes" } else { "no" }),
             Cell::from(counts[0]),
             Cell::from(counts[1]),
-            Cell::from(count(answer, "routes")),
-            Cell::from(count(answer, "gateways")),
+            Cell::from(count(response, "routes")),
+            Cell::from(count(response, "gateways")),
             Cell::bytes(counts[2]),
             Cell::from(number(&stats["cpu"])),
             Cell::from(number(&stats["cores"])),
@@ -138,56 +138,60 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     footer.extend([Cell::default(), Cell::default(), sums[3].into()]);
     table.footer(footer);
     session.out.table(&table)?;
-    expect(session, servers.len())
+    check_expected(session, servers.len())
 }
 
 pub(super) async fn ping(session: &Session) -> anyhow::Result<()> {
-    let servers = timed(session, PING, &nothing()).await?;
-    let millis = |nanos: Nanos| ratio(nanos.0.unsigned_abs()) / 1e6;
+    let servers = gather_timed(session, PING, &empty_body()).await?;
+    let millis = |nanos: Nanos| to_f64(nanos.0.unsigned_abs()) / 1e6;
     let times: Vec<f64> = servers.iter().map(|(_, rtt)| millis(nanos(*rtt))).collect();
     if session.out.json {
-        let one =
-            |(answer, rtt): &(Value, Duration)| json!({"server": answer["server"], "rtt": nanos(*rtt).0});
-        session.out.json(&servers.iter().map(one).collect())?;
-        return expect(session, servers.len());
+        let to_json =
+            |(response, rtt): &(Value, Duration)| json!({"server": response["server"], "rtt": nanos(*rtt).0});
+        session.out.json(&servers.iter().map(to_json).collect())?;
+        return check_expected(session, servers.len());
     }
-    for (answer, rtt) in &servers {
-        let id = if session.args.on("id") {
-            format!(" {}", text(&answer["server"], "id"))
+    for (response, rtt) in &servers {
+        let id = if session.args.is_on("id") {
+            format!(" {}", text(&response["server"], "id"))
         } else {
             String::new()
         };
-        say!(session, "{:<60}{id} rtt={rtt:?}", text(&answer["server"], "name"))?;
+        outln!(
+            session,
+            "{:<60}{id} rtt={rtt:?}",
+            text(&response["server"], "name")
+        )?;
     }
-    let most = times.iter().copied().fold(0.0, f64::max);
-    let least = times.iter().copied().fold(f64::INFINITY, f64::min);
-    let average = times.iter().sum::<f64>() / ratio(times.len() as u64);
+    let max = times.iter().copied().fold(0.0, f64::max);
+    let min = times.iter().copied().fold(f64::INFINITY, f64::min);
+    let average = times.iter().sum::<f64>() / to_f64(times.len() as u64);
     let count = times.len();
-    say!(
+    outln!(
         session,
-        "\n---- ping statistics ----\n{count} replies max: {most:.2} min: {least:.2} avg: {average:.2}"
+        "\n---- ping statistics ----\n{count} replies max: {max:.2} min: {min:.2} avg: {average:.2}"
     )?;
-    if session.args.on("graph") {
+    if session.args.is_on("graph") {
         let bars = plot::histogram(&times, 10, |time| format!("{time:.2}ms"));
-        say!(
+        outln!(
             session,
             "\n{}",
             plot::bars("Responses by time", &bars, 40, human::float)
         )?;
     }
-    expect(session, count)
+    check_expected(session, count)
 }
 
 pub(super) async fn info(session: &Session) -> anyhow::Result<()> {
-    let name = match session.args.filled("name") {
+    let name = match session.args.non_empty("name") {
         Some(name) => name.to_owned(),
         None => session.client().await?.server_info().server_id.clone(),
     };
-    let answer = one(session, &name, "VARZ", nothing()).await?;
+    let response = request_one(session, &name, "VARZ", empty_body()).await?;
     if session.out.json {
-        return session.out.json(&answer);
+        return session.out.json(&response);
     }
-    let varz = &answer["data"];
+    let varz = &response["data"];
     let mut sheet = Sheet::new(format!("Server information for {}", text(varz, "server_name")));
     let time = |name: &str| Cell::time(GoTime::parse(text(varz, name)).unwrap_or_default());
     sheet.section("Process Details");
@@ -307,5 +311,5 @@ fn cluster(sheet: &mut Sheet, varz: &Value) {
 
 /// Collects the statistics of all servers that match the filter flags.
 pub(crate) async fn all(session: &Session) -> anyhow::Result<Vec<Value>> {
-    system::gather(session, PING, &system::only(session, nothing())).await
+    system::gather(session, PING, &system::with_server_filters(session, empty_body())).await
 }

@@ -18,8 +18,8 @@ use natterjack_subject::transform::Transform;
 use serde_json::{Value, json};
 
 use crate::session::Session;
-use crate::view::{Cell, Sheet, say};
-use crate::{ask, ids};
+use crate::view::{Cell, Sheet, outln};
+use crate::{ids, prompt};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -34,34 +34,34 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "server mappings" => mapping(session),
         "server account info" => account(session).await,
         "server account purge" => {
-            let account = session.args.need("account")?;
+            let account = session.args.require("account")?;
             session.confirm(&format!("remove all streams of account {account}"))?;
-            let answer = session
+            let response = session
                 .api(&format!("ACCOUNT.PURGE.{account}"), &Value::Null)
                 .await?;
-            session.out.json(&answer)
+            session.out.json(&response)
         }
         "server cluster step-down" => step_down(session).await,
         "server cluster balance" => crate::balance::clients(session).await,
         "server cluster rescue" => rescue::run(session).await,
         "server cluster evacuate" => {
-            let peer = session.need("peer", "Server to evacuate")?;
+            let peer = session.require_or_prompt("peer", "Server to evacuate")?;
             session.confirm(&format!("move all streams off server {peer}"))?;
             session.api("SERVER.EVACUATE", &json!({"peer": peer})).await?;
-            Ok(say!(session, "All streams are being moved off server {peer}")?)
+            Ok(outln!(session, "All streams are being moved off server {peer}")?)
         }
         "server cluster peer-remove" => {
-            let name = session.args.need("name")?;
+            let name = session.args.require("name")?;
             session.confirm(&format!("remove server {name} from the cluster"))?;
-            let answer = session.api("SERVER.REMOVE", &json!({"peer": name})).await?;
-            session.out.json(&answer)
+            let response = session.api("SERVER.REMOVE", &json!({"peer": name})).await?;
+            session.out.json(&response)
         }
         "server config reload" => {
-            let id = session.args.need("id")?;
+            let id = session.args.require("id")?;
             session.confirm(&format!("reload the configuration of server {id}"))?;
             session
                 .out
-                .json(&system::one(session, id, "RELOAD", system::nothing()).await?)
+                .json(&system::request_one(session, id, "RELOAD", system::empty_body()).await?)
         }
         "server stream-check" | "server consumer-check" => replicas::run(session, path).await,
         path if path.starts_with("server report ") => report::run(session, path).await,
@@ -75,7 +75,7 @@ async fn step_down(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let mut placement = json!({});
     for (flag, key) in [("cluster", "cluster"), ("host", "preferred")] {
-        if let Some(value) = args.filled(flag) {
+        if let Some(value) = args.non_empty(flag) {
             placement[key] = value.into();
         }
     }
@@ -90,21 +90,23 @@ async fn step_down(session: &Session) -> anyhow::Result<()> {
     } else {
         Value::Null
     };
-    let answer = session.api("META.LEADER.STEPDOWN", &body).await?;
-    session.out.json(&answer)
+    let response = session.api("META.LEADER.STEPDOWN", &body).await?;
+    session.out.json(&response)
 }
 
 /// Prints the bcrypt hash of a password, for use in a server configuration.
 fn password(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let password = match args.filled("pass") {
-        _ if args.on("generate") => {
+    let password = match args.non_empty("pass") {
+        _ if args.is_on("generate") => {
             let password = ids::unique();
-            session.out.tell(format_args!("Generated password: {password}"))?;
+            session
+                .out
+                .status(format_args!("Generated password: {password}"))?;
             password
         }
         Some(password) => password.to_owned(),
-        None if ask::possible() => ask::secret("Password")?,
+        None if prompt::is_interactive() => prompt::secret("Password")?,
         None => bail!("--pass is missing, and there is no terminal to prompt on"),
     };
     let cost = u32::try_from(args.count("cost")?.unwrap_or(11)).unwrap_or(u32::MAX);
@@ -113,34 +115,34 @@ fn password(session: &Session) -> anyhow::Result<()> {
     if session.out.json {
         return session.out.json(&json!({"hash": hash}));
     }
-    Ok(say!(session, "{hash}")?)
+    Ok(outln!(session, "{hash}")?)
 }
 
 /// Applies a subject mapping to a subject and prints the result.
 fn mapping(session: &Session) -> anyhow::Result<()> {
-    let source = session.need("source", "Source")?;
-    let target = session.need("dest", "Destination")?;
+    let source = session.require_or_prompt("source", "Source")?;
+    let target = session.require_or_prompt("dest", "Destination")?;
     let transform = Transform::new(&source, &target)?;
-    let subject = session.need("subject", "Subject")?;
+    let subject = session.require_or_prompt("subject", "Subject")?;
     match transform.apply(subject.as_bytes(), &mut rand::random) {
         Some(mapped) => {
             let mapped = String::from_utf8_lossy(&mapped);
             if session.out.json {
                 return session.out.json(&json!({"subject": subject, "mapped": mapped}));
             }
-            Ok(say!(session, "{mapped}")?)
+            Ok(outln!(session, "{mapped}")?)
         }
         None => bail!("{subject:?} does not match {source:?}"),
     }
 }
 
 async fn account(session: &Session) -> anyhow::Result<()> {
-    let account = session.args.need("account")?;
-    let question = system::only(session, json!({"account": account}));
-    let answers = system::gather(session, "$SYS.REQ.SERVER.PING.ACCOUNTZ", &question).await?;
-    let detail = answers
+    let account = session.args.require("account")?;
+    let request = system::with_server_filters(session, json!({"account": account}));
+    let responses = system::gather(session, "$SYS.REQ.SERVER.PING.ACCOUNTZ", &request).await?;
+    let detail = responses
         .iter()
-        .map(|answer| &answer["data"]["account_detail"])
+        .map(|response| &response["data"]["account_detail"])
         .find(|detail| detail.is_object());
     let detail = detail.with_context(|| format!("no server knows account {account:?}"))?;
     if session.out.json {
@@ -167,8 +169,8 @@ async fn account(session: &Session) -> anyhow::Result<()> {
     }
     for (title, key) in [("Imports", "imports"), ("Exports", "exports")] {
         let entries = detail[key].as_array().into_iter().flatten();
-        for (at, entry) in entries.enumerate() {
-            if at == 0 {
+        for (index, entry) in entries.enumerate() {
+            if index == 0 {
                 sheet.section(title);
             }
             let text = |key: &str| entry[key].as_str().unwrap_or_default();

@@ -6,9 +6,9 @@ use std::io::stdin;
 use anyhow::bail;
 use serde_json::{Deserializer, Value, json};
 
-use super::system::{gather, one};
+use super::system::{gather, request_one};
 use crate::session::Session;
-use crate::view::{Cell, Table, say};
+use crate::view::{Cell, Table, outln};
 
 /// Maximum number of accounts requested from a server.
 const ACCOUNTS_MAX: u32 = 100_000;
@@ -174,7 +174,7 @@ impl<'a> Replica<'a> {
 
     fn consumer_cells(&self, state: String) -> Vec<Cell> {
         let consumer = self.consumer;
-        let at = |key: &str| {
+        let sequences = |key: &str| {
             let (stream, own) = (&consumer[key]["stream_seq"], &consumer[key]["consumer_seq"]);
             let shown = format!("{} | {}", number(stream), number(own));
             Cell::new(shown, json!([number(stream), number(own)]))
@@ -185,8 +185,8 @@ impl<'a> Replica<'a> {
             self.raft_group().into(),
             text(&self.account["name"]).into(),
             self.node(),
-            at("delivered"),
-            at("ack_floor"),
+            sequences("delivered"),
+            sequences("ack_floor"),
             number(&consumer["num_ack_pending"]).into(),
             number(&consumer["num_redelivered"]).into(),
             number(&consumer["num_waiting"]).into(),
@@ -200,16 +200,16 @@ impl<'a> Replica<'a> {
 }
 
 /// Groups the replicas in JSZ responses by account, stream and consumer name. The consumer name is empty for streams.
-fn groups(answers: &[Value], of_consumers: bool) -> BTreeMap<[&str; 3], Group<'_>> {
+fn groups(responses: &[Value], for_consumers: bool) -> BTreeMap<[&str; 3], Group<'_>> {
     let mut groups: BTreeMap<_, Group<'_>> = BTreeMap::new();
-    for answer in answers {
-        for account in list(&answer["data"]["account_details"]) {
+    for response in responses {
+        for account in list(&response["data"]["account_details"]) {
             for stream in list(&account["stream_detail"]) {
-                let consumers = list(&stream["consumer_detail"]).filter(|_| of_consumers);
-                for consumer in consumers.chain((!of_consumers).then_some(&Value::Null)) {
+                let consumers = list(&stream["consumer_detail"]).filter(|_| for_consumers);
+                for consumer in consumers.chain((!for_consumers).then_some(&Value::Null)) {
                     let key = [&account["name"], &stream["name"], &consumer["name"]].map(text);
                     groups.entry(key).or_default().push(Replica {
-                        server: &answer["server"],
+                        server: &response["server"],
                         account,
                         stream,
                         consumer,
@@ -225,63 +225,66 @@ fn groups(answers: &[Value], of_consumers: bool) -> BTreeMap<[&str; 3], Group<'_
 }
 
 /// Returns JSZ responses from an archive, from standard input, or from the servers.
-async fn answers(session: &Session, of_consumers: bool) -> anyhow::Result<Vec<Value>> {
+async fn fetch_jsz(session: &Session, for_consumers: bool) -> anyhow::Result<Vec<Value>> {
     let args = &session.args;
-    if args.on("stdin") {
+    if args.is_on("stdin") {
         let read = Deserializer::from_reader(stdin().lock()).into_iter::<Value>();
         return Ok(read.collect::<Result<_, _>>()?);
     }
-    let question = json!({
-        "accounts": true, "streams": true, "consumer": of_consumers, "raft": true, "limit": ACCOUNTS_MAX
+    let request = json!({
+        "accounts": true, "streams": true, "consumer": for_consumers, "raft": true, "limit": ACCOUNTS_MAX
     });
-    let answers = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &question).await?;
-    if let Some(expected) = args.count("expected")?.filter(|n| *n > answers.len() as u64) {
-        let some = answers.len();
+    let responses = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &request).await?;
+    if let Some(expected) = args.count("expected")?.filter(|n| *n > responses.len() as u64) {
+        let received = responses.len();
         session
             .out
-            .tell(format_args!("{some} of {expected} servers responded"))?;
+            .status(format_args!("{received} of {expected} servers responded"))?;
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// Requests the HEALTHZ status of `replica` from its server.
 async fn health(session: &Session, replica: &Replica<'_>) -> anyhow::Result<String> {
-    let mut question = json!({"account": replica.account["id"], "stream": replica.stream["name"]});
+    let mut request = json!({"account": replica.account["id"], "stream": replica.stream["name"]});
     if !replica.consumer.is_null() {
-        question["consumer"] = replica.consumer["name"].clone();
+        request["consumer"] = replica.consumer["name"].clone();
     }
-    let answer = one(session, text(&replica.server["id"]), "HEALTHZ", question).await?;
-    let (status, error) = (text(&answer["data"]["status"]), text(&answer["data"]["error"]));
+    let response = request_one(session, text(&replica.server["id"]), "HEALTHZ", request).await?;
+    let (status, error) = (
+        text(&response["data"]["status"]),
+        text(&response["data"]["error"]),
+    );
     Ok(format!("{status} {error}").trim_end().to_owned())
 }
 
 /// Runs the command `path`.
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let args = &session.args;
-    let of_consumers = path == "server consumer-check";
-    let answers = answers(session, of_consumers).await?;
-    let groups = groups(&answers, of_consumers);
-    let (title, mut headers) = if of_consumers {
+    let for_consumers = path == "server consumer-check";
+    let responses = fetch_jsz(session, for_consumers).await?;
+    let groups = groups(&responses, for_consumers);
+    let (title, mut headers) = if for_consumers {
         ("Consumers", CONSUMER_HEADERS.to_vec())
     } else {
         ("Streams", STREAM_HEADERS.to_vec())
     };
-    let wants_health = args.on("health");
+    let wants_health = args.is_on("health");
     if wants_health {
         headers.push("Health");
     }
     let mut table = Table::new(title, &headers);
-    let is_wanted = |flag: &str, name: &str| args.filled(flag).is_none_or(|wanted| wanted == name);
+    let is_wanted = |flag: &str, name: &str| args.non_empty(flag).is_none_or(|wanted| wanted == name);
     for ([_, stream, consumer], group) in &groups {
-        if !is_wanted("stream", stream) || of_consumers && !is_wanted("consumer", consumer) {
+        if !is_wanted("stream", stream) || for_consumers && !is_wanted("consumer", consumer) {
             continue;
         }
         for replica in group {
             let state = replica.state(group);
-            if !is_wanted("raft-group", replica.raft_group()) || args.on("unsynced") && state == IN_SYNC {
+            if !is_wanted("raft-group", replica.raft_group()) || args.is_on("unsynced") && state == IN_SYNC {
                 continue;
             }
-            let mut cells = if of_consumers {
+            let mut cells = if for_consumers {
                 replica.consumer_cells(state)
             } else {
                 replica.stream_cells(state)
@@ -292,10 +295,10 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             table.row(cells);
         }
     }
-    if args.on("csv") {
-        return Ok(say!(session, "{}", table.delimited(',').trim_end())?);
+    if args.is_on("csv") {
+        return Ok(outln!(session, "{}", table.delimited(',').trim_end())?);
     }
-    if answers.is_empty() {
+    if responses.is_empty() {
         bail!("no server responses were found");
     }
     session.out.table(&table)
@@ -340,7 +343,7 @@ const CONSUMER_HEADERS: [&str; 15] = [
 mod tests {
     use super::*;
 
-    fn answer(server: &str, leader: &str, last: u64, delivered: u64) -> Value {
+    fn jsz_response(server: &str, leader: &str, last: u64, delivered: u64) -> Value {
         let cluster = json!({"leader": leader, "raft_group": "S-R3F-x", "replicas": []});
         let consumer = json!({
             "name": "C", "delivered": {"stream_seq": delivered, "consumer_seq": delivered},
@@ -356,8 +359,8 @@ mod tests {
         })
     }
 
-    fn states(answers: &[Value], of_consumers: bool) -> Vec<String> {
-        let groups = groups(answers, of_consumers);
+    fn states(responses: &[Value], for_consumers: bool) -> Vec<String> {
+        let groups = groups(responses, for_consumers);
         assert_eq!(groups.len(), 1);
         let group = groups.values().next().unwrap();
         group.iter().map(|replica| replica.state(group)).collect()
@@ -365,22 +368,22 @@ mod tests {
 
     #[test]
     fn replicas_that_agree_are_in_sync() {
-        let answers = [answer("b", "a", 5, 3), answer("a", "a", 5, 3)];
-        assert_eq!(states(&answers, false), [IN_SYNC; 2]);
-        assert_eq!(states(&answers, true), [IN_SYNC; 2]);
+        let responses = [jsz_response("b", "a", 5, 3), jsz_response("a", "a", 5, 3)];
+        assert_eq!(states(&responses, false), [IN_SYNC; 2]);
+        assert_eq!(states(&responses, true), [IN_SYNC; 2]);
     }
 
     #[test]
-    fn each_difference_has_its_word() {
-        let answers = [answer("a", "a", 5, 3), answer("b", "b", 4, 9)];
-        assert_eq!(states(&answers, false), ["MULTILEADER,UNSYNCED"; 2]);
+    fn differences_have_status_labels() {
+        let responses = [jsz_response("a", "a", 5, 3), jsz_response("b", "b", 4, 9)];
+        assert_eq!(states(&responses, false), ["MULTILEADER,UNSYNCED"; 2]);
         assert_eq!(
-            states(&answers, true),
+            states(&responses, true),
             [
                 "MULTILEADER,UNSYNCED:DELIVERED",
                 "MULTILEADER,UNSYNCED:DELIVERED,UNSYNCED:DELIVERED_AHEAD_OF_STREAM_SEQ"
             ]
         );
-        assert_eq!(states(&[answer("a", "", 5, 3)], false), ["LEADERLESS"]);
+        assert_eq!(states(&[jsz_response("a", "", 5, 3)], false), ["LEADERLESS"]);
     }
 }

@@ -6,17 +6,17 @@ use anyhow::bail;
 use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
-use super::system::{gather, only};
+use super::system::{gather, with_server_filters};
 use super::{connections, list};
-use crate::session::{Session, pause};
-use crate::values::{now, ratio, whole};
-use crate::view::output::{clear, screen};
-use crate::view::{Cell, Table, human, plot, say};
+use crate::session::{Session, sleep};
+use crate::values::{now, to_f64, truncate};
+use crate::view::output::{clear, terminal_size};
+use crate::view::{Cell, Table, human, outln, plot};
 
 fn number(value: &Value) -> u64 {
     value
         .as_u64()
-        .unwrap_or_else(|| value.as_f64().map_or(0, |n| whole(n).unsigned_abs()))
+        .unwrap_or_else(|| value.as_f64().map_or(0, |n| truncate(n).unsigned_abs()))
 }
 
 fn text(value: &Value) -> Cell {
@@ -26,24 +26,24 @@ fn text(value: &Value) -> Cell {
 /// Runs the report once, or repeatedly with `--watch`.
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let Some(seconds) = session.args.count("watch")?.filter(|seconds| *seconds > 0) else {
-        return Box::pin(once(session, path)).await;
+        return Box::pin(report_once(session, path)).await;
     };
     loop {
         clear(&session.out)?;
-        Box::pin(once(session, path)).await?;
+        Box::pin(report_once(session, path)).await?;
         session.out.flush()?;
-        pause(Duration::from_secs(seconds)).await;
+        sleep(Duration::from_secs(seconds)).await;
     }
 }
 
-async fn once(session: &Session, path: &str) -> anyhow::Result<()> {
+async fn report_once(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
         "server report connections" => connections::report(session, "$SYS.REQ.SERVER.PING.CONNZ").await,
         "server report accounts" => accounts(session).await,
         "server report cpu" => bars(session, "CPU Usage", "cpu", human::float).await,
         "server report mem" => {
             bars(session, "Memory Usage", "mem", |bytes| {
-                human::bytes(whole(bytes).unsigned_abs())
+                human::bytes(truncate(bytes).unsigned_abs())
             })
             .await
         }
@@ -51,11 +51,11 @@ async fn once(session: &Session, path: &str) -> anyhow::Result<()> {
         "server report health" => health(session).await,
         "server report routes" => {
             let columns = [("Account", "account"), ("Address", "ip"), ("ID", "rid")];
-            peers(session, "Cluster Report", "ROUTEZ", "routes", &columns).await
+            server_connections(session, "Cluster Report", "ROUTEZ", "routes", &columns).await
         }
         "server report leafnodes" => {
             let columns = [("Name", "name"), ("Account", "account"), ("Address", "ip")];
-            peers(session, "Leafnode Report", "LEAFZ", "leafs", &columns).await
+            server_connections(session, "Leafnode Report", "LEAFZ", "leafs", &columns).await
         }
         "server report gateways" => gateways(session).await,
         _ => bail!("{path} is not implemented"),
@@ -68,9 +68,9 @@ fn limit(session: &Session) -> anyhow::Result<usize> {
 
 async fn bars(session: &Session, title: &str, key: &str, show: fn(f64) -> String) -> anyhow::Result<()> {
     let servers = list::all(session).await?;
-    let value = |answer: &Value| {
-        let name = answer["server"]["name"].as_str().unwrap_or_default().to_owned();
-        (name, answer["statsz"][key].as_f64().unwrap_or(0.0))
+    let value = |response: &Value| {
+        let name = response["server"]["name"].as_str().unwrap_or_default().to_owned();
+        (name, response["statsz"][key].as_f64().unwrap_or(0.0))
     };
     let mut data: Vec<(String, f64)> = servers.iter().map(value).collect();
     data.sort_by(|a, b| b.1.total_cmp(&a.1));
@@ -82,21 +82,26 @@ async fn bars(session: &Session, title: &str, key: &str, show: fn(f64) -> String
                 .collect(),
         ));
     }
-    Ok(say!(
+    Ok(outln!(
         session,
         "{}",
-        plot::bars(title, &data, (screen().0 / 2).min(60), show)
+        plot::bars(title, &data, (terminal_size().0 / 2).min(60), show)
     )?)
 }
 
 /// Reports connection and traffic totals per account.
 async fn accounts(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let answers = gather(session, "$SYS.REQ.ACCOUNT.PING.STATZ", &only(session, json!({}))).await?;
+    let responses = gather(
+        session,
+        "$SYS.REQ.ACCOUNT.PING.STATZ",
+        &with_server_filters(session, json!({})),
+    )
+    .await?;
     let mut sums: std::collections::BTreeMap<String, [u64; 6]> = std::collections::BTreeMap::new();
-    for account in answers
+    for account in responses
         .iter()
-        .flat_map(|answer| answer["data"]["account_statz"].as_array().into_iter().flatten())
+        .flat_map(|response| response["data"]["account_statz"].as_array().into_iter().flatten())
     {
         let name = account["acc"].as_str().unwrap_or_default();
         let (received, sent) = (&account["received"], &account["sent"]);
@@ -112,7 +117,7 @@ async fn accounts(session: &Session) -> anyhow::Result<()> {
             *sum += number(count);
         }
     }
-    if let Some(wanted) = args.filled("account") {
+    if let Some(wanted) = args.non_empty("account") {
         sums.retain(|name, _| name == wanted);
     }
     let mut rows: Vec<(String, [u64; 6])> = sums.into_iter().collect();
@@ -122,7 +127,7 @@ async fn accounts(session: &Session) -> anyhow::Result<()> {
         .position(|key| args.text("sort") == Some(key))
         .unwrap_or(5);
     rows.sort_by_key(|(_, counts)| std::cmp::Reverse(counts[by]));
-    if args.on("reverse") {
+    if args.is_on("reverse") {
         rows.reverse();
     }
     rows.truncate(limit(session)?);
@@ -151,11 +156,16 @@ async fn accounts(session: &Session) -> anyhow::Result<()> {
 }
 
 async fn jetstream(session: &Session) -> anyhow::Result<()> {
-    let mut question = json!({});
-    if let Some(account) = session.args.filled("account") {
-        question["account"] = account.into();
+    let mut request = json!({});
+    if let Some(account) = session.args.non_empty("account") {
+        request["account"] = account.into();
     }
-    let answers = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &only(session, question)).await?;
+    let responses = gather(
+        session,
+        "$SYS.REQ.SERVER.PING.JSZ",
+        &with_server_filters(session, request),
+    )
+    .await?;
     let headers = [
         "Server",
         "Cluster",
@@ -171,13 +181,13 @@ async fn jetstream(session: &Session) -> anyhow::Result<()> {
         "Pending",
     ];
     let mut table = Table::new("JetStream Summary", &headers);
-    let names = answers
+    let names = responses
         .iter()
-        .map(|answer| answer["server"]["name"].as_str().unwrap_or_default());
+        .map(|response| response["server"]["name"].as_str().unwrap_or_default());
     let names = list::compact(session, names);
     let mut sums = [0; 9];
-    for answer in &answers {
-        let data = &answer["data"];
+    for response in &responses {
+        let data = &response["data"];
         let api = &data["api"];
         let counts = [
             &data["streams"],
@@ -194,30 +204,30 @@ async fn jetstream(session: &Session) -> anyhow::Result<()> {
         for (sum, count) in sums.iter_mut().zip(counts) {
             *sum += count;
         }
-        let is_leader = data["meta_cluster"]["leader"] == answer["server"]["name"]
-            && answer["server"]["name"].is_string();
-        let name = answer["server"]["name"].as_str().unwrap_or_default();
+        let is_leader = data["meta_cluster"]["leader"] == response["server"]["name"]
+            && response["server"]["name"].is_string();
+        let name = response["server"]["name"].as_str().unwrap_or_default();
         let mut name = names.cell(name);
         name.text += if is_leader { "*" } else { "" };
         let head = [
             name,
-            text(&answer["server"]["cluster"]),
+            text(&response["server"]["cluster"]),
             text(&data["config"]["domain"]),
         ];
-        table.row(head.into_iter().chain(amounts(counts)));
+        table.row(head.into_iter().chain(count_cells(counts)));
     }
     table.footer(
         [Cell::default(), Cell::default(), Cell::default()]
             .into_iter()
-            .chain(amounts(sums)),
+            .chain(count_cells(sums)),
     );
     session.out.table(&table)?;
-    meta(session, &answers)
+    meta(session, &responses)
 }
 
-fn amounts(counts: [u64; 9]) -> impl Iterator<Item = Cell> {
-    counts.into_iter().enumerate().map(|(at, count)| {
-        if (3..6).contains(&at) {
+fn count_cells(counts: [u64; 9]) -> impl Iterator<Item = Cell> {
+    counts.into_iter().enumerate().map(|(index, count)| {
+        if (3..6).contains(&index) {
             Cell::bytes(count)
         } else {
             count.into()
@@ -226,10 +236,10 @@ fn amounts(counts: [u64; 9]) -> impl Iterator<Item = Cell> {
 }
 
 /// Prints the members of the meta group, if there is one.
-fn meta(session: &Session, answers: &[Value]) -> anyhow::Result<()> {
-    let group = answers
+fn meta(session: &Session, responses: &[Value]) -> anyhow::Result<()> {
+    let group = responses
         .iter()
-        .map(|answer| &answer["data"]["meta_cluster"])
+        .map(|response| &response["data"]["meta_cluster"])
         .find(|group| group["replicas"].is_array());
     let Some(group) = group.filter(|_| !session.out.json) else {
         return Ok(());
@@ -272,34 +282,39 @@ fn meta(session: &Session, answers: &[Value]) -> anyhow::Result<()> {
 
 async fn health(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let mut question = json!({"details": true});
+    let mut request = json!({"details": true});
     for (flag, key) in [
         ("js-enabled", "js-enabled-only"),
         ("server-only", "js-server-only"),
     ] {
-        if args.on(flag) {
-            question[key] = true.into();
+        if args.is_on(flag) {
+            request[key] = true.into();
         }
     }
     for key in ["account", "stream", "consumer"] {
-        if let Some(value) = args.filled(key) {
-            question[key] = value.into();
+        if let Some(value) = args.non_empty(key) {
+            request[key] = value.into();
         }
     }
-    let answers = gather(session, "$SYS.REQ.SERVER.PING.HEALTHZ", &only(session, question)).await?;
+    let responses = gather(
+        session,
+        "$SYS.REQ.SERVER.PING.HEALTHZ",
+        &with_server_filters(session, request),
+    )
+    .await?;
     let mut table = Table::new(
         "Health Report",
         &["Server", "Cluster", "Domain", "Status", "Type", "Error"],
     );
     let mut failed = 0;
-    for answer in &answers {
-        let (server, data) = (&answer["server"], &answer["data"]);
+    for response in &responses {
+        let (server, data) = (&response["server"], &response["data"]);
         let status = data["status"].as_str().unwrap_or_default();
         failed += usize::from(status != "ok");
         let code = data["status_code"].as_u64().unwrap_or(200);
         let errors: Vec<&Value> = data["errors"].as_array().into_iter().flatten().collect();
         let first = errors.first().map_or(&Value::Null, |error| *error);
-        let alone = if errors.is_empty() {
+        let first_error = if errors.is_empty() {
             &data["error"]
         } else {
             &first["error"]
@@ -311,7 +326,7 @@ async fn health(session: &Session) -> anyhow::Result<()> {
             text(&server["domain"]),
             state.into(),
             text(&first["type"]),
-            text(alone),
+            text(first_error),
         ]);
         for error in errors.iter().skip(1) {
             let empty = Cell::default;
@@ -325,23 +340,28 @@ async fn health(session: &Session) -> anyhow::Result<()> {
             ]);
         }
     }
-    let sum = format!("ok: {} / err: {failed}", answers.len() - failed);
-    table.footer([answers.len().into(), Cell::default(), Cell::default(), sum.into()]);
+    let sum = format!("ok: {} / err: {failed}", responses.len() - failed);
+    table.footer([
+        responses.len().into(),
+        Cell::default(),
+        Cell::default(),
+        sum.into(),
+    ]);
     session.out.table(&table)
 }
 
 /// Reports routes or leaf node connections.
-async fn peers(
+async fn server_connections(
     session: &Session,
     title: &str,
-    what: &str,
+    endpoint: &str,
     key: &str,
     columns: &[(&str, &str)],
 ) -> anyhow::Result<()> {
-    let answers = gather(
+    let responses = gather(
         session,
-        &format!("$SYS.REQ.SERVER.PING.{what}"),
-        &only(session, json!({})),
+        &format!("$SYS.REQ.SERVER.PING.{endpoint}"),
+        &with_server_filters(session, json!({})),
     )
     .await?;
     let mut headers = vec!["Server", "Cluster"];
@@ -356,11 +376,11 @@ async fn peers(
         "Bytes Out",
     ]);
     let mut table = Table::new(title, &headers);
-    for answer in &answers {
-        for peer in answer["data"][key].as_array().into_iter().flatten() {
+    for response in &responses {
+        for peer in response["data"][key].as_array().into_iter().flatten() {
             let mut row = vec![
-                text(&answer["server"]["name"]),
-                text(&answer["server"]["cluster"]),
+                text(&response["server"]["name"]),
+                text(&response["server"]["cluster"]),
             ];
             for (_, field) in columns {
                 let value = &peer[*field];
@@ -383,10 +403,10 @@ async fn peers(
 }
 
 async fn gateways(session: &Session) -> anyhow::Result<()> {
-    let answers = gather(
+    let responses = gather(
         session,
         "$SYS.REQ.SERVER.PING.GATEWAYZ",
-        &only(session, json!({})),
+        &with_server_filters(session, json!({})),
     )
     .await?;
     let mut table = Table::new(
@@ -402,11 +422,11 @@ async fn gateways(session: &Session) -> anyhow::Result<()> {
             "Bytes",
         ],
     );
-    let wanted = session.args.filled("filter-name");
-    for answer in &answers {
-        let data = &answer["data"];
+    let wanted = session.args.non_empty("filter-name");
+    for response in &responses {
+        let data = &response["data"];
         let own = [
-            text(&answer["server"]["name"]),
+            text(&response["server"]["name"]),
             text(&data["name"]),
             Cell::from(number(&data["port"])),
         ];
@@ -421,7 +441,7 @@ async fn gateways(session: &Session) -> anyhow::Result<()> {
             all.as_array()
                 .into_iter()
                 .flatten()
-                .map(move |one| ("Inbound", name, one))
+                .map(move |item| ("Inbound", name, item))
         });
         for (kind, name, gateway) in outbound
             .chain(inbound)
@@ -447,15 +467,19 @@ async fn gateways(session: &Session) -> anyhow::Result<()> {
 }
 
 /// `part` as a percentage of `total`; 0 if `total` is 0.
-pub(crate) fn percent(part: u64, whole_count: u64) -> i64 {
-    if whole_count == 0 {
+pub(crate) fn percent(part: u64, total: u64) -> i64 {
+    if total == 0 {
         0
     } else {
-        whole(ratio(part) / ratio(whole_count) * 100.0)
+        truncate(to_f64(part) / to_f64(total) * 100.0)
     }
 }
 
 /// Requests a monitoring endpoint from all servers.
-pub(crate) async fn ask(session: &Session, what: &str, question: &Value) -> anyhow::Result<Vec<Value>> {
-    gather(session, &format!("$SYS.REQ.SERVER.PING.{what}"), question).await
+pub(crate) async fn gather_endpoint(
+    session: &Session,
+    endpoint: &str,
+    request: &Value,
+) -> anyhow::Result<Vec<Value>> {
+    gather(session, &format!("$SYS.REQ.SERVER.PING.{endpoint}"), request).await
 }

@@ -3,10 +3,10 @@
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use super::system::{self, gather, only};
+use super::system::{self, gather, with_server_filters};
 use crate::session::Session;
-use crate::view::output::note;
-use crate::view::say;
+use crate::view::outln;
+use crate::view::output::log;
 
 /// Flags and the request options they set, for every kind of request.
 const OPTIONS: [(&str, &str); 24] = [
@@ -38,7 +38,7 @@ const OPTIONS: [(&str, &str); 24] = [
 
 /// Runs the command `path`.
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
-    let what = match path.trim_start_matches("server request ") {
+    let endpoint = match path.trim_start_matches("server request ") {
         "accounts" => "ACCOUNTZ",
         "connections" => "CONNZ",
         "gateways" => "GATEWAYZ",
@@ -54,89 +54,96 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "profile" => return profile(session).await,
         _ => bail!("{path} is not implemented"),
     };
-    let answers = gather(
+    let responses = gather(
         session,
-        &format!("$SYS.REQ.SERVER.PING.{what}"),
-        &question(session, path)?,
+        &format!("$SYS.REQ.SERVER.PING.{endpoint}"),
+        &request_body(session, path)?,
     )
     .await?;
-    let is_empty = |answer: &&Value| {
-        let connections = answer["data"]["connections"].as_array();
+    let is_empty = |response: &&Value| {
+        let connections = response["data"]["connections"].as_array();
         connections.is_none_or(Vec::is_empty)
     };
-    let without_empty = session.args.on("filter-empty");
-    for answer in answers
+    let without_empty = session.args.is_on("filter-empty");
+    for response in responses
         .iter()
-        .filter(|answer| !without_empty || !is_empty(answer))
+        .filter(|response| !without_empty || !is_empty(response))
     {
-        say!(session, "{answer}")?;
+        outln!(session, "{response}")?;
     }
     if let Some(expected) = session
         .args
         .count("wait")?
-        .filter(|expected| *expected > answers.len() as u64)
+        .filter(|expected| *expected > responses.len() as u64)
     {
-        bail!("{} servers responded, {expected} were expected", answers.len());
+        bail!("{} servers responded, {expected} were expected", responses.len());
     }
     Ok(())
 }
 
-fn question(session: &Session, path: &str) -> anyhow::Result<Value> {
+fn request_body(session: &Session, path: &str) -> anyhow::Result<Value> {
     let args = &session.args;
-    let mut question = only(session, json!({}));
+    let mut request = with_server_filters(session, json!({}));
     for (flag, key) in OPTIONS {
         if !args.given(flag) && args.text(flag).is_none() {
             continue;
         }
         let text = args.text(flag).unwrap_or_default();
-        question[key] = match text.parse::<i64>() {
-            _ if matches!(text, "true" | "false") => args.on(flag).into(),
+        request[key] = match text.parse::<i64>() {
+            _ if matches!(text, "true" | "false") => args.is_on(flag).into(),
             Ok(number) => number.into(),
             Err(_) => text.into(),
         };
     }
     if path == "server request connections" {
-        question["auth"] = true.into();
-        question["subscriptions"] = args.on("subscriptions").into();
-        question["state"] = match args.text("filter-state") {
+        request["auth"] = true.into();
+        request["subscriptions"] = args.is_on("subscriptions").into();
+        request["state"] = match args.text("filter-state") {
             Some("closed") => 1,
             Some("all") => 2,
             _ => 0,
         }
         .into();
     }
-    if path == "server request jetstream" && args.on("all") {
+    if path == "server request jetstream" && args.is_on("all") {
         for key in ["accounts", "streams", "consumer", "config"] {
-            question[key] = true.into();
+            request[key] = true.into();
         }
     }
-    Ok(question)
+    Ok(request)
 }
 
 async fn kick(session: &Session) -> anyhow::Result<()> {
     let client = session.args.count("client")?.unwrap_or(0);
-    let answer = system::one(session, session.args.need("id")?, "KICK", json!({"cid": client})).await?;
-    session.out.json(&answer)
+    let response = system::request_one(
+        session,
+        session.args.require("id")?,
+        "KICK",
+        json!({"cid": client}),
+    )
+    .await?;
+    session.out.json(&response)
 }
 
 async fn profile(session: &Session) -> anyhow::Result<()> {
     use base64::Engine;
     let args = &session.args;
-    let name = args.need("profile")?;
-    let question = only(
+    let name = args.require("profile")?;
+    let request = with_server_filters(
         session,
         json!({"name": name, "debug": args.count("level")?.unwrap_or(0)}),
     );
-    for answer in gather(session, "$SYS.REQ.SERVER.PING.PROFILEZ", &question).await? {
-        let server = answer["server"]["name"].as_str().unwrap_or_default();
-        if let Some(error) = answer["data"]["error"].as_str() {
-            note(format_args!("{server}: {error}"));
+    for response in gather(session, "$SYS.REQ.SERVER.PING.PROFILEZ", &request).await? {
+        let server = response["server"]["name"].as_str().unwrap_or_default();
+        if let Some(error) = response["data"]["error"].as_str() {
+            log(format_args!("{server}: {error}"));
             continue;
         }
-        let profile = answer["data"]["profile"].as_str().unwrap_or_default();
-        let file = std::path::Path::new(args.filled("dir").unwrap_or(".")).join(format!("{name}-{server}"));
+        let profile = response["data"]["profile"].as_str().unwrap_or_default();
+        let file =
+            std::path::Path::new(args.non_empty("dir").unwrap_or(".")).join(format!("{name}-{server}"));
         std::fs::write(&file, base64::engine::general_purpose::STANDARD.decode(profile)?)?;
-        say!(session, "Server {server} profile written to {}", file.display())?;
+        outln!(session, "Server {server} profile written to {}", file.display())?;
     }
     Ok(())
 }

@@ -4,30 +4,32 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::system;
-use crate::ask;
+use crate::prompt;
 use crate::session::Session;
-use crate::view::{Cell, Table, say};
+use crate::view::{Cell, Table, outln};
 
 /// Shows each server's view of the meta group, and lowers the quorum.
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
-    let answers = system::gather(session, "$SYS.REQ.SERVER.PING.JSZ", &system::nothing()).await?;
-    let servers = clustered(session, &answers)?;
-    let fewest = show(session, &servers)?;
-    let has_leader = |answer: &&Value| {
-        let leader = answer["data"]["meta_cluster"]["leader"].as_str();
+    let responses = system::gather(session, "$SYS.REQ.SERVER.PING.JSZ", &system::empty_body()).await?;
+    let servers = clustered(session, &responses)?;
+    let min_online = show(session, &servers)?;
+    let has_leader = |response: &&Value| {
+        let leader = response["data"]["meta_cluster"]["leader"].as_str();
         leader.is_some_and(|leader| !leader.is_empty())
     };
     if servers.iter().any(has_leader) {
-        return Ok(say!(session, "The cluster has a leader: no rescue is needed")?);
+        return Ok(outln!(session, "The cluster has a leader: no rescue is needed")?);
     }
-    session.out.tell(format_args!(
+    session.out.status(format_args!(
         "Use a rescue only if servers are permanently lost and were not removed first. It temporarily lowers the quorum, so that\n\
          the lost servers can be replaced. Data that only they had is lost.\n"
     ))?;
-    let quorum = match session.args.filled("quorum") {
+    let quorum = match session.args.non_empty("quorum") {
         Some(text) => text.to_owned(),
-        None if ask::possible() => ask::line("New quorum size", &fewest.to_string())?,
-        None => bail!("quorum is missing, and there is no terminal to prompt on: {fewest} servers are online"),
+        None if prompt::is_interactive() => prompt::line("New quorum size", &min_online.to_string())?,
+        None => {
+            bail!("quorum is missing, and there is no terminal to prompt on: {min_online} servers are online")
+        }
     };
     let quorum: usize = quorum
         .parse()
@@ -42,15 +44,15 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let subject = format!("{}META.RESCUE", session.context.api_prefix());
     let body = serde_json::to_vec(&json!({"quorum_needed": quorum}))?;
     let mut is_done = false;
-    for (answer, _) in system::gather_raw(session, &subject, &body).await? {
-        let server = answer["server"].as_str().unwrap_or_default();
-        if let Some(why) = answer["error"]["description"].as_str() {
-            session.out.tell(format_args!("Server {server:?}: {why}"))?;
+    for (response, _) in system::gather_raw(session, &subject, &body).await? {
+        let server = response["server"].as_str().unwrap_or_default();
+        if let Some(error) = response["error"]["description"].as_str() {
+            session.out.status(format_args!("Server {server:?}: {error}"))?;
             continue;
         }
         is_done = true;
-        let (now, before) = (&answer["new_quorum"], &answer["prev_quorum"]);
-        say!(
+        let (now, before) = (&response["new_quorum"], &response["prev_quorum"]);
+        outln!(
             session,
             "Server {server:?} now requires a quorum of {now} (was {before})"
         )?;
@@ -58,22 +60,27 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     if !is_done {
         bail!("no server was rescued");
     }
-    Ok(say!(
+    Ok(outln!(
         session,
         "Next, remove the lost servers with `server cluster peer-remove`"
     )?)
 }
 
 /// The responses of the clustered servers in the selected JetStream domain.
-fn clustered<'a>(session: &Session, answers: &'a [Value]) -> anyhow::Result<Vec<&'a Value>> {
+fn clustered<'a>(session: &Session, responses: &'a [Value]) -> anyhow::Result<Vec<&'a Value>> {
     let domain = &*session.context.jetstream_domain;
-    let domain_of = |answer: &Value| answer["server"]["domain"].as_str().unwrap_or_default().to_owned();
-    let servers: Vec<&Value> = answers
+    let domain_of = |response: &Value| {
+        response["server"]["domain"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let servers: Vec<&Value> = responses
         .iter()
-        .filter(|answer| domain_of(answer) == domain && answer["data"]["meta_cluster"].is_object())
+        .filter(|response| domain_of(response) == domain && response["data"]["meta_cluster"].is_object())
         .collect();
     if servers.is_empty() {
-        let mut domains: Vec<String> = answers
+        let mut domains: Vec<String> = responses
             .iter()
             .map(domain_of)
             .filter(|name| !name.is_empty())
@@ -101,29 +108,29 @@ fn show(session: &Session, servers: &[&Value]) -> anyhow::Result<u64> {
             "Rescuing",
         ],
     );
-    let mut fewest = u64::MAX;
-    for answer in servers {
-        let (server, meta) = (&answer["server"], &answer["data"]["meta_cluster"]);
+    let mut min_online = u64::MAX;
+    for response in servers {
+        let (server, meta) = (&response["server"], &response["data"]["meta_cluster"]);
         let replicas = meta["replicas"].as_array().into_iter().flatten();
-        let there = replicas.filter(|replica| replica["offline"] != true).count() as u64;
+        let online = replicas.filter(|replica| replica["offline"] != true).count() as u64;
         // Some servers include themselves in the replica list.
-        let own = u64::from(!names(meta).any(|name| *name == server["name"]));
-        fewest = fewest.min(there + own);
+        let own = u64::from(!peer_names(meta).any(|name| *name == server["name"]));
+        min_online = min_online.min(online + own);
         table.row([
             Cell::from(server["name"].as_str().unwrap_or_default()),
             server["cluster"].as_str().unwrap_or_default().into(),
             meta["cluster_size"].as_u64().unwrap_or(0).into(),
-            (there + own).into(),
+            (online + own).into(),
             meta["quorum_needed"].as_u64().unwrap_or(0).into(),
             (meta["rescue"] == true).into(),
         ]);
     }
     session.out.table(&table)?;
-    Ok(fewest)
+    Ok(min_online)
 }
 
 /// Names of the meta group peers that a server lists.
-fn names(meta: &Value) -> impl Iterator<Item = &Value> {
+fn peer_names(meta: &Value) -> impl Iterator<Item = &Value> {
     meta["replicas"]
         .as_array()
         .into_iter()

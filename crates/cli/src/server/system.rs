@@ -9,36 +9,36 @@ use crate::audit::archive::Archive;
 use crate::session::Session;
 
 /// Minimum and maximum wait for the next response, once the first has arrived.
-const GAP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const RESPONSE_GAP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 /// Maximum number of responses to collect.
-const ANSWERS_MAX: usize = 4096;
+const RESPONSES_MAX: usize = 4096;
 
 /// Sends a request to `subject` and returns the responses in arrival order.
 pub(crate) async fn gather(session: &Session, subject: &str, body: &Value) -> anyhow::Result<Vec<Value>> {
-    Ok(timed(session, subject, body)
+    Ok(gather_timed(session, subject, body)
         .await?
         .into_iter()
-        .map(|(answer, _)| answer)
+        .map(|(response, _)| response)
         .collect())
 }
 
 /// Like `gather`, but also returns each response's round-trip time. Reads from `--archive` if it is set.
-pub(crate) async fn timed(
+pub(crate) async fn gather_timed(
     session: &Session,
     subject: &str,
     body: &Value,
 ) -> anyhow::Result<Vec<(Value, Duration)>> {
-    if let Some(file) = session.args.filled("archive") {
-        let answers = Archive::open(file)?.answers(subject)?;
-        return Ok(answers
+    if let Some(file) = session.args.non_empty("archive") {
+        let responses = Archive::open(file)?.responses(subject)?;
+        return Ok(responses
             .into_iter()
-            .map(|answer| (answer, Duration::ZERO))
+            .map(|response| (response, Duration::ZERO))
             .collect());
     }
-    let answers = gather_raw(session, subject, &serde_json::to_vec(body)?).await?;
-    match answers[0].0["error"]["description"].as_str() {
+    let responses = gather_raw(session, subject, &serde_json::to_vec(body)?).await?;
+    match responses[0].0["error"]["description"].as_str() {
         Some(error) => bail!("{error}"),
-        None => Ok(answers),
+        None => Ok(responses),
     }
 }
 
@@ -53,35 +53,35 @@ pub(crate) async fn gather_raw(
     let mut replies = client.subscribe(&inbox).await?;
     let sent = Instant::now();
     client.publish_request(subject, &inbox, body).await?;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut wait = session.timeout;
     while let Ok(Some(reply)) = tokio::time::timeout(wait, replies.next()).await {
         if matches!(reply.status(), Some((503, _))) {
             break;
         }
-        if answers.is_empty() {
-            wait = (sent.elapsed() * 4).clamp(GAP.0, GAP.1);
+        if responses.is_empty() {
+            wait = (sent.elapsed() * 4).clamp(RESPONSE_GAP.0, RESPONSE_GAP.1);
         }
-        answers.push((serde_json::from_slice(reply.payload())?, sent.elapsed()));
-        if answers.len() == ANSWERS_MAX {
+        responses.push((serde_json::from_slice(reply.payload())?, sent.elapsed()));
+        if responses.len() == RESPONSES_MAX {
             break;
         }
     }
-    if answers.is_empty() {
+    if responses.is_empty() {
         bail!("no server responded; this command requires a system account user");
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// Adds the server filters from the flags to a request body.
-pub(crate) fn only(session: &Session, mut body: Value) -> Value {
+pub(crate) fn with_server_filters(session: &Session, mut body: Value) -> Value {
     let args = &session.args;
     for (flag, key) in [
         ("name", "server_name"),
         ("host", "server_host"),
         ("cluster", "cluster"),
     ] {
-        if let Some(value) = args.filled(flag) {
+        if let Some(value) = args.non_empty(flag) {
             body[key] = value.into();
         }
     }
@@ -92,21 +92,21 @@ pub(crate) fn only(session: &Session, mut body: Value) -> Value {
 }
 
 /// Requests a monitoring endpoint from one server, by name or ID.
-pub(crate) async fn one(
+pub(crate) async fn request_one(
     session: &Session,
     server: &str,
-    what: &str,
+    endpoint: &str,
     mut body: Value,
 ) -> anyhow::Result<Value> {
     let is_id = server.len() == 56 && server.starts_with('N');
     let subject = if is_id {
-        format!("$SYS.REQ.SERVER.{server}.{what}")
+        format!("$SYS.REQ.SERVER.{server}.{endpoint}")
     } else {
         body["server_name"] = server.into();
-        format!("$SYS.REQ.SERVER.PING.{what}")
+        format!("$SYS.REQ.SERVER.PING.{endpoint}")
     };
-    let mut answers = gather(session, &subject, &body).await?;
-    Ok(answers.swap_remove(0))
+    let mut responses = gather(session, &subject, &body).await?;
+    Ok(responses.swap_remove(0))
 }
 
 /// A server's tags, comma-separated.
@@ -120,6 +120,6 @@ pub(crate) fn tags(server: &Value) -> String {
     tags.join(", ")
 }
 
-pub(crate) fn nothing() -> Value {
+pub(crate) fn empty_body() -> Value {
     json!({})
 }

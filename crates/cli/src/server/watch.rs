@@ -10,17 +10,17 @@ use tokio::time::Instant;
 
 use super::list;
 use super::system::gather;
-use crate::session::{Session, pause};
-use crate::view::compact::Compact;
-use crate::view::output::{clear, note, screen};
+use crate::session::{Session, sleep};
+use crate::view::compact::NameShortener;
+use crate::view::output::{clear, log, terminal_size};
 use crate::view::{Cell, Table, human};
 
 /// Screen lines used by a table in addition to its rows.
-const FRAME: usize = 9;
+const TABLE_OVERHEAD_LINES: usize = 9;
 /// Maximum number of distinct (type, account, asset) keys counted.
 const REQUESTS_MAX: usize = 10_000;
 /// Maximum number of timestamps kept per key.
-const MOMENTS_MAX: usize = 100_000;
+const TIMESTAMPS_MAX: usize = 100_000;
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
@@ -42,7 +42,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         clear(&session.out)?;
         session.out.table(&rows.table(session)?)?;
         session.out.flush()?;
-        pause(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(1)).await;
     }
 }
 
@@ -61,19 +61,19 @@ impl Rows {
     fn sort(&mut self, session: &Session) {
         self.rows.sort_by(|a, b| a.0.cmp(&b.0));
         let wanted = session.args.text("sort").unwrap_or_default();
-        if let Some((_, at)) = self.keys.iter().find(|(key, _)| *key == wanted) {
+        if let Some((_, column)) = self.keys.iter().find(|(key, _)| *key == wanted) {
             self.rows
-                .sort_by_key(|(_, numbers)| std::cmp::Reverse(numbers[*at]));
+                .sort_by_key(|(_, numbers)| std::cmp::Reverse(numbers[*column]));
         }
     }
 
     fn table(&self, session: &Session) -> anyhow::Result<Table> {
-        let fitting = screen().1.saturating_sub(FRAME).max(1);
+        let fitting = terminal_size().1.saturating_sub(TABLE_OVERHEAD_LINES).max(1);
         let wanted = session.args.count("number")?.filter(|wanted| *wanted > 0);
-        let most = wanted.map_or(fitting, |wanted| usize::try_from(wanted).unwrap_or(fitting));
+        let max = wanted.map_or(fitting, |wanted| usize::try_from(wanted).unwrap_or(fitting));
         let cells = |numbers: &[u64]| -> Vec<Cell> {
-            let cell = |(at, number): (usize, &u64)| {
-                if self.bytes.contains(&at) {
+            let cell = |(column, number): (usize, &u64)| {
+                if self.bytes.contains(&column) {
                     Cell::bytes(*number)
                 } else {
                     Cell::from(*number)
@@ -85,12 +85,12 @@ impl Rows {
         // Account names are not shortened: that command has no `--compact`.
         let plain = |name: &'_ str| name.trim_end_matches('*').to_owned();
         let plains: Vec<String> = self.rows.iter().map(|(name, _)| plain(name)).collect();
-        let names = if session.args.on("compact") {
-            Compact::new(plains.iter().map(String::as_str))
+        let names = if session.args.is_on("compact") {
+            NameShortener::new(plains.iter().map(String::as_str))
         } else {
-            Compact::default()
+            NameShortener::default()
         };
-        for ((name, numbers), plain) in self.rows.iter().zip(&plains).take(most) {
+        for ((name, numbers), plain) in self.rows.iter().zip(&plains).take(max) {
             let mut cell = names.cell(plain);
             cell.text += &name[plain.len()..];
             table.row(std::iter::once(cell).chain(cells(numbers)));
@@ -107,8 +107,8 @@ impl Rows {
 }
 
 async fn servers(session: &Session) -> anyhow::Result<Rows> {
-    let row = |answer: &Value| {
-        let stats = &answer["statsz"];
+    let row = |response: &Value| {
+        let stats = &response["statsz"];
         let count = |list: &Value| list.as_array().map_or(0, |list| list.len() as u64);
         let numbers = vec![
             number(&stats["connections"]),
@@ -117,7 +117,7 @@ async fn servers(session: &Session) -> anyhow::Result<Rows> {
             number(&stats["mem"]),
             stats["cpu"]
                 .as_f64()
-                .map_or(0, |cpu| crate::values::whole(cpu).unsigned_abs()),
+                .map_or(0, |cpu| crate::values::truncate(cpu).unsigned_abs()),
             count(&stats["routes"]),
             count(&stats["gateways"]),
             number(&stats["sent"]["msgs"]),
@@ -126,7 +126,7 @@ async fn servers(session: &Session) -> anyhow::Result<Rows> {
             number(&stats["received"]["bytes"]),
         ];
         (
-            answer["server"]["name"].as_str().unwrap_or_default().to_owned(),
+            response["server"]["name"].as_str().unwrap_or_default().to_owned(),
             numbers,
         )
     };
@@ -165,11 +165,11 @@ async fn servers(session: &Session) -> anyhow::Result<Rows> {
 }
 
 async fn accounts(session: &Session) -> anyhow::Result<Rows> {
-    let answers = gather(session, "$SYS.REQ.ACCOUNT.PING.STATZ", &json!({})).await?;
+    let responses = gather(session, "$SYS.REQ.ACCOUNT.PING.STATZ", &json!({})).await?;
     let mut sums: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for account in answers
+    for account in responses
         .iter()
-        .flat_map(|answer| answer["data"]["account_statz"].as_array().into_iter().flatten())
+        .flat_map(|response| response["data"]["account_statz"].as_array().into_iter().flatten())
     {
         let (sent, received) = (&account["sent"], &account["received"]);
         let numbers = [
@@ -218,11 +218,11 @@ async fn accounts(session: &Session) -> anyhow::Result<Rows> {
 }
 
 async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
-    let row = |answer: &Value| {
-        let jetstream = &answer["statsz"]["jetstream"];
+    let row = |response: &Value| {
+        let jetstream = &response["statsz"]["jetstream"];
         let (stats, meta) = (&jetstream["stats"], &jetstream["meta"]);
-        let name = answer["server"]["name"].as_str().unwrap_or_default();
-        let leads = meta["leader"].as_str() == Some(name);
+        let name = response["server"]["name"].as_str().unwrap_or_default();
+        let is_leader = meta["leader"].as_str() == Some(name);
         let numbers = vec![
             number(&stats["ha_assets"]),
             number(&stats["memory"]),
@@ -231,12 +231,12 @@ async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
             number(&stats["api"]["errors"]),
             number(&meta["pending"]),
         ];
-        (format!("{name}{}", if leads { "*" } else { "" }), numbers)
+        (format!("{name}{}", if is_leader { "*" } else { "" }), numbers)
     };
     let servers = list::all(session).await?;
-    let with = servers
+    let with_jetstream = servers
         .iter()
-        .filter(|answer| answer["statsz"]["jetstream"].is_object());
+        .filter(|response| response["statsz"]["jetstream"].is_object());
     Ok(Rows {
         title: "Servers with JetStream",
         headers: vec![
@@ -249,30 +249,30 @@ async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
             "Pending",
         ],
         keys: &[("assets", 0), ("mem", 1), ("file", 2), ("api", 3)],
-        rows: with.map(row).collect(),
+        rows: with_jetstream.map(row).collect(),
         bytes: &[1, 2],
     })
 }
 
 /// Request count and recent timestamps for one (type, account, asset) key.
 #[derive(Default)]
-struct Kind {
+struct RequestStats {
     count: u64,
-    moments: VecDeque<Instant>,
+    timestamps: VecDeque<Instant>,
 }
 
 /// Subscribes to the `JetStream` API subjects and counts the requests.
 async fn requests(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let wanted = args.filled("account").map(Regex::new).transpose()?;
+    let wanted = args.non_empty("account").map(Regex::new).transpose()?;
     let rate = args
         .duration("rate")?
         .map_or(60_000_000_000, |rate| rate.as_u64().max(1));
     let client = session.client().await?;
     let mut messages = client.subscribe("$JS.API.>").await?;
     client.flush().await?;
-    note("Listening for requests");
-    let mut kinds: HashMap<[String; 3], Kind> = HashMap::new();
+    log("Listening for requests");
+    let mut kinds: HashMap<[String; 3], RequestStats> = HashMap::new();
     let mut due = Instant::now() + Duration::from_secs(1);
     loop {
         if let Ok(next) = tokio::time::timeout_at(due, messages.next()).await {
@@ -283,13 +283,13 @@ async fn requests(session: &Session) -> anyhow::Result<()> {
             if wanted.as_ref().is_some_and(|wanted| !wanted.is_match(&account)) {
                 continue;
             }
-            let (kind, asset) = request(&message.subject(), args.on("record-consumer"));
+            let (kind, asset) = classify_request(&message.subject(), args.is_on("record-consumer"));
             let key = [kind, account, asset];
             if kinds.len() < REQUESTS_MAX || kinds.contains_key(&key) {
                 let kind = kinds.entry(key).or_default();
                 kind.count += 1;
-                kind.moments.push_back(Instant::now());
-                kind.moments.truncate(MOMENTS_MAX);
+                kind.timestamps.push_back(Instant::now());
+                kind.timestamps.truncate(TIMESTAMPS_MAX);
             }
             continue;
         }
@@ -303,7 +303,7 @@ async fn requests(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Splits an API subject into the request type and the asset (stream and consumer).
-fn request(subject: &str, with_consumer: bool) -> (String, String) {
+fn classify_request(subject: &str, with_consumer: bool) -> (String, String) {
     let call = subject.strip_prefix("$JS.API.").unwrap_or(subject);
     let is_word =
         |token: &&str| ["STREAM", "CONSUMER", "DIRECT", "META", "SERVER", "ACCOUNT"].contains(token);
@@ -325,29 +325,31 @@ fn request(subject: &str, with_consumer: bool) -> (String, String) {
 
 fn activity(
     session: &Session,
-    kinds: &mut HashMap<[String; 3], Kind>,
+    kinds: &mut HashMap<[String; 3], RequestStats>,
     rate: Duration,
 ) -> anyhow::Result<Table> {
     let args = &session.args;
     let top = args.count("top")?.unwrap_or(10);
     let now = Instant::now();
     for kind in kinds.values_mut() {
-        kind.moments.retain(|moment| now.duration_since(*moment) < rate);
+        kind.timestamps
+            .retain(|timestamp| now.duration_since(*timestamp) < rate);
     }
-    let mut sorted: Vec<(&[String; 3], &Kind)> = kinds.iter().collect();
-    sorted.sort_by(|a, b| (b.1.moments.len(), b.1.count, a.0).cmp(&(a.1.moments.len(), a.1.count, b.0)));
-    if args.on("reverse") {
+    let mut sorted: Vec<(&[String; 3], &RequestStats)> = kinds.iter().collect();
+    sorted
+        .sort_by(|a, b| (b.1.timestamps.len(), b.1.count, a.0).cmp(&(a.1.timestamps.len(), a.1.count, b.0)));
+    if args.is_on("reverse") {
         sorted.reverse();
     }
-    let each = format!("Events / {}", human::duration(crate::account::nanos(rate)));
-    let headers = ["Type", "Account", "Count", each.as_str(), "Asset"];
+    let rate_header = format!("Events / {}", human::duration(crate::account::nanos(rate)));
+    let headers = ["Type", "Account", "Count", rate_header.as_str(), "Asset"];
     let mut table = Table::new(format!("Top {top} JS API activity"), &headers);
     for ([kind, account, asset], counts) in sorted.into_iter().take(usize::try_from(top)?) {
         table.row([
             Cell::from(kind),
             Cell::from(account),
             Cell::from(counts.count),
-            Cell::from(counts.moments.len()),
+            Cell::from(counts.timestamps.len()),
             Cell::from(asset),
         ]);
     }
@@ -356,11 +358,11 @@ fn activity(
 
 #[cfg(test)]
 mod tests {
-    use super::request;
+    use super::classify_request;
 
     #[test]
     fn requests_have_a_kind_and_an_asset() {
-        let read = |subject: &str| request(subject, true);
+        let read = |subject: &str| classify_request(subject, true);
         let pair = |kind: &str, asset: &str| (kind.to_owned(), asset.to_owned());
         assert_eq!(read("$JS.API.STREAM.INFO.S"), pair("STREAM.INFO", "S"));
         assert_eq!(
@@ -373,7 +375,7 @@ mod tests {
         );
         assert_eq!(read("$JS.API.INFO"), pair("INFO", ""));
         assert_eq!(
-            request("$JS.API.CONSUMER.INFO.S.C", false),
+            classify_request("$JS.API.CONSUMER.INFO.S.C", false),
             pair("CONSUMER.INFO", "S")
         );
     }

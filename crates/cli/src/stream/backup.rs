@@ -12,31 +12,31 @@ use serde_json::{Value, json};
 
 use super::{config, info, is_internal, print};
 use crate::fields;
-use crate::session::{Session, answer, token};
+use crate::session::{Session, parse_response, validate_name};
 use crate::view::progress::{Progress, Unit};
-use crate::view::{human, say};
+use crate::view::{human, outln};
 
 pub(crate) const META: &str = "backup.json";
 /// Archive file name for servers from 2.15 on.
 pub(crate) const ARCHIVE: &str = "stream.arc.s2";
 /// Archive file name for older servers.
 pub(crate) const OLD_ARCHIVE: &str = "stream.tar.s2";
-const CHUNK: i64 = 128 * 1024;
+const DEFAULT_CHUNK_BYTES: i64 = 128 * 1024;
 /// Chunk size for a restore, in bytes.
-const RESTORE_CHUNK: usize = 64 * 1024;
+const RESTORE_CHUNK_BYTES: usize = 64 * 1024;
 /// A transfer fails if the server sends nothing for this long.
-const SILENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum wait for the server to finish a restore after the last chunk.
-const RESTORE: Duration = Duration::from_secs(3600);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// `stream backup`.
 pub(crate) async fn save(session: &Session) -> anyhow::Result<()> {
-    let name = session.args.need("stream")?.to_owned();
-    stream_to(session, &name, Path::new(session.args.need("target")?)).await
+    let name = session.args.require("stream")?.to_owned();
+    save_stream(session, &name, Path::new(session.args.require("target")?)).await
 }
 
 /// Backs up the stream `name` into the directory `target`.
-async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Result<()> {
+async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Result<()> {
     let args = &session.args;
     let meta = target.join(META);
     if meta.metadata().is_ok_and(|file| file.len() > 0) {
@@ -49,28 +49,28 @@ async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Resu
     let mut request = json!({
         "deliver_subject": inbox,
         "no_consumers": args.switch("consumers") == Some(false),
-        "jsck": args.on("check"),
-        "chunk_size": args.size("chunk-size")?.unwrap_or(CHUNK),
+        "jsck": args.is_on("check"),
+        "chunk_size": args.size("chunk-size")?.unwrap_or(DEFAULT_CHUNK_BYTES),
     });
     if let Some(window) = args.size("window-size")? {
         request["window_size"] = window.into();
     }
     let snapshot = session
-        .api(&format!("STREAM.SNAPSHOT.{}", token(name)?), &request)
+        .api(&format!("STREAM.SNAPSHOT.{}", validate_name(name)?), &request)
         .await?;
     let bytes = snapshot["state"]["bytes"].as_u64().unwrap_or(0);
-    session.out.tell(format_args!(
+    session.out.status(format_args!(
         "Starting backup of Stream {name:?} with {}",
         human::bytes(bytes)
     ))?;
     session.out.flush()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let archive = target.join(archive_name(client));
     let mut file = File::create(&archive).with_context(|| archive.display().to_string())?;
-    let progress = Progress::new(args.on("progress"), bytes, Unit::Bytes);
+    let progress = Progress::new(args.is_on("progress"), bytes, Unit::Bytes);
     let (mut received, mut count) = (0u64, 0u64);
     loop {
-        let Ok(chunk) = tokio::time::timeout(SILENCE.max(session.timeout), chunks.next()).await else {
+        let Ok(chunk) = tokio::time::timeout(IDLE_TIMEOUT.max(session.timeout), chunks.next()).await else {
             bail!(
                 "the server stopped responding; the backup in {} is not complete",
                 target.display()
@@ -78,7 +78,7 @@ async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Resu
         };
         let chunk = chunk.context("the connection was lost")?;
         if chunk.payload().is_empty() {
-            end(&chunk)?;
+            check_status(&chunk)?;
             break;
         }
         if let Some(reply) = chunk.reply() {
@@ -91,24 +91,24 @@ async fn stream_to(session: &Session, name: &str, target: &Path) -> anyhow::Resu
     }
     drop(progress);
     file.sync_all()?;
-    let described = json!({"config": snapshot["config"], "state": snapshot["state"]});
-    std::fs::write(&meta, serde_json::to_vec_pretty(&described)?)?;
-    let took = begun.elapsed().as_millis();
+    let manifest = json!({"config": snapshot["config"], "state": snapshot["state"]});
+    std::fs::write(&meta, serde_json::to_vec_pretty(&manifest)?)?;
+    let elapsed_ms = started.elapsed().as_millis();
     if session.out.json {
         return session.out.json(&json!({
-            "stream": name, "target": target, "bytes": received, "chunks": count, "milliseconds": u64::try_from(took)?,
+            "stream": name, "target": target, "bytes": received, "chunks": count, "milliseconds": u64::try_from(elapsed_ms)?,
         }));
     }
-    say!(
+    outln!(
         session,
-        "Received {} compressed data in {count} chunks for stream {name:?} in {took}ms",
+        "Received {} compressed data in {count} chunks for stream {name:?} in {elapsed_ms}ms",
         human::bytes(received)
     )?;
     Ok(())
 }
 
 /// Fails if `message` carries an error status.
-fn end(message: &Message) -> anyhow::Result<()> {
+fn check_status(message: &Message) -> anyhow::Result<()> {
     match message.status() {
         Some((code, text)) if code != 204 && code != 100 => bail!("the backup failed: {text} ({code})"),
         _ => Ok(()),
@@ -126,35 +126,35 @@ fn archive_name(client: &Client) -> &'static str {
     if version >= (2, 15) { ARCHIVE } else { OLD_ARCHIVE }
 }
 
-fn archive_in(folder: &Path) -> anyhow::Result<PathBuf> {
+fn find_archive(dir: &Path) -> anyhow::Result<PathBuf> {
     let found: Vec<PathBuf> = [ARCHIVE, OLD_ARCHIVE]
         .iter()
-        .map(|name| folder.join(name))
+        .map(|name| dir.join(name))
         .filter(|path| path.is_file())
         .collect();
     match found.as_slice() {
         [archive] => Ok(archive.clone()),
-        [] => bail!("{} does not contain a backup", folder.display()),
-        _ => bail!("{} contains both {ARCHIVE} and {OLD_ARCHIVE}", folder.display()),
+        [] => bail!("{} does not contain a backup", dir.display()),
+        _ => bail!("{} contains both {ARCHIVE} and {OLD_ARCHIVE}", dir.display()),
     }
 }
 
 /// `stream restore`.
 pub(crate) async fn restore(session: &Session) -> anyhow::Result<()> {
-    from_folder(session, Path::new(session.args.need("file")?)).await
+    restore_from(session, Path::new(session.args.require("file")?)).await
 }
 
-async fn from_folder(session: &Session, folder: &Path) -> anyhow::Result<()> {
+async fn restore_from(session: &Session, dir: &Path) -> anyhow::Result<()> {
     let args = &session.args;
-    let archive = archive_in(folder)?;
-    let meta = folder.join(META);
+    let archive = find_archive(dir)?;
+    let meta = dir.join(META);
     let text = std::fs::read(&meta).with_context(|| meta.display().to_string())?;
-    let described: Value =
+    let manifest: Value =
         serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", meta.display()))?;
     // The server gets only the configuration and state, not how the backup was made.
-    let mut request = json!({"config": described["config"], "state": described["state"]});
+    let mut request = json!({"config": manifest["config"], "state": manifest["state"]});
     let name = request["config"]["name"].as_str().unwrap_or_default().to_owned();
-    if let Some(file) = args.filled("config") {
+    if let Some(file) = args.non_empty("config") {
         request["config"] = fields::from_file(file)?;
         if request["config"]["name"] != name.as_str() {
             bail!("a stream cannot be renamed during a restore");
@@ -164,50 +164,54 @@ async fn from_folder(session: &Session, folder: &Path) -> anyhow::Result<()> {
     if let Some(replicas) = args.number("replicas")? {
         request["config"]["num_replicas"] = replicas.into();
     }
-    let answer = session
-        .api(&format!("STREAM.RESTORE.{}", token(&name)?), &request)
+    let response = session
+        .api(&format!("STREAM.RESTORE.{}", validate_name(&name)?), &request)
         .await?;
-    let subject = answer["deliver_subject"]
+    let subject = response["deliver_subject"]
         .as_str()
         .context("the server's response has no deliver subject")?;
-    session.out.tell(format_args!(
+    session.out.status(format_args!(
         "Starting restore of Stream {name:?} from file {:?}\n",
-        folder.display().to_string()
+        dir.display().to_string()
     ))?;
     session.out.flush()?;
     send(session, subject, &archive).await?;
     if !session.out.json {
-        say!(session, "Restored stream {name:?}\n")?;
+        outln!(session, "Restored stream {name:?}\n")?;
     }
     print(session, info(session, &name).await?, false)
 }
 
 async fn send(session: &Session, subject: &str, archive: &Path) -> anyhow::Result<()> {
     let mut file = File::open(archive).with_context(|| archive.display().to_string())?;
-    let progress = Progress::new(session.args.on("progress"), file.metadata()?.len(), Unit::Bytes);
+    let progress = Progress::new(
+        session.args.is_on("progress"),
+        file.metadata()?.len(),
+        Unit::Bytes,
+    );
     let client = session.client().await?;
-    let most = usize::try_from(client.server_info().max_payload)
-        .unwrap_or(RESTORE_CHUNK)
-        .clamp(1, RESTORE_CHUNK);
-    let mut chunk = vec![0; most];
+    let max = usize::try_from(client.server_info().max_payload)
+        .unwrap_or(RESTORE_CHUNK_BYTES)
+        .clamp(1, RESTORE_CHUNK_BYTES);
+    let mut chunk = vec![0; max];
     loop {
         let length = file.read(&mut chunk)?;
         let is_last = length == 0;
         let inbox = client.new_inbox();
         let mut replies = client.subscribe(&inbox).await?;
         client.publish_request(subject, &inbox, &chunk[..length]).await?;
-        let longest = if is_last {
-            RESTORE
+        let max_wait = if is_last {
+            RESTORE_TIMEOUT
         } else {
-            SILENCE.max(session.timeout)
+            IDLE_TIMEOUT.max(session.timeout)
         };
-        let reply = tokio::time::timeout(longest, replies.next())
+        let reply = tokio::time::timeout(max_wait, replies.next())
             .await
             .context("the server stopped responding")?;
         let reply = reply.context("the connection was lost")?;
-        end(&reply)?;
+        check_status(&reply)?;
         if !reply.payload().is_empty() && reply.payload().starts_with(b"{") {
-            answer(reply.payload()).context("the restore failed")?;
+            parse_response(reply.payload()).context("the restore failed")?;
         } else if reply.payload().starts_with(b"-ERR") {
             bail!("the restore failed: {}", String::from_utf8_lossy(reply.payload()));
         }
@@ -220,27 +224,27 @@ async fn send(session: &Session, subject: &str, archive: &Path) -> anyhow::Resul
 
 /// Backs up all streams, each into its own subdirectory.
 pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
-    let target = Path::new(session.args.need("target")?);
-    let names = session.pages("STREAM.NAMES", json!({}), "streams").await?;
+    let target = Path::new(session.args.require("target")?);
+    let names = session.api_paged("STREAM.NAMES", json!({}), "streams").await?;
     if names.is_empty() {
         bail!("there are no streams");
     }
     let mut failed = Vec::new();
     for name in names.iter().filter_map(Value::as_str) {
-        let Err(error) = stream_to(session, name, &target.join(name)).await else {
+        let Err(error) = save_stream(session, name, &target.join(name)).await else {
             continue;
         };
         // A memory stream cannot be backed up; that is a failure only with `--critical-warnings`.
         let info = info(session, name).await;
         let is_in_memory = info.is_ok_and(|info| info["config"]["storage"] == "memory");
-        if is_in_memory && !session.args.on("critical-warnings") {
-            session.out.tell(format_args!(
+        if is_in_memory && !session.args.is_on("critical-warnings") {
+            session.out.status(format_args!(
                 "Stream {name} uses memory storage and was not backed up: {error:#}"
             ))?;
         } else {
             session
                 .out
-                .tell(format_args!("Backup of {name} failed: {error:#}"))?;
+                .status(format_args!("Backup of {name} failed: {error:#}"))?;
             failed.push(name);
         }
     }
@@ -257,24 +261,24 @@ pub(crate) async fn save_all(session: &Session) -> anyhow::Result<()> {
 
 /// Restores all streams of a backup written by `save_all`.
 pub(crate) async fn restore_all(session: &Session) -> anyhow::Result<()> {
-    let source = Path::new(session.args.need("directory")?);
+    let source = Path::new(session.args.require("directory")?);
     let entries = std::fs::read_dir(source).with_context(|| source.display().to_string())?;
-    let mut folders: Vec<PathBuf> = entries
+    let mut dirs: Vec<PathBuf> = entries
         .map(|entry| entry.map(|e| e.path()))
         .collect::<Result<_, _>>()?;
-    folders.sort_unstable();
+    dirs.sort_unstable();
     // Restore application streams first: buckets and other internal streams may source from them.
-    folders.sort_by_key(|path| {
+    dirs.sort_by_key(|path| {
         path.file_name()
             .is_some_and(|name| is_internal(&name.to_string_lossy()))
     });
-    for folder in &folders {
-        archive_in(folder)?;
+    for dir in &dirs {
+        find_archive(dir)?;
     }
-    for folder in &folders {
-        from_folder(session, folder)
+    for dir in &dirs {
+        restore_from(session, dir)
             .await
-            .with_context(|| format!("restore of {} failed", folder.display()))?;
+            .with_context(|| format!("restore of {} failed", dir.display()))?;
     }
     Ok(())
 }

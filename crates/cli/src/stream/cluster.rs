@@ -3,53 +3,56 @@
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use super::{chosen, print, token};
+use super::{print, select_stream, validate_name};
 use crate::balance::{self, Group};
 use crate::session::Session;
-use crate::view::say;
+use crate::view::outln;
 use crate::{graph, step_down};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     if path == "stream cluster balance" {
-        let streams = super::report::found(session).await?;
+        let streams = super::report::matching(session).await?;
         let groups = streams
             .iter()
             .filter_map(|stream| Group::new(stream.config.name.clone(), stream.cluster.as_ref()));
         return balance::leaders(session, "STREAM", groups.collect()).await;
     }
-    let stream = chosen(session).await?;
+    let stream = select_stream(session).await?;
     match path {
         "stream cluster step-down" => {
-            let info = step_down::run(session, "STREAM", token(&stream)?).await?;
+            let info = step_down::run(session, "STREAM", validate_name(&stream)?).await?;
             print(session, info, false)
         }
         "stream cluster peer-remove" => {
-            let peer = session.need("peer", "Replica to remove")?;
+            let peer = session.require_or_prompt("peer", "Replica to remove")?;
             session.confirm(&format!("remove replica {peer} of stream {stream}"))?;
             session
                 .api(&format!("STREAM.PEER.REMOVE.{stream}"), &json!({"peer": peer}))
                 .await?;
-            Ok(say!(session, "Replica {peer} of stream {stream} was removed")?)
+            Ok(outln!(session, "Replica {peer} of stream {stream} was removed")?)
         }
         "stream cluster evacuate" => {
-            let peer = session.need("peer", "Server to evacuate")?;
+            let peer = session.require_or_prompt("peer", "Server to evacuate")?;
             session.confirm(&format!("move stream {stream} off server {peer}"))?;
             session
                 .api(&format!("STREAM.PEER.EVACUATE.{stream}"), &json!({"peer": peer}))
                 .await?;
-            Ok(say!(session, "Stream {stream} is being moved off server {peer}")?)
+            Ok(outln!(
+                session,
+                "Stream {stream} is being moved off server {peer}"
+            )?)
         }
         "stream cluster cancel-move" => {
             session.confirm(&format!("cancel the move of stream {stream}"))?;
             session
                 .api(&format!("STREAM.CANCEL_MOVE.{stream}"), &Value::Null)
                 .await?;
-            Ok(say!(session, "The move of stream {stream} was canceled")?)
+            Ok(outln!(session, "The move of stream {stream} was canceled")?)
         }
         "stream graph" => {
             let title = format!("Statistics of stream {stream}");
-            let look = async || Ok(graph::of_stream(&super::info(session, &stream).await?));
-            graph::run(session, &title, look).await
+            let poll = async || Ok(graph::stream_samples(&super::info(session, &stream).await?));
+            graph::run(session, &title, poll).await
         }
         _ => bail!("{path} is not implemented"),
     }

@@ -7,73 +7,73 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use crate::args::Args;
-use crate::fields::{self, As, Field};
-use crate::{ask, values};
+use crate::fields::{self, Field, FieldType};
+use crate::{prompt, values};
 
-const STORAGE: As = As::Word(&[
+const STORAGE: FieldType = FieldType::Keyword(&[
     ("file", "file"),
     ("memory", "memory"),
     ("f", "file"),
     ("m", "memory"),
 ]);
-const RETENTION: As = As::Word(&[
+const RETENTION: FieldType = FieldType::Keyword(&[
     ("limits", "limits"),
     ("interest", "interest"),
     ("work", "workqueue"),
     ("workq", "workqueue"),
     ("workqueue", "workqueue"),
 ]);
-const DISCARD: As = As::Word(&[("old", "old"), ("new", "new")]);
-const COMPRESSION: As = As::Word(&[("none", "none"), ("s2", "s2")]);
-const PERSISTENCE: As = As::Word(&[("default", "default"), ("async", "async")]);
+const DISCARD: FieldType = FieldType::Keyword(&[("old", "old"), ("new", "new")]);
+const COMPRESSION: FieldType = FieldType::Keyword(&[("none", "none"), ("s2", "s2")]);
+const PERSISTENCE: FieldType = FieldType::Keyword(&[("default", "default"), ("async", "async")]);
 
 /// Flags of `stream add`, `edit` and `copy`.
 const FIELDS: &[Field] = &[
-    ("subjects", "subjects", As::List),
-    ("description", "description", As::Text),
+    ("subjects", "subjects", FieldType::List),
+    ("description", "description", FieldType::Text),
     ("storage", "storage", STORAGE),
     ("compression", "compression", COMPRESSION),
-    ("replicas", "num_replicas", As::Number),
-    ("ack", "no_ack", As::Opposite),
+    ("replicas", "num_replicas", FieldType::Number),
+    ("ack", "no_ack", FieldType::NegatedSwitch),
     ("retention", "retention", RETENTION),
     ("discard", "discard", DISCARD),
-    ("discard-per-subject", "discard_new_per_subject", As::Switch),
-    ("first-sequence", "first_seq", As::Number),
-    ("max-age", "max_age", As::Duration),
-    ("max-bytes", "max_bytes", As::Size),
-    ("max-consumers", "max_consumers", As::Number),
-    ("max-msg-size", "max_msg_size", As::Size),
-    ("max-msgs", "max_msgs", As::Number),
-    ("max-msgs-per-subject", "max_msgs_per_subject", As::Number),
-    ("dupe-window", "duplicate_window", As::Duration),
-    ("allow-batch", "allow_atomic", As::Switch),
-    ("allow-fast", "allow_batched", As::Switch),
-    ("allow-counter", "allow_msg_counter", As::Switch),
-    ("allow-rollup", "allow_rollup_hdrs", As::Switch),
-    ("deny-delete", "deny_delete", As::Switch),
-    ("deny-purge", "deny_purge", As::Switch),
-    ("allow-direct", "allow_direct", As::Switch),
-    ("allow-mirror-direct", "mirror_direct", As::Switch),
-    ("allow-msg-ttl", "allow_msg_ttl", As::Switch),
-    ("allow-schedules", "allow_msg_schedules", As::Switch),
+    (
+        "discard-per-subject",
+        "discard_new_per_subject",
+        FieldType::Switch,
+    ),
+    ("first-sequence", "first_seq", FieldType::Number),
+    ("max-age", "max_age", FieldType::Duration),
+    ("max-bytes", "max_bytes", FieldType::Size),
+    ("max-consumers", "max_consumers", FieldType::Number),
+    ("max-msg-size", "max_msg_size", FieldType::Size),
+    ("max-msgs", "max_msgs", FieldType::Number),
+    ("max-msgs-per-subject", "max_msgs_per_subject", FieldType::Number),
+    ("dupe-window", "duplicate_window", FieldType::Duration),
+    ("allow-batch", "allow_atomic", FieldType::Switch),
+    ("allow-fast", "allow_batched", FieldType::Switch),
+    ("allow-counter", "allow_msg_counter", FieldType::Switch),
+    ("allow-rollup", "allow_rollup_hdrs", FieldType::Switch),
+    ("deny-delete", "deny_delete", FieldType::Switch),
+    ("deny-purge", "deny_purge", FieldType::Switch),
+    ("allow-direct", "allow_direct", FieldType::Switch),
+    ("allow-mirror-direct", "mirror_direct", FieldType::Switch),
+    ("allow-msg-ttl", "allow_msg_ttl", FieldType::Switch),
+    ("allow-schedules", "allow_msg_schedules", FieldType::Switch),
     (
         "subject-del-markers-ttl",
         "subject_delete_marker_ttl",
-        As::Duration,
+        FieldType::Duration,
     ),
     ("persist-mode", "persist_mode", PERSISTENCE),
-    ("metadata", "metadata", As::Pairs),
+    ("metadata", "metadata", FieldType::Pairs),
 ];
 
 /// Prompts for a new stream, as (flag that skips the prompt, question, default).
-const QUESTIONS: &[(&str, &str, &str)] = &[
+const PROMPTS: &[(&str, &str, &str)] = &[
     ("storage", "Storage (file, memory)", "file"),
     ("replicas", "Replicas", "1"),
-    (
-        "retention",
-        "Retention policy (limits, interest, work)",
-        "limits",
-    ),
+    ("retention", "Retention policy (limits, interest, work)", "limits"),
     ("discard", "Discard policy (old, new)", "old"),
     ("max-msgs", "Maximum messages, -1 for no limit", "-1"),
     (
@@ -105,26 +105,27 @@ fn defaults() -> Value {
 
 /// Builds the configuration for `stream add`.
 pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
-    let may_ask = ask::possible() && !args.on("defaults");
-    let from_file = args.filled("config").map(fields::from_file).transpose()?;
-    let is_asked = may_ask && from_file.is_none();
+    let may_prompt = prompt::is_interactive() && !args.is_on("defaults");
+    let from_file = args.non_empty("config").map(fields::from_file).transpose()?;
+    let should_prompt = may_prompt && from_file.is_none();
     let mut config = from_file.unwrap_or_else(defaults);
-    let own_name = config["name"].as_str().unwrap_or_default().to_owned();
-    config["name"] = match args.filled("stream") {
+    let configured_name = config["name"].as_str().unwrap_or_default().to_owned();
+    config["name"] = match args.non_empty("stream") {
         Some(name) => name.into(),
-        None if !own_name.is_empty() => own_name.into(),
-        None if may_ask => ask::line("Name of the stream", "")?.into(),
+        None if !configured_name.is_empty() => configured_name.into(),
+        None if may_prompt => prompt::line("Name of the stream", "")?.into(),
         None => bail!("the name of the stream is missing"),
     };
     apply(&mut config, args)?;
-    let copies = !config["mirror"].is_null() || !config["sources"].is_null();
-    if is_asked && !copies && !args.given("subjects") {
-        config["subjects"] = values::split(&ask::line("Subjects to store, separated by commas", "")?).into();
+    let is_mirror_or_sourced = !config["mirror"].is_null() || !config["sources"].is_null();
+    if should_prompt && !is_mirror_or_sourced && !args.given("subjects") {
+        config["subjects"] =
+            values::split(&prompt::line("Subjects to store, separated by commas", "")?).into();
     }
-    if is_asked {
-        for (flag, question, default) in QUESTIONS.iter().filter(|(flag, ..)| !args.given(flag)) {
+    if should_prompt {
+        for (flag, question, default) in PROMPTS.iter().filter(|(flag, ..)| !args.given(flag)) {
             if let Some((_, key, kind)) = FIELDS.iter().find(|(name, ..)| name == flag) {
-                config[*key] = ask::value(question, default, |text| fields::value(*kind, text))?;
+                config[*key] = prompt::value(question, default, |text| fields::value(*kind, text))?;
             }
         }
     }
@@ -134,7 +135,7 @@ pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
 /// Builds the stream configuration for a template.
 pub(super) fn template(args: &Args) -> anyhow::Result<Value> {
     let mut config = args
-        .filled("config")
+        .non_empty("config")
         .map_or_else(|| Ok(defaults()), fields::from_file)?;
     apply(&mut config, args)?;
     Ok(config)
@@ -143,9 +144,9 @@ pub(super) fn template(args: &Args) -> anyhow::Result<Value> {
 /// Applies the command-line flags to `config`.
 pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
     fields::apply(config, args, FIELDS)?;
-    pair(config, args, "republish", "republish")?;
-    pair(config, args, "transform", "subject_transform")?;
-    if args.on("republish-headers") {
+    apply_mapping(config, args, "republish", "republish")?;
+    apply_mapping(config, args, "transform", "subject_transform")?;
+    if args.is_on("republish-headers") {
         config["republish"]["headers_only"] = true.into();
     }
     for (flag, key) in [
@@ -153,14 +154,14 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
         ("no-transform", "subject_transform"),
         ("no-mirror", "mirror"),
     ] {
-        if args.on(flag)
+        if args.is_on(flag)
             && let Some(config) = config.as_object_mut()
         {
             config.remove(key);
         }
     }
     placement(config, args);
-    if let Some(mirror) = args.filled("mirror") {
+    if let Some(mirror) = args.non_empty("mirror") {
         config["mirror"] = source(mirror)?;
     }
     if args.given("source") {
@@ -180,9 +181,9 @@ pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
 }
 
 /// Applies `--<flag>-source` and `--<flag>-destination`. The source defaults to `>` and needs a destination.
-fn pair(config: &mut Value, args: &Args, flag: &str, key: &str) -> anyhow::Result<()> {
+fn apply_mapping(config: &mut Value, args: &Args, flag: &str, key: &str) -> anyhow::Result<()> {
     let source = args.text(&format!("{flag}-source"));
-    let destination = args.filled(&format!("{flag}-destination"));
+    let destination = args.non_empty(&format!("{flag}-destination"));
     match (source, destination) {
         (None, None) => {}
         (source, Some(destination)) => {
@@ -196,7 +197,7 @@ fn pair(config: &mut Value, args: &Args, flag: &str, key: &str) -> anyhow::Resul
 /// Applies the placement flags of a stream or bucket. Empty values remove the placement.
 pub(crate) fn placement(config: &mut Value, args: &Args) {
     if args.given("cluster") {
-        config["placement"]["cluster"] = args.owned("cluster").into();
+        config["placement"]["cluster"] = args.string("cluster").into();
     }
     let tags = [args.list("tag"), args.list("tags")].concat();
     if args.given("tag") || args.given("tags") {
@@ -218,7 +219,8 @@ fn source(text: &str) -> anyhow::Result<Value> {
         None if text.starts_with('{') => text.to_owned(),
         None => return Ok(json!({"name": text})),
     };
-    let source: Value = serde_json::from_str(&json).with_context(|| format!("{text} is not a valid source configuration"))?;
+    let source: Value =
+        serde_json::from_str(&json).with_context(|| format!("{text} is not a valid source configuration"))?;
     if source["name"].as_str().unwrap_or_default().is_empty() {
         bail!("{text} does not name a stream");
     }
@@ -227,27 +229,27 @@ fn source(text: &str) -> anyhow::Result<Value> {
 
 /// Whether the limits in `config` would remove messages from a stream in `state`.
 pub(super) fn removes_messages(state: &Value, config: &Value) -> bool {
-    let is_over = |key: &str, held: i64| {
+    let is_over = |key: &str, current: i64| {
         config[key]
             .as_i64()
-            .is_some_and(|limit| limit > 0 && held > limit)
+            .is_some_and(|limit| limit > 0 && current > limit)
     };
-    let held = |key: &str| state[key].as_i64().unwrap_or(0);
+    let current = |key: &str| state[key].as_i64().unwrap_or(0);
     let first = state["first_ts"]
         .as_str()
         .and_then(|time| GoTime::parse(time).ok())
         .unwrap_or_default();
-    let age = if held("messages") == 0 {
+    let age = if current("messages") == 0 {
         0
     } else {
         values::now().0.saturating_sub(first.0)
     };
-    is_over("max_msgs", held("messages"))
-        || is_over("max_bytes", held("bytes"))
+    is_over("max_msgs", current("messages"))
+        || is_over("max_bytes", current("bytes"))
         || is_over("max_age", age)
         || is_over(
             "max_msgs_per_subject",
-            held("messages") - held("num_subjects") + 1,
+            current("messages") - current("num_subjects") + 1,
         )
 }
 
@@ -257,11 +259,11 @@ mod tests {
     use std::ffi::OsString;
 
     fn args(line: &[&str]) -> Args {
-        Args::read(line.iter().map(OsString::from).collect()).unwrap()
+        Args::parse(line.iter().map(OsString::from).collect()).unwrap()
     }
 
     #[test]
-    fn flags_make_a_configuration() {
+    fn flags_build_a_configuration() {
         let line = "str add A --subjects a,b --ack --max-msgs=-1 --max-bytes=-1 --max-age=1y --storage file \
                     --retention work --max-msg-size=1KB --discard=old --dupe-window=2m --replicas 1 --no-allow-rollup \
                     --no-deny-delete --no-deny-purge --republish-destination r.> --tag ssd --defaults";

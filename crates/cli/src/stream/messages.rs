@@ -7,11 +7,11 @@ use natterjack_client::Message;
 use natterjack_jsapi::GoTime;
 use serde_json::{Map, Value, json};
 
-use super::chosen;
-use crate::pull::{self, Pull, delivery};
+use super::select_stream;
+use crate::pull::{self, Pull, parse_metadata};
 use crate::session::Session;
-use crate::view::{Table, human, say};
-use crate::{ask, payload, values};
+use crate::view::{Table, human, outln};
+use crate::{payload, prompt, values};
 
 /// Maximum page size of `stream view`, as in the official `nats` CLI.
 const PAGE_MAX: u64 = 25;
@@ -20,7 +20,7 @@ const PAGE_MAX: u64 = 25;
 fn sequence(session: &Session) -> anyhow::Result<u64> {
     let sequence = match session.args.count("id")? {
         Some(sequence) => sequence,
-        None => ask_sequence(session)?,
+        None => prompt_sequence(session)?,
     };
     if sequence == 0 {
         bail!("sequences start at 1");
@@ -28,20 +28,20 @@ fn sequence(session: &Session) -> anyhow::Result<u64> {
     Ok(sequence)
 }
 
-fn ask_sequence(session: &Session) -> anyhow::Result<u64> {
-    let text = session.need("id", "Sequence of the message")?;
+fn prompt_sequence(session: &Session) -> anyhow::Result<u64> {
+    let text = session.require_or_prompt("id", "Sequence of the message")?;
     let number = values::number(&text).ok().and_then(|n| u64::try_from(n).ok());
     number.ok_or_else(|| anyhow::anyhow!("{text:?} is not a valid sequence"))
 }
 
 pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
-    let stream = chosen(session).await?;
-    let which = match session.args.filled("last-for") {
+    let stream = select_stream(session).await?;
+    let request = match session.args.non_empty("last-for") {
         Some(subject) => json!({"last_by_subj": subject}),
         None => json!({"seq": sequence(session)?}),
     };
-    let mut answer = session.api(&format!("STREAM.MSG.GET.{stream}"), &which).await?;
-    let message = answer["message"].take();
+    let mut response = session.api(&format!("STREAM.MSG.GET.{stream}"), &request).await?;
+    let message = response["message"].take();
     if session.out.json {
         return session.out.json(&message);
     }
@@ -49,7 +49,7 @@ pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
     let time = GoTime::parse(text("time")).unwrap_or_default();
     let age = human::duration(human::since(time, values::now()));
     let subject = text("subject");
-    say!(
+    outln!(
         session,
         "Item: {stream}#{} received {} ({age}) on Subject {subject}\n",
         message["seq"],
@@ -62,17 +62,17 @@ pub(super) async fn get(session: &Session) -> anyhow::Result<()> {
         .map(str::to_owned)
         .collect();
     if lines.iter().any(|line| !line.is_empty()) {
-        say!(session, "Headers:")?;
+        outln!(session, "Headers:")?;
         for line in lines.iter().filter(|line| !line.is_empty()) {
-            say!(session, "  {line}")?;
+            outln!(session, "  {line}")?;
         }
-        say!(session, "")?;
+        outln!(session, "")?;
     }
     payload::print(session, &STANDARD.decode(text("data"))?, subject, &stream).await
 }
 
 pub(super) async fn remove(session: &Session) -> anyhow::Result<()> {
-    let stream = chosen(session).await?;
+    let stream = select_stream(session).await?;
     let seq = sequence(session)?;
     session.confirm(&format!("delete message {seq} of stream {stream}"))?;
     session
@@ -82,7 +82,7 @@ pub(super) async fn remove(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Returns the message count of each subject that matches `filter`.
-pub(crate) async fn counts(
+pub(crate) async fn subject_counts(
     session: &Session,
     stream: &str,
     filter: &str,
@@ -104,8 +104,8 @@ pub(crate) async fn counts(
 
 pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let stream = chosen(session).await?;
-    let counts = counts(session, &stream, args.filled("filter").unwrap_or(">")).await?;
+    let stream = select_stream(session).await?;
+    let counts = subject_counts(session, &stream, args.non_empty("filter").unwrap_or(">")).await?;
     let mut counts: Vec<(String, u64)> = counts
         .into_iter()
         .map(|(subject, count)| (subject, count.as_u64().unwrap_or(0)))
@@ -114,17 +114,17 @@ pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
     if args.text("sort") != Some("name") {
         counts.sort_by_key(|(_, count)| *count);
     }
-    if args.on("reverse") {
+    if args.is_on("reverse") {
         counts.reverse();
     }
-    if args.on("names") {
+    if args.is_on("names") {
         if session.out.json {
             return session
                 .out
                 .json(&counts.into_iter().map(|(subject, _)| subject).collect());
         }
         for (subject, _) in counts {
-            say!(session, "{subject}")?;
+            outln!(session, "{subject}")?;
         }
         return Ok(());
     }
@@ -134,7 +134,7 @@ pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
         ));
     }
     if counts.is_empty() {
-        return Ok(say!(session, "No subjects found")?);
+        return Ok(outln!(session, "No subjects found")?);
     }
     let mut table = Table::new(
         format!("{} Subjects in stream {stream}", counts.len()),
@@ -147,7 +147,7 @@ pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
 }
 
 pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
-    let stream = chosen(session).await?;
+    let stream = select_stream(session).await?;
     let mut info = session
         .api(
             &format!("STREAM.INFO.{stream}"),
@@ -168,7 +168,7 @@ pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
             .json(&gaps.iter().map(|(first, last)| json!([first, last])).collect());
     }
     if gaps.is_empty() {
-        return Ok(say!(session, "No deleted messages in {stream}")?);
+        return Ok(outln!(session, "No deleted messages in {stream}")?);
     }
     let mut table = Table::new(
         format!("{} gaps found in {stream}", gaps.len()),
@@ -185,48 +185,51 @@ async fn print(session: &Session, message: &Message) -> anyhow::Result<()> {
     if session.out.json {
         return payload::print_json(session, message).await;
     }
-    let at = delivery(message).unwrap_or_default();
+    let metadata = parse_metadata(message).unwrap_or_default();
     let subject = message.subject();
-    if !session.args.on("raw") {
-        say!(
+    if !session.args.is_on("raw") {
+        outln!(
             session,
             "[{}] Subject: {subject} Received: {}",
-            at.stream_seq,
-            human::time(at.time)
+            metadata.stream_seq,
+            human::time(metadata.time)
         )?;
         payload::print_headers(session, message)?;
     }
-    payload::print(session, message.payload(), &subject, &at.stream).await?;
-    if !session.args.on("raw") {
-        say!(session, "")?;
+    payload::print(session, message.payload(), &subject, &metadata.stream).await?;
+    if !session.args.is_on("raw") {
+        outln!(session, "")?;
     }
     Ok(())
 }
 
 pub(super) async fn view(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let stream = chosen(session).await?;
+    let stream = select_stream(session).await?;
     let page = args.count("size")?.unwrap_or(10).clamp(1, PAGE_MAX);
     let mut config = json!({"deliver_policy": "all"});
     if let Some(seq) = args.count("id")? {
         config = json!({"deliver_policy": "by_start_sequence", "opt_start_seq": seq.max(1)});
-    } else if let Some(time) = args.when("since")? {
+    } else if let Some(time) = args.time("since")? {
         config = json!({"deliver_policy": "by_start_time", "opt_start_time": time.to_string()});
     }
-    pull::filters(&mut config, args.all("subject"));
-    let (consumer, mut pending) = pull::reader(session, &stream, config).await?;
+    pull::set_filters(&mut config, args.all("subject"));
+    let (consumer, mut pending) = pull::create_ephemeral(session, &stream, config).await?;
     let mut pull = Pull::new(session, &stream, &consumer).await?;
     while pending > 0 {
-        pull.ask(page, None).await?;
+        pull.request(page, None).await?;
         while let Some(message) = pull.next().await? {
-            pending = delivery(&message).map_or(0, |at| at.pending);
+            pending = parse_metadata(&message).map_or(0, |metadata| metadata.pending);
             print(session, &message).await?;
         }
         session.out.flush()?;
-        if !ask::possible() || pending == 0 || !ask::yes(&format!("{pending} more. Next page"), true)? {
+        if !prompt::is_interactive()
+            || pending == 0
+            || !prompt::confirm(&format!("{pending} more. Next page"), true)?
+        {
             break;
         }
     }
-    pull::done(session, &stream, &consumer).await;
+    pull::delete_ephemeral(session, &stream, &consumer).await;
     Ok(())
 }

@@ -13,10 +13,10 @@ use anyhow::bail;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
-use crate::session::{Session, token, typed};
-use crate::view::output::note;
-use crate::view::{Cell, Table, say};
-use crate::{ask, fields};
+use crate::session::{Session, from_value, validate_name};
+use crate::view::output::log;
+use crate::view::{Cell, Table, outln};
+use crate::{fields, prompt};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -25,7 +25,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "stream copy" => copy(session).await,
         "stream edit" => edit(session).await,
         "stream ls" => list(session).await,
-        "stream info" => show(session, session.args.on("state")).await,
+        "stream info" => show(session, session.args.is_on("state")).await,
         "stream state" => show(session, true).await,
         "stream rm" => remove(session).await,
         "stream purge" => purge(session).await,
@@ -53,33 +53,33 @@ pub(crate) fn is_internal(name: &str) -> bool {
 }
 
 /// The stream name from the arguments. If it is missing, offers a choice on a terminal.
-pub(crate) async fn chosen(session: &Session) -> anyhow::Result<String> {
-    if let Some(name) = session.args.filled("stream") {
-        return Ok(token(name)?.to_owned());
+pub(crate) async fn select_stream(session: &Session) -> anyhow::Result<String> {
+    if let Some(name) = session.args.non_empty("stream") {
+        return Ok(validate_name(name)?.to_owned());
     }
-    if !ask::possible() || session.args.on("no-select") {
+    if !prompt::is_interactive() || session.args.is_on("no-select") {
         bail!("the name of the stream is missing");
     }
-    let names = session.pages("STREAM.NAMES", json!({}), "streams").await?;
+    let names = session.api_paged("STREAM.NAMES", json!({}), "streams").await?;
     let names = names.iter().filter_map(|name| name.as_str().map(str::to_owned));
     let names: Vec<String> = names
-        .filter(|name| session.args.on("all") || !is_internal(name))
+        .filter(|name| session.args.is_on("all") || !is_internal(name))
         .collect();
     if names.is_empty() {
         bail!("there are no streams");
     }
-    ask::choose("Which stream", &names)
+    prompt::choose("Which stream", &names)
 }
 
 /// Returns the info of stream `name`.
 pub(crate) async fn info(session: &Session, name: &str) -> anyhow::Result<Value> {
     session
-        .api(&format!("STREAM.INFO.{}", token(name)?), &Value::Null)
+        .api(&format!("STREAM.INFO.{}", validate_name(name)?), &Value::Null)
         .await
 }
 
 /// Removes the response envelope fields from a stream info.
-fn plain(mut info: Value) -> Value {
+fn strip_envelope(mut info: Value) -> Value {
     if let Some(fields) = info.as_object_mut() {
         for name in ["type", "total", "offset", "limit", "did_create"] {
             fields.remove(name);
@@ -90,15 +90,15 @@ fn plain(mut info: Value) -> Value {
 
 pub(crate) fn print(session: &Session, info: Value, only_state: bool) -> anyhow::Result<()> {
     if session.out.json {
-        return session.out.json(&plain(info));
+        return session.out.json(&strip_envelope(info));
     }
     session
         .out
-        .sheet(&show::sheet(&typed::<StreamInfo>(&info)?, only_state))
+        .sheet(&show::sheet(&from_value::<StreamInfo>(&info)?, only_state))
 }
 
 async fn show(session: &Session, only_state: bool) -> anyhow::Result<()> {
-    let name = chosen(session).await?;
+    let name = select_stream(session).await?;
     print(session, info(session, &name).await?, only_state)
 }
 
@@ -110,11 +110,11 @@ async fn add(session: &Session) -> anyhow::Result<()> {
 /// Handles `--validate` and `--output` for `config`. Returns true if either was given, in which case nothing must be
 /// created.
 fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
-    if session.args.on("validate") {
+    if session.args.is_on("validate") {
         session.out.json(config)?;
-        typed::<natterjack_jsapi::stream::StreamConfig>(config)?;
-        say!(session, "\nThe configuration is valid")?;
-    } else if let Some(file) = session.args.filled("output") {
+        from_value::<natterjack_jsapi::stream::StreamConfig>(config)?;
+        outln!(session, "\nThe configuration is valid")?;
+    } else if let Some(file) = session.args.non_empty("output") {
         std::fs::write(file, serde_json::to_vec_pretty(config)?)?;
     } else {
         return Ok(false);
@@ -123,56 +123,56 @@ fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
 }
 
 async fn create(session: &Session, config: Value) -> anyhow::Result<()> {
-    let name = token(config["name"].as_str().unwrap_or_default())?.to_owned();
+    let name = validate_name(config["name"].as_str().unwrap_or_default())?.to_owned();
     if is_dry_run(session, &config)? {
         return Ok(());
     }
     let info = session.api(&format!("STREAM.CREATE.{name}"), &config).await?;
     if !session.out.json {
-        say!(session, "Stream {name} was created\n")?;
+        outln!(session, "Stream {name} was created\n")?;
     }
     print(session, info, false)
 }
 
 async fn copy(session: &Session) -> anyhow::Result<()> {
-    let mut config = info(session, session.args.need("from")?).await?["config"].take();
-    fields::without_server_metadata(&mut config);
-    config["name"] = session.args.need("destination")?.into();
+    let mut config = info(session, session.args.require("from")?).await?["config"].take();
+    fields::strip_server_metadata(&mut config);
+    config["name"] = session.args.require("destination")?.into();
     config::apply(&mut config, &session.args)?;
     create(session, config).await
 }
 
 async fn edit(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let name = chosen(session).await?;
-    let mut known = info(session, &name).await?;
-    let mut old = known["config"].take();
-    fields::without_server_metadata(&mut old);
-    let mut new = match args.filled("config") {
+    let name = select_stream(session).await?;
+    let mut current = info(session, &name).await?;
+    let mut old = current["config"].take();
+    fields::strip_server_metadata(&mut old);
+    let mut new = match args.non_empty("config") {
         Some(file) => fields::from_file(file)?,
-        None if args.on("interactive") => crate::edit::json(&old)?,
+        None if args.is_on("interactive") => crate::edit::json(&old)?,
         None => old.clone(),
     };
     new["name"] = name.as_str().into();
     config::apply(&mut new, args)?;
     let differences = fields::differences(&old, &new);
     if differences.is_empty() {
-        note("No difference in configuration");
+        log("No difference in configuration");
         return Ok(());
     }
     if !session.out.json {
-        say!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
+        outln!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
     }
-    if args.on("dry-run") {
+    if args.is_on("dry-run") {
         bail!("nothing was changed because of --dry-run");
     }
     // Without a terminal, only an edit that may remove messages needs confirmation.
-    if ask::possible() || config::removes_messages(&known["state"], &new) {
+    if prompt::is_interactive() || config::removes_messages(&current["state"], &new) {
         session.confirm(&format!("edit stream {name}"))?;
     }
     let info = session.api(&format!("STREAM.UPDATE.{name}"), &new).await?;
     if !session.out.json {
-        say!(session, "Stream {name} was updated\n")?;
+        outln!(session, "Stream {name} was updated\n")?;
     }
     print(session, info, false)
 }
@@ -180,22 +180,22 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
 async fn list(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let mut filter = json!({});
-    if let Some(subject) = args.filled("subject") {
+    if let Some(subject) = args.non_empty("subject") {
         filter["subject"] = subject.into();
     }
-    let is_shown = |name: &str| args.on("all") || args.on("names") || !is_internal(name);
-    if args.on("names") || session.out.json {
-        let mut names = session.pages("STREAM.NAMES", filter, "streams").await?;
+    let is_shown = |name: &str| args.is_on("all") || args.is_on("names") || !is_internal(name);
+    if args.is_on("names") || session.out.json {
+        let mut names = session.api_paged("STREAM.NAMES", filter, "streams").await?;
         names.retain(|name| name.as_str().is_some_and(is_shown));
         if session.out.json {
             return session.out.json(&names.into());
         }
         for name in names.iter().filter_map(Value::as_str) {
-            say!(session, "{name}")?;
+            outln!(session, "{name}")?;
         }
         return Ok(());
     }
-    let mut streams = all(session, filter).await?;
+    let mut streams = list_infos(session, filter).await?;
     let before = streams.len();
     streams.retain(|stream| is_shown(&stream.config.name));
     if streams.is_empty() {
@@ -204,9 +204,9 @@ async fn list(session: &Session) -> anyhow::Result<()> {
         } else {
             ""
         };
-        return Ok(say!(session, "No Streams defined{hint}")?);
+        return Ok(outln!(session, "No Streams defined{hint}")?);
     }
-    let title = args.filled("subject").map_or_else(
+    let title = args.non_empty("subject").map_or_else(
         || "Streams".to_owned(),
         |subject| format!("Streams matching {subject}"),
     );
@@ -214,12 +214,12 @@ async fn list(session: &Session) -> anyhow::Result<()> {
 }
 
 /// Lists all streams with their state.
-async fn all(session: &Session, filter: Value) -> anyhow::Result<Vec<StreamInfo>> {
+async fn list_infos(session: &Session, filter: Value) -> anyhow::Result<Vec<StreamInfo>> {
     session
-        .pages("STREAM.LIST", filter, "streams")
+        .api_paged("STREAM.LIST", filter, "streams")
         .await?
         .iter()
-        .map(typed)
+        .map(from_value)
         .collect()
 }
 
@@ -257,7 +257,7 @@ fn table(title: &str, streams: &mut [StreamInfo]) -> Table {
 }
 
 async fn remove(session: &Session) -> anyhow::Result<()> {
-    let name = chosen(session).await?;
+    let name = select_stream(session).await?;
     session.confirm(&format!("delete stream {name} with all its messages"))?;
     session
         .api(&format!("STREAM.DELETE.{name}"), &Value::Null)
@@ -267,29 +267,29 @@ async fn remove(session: &Session) -> anyhow::Result<()> {
 
 async fn purge(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let name = chosen(session).await?;
+    let name = select_stream(session).await?;
     if args.given("seq") && args.given("keep") {
         bail!("--seq and --keep cannot be used together");
     }
     session.confirm(&format!("purge stream {name}"))?;
-    let mut which = json!({});
+    let mut request = json!({});
     for (flag, key) in [("seq", "seq"), ("keep", "keep")] {
         if let Some(number) = args.count(flag)? {
-            which[key] = number.into();
+            request[key] = number.into();
         }
     }
-    if let Some(subject) = args.filled("subject") {
-        which["filter"] = subject.into();
+    if let Some(subject) = args.non_empty("subject") {
+        request["filter"] = subject.into();
     }
-    let done = session.api(&format!("STREAM.PURGE.{name}"), &which).await?;
+    let response = session.api(&format!("STREAM.PURGE.{name}"), &request).await?;
     if !session.out.json {
-        say!(session, "Purged {} messages from {name}\n", done["purged"])?;
+        outln!(session, "Purged {} messages from {name}\n", response["purged"])?;
     }
     print(session, info(session, &name).await?, true)
 }
 
 async fn seal(session: &Session) -> anyhow::Result<()> {
-    let name = chosen(session).await?;
+    let name = select_stream(session).await?;
     session.confirm(&format!(
         "seal stream {name}, after which nothing can be added or removed"
     ))?;

@@ -7,11 +7,11 @@ use natterjack_jsapi::stream::{SourceInfo, StreamInfo};
 use regex::Regex;
 use serde_json::json;
 
-use super::{all, table};
+use super::{list_infos, table};
 use crate::expression::{Expression, fields};
 use crate::session::Session;
 use crate::values::now;
-use crate::view::{Cell, Table, human, say};
+use crate::view::{Cell, Table, human, outln};
 
 /// Lists a group's servers, marking the leader with `*` and lagging or offline replicas with `!`.
 pub(crate) fn replicas(cluster: Option<&ClusterInfo>) -> String {
@@ -36,7 +36,7 @@ pub(crate) fn replicas(cluster: Option<&ClusterInfo>) -> String {
 
 /// Formats a number with thousands separators, or without them for `--raw`.
 pub(crate) fn number(session: &Session, number: u64) -> Cell {
-    if session.args.on("raw") {
+    if session.args.is_on("raw") {
         Cell::new(number.to_string(), number)
     } else {
         number.into()
@@ -44,7 +44,7 @@ pub(crate) fn number(session: &Session, number: u64) -> Cell {
 }
 
 fn size(session: &Session, bytes: u64) -> Cell {
-    if session.args.on("raw") {
+    if session.args.is_on("raw") {
         Cell::new(bytes.to_string(), bytes)
     } else {
         Cell::bytes(bytes)
@@ -54,10 +54,10 @@ fn size(session: &Session, bytes: u64) -> Cell {
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let filter = args
-        .filled("subject")
+        .non_empty("subject")
         .map_or_else(|| json!({}), |subject| json!({"subject": subject}));
-    let mut streams = all(session, filter).await?;
-    if let Some(wanted) = args.filled("cluster") {
+    let mut streams = list_infos(session, filter).await?;
+    if let Some(wanted) = args.non_empty("cluster") {
         streams.retain(|stream| {
             stream
                 .cluster
@@ -66,26 +66,26 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         });
     }
     if streams.is_empty() && !session.out.json {
-        return Ok(say!(session, "No Streams defined")?);
+        return Ok(outln!(session, "No Streams defined")?);
     }
     streams.sort_by(|a, b| match () {
-        () if args.on("consumers") => a.state.consumer_count.cmp(&b.state.consumer_count),
-        () if args.on("messages") => a.state.messages.cmp(&b.state.messages),
-        () if args.on("name") => a.config.name.cmp(&b.config.name),
-        () if args.on("storage") => a.config.storage.as_str().cmp(b.config.storage.as_str()),
+        () if args.is_on("consumers") => a.state.consumer_count.cmp(&b.state.consumer_count),
+        () if args.is_on("messages") => a.state.messages.cmp(&b.state.messages),
+        () if args.is_on("name") => a.config.name.cmp(&b.config.name),
+        () if args.is_on("storage") => a.config.storage.as_str().cmp(b.config.storage.as_str()),
         () => a.state.bytes.cmp(&b.state.bytes),
     });
     session.out.table(&comparison(session, &streams))?;
-    let copies = streams
+    let has_replication = streams
         .iter()
         .any(|stream| stream.mirror.is_some() || !stream.sources.is_empty());
-    if copies && !session.out.json {
+    if has_replication && !session.out.json {
         session.out.table(&replication(&streams))?;
     }
-    if let Some(file) = args.filled("dot") {
+    if let Some(file) = args.non_empty("dot") {
         std::fs::write(file, graph(&streams))?;
     }
-    if args.on("leaders") {
+    if args.is_on("leaders") {
         let groups = streams.iter().filter_map(|stream| stream.cluster.as_ref());
         session.out.table(&leaders(groups, "Streams"))?;
     }
@@ -122,7 +122,7 @@ fn comparison(session: &Session, streams: &[StreamInfo]) -> Table {
         let level = config.metadata.get("_nats.req.level").map_or("0", String::as_str);
         table.row([
             Cell::from(&config.name),
-            Cell::from(super::show::capital(config.storage.as_str())),
+            Cell::from(super::show::capitalize(config.storage.as_str())),
             Cell::from(placement),
             number(session, state.consumer_count),
             number(session, state.messages),
@@ -221,10 +221,10 @@ pub(crate) fn leaders<'a>(groups: impl Iterator<Item = &'a ClusterInfo>, what: &
     for group in groups.filter(|group| !group.leader.is_empty()) {
         *counts.entry((&group.name, &group.leader)).or_default() += 1;
     }
-    let most = counts.values().copied().max().unwrap_or(1);
+    let max = counts.values().copied().max().unwrap_or(1);
     let mut table = Table::new("RAFT Leader Report", &["Server", "Cluster", what, "Distribution"]);
     for ((cluster, server), count) in counts {
-        let stars = usize::try_from((count * 10).div_ceil(most)).unwrap_or(0);
+        let stars = usize::try_from((count * 10).div_ceil(max)).unwrap_or(0);
         table.row([
             server.into(),
             cluster.into(),
@@ -236,23 +236,23 @@ pub(crate) fn leaders<'a>(groups: impl Iterator<Item = &'a ClusterInfo>, what: &
 }
 
 /// The streams that match the filter flags.
-pub(super) async fn found(session: &Session) -> anyhow::Result<Vec<StreamInfo>> {
+pub(super) async fn matching(session: &Session) -> anyhow::Result<Vec<StreamInfo>> {
     let args = &session.args;
     let filter = args
-        .filled("subject")
+        .non_empty("subject")
         .map_or_else(|| json!({}), |subject| json!({"subject": subject}));
-    let mut streams = all(session, filter).await?;
+    let mut streams = list_infos(session, filter).await?;
     let conditions = conditions(session)?;
-    let wanted = !args.on("invert");
+    let wanted = !args.is_on("invert");
     streams.retain(|stream| conditions.iter().all(|condition| condition(stream) == wanted));
     Ok(streams)
 }
 
 pub(super) async fn find(session: &Session) -> anyhow::Result<()> {
-    let mut streams = found(session).await?;
-    if session.args.on("names") && !session.out.json {
+    let mut streams = matching(session).await?;
+    if session.args.is_on("names") && !session.out.json {
         for stream in streams {
-            say!(session, "{}", stream.config.name)?;
+            outln!(session, "{}", stream.config.name)?;
         }
         return Ok(());
     }
@@ -265,7 +265,7 @@ type Condition = Box<dyn Fn(&StreamInfo) -> bool>;
 fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
     let args = &session.args;
     let mut all: Vec<Condition> = Vec::new();
-    let pattern = |name: &str| args.filled(name).map(Regex::new).transpose();
+    let pattern = |name: &str| args.non_empty(name).map(Regex::new).transpose();
     if let Some(server) = pattern("server-name")? {
         all.push(Box::new(move |s| {
             s.cluster
@@ -273,16 +273,16 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
                 .is_some_and(|c| server.is_match(&replicas(Some(c))))
         }));
     }
-    if let Some(text) = args.filled("expression") {
+    if let Some(text) = args.non_empty("expression") {
         let expression = Expression::parse(text)?;
-        all.push(Box::new(move |s| expression.holds(&fields(s))));
+        all.push(Box::new(move |s| expression.is_true(&fields(s))));
     }
     if let Some(cluster) = pattern("cluster")? {
         all.push(Box::new(move |s| {
             s.cluster.as_ref().is_some_and(|c| cluster.is_match(&c.name))
         }));
     }
-    if let Some(leader) = args.filled("leader").map(str::to_owned) {
+    if let Some(leader) = args.non_empty("leader").map(str::to_owned) {
         all.push(Box::new(move |s| {
             s.cluster.as_ref().is_some_and(|c| c.leader == leader)
         }));
@@ -296,20 +296,20 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
     if let Some(consumers) = args.count("consumers")? {
         all.push(Box::new(move |s| s.state.consumer_count < consumers));
     }
-    if let Some(most) = args.number("replicas")? {
-        all.push(Box::new(move |s| s.config.num_replicas <= most));
+    if let Some(max) = args.number("replicas")? {
+        all.push(Box::new(move |s| s.config.num_replicas <= max));
     }
     if let Some(level) = args.number("api-level")? {
         let required = |s: &StreamInfo| s.config.metadata.get("_nats.req.level")?.parse::<i64>().ok();
         all.push(Box::new(move |s| required(s).unwrap_or(0) >= level));
     }
-    if args.on("empty") {
+    if args.is_on("empty") {
         all.push(Box::new(|s| s.state.messages == 0));
     }
-    if args.on("sourced") {
+    if args.is_on("sourced") {
         all.push(Box::new(|s| !s.config.sources.is_empty()));
     }
-    if args.on("mirrored") {
+    if args.is_on("mirrored") {
         all.push(Box::new(|s| s.config.mirror.is_some()));
     }
     Ok(all)

@@ -5,16 +5,16 @@ use natterjack_jsapi::stream::{PersistMode, SourceInfo, StreamConfig, StreamInfo
 use crate::view::{Cell, Sheet, human};
 
 /// Capitalizes the first letter of `word`.
-pub(crate) fn capital(word: &str) -> String {
-    let mut letters = word.chars();
-    letters
+pub(crate) fn capitalize(word: &str) -> String {
+    let mut chars = word.chars();
+    chars
         .next()
-        .map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+        .map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())
 }
 
 /// Converts `snake_case` to title case.
-pub(crate) fn capitals(words: &str) -> String {
-    words.split('_').map(capital).collect::<Vec<_>>().join(" ")
+pub(crate) fn title_case(words: &str) -> String {
+    words.split('_').map(capitalize).collect::<Vec<_>>().join(" ")
 }
 
 /// Shows a stream's configuration and state, or only its state.
@@ -54,9 +54,9 @@ fn configuration(sheet: &mut Sheet, config: &StreamConfig) {
     );
     sheet.row("Replicas", config.num_replicas);
     sheet.row_if(config.sealed, "Sealed", true);
-    sheet.row("Storage", capital(config.storage.as_str()));
+    sheet.row("Storage", capitalize(config.storage.as_str()));
     let compression = config.compression.as_str();
-    sheet.row_if(compression != "none", "Compression", capital(compression));
+    sheet.row_if(compression != "none", "Compression", capitalize(compression));
     sheet.row_if(
         config.persist_mode != PersistMode::Default,
         "Persistence Mode",
@@ -78,8 +78,8 @@ fn configuration(sheet: &mut Sheet, config: &StreamConfig) {
         .metadata
         .iter()
         .filter(|(key, _)| !key.starts_with("_nats."));
-    for (at, (key, value)) in metadata.enumerate() {
-        if at == 0 {
+    for (index, (key, value)) in metadata.enumerate() {
+        if index == 0 {
             sheet.section("Metadata");
         }
         sheet.row(key, value);
@@ -90,8 +90,8 @@ fn configuration(sheet: &mut Sheet, config: &StreamConfig) {
     if let Some(mirror) = &config.mirror {
         sheet.row("Mirror", origin(mirror));
     }
-    for (at, source) in config.sources.iter().enumerate() {
-        sheet.row(if at == 0 { "Sources" } else { "" }, origin(source));
+    for (index, source) in config.sources.iter().enumerate() {
+        sheet.row(if index == 0 { "Sources" } else { "" }, origin(source));
     }
 }
 
@@ -117,11 +117,11 @@ fn options(sheet: &mut Sheet, config: &StreamConfig) {
         "Retention",
         match config.retention.as_str() {
             "workqueue" => "WorkQueue".to_owned(),
-            other => capital(other),
+            other => capitalize(other),
         },
     );
     sheet.row("Acknowledgments", !config.no_ack);
-    let discard = capital(config.discard.as_str());
+    let discard = capitalize(config.discard.as_str());
     sheet.row(
         "Discard Policy",
         if config.discard_new_per_subject {
@@ -219,13 +219,13 @@ pub(crate) fn cluster(sheet: &mut Sheet, cluster: Option<&natterjack_jsapi::clus
 fn source(sheet: &mut Sheet, info: &SourceInfo) {
     sheet.row("Stream Name", &info.name);
     sheet.text("Subject Filter", &info.filter_subject);
-    for (at, transform) in info.subject_transforms.iter().enumerate() {
+    for (index, transform) in info.subject_transforms.iter().enumerate() {
         let to = if transform.dest.is_empty() {
             "untransformed".into()
         } else {
             format!("to {}", transform.dest)
         };
-        let label = if at == 0 {
+        let label = if index == 0 {
             "Subject Filters and Transforms"
         } else {
             ""
@@ -253,7 +253,7 @@ fn source(sheet: &mut Sheet, info: &SourceInfo) {
 
 fn state(sheet: &mut Sheet, info: &StreamInfo) {
     sheet.section("State");
-    levels(sheet, &info.config.metadata);
+    api_levels(sheet, &info.config.metadata);
     let state = &info.state;
     sheet.row("Messages", state.messages);
     sheet.row("Bytes", Cell::bytes(state.bytes));
@@ -270,18 +270,18 @@ fn state(sheet: &mut Sheet, info: &StreamInfo) {
         ("Last Sequence", state.last_seq, state.last_ts),
     ] {
         let shown = human::count(seq.into());
-        let at = if time.is_zero() || time.0 == 0 {
+        let index = if time.is_zero() || time.0 == 0 {
             shown
         } else {
             format!("{shown} @ {}", human::time(time))
         };
-        sheet.row(label, Cell::new(at, seq));
+        sheet.row(label, Cell::new(index, seq));
     }
     sheet.row_if(state.num_deleted > 0, "Deleted Messages", state.num_deleted);
     sheet.row("Active Consumers", state.consumer_count);
     sheet.row_if(state.num_subjects > 0, "Number of Subjects", state.num_subjects);
-    for (at, other) in info.alternates.iter().enumerate() {
-        let label = if at == 0 { "Alternates" } else { "" };
+    for (index, other) in info.alternates.iter().enumerate() {
+        let label = if index == 0 { "Alternates" } else { "" };
         sheet.row(
             label,
             format!(
@@ -293,7 +293,7 @@ fn state(sheet: &mut Sheet, info: &StreamInfo) {
 }
 
 /// Adds the server version and API levels from the `_nats.*` metadata.
-pub(crate) fn levels(sheet: &mut Sheet, metadata: &std::collections::BTreeMap<String, String>) {
+pub(crate) fn api_levels(sheet: &mut Sheet, metadata: &std::collections::BTreeMap<String, String>) {
     let value = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
     sheet.text("Host Version", value("_nats.ver"));
     let required = value("_nats.req.level");

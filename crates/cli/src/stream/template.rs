@@ -5,8 +5,8 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::config;
-use crate::session::{Session, token};
-use crate::view::{Table, say};
+use crate::session::{Session, validate_name};
+use crate::view::{Table, outln};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     // Check for JetStream first: a server without templates has no responder, which would be reported as JetStream
@@ -22,14 +22,14 @@ async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
         "stream template add" => add(session).await,
         "stream template ls" => list(session).await,
         "stream template info" => {
-            let name = token(session.args.need("template")?)?;
+            let name = validate_name(session.args.require("template")?)?;
             let info = session
                 .api(&format!("STREAM.TEMPLATE.INFO.{name}"), &Value::Null)
                 .await?;
             session.out.json(&info)
         }
         "stream template rm" => {
-            let name = token(session.args.need("template")?)?;
+            let name = validate_name(session.args.require("template")?)?;
             session.confirm(&format!("delete template {name} with its streams"))?;
             session
                 .api(&format!("STREAM.TEMPLATE.DELETE.{name}"), &Value::Null)
@@ -41,27 +41,30 @@ async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
 }
 
 async fn add(session: &Session) -> anyhow::Result<()> {
-    let name = session.need("template", "Name of the template")?;
+    let name = session.require_or_prompt("template", "Name of the template")?;
     let mut config = config::template(&session.args)?;
     config["name"] = "".into();
     if super::is_dry_run(session, &config)? {
         return Ok(());
     }
-    let most = session.args.number("max-streams")?.unwrap_or(-1);
-    let most = u32::try_from(most).unwrap_or(u32::MAX);
-    let body = json!({"name": name, "config": config, "max_streams": most});
+    let max = session.args.number("max-streams")?.unwrap_or(-1);
+    let max = u32::try_from(max).unwrap_or(u32::MAX);
+    let body = json!({"name": name, "config": config, "max_streams": max});
     let info = session
-        .api(&format!("STREAM.TEMPLATE.CREATE.{}", token(&name)?), &body)
+        .api(
+            &format!("STREAM.TEMPLATE.CREATE.{}", validate_name(&name)?),
+            &body,
+        )
         .await?;
     if !session.out.json {
-        say!(session, "Template {name} was created\n")?;
+        outln!(session, "Template {name} was created\n")?;
     }
     session.out.json(&info)
 }
 
 async fn list(session: &Session) -> anyhow::Result<()> {
     let names = session
-        .pages("STREAM.TEMPLATE.NAMES", json!({}), "streams")
+        .api_paged("STREAM.TEMPLATE.NAMES", json!({}), "streams")
         .await?;
     let mut table = Table::new("Stream Templates", &["Name"]);
     for name in names.iter().filter_map(Value::as_str) {

@@ -14,16 +14,16 @@ use tokio::sync::mpsc;
 
 use crate::backups::Recorder;
 use crate::payload;
-use crate::pull::delivery;
-use crate::session::{Session, refusal};
-use crate::view::output::note;
-use crate::view::{human, say};
+use crate::pull::parse_metadata;
+use crate::session::{Session, take_server_error};
+use crate::view::output::log;
+use crate::view::{human, outln};
 
 /// Capacity of the channel from the subscriptions to the printer.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 
 /// Flags that read from a stream.
-const OF_STREAMS: [&str; 9] = [
+const STREAM_FLAGS: [&str; 9] = [
     "stream",
     "durable",
     "all",
@@ -40,18 +40,18 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
     let wants_tally = ["report-subjects", "report-subscriptions", "graph"]
         .iter()
-        .any(|flag| args.on(flag));
-    let is_of_stream = OF_STREAMS.iter().any(|flag| args.given(flag));
-    let recorder = match args.filled("backup") {
-        None if args.on("quiet") => bail!("--quiet leaves nothing to do without --backup"),
+        .any(|flag| args.is_on(flag));
+    let is_from_stream = STREAM_FLAGS.iter().any(|flag| args.given(flag));
+    let recorder = match args.non_empty("backup") {
+        None if args.is_on("quiet") => bail!("--quiet leaves nothing to do without --backup"),
         None => None,
         Some(_) if wants_tally => bail!("--backup cannot be used with reports or graphs"),
-        Some(folder) => {
-            let config = match is_of_stream {
-                true => Some(stream::config_of(session).await?),
+        Some(dir) => {
+            let config = match is_from_stream {
+                true => Some(stream::stream_config(session).await?),
                 false => None,
             };
-            Some(Recorder::new(Path::new(folder), args.all("subjects"), config)?)
+            Some(Recorder::new(Path::new(dir), args.all("subjects"), config)?)
         }
     };
     let limit = args
@@ -60,22 +60,22 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         .unwrap_or(u64::MAX);
     let mut printer = Printer {
         session,
-        begun: Instant::now(),
+        started: Instant::now(),
         count: 0,
         limit,
         waiting: Vec::new(),
         recorder,
     };
     // On interrupt, finish the backup with the messages received so far.
-    let done = tokio::select! {
-        done = receive(session, &mut printer, is_of_stream, wants_tally) => done,
+    let result = tokio::select! {
+        result = receive(session, &mut printer, is_from_stream, wants_tally) => result,
         () = interrupted(), if args.given("backup") => Ok(()),
     };
-    done?;
+    result?;
     if let Some(recorder) = printer.recorder.take() {
         let count = recorder.finish()?;
-        let folder = args.filled("backup").unwrap_or_default();
-        note(format_args!("Backup of {count} messages written to {folder}"));
+        let dir = args.non_empty("backup").unwrap_or_default();
+        log(format_args!("Backup of {count} messages written to {dir}"));
     }
     Ok(())
 }
@@ -103,16 +103,16 @@ async fn interrupted() {
 async fn receive(
     session: &Session,
     printer: &mut Printer<'_>,
-    is_of_stream: bool,
+    is_from_stream: bool,
     wants_tally: bool,
 ) -> anyhow::Result<()> {
     let args = &session.args;
-    if is_of_stream {
+    if is_from_stream {
         return stream::run(session, printer).await;
     }
     let client = session.client().await?;
     let mut subjects = args.all("subjects").to_vec();
-    if args.on("inbox") {
+    if args.is_on("inbox") {
         subjects = vec![client.new_inbox()];
     }
     if subjects.is_empty() {
@@ -122,16 +122,16 @@ async fn receive(
     if wants_tally {
         return tally::run(session, &subjects, &mut messages).await;
     }
-    if !args.on("raw") && !args.given("dump") {
-        note(format_args!("Subscribing on {}", subjects.join(", ")));
+    if !args.is_on("raw") && !args.given("dump") {
+        log(format_args!("Subscribing on {}", subjects.join(", ")));
     }
-    let silence = args
+    let idle_timeout = args
         .duration("wait")?
         .filter(|wait| wait.0 > 0)
         .map(|Nanos(n)| Duration::from_nanos(n.unsigned_abs()));
     while printer.count < printer.limit {
-        let next = match silence {
-            Some(silence) => match tokio::time::timeout(silence, messages.recv()).await {
+        let next = match idle_timeout {
+            Some(idle_timeout) => match tokio::time::timeout(idle_timeout, messages.recv()).await {
                 Ok(next) => next,
                 Err(_) => return Ok(()),
             },
@@ -149,14 +149,14 @@ async fn subscribe(
     client: &Client,
     subjects: &[String],
 ) -> anyhow::Result<mpsc::Receiver<Message>> {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let mut events = client.events();
     let mut wanted = subjects.to_vec();
-    if session.args.on("match-replies") {
+    if session.args.is_on("match-replies") {
         wanted.push("_INBOX.>".to_owned());
     }
     for subject in &wanted {
-        let mut subscription = match session.args.filled("queue") {
+        let mut subscription = match session.args.non_empty("queue") {
             Some(queue) => client.queue_subscribe(subject, queue).await?,
             None => client.subscribe(subject).await?,
         };
@@ -171,7 +171,7 @@ async fn subscribe(
         }));
     }
     client.flush().await?;
-    match refusal(&mut events) {
+    match take_server_error(&mut events) {
         Some(error) => bail!("the server rejected the subscription: {error}"),
         None => Ok(receiver),
     }
@@ -181,7 +181,7 @@ async fn subscribe(
 #[derive(Debug)]
 struct Printer<'a> {
     session: &'a Session,
-    begun: Instant,
+    started: Instant,
     count: u64,
     limit: u64,
     /// Requests that still await a reply, for `--match-replies`.
@@ -201,62 +201,64 @@ impl Printer<'_> {
             .all("ignore-subject")
             .iter()
             .any(|filter| matches(filter, &subject));
-        if ignored || (args.on("match-replies") && !self.pair(message)) {
+        if ignored || (args.is_on("match-replies") && !self.match_reply(message)) {
             return Ok(());
         }
         self.count += 1;
         if let Some(recorder) = &mut self.recorder {
             recorder.add(message)?;
         }
-        let at = delivery(message);
-        if args.on("quiet") {
+        let metadata = parse_metadata(message);
+        if args.is_on("quiet") {
             // Record without printing.
-        } else if let Some(directory) = args.filled("dump") {
-            let name = at.as_ref().map_or(self.count, |at| at.stream_seq);
+        } else if let Some(directory) = args.non_empty("dump") {
+            let name = metadata
+                .as_ref()
+                .map_or(self.count, |metadata| metadata.stream_seq);
             self.dump(directory, name, message).await?;
         } else if session.out.json {
             payload::print_json(session, message).await?;
-        } else if args.on("raw") {
+        } else if args.is_on("raw") {
             payload::print(session, message.payload(), &subject, "").await?;
         } else {
-            let stamp = self.stamp();
+            let stamp = self.time_suffix();
             let reply = message
                 .reply()
                 .map_or_else(String::new, |reply| format!(" with reply {reply:?}"));
-            match &at {
-                Some(at) => say!(
+            match &metadata {
+                Some(metadata) => outln!(
                     session,
                     "[#{}]{stamp} Received JetStream message: stream: {} seq: {} / pending: {} / subject: {subject} / time: {}",
                     self.count,
-                    at.stream,
-                    at.stream_seq,
-                    at.pending,
-                    human::time(at.time)
+                    metadata.stream,
+                    metadata.stream_seq,
+                    metadata.pending,
+                    human::time(metadata.time)
                 )?,
-                None => say!(session, "[#{}]{stamp} Received on {subject:?}{reply}", self.count)?,
+                None => outln!(session, "[#{}]{stamp} Received on {subject:?}{reply}", self.count)?,
             }
-            if !args.on("subjects-only") {
+            if !args.is_on("subjects-only") {
                 payload::print_headers(session, message)?;
             }
-            if !args.on("headers-only") && !args.on("subjects-only") {
-                let stream = at.as_ref().map_or("", |at| at.stream.as_str());
+            if !args.is_on("headers-only") && !args.is_on("subjects-only") {
+                let stream = metadata.as_ref().map_or("", |metadata| metadata.stream.as_str());
                 payload::print(session, message.payload(), &subject, stream).await?;
-                say!(session, "\n")?;
+                outln!(session, "\n")?;
             }
         }
-        if let (true, Some(_), Some(reply)) = (args.on("ack"), at, message.reply()) {
+        if let (true, Some(_), Some(reply)) = (args.is_on("ack"), metadata, message.reply()) {
             client.publish(&reply, "+ACK").await?;
         }
         Ok(session.out.flush()?)
     }
 
     /// The time suffix for `--timestamp` or `--delta-time`.
-    fn stamp(&self) -> String {
+    fn time_suffix(&self) -> String {
         let args = &self.session.args;
-        if args.on("timestamp") {
+        if args.is_on("timestamp") {
             format!(" @ {}", jiff::Zoned::now().strftime("%b %e %H:%M:%S%.6f"))
-        } else if args.on("delta-time") {
-            format!(" @ {:?}", self.begun.elapsed())
+        } else if args.is_on("delta-time") {
+            format!(" @ {:?}", self.started.elapsed())
         } else {
             String::new()
         }
@@ -264,14 +266,14 @@ impl Printer<'_> {
 
     /// Whether to print `message` under `--match-replies`: inbox messages are hidden unless they are requests or match
     /// one.
-    fn pair(&mut self, message: &Message) -> bool {
+    fn match_reply(&mut self, message: &Message) -> bool {
         let subject = message.subject();
-        if let Some(at) = self
+        if let Some(index) = self
             .waiting
             .iter()
             .position(|request| request.reply().is_some_and(|reply| reply == subject))
         {
-            self.waiting.remove(at);
+            self.waiting.remove(index);
             return true;
         }
         if message.reply().is_some() {
@@ -291,7 +293,7 @@ impl Printer<'_> {
             by_name.entry(lossy(name)).or_default().push(lossy(value));
         }
         let subject = message.subject();
-        let payload = payload::translated(self.session, message.payload(), &subject, "").await?;
+        let payload = payload::translate(self.session, message.payload(), &subject, "").await?;
         let json = serde_json::json!({
             "Subject": subject,
             "Reply": message.reply().unwrap_or_default(),

@@ -6,62 +6,62 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::Printer;
-use crate::pull::{self, Pull, delivery};
-use crate::session::{Session, is_refusal, token};
-use crate::view::output::note;
+use crate::pull::{self, Pull, parse_metadata};
+use crate::session::{Session, is_api_error, validate_name};
+use crate::view::output::log;
 
 const BATCH: u64 = 100;
 /// Default expiry of each pull request.
-const PULL: Duration = Duration::from_secs(30);
+const PULL_EXPIRY: Duration = Duration::from_secs(30);
 const CONSUMER_NOT_FOUND: u16 = 10014;
 
 pub(super) async fn run(session: &Session, printer: &mut Printer<'_>) -> anyhow::Result<()> {
     let args = &session.args;
     let stream = stream_of(session).await?;
-    let (consumer, pending) = match args.filled("durable") {
+    let (consumer, pending) = match args.non_empty("durable") {
         Some(name) => durable(session, &stream, name).await?,
-        None => pull::reader(session, &stream, config(session)?).await?,
+        None => pull::create_ephemeral(session, &stream, config(session)?).await?,
     };
-    if !args.on("raw") && !args.given("dump") {
-        note(format_args!("Subscribing to stream {stream}"));
+    if !args.is_on("raw") && !args.given("dump") {
+        log(format_args!("Subscribing to stream {stream}"));
     }
-    let stops = args.on("terminate-at-end") || args.on("direct");
-    if stops && pending == 0 {
+    let stop_at_end = args.is_on("terminate-at-end") || args.is_on("direct");
+    if stop_at_end && pending == 0 {
         return Ok(());
     }
-    let silence = args
+    let idle_timeout = args
         .duration("wait")?
         .filter(|wait| wait.0 > 0)
         .map(|wait| Duration::from_nanos(wait.as_u64()));
     let client = session.client().await?;
     let mut pull = Pull::new(session, &stream, &consumer).await?;
     'all: while printer.count < printer.limit {
-        pull.ask(
+        pull.request(
             BATCH.min(printer.limit - printer.count),
-            Some(silence.unwrap_or(PULL)),
+            Some(idle_timeout.unwrap_or(PULL_EXPIRY)),
         )
         .await?;
         let mut received = false;
         while let Some(message) = pull.next().await? {
             received = true;
             printer.print(client, &message).await?;
-            let is_last = delivery(&message).is_some_and(|at| at.pending == 0);
-            if printer.count >= printer.limit || (stops && is_last) {
+            let is_last = parse_metadata(&message).is_some_and(|metadata| metadata.pending == 0);
+            if printer.count >= printer.limit || (stop_at_end && is_last) {
                 break 'all;
             }
         }
-        if !received && silence.is_some() {
+        if !received && idle_timeout.is_some() {
             break;
         }
     }
     if !args.given("durable") {
-        pull::done(session, &stream, &consumer).await;
+        pull::delete_ephemeral(session, &stream, &consumer).await;
     }
     Ok(())
 }
 
 /// Returns the configuration of the stream being read.
-pub(super) async fn config_of(session: &Session) -> anyhow::Result<Value> {
+pub(super) async fn stream_config(session: &Session) -> anyhow::Result<Value> {
     let stream = stream_of(session).await?;
     let mut info = session
         .api(&format!("STREAM.INFO.{stream}"), &Value::Null)
@@ -71,8 +71,8 @@ pub(super) async fn config_of(session: &Session) -> anyhow::Result<Value> {
 
 /// The stream named by `--stream`, or the one that stores the first subject.
 async fn stream_of(session: &Session) -> anyhow::Result<String> {
-    if let Some(stream) = session.args.filled("stream") {
-        return Ok(token(stream)?.to_owned());
+    if let Some(stream) = session.args.non_empty("stream") {
+        return Ok(validate_name(stream)?.to_owned());
     }
     let subject = session
         .args
@@ -80,10 +80,10 @@ async fn stream_of(session: &Session) -> anyhow::Result<String> {
         .first()
         .context("specify a stream with --stream, or one of its subjects")?;
     let streams = session
-        .pages("STREAM.NAMES", json!({"subject": subject}), "streams")
+        .api_paged("STREAM.NAMES", json!({"subject": subject}), "streams")
         .await?;
     match streams.as_slice() {
-        [one] => Ok(one.as_str().unwrap_or_default().to_owned()),
+        [stream] => Ok(stream.as_str().unwrap_or_default().to_owned()),
         [] => bail!("no stream listens on subject {subject:?}"),
         _ => bail!("several streams match subject {subject:?}; choose one with --stream"),
     }
@@ -94,21 +94,21 @@ fn config(session: &Session) -> anyhow::Result<Value> {
     let args = &session.args;
     let mut config = if let Some(seq) = args.count("start-sequence")? {
         json!({"deliver_policy": "by_start_sequence", "opt_start_seq": seq.max(1)})
-    } else if let Some(time) = args.when("since")? {
+    } else if let Some(time) = args.time("since")? {
         json!({"deliver_policy": "by_start_time", "opt_start_time": time.to_string()})
-    } else if args.on("last") {
+    } else if args.is_on("last") {
         json!({"deliver_policy": "last"})
-    } else if args.on("last-per-subject") {
+    } else if args.is_on("last-per-subject") {
         json!({"deliver_policy": "last_per_subject"})
-    } else if args.on("new") {
+    } else if args.is_on("new") {
         json!({"deliver_policy": "new"})
     } else {
         json!({"deliver_policy": "all"})
     };
-    if args.on("headers-only") {
+    if args.is_on("headers-only") {
         config["headers_only"] = true.into();
     }
-    pull::filters(&mut config, args.all("subjects"));
+    pull::set_filters(&mut config, args.all("subjects"));
     if config["deliver_policy"] == "last_per_subject" && args.all("subjects").is_empty() {
         config["filter_subject"] = ">".into();
     }
@@ -118,14 +118,17 @@ fn config(session: &Session) -> anyhow::Result<Value> {
 /// Looks up the durable consumer `name`, creating it if needed. Returns its name and pending count.
 async fn durable(session: &Session, stream: &str, name: &str) -> anyhow::Result<(String, u64)> {
     let info = session
-        .api(&format!("CONSUMER.INFO.{stream}.{}", token(name)?), &Value::Null)
+        .api(
+            &format!("CONSUMER.INFO.{stream}.{}", validate_name(name)?),
+            &Value::Null,
+        )
         .await;
     let info = match info {
-        Err(error) if is_refusal(&error, CONSUMER_NOT_FOUND) => {
+        Err(error) if is_api_error(&error, CONSUMER_NOT_FOUND) => {
             let mut config = config(session)?;
             config["durable_name"] = name.into();
             config["name"] = name.into();
-            config["ack_policy"] = if session.args.on("ack") {
+            config["ack_policy"] = if session.args.is_on("ack") {
                 "explicit"
             } else {
                 "none"

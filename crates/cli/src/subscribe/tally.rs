@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::matches;
 use crate::session::Session;
-use crate::values::ratio;
-use crate::view::output::{clear, screen};
-use crate::view::{Cell, Table, plot, say};
+use crate::values::to_f64;
+use crate::view::output::{clear, terminal_size};
+use crate::view::{Cell, Table, outln, plot};
 
 /// Maximum number of subjects counted separately; the rest are combined.
 const SUBJECTS_MAX: usize = 100_000;
@@ -25,7 +25,7 @@ pub(super) async fn run(
     messages: &mut mpsc::Receiver<Message>,
 ) -> anyhow::Result<()> {
     let args = &session.args;
-    let by_subscription = args.on("report-subscriptions") || args.on("graph");
+    let by_subscription = args.is_on("report-subscriptions") || args.is_on("graph");
     let limit = args
         .count("count")?
         .filter(|count| *count > 0)
@@ -56,17 +56,17 @@ pub(super) async fn run(
         }
         due = Instant::now() + Duration::from_secs(1);
         clear(&session.out)?;
-        if args.on("graph") {
+        if args.is_on("graph") {
             for subject in subjects {
                 let now = counts.get(subject).map_or(0, |(count, _)| *count);
                 let rate = now - before.insert(subject.clone(), now).unwrap_or(0);
                 let line = rates.entry(subject.clone()).or_default();
-                line.push(ratio(rate));
+                line.push(to_f64(rate));
                 line.drain(..line.len().saturating_sub(HISTORY));
-                let (width, height) = screen();
+                let (width, height) = terminal_size();
                 let height = (height / subjects.len()).saturating_sub(4).max(3);
                 let title = format!("{subject} / second");
-                say!(
+                outln!(
                     session,
                     "{}",
                     plot::line(&title, line, width.saturating_sub(12), height)
@@ -94,7 +94,7 @@ fn table(session: &Session, counts: &BTreeMap<String, (u64, u64)>) -> anyhow::Re
     }
     let (count, bytes) = counts
         .values()
-        .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        .fold((0, 0), |sum, item| (sum.0 + item.0, sum.1 + item.1));
     table.footer([Cell::from("Totals"), Cell::from(count), Cell::bytes(bytes)]);
     Ok(table)
 }

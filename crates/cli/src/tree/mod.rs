@@ -13,7 +13,7 @@ mod zsh;
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
-pub(crate) use parser::{command_for, resolve, whole};
+pub(crate) use parser::{command_for, full_command, resolve};
 pub(crate) use zsh::zsh_completions;
 
 use crate::values;
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
     /// A duration, such as `1h30m` or `1y`.
     Duration,
     /// A timestamp, or a duration before now.
-    When,
+    Time,
     File,
     Dir,
     /// A repeatable string.
@@ -54,7 +54,7 @@ impl Kind {
             "FLOAT" => Self::Float,
             "SIZE" => Self::Size,
             "DURATION" => Self::Duration,
-            "DURATION_OR_TIME" => Self::When,
+            "DURATION_OR_TIME" => Self::Time,
             "FILE" => Self::File,
             "DIR" => Self::Dir,
             "LIST" => Self::List,
@@ -77,7 +77,7 @@ impl Kind {
             Self::Number | Self::Float => "NUMBER",
             Self::Size => "SIZE",
             Self::Duration => "DURATION",
-            Self::When => "TIME",
+            Self::Time => "TIME",
             Self::File => "FILE",
             Self::Dir => "DIR",
             Self::Map => "KEY=VALUE",
@@ -92,7 +92,7 @@ impl Kind {
             Self::Float => values::float(value).map(drop),
             Self::Size => values::size(value).map(drop),
             Self::Duration => values::duration(value).map(drop),
-            Self::When => values::when(value, 0).map(drop),
+            Self::Time => values::time(value, 0).map(drop),
             Self::Map => values::pair(value).map(drop),
             Self::Choice(choices) if choices.split('|').all(|c| !c.eq_ignore_ascii_case(value)) => {
                 Err(format!("expected one of {}", choices.replace('|', ", ")))
@@ -126,7 +126,7 @@ pub(crate) struct Argument {
     pub(crate) name: &'static str,
     pub(crate) default: Option<&'static str>,
     required: bool,
-    several: bool,
+    variadic: bool,
 }
 
 /// A command, or a group of commands.
@@ -145,7 +145,7 @@ impl Command {
         self.path.rsplit(' ').next().unwrap_or_default()
     }
 
-    fn answers_to(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         self.name() == name || self.aliases.contains(&name)
     }
 }
@@ -164,8 +164,8 @@ pub(crate) fn find(path: &str) -> Option<&'static Command> {
 /// The flags that a command accepts: its own, then those inherited from its parent groups and the root.
 pub(crate) fn flags_of(path: &str) -> Vec<Flag> {
     let mut flags: Vec<Flag> = Vec::new();
-    for around in ancestors(path) {
-        for flag in find(around).map(|c| c.flags.as_slice()).unwrap_or_default() {
+    for ancestor in ancestors(path) {
+        for flag in find(ancestor).map(|c| c.flags.as_slice()).unwrap_or_default() {
             if flags.iter().all(|known| known.name != flag.name) {
                 flags.push(*flag);
             }
@@ -253,7 +253,7 @@ fn argument(text: &'static str) -> Argument {
         name: name.trim_end_matches("..."),
         default,
         required: text.starts_with('<'),
-        several: name.ends_with("..."),
+        variadic: name.ends_with("..."),
     }
 }
 
@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flag_is_explained_and_every_explanation_used() {
+    fn every_flag_has_help_and_every_help_is_used() {
         let dictionary = dictionary(FLAGS);
         let mut used = std::collections::HashSet::new();
         for line in COMMANDS.lines().filter(|line| line.starts_with("    ")) {
@@ -333,8 +333,8 @@ mod tests {
         );
     }
 
-    fn sources(folder: &std::path::Path, text: &mut String) {
-        for entry in std::fs::read_dir(folder).unwrap() {
+    fn sources(dir: &std::path::Path, text: &mut String) {
+        for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 sources(&path, text);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_code() {
+    fn every_command_is_implemented() {
         let mut text = String::new();
         sources(
             std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")),

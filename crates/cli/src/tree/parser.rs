@@ -21,7 +21,7 @@ pub(crate) fn resolve(line: &[String]) -> &'static str {
             }
             continue;
         }
-        let Some(child) = children(path).find(|child| child.answers_to(word)) else {
+        let Some(child) = children(path).find(|child| child.has_name(word)) else {
             break;
         };
         path = child.path;
@@ -37,13 +37,13 @@ fn takes_next(word: &str, flags: &[Flag]) -> bool {
         return !long.contains('=') && flags.iter().any(|flag| flag.name == long && valued(flag));
     }
     // In `-rs host` the last letter takes the next word; in `-shost` the value is attached.
-    let mut letters = word.chars().skip(1).peekable();
-    while let Some(letter) = letters.next() {
+    let mut chars = word.chars().skip(1).peekable();
+    while let Some(letter) = chars.next() {
         if flags
             .iter()
             .any(|flag| flag.short == Some(letter) && valued(flag))
         {
-            return letters.peek().is_none();
+            return chars.peek().is_none();
         }
     }
     false
@@ -51,20 +51,20 @@ fn takes_next(word: &str, flags: &[Flag]) -> bool {
 
 /// Builds the root command, with `path` and its ancestors in full. Other commands are stubs with a name and a summary.
 pub(crate) fn command_for(path: &str) -> Clap {
-    let way: Vec<&str> = ancestors(path).collect();
-    build(ROOT, &|child| way.contains(&child.path))
+    let ancestors_of_path: Vec<&str> = ancestors(path).collect();
+    build(ROOT, &|child| ancestors_of_path.contains(&child.path))
 }
 
 /// Builds the full command tree, for completions and man pages.
-pub(crate) fn whole() -> Clap {
+pub(crate) fn full_command() -> Clap {
     build(ROOT, &|_| true)
 }
 
-fn build(path: &str, opens: &dyn Fn(&Command) -> bool) -> Clap {
+fn build(path: &str, is_expanded: &dyn Fn(&Command) -> bool) -> Clap {
     let Some(command) = find(path) else {
         return Clap::new(ROOT);
     };
-    let mut clap = outline(command);
+    let mut clap = stub(command);
     for flag in &command.flags {
         clap = add_flag(clap, flag, command.path == ROOT);
     }
@@ -78,10 +78,10 @@ fn build(path: &str, opens: &dyn Fn(&Command) -> bool) -> Clap {
     let mut has_children = false;
     for child in children(path) {
         has_children = true;
-        clap = clap.subcommand(if opens(child) {
-            build(child.path, opens)
+        clap = clap.subcommand(if is_expanded(child) {
+            build(child.path, is_expanded)
         } else {
-            outline(child)
+            stub(child)
         });
     }
     if path == ROOT {
@@ -96,9 +96,9 @@ fn build(path: &str, opens: &dyn Fn(&Command) -> bool) -> Clap {
     }
 }
 
-fn outline(command: &Command) -> Clap {
+fn stub(command: &Command) -> Clap {
     // If two commands share an alias, the first one gets it.
-    let is_free = |alias: &str| !siblings(command).any(|other| other.answers_to(alias));
+    let is_free = |alias: &str| !siblings(command).any(|other| other.has_name(alias));
     let aliases = command.aliases.iter().copied().filter(|alias| is_free(alias));
     Clap::new(command.name())
         .about(command.about)
@@ -182,7 +182,7 @@ fn positional(argument: &Argument, index: usize) -> Arg {
         Some(default) if !default.is_empty() => arg.help(format!("[default: {default}]")),
         _ => arg,
     };
-    if argument.several {
+    if argument.variadic {
         return arg.num_args(1..).value_parser(NonEmptyStringValueParser::new());
     }
     arg
@@ -199,11 +199,11 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        whole().debug_assert();
+        full_command().debug_assert();
     }
 
     #[test]
-    fn aliases_and_flags_on_the_way() {
+    fn resolves_past_aliases_and_flags() {
         assert_eq!(resolved("s ls"), "stream ls");
         assert_eq!(resolved("-s stream str add add"), "stream add");
         assert_eq!(resolved("--user stream con next A B"), "consumer next");
@@ -219,11 +219,11 @@ mod tests {
         for command in super::super::commands() {
             let mut clap = command_for(command.path);
             clap.build();
-            let mut at = &mut clap;
+            let mut current = &mut clap;
             for name in command.path.split(' ').filter(|name| *name != ROOT) {
-                at = at.find_subcommand_mut(name).unwrap();
+                current = current.find_subcommand_mut(name).unwrap();
             }
-            text += &format!("## {}\n\n{}\n", command.path, at.render_help());
+            text += &format!("## {}\n\n{}\n", command.path, current.render_help());
         }
         text
     }

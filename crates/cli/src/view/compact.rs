@@ -4,12 +4,12 @@ use super::Cell;
 
 /// The domain that several host names share.
 #[derive(Debug, Default)]
-pub(crate) struct Compact {
+pub(crate) struct NameShortener {
     /// The common suffix, such as `.example.net`; empty if there is none.
-    shared: String,
+    suffix: String,
 }
 
-impl Compact {
+impl NameShortener {
     /// Finds the common suffix of `names`. Every name keeps at least its first label.
     pub(crate) fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut names = names
@@ -20,24 +20,24 @@ impl Compact {
         };
         shared.pop();
         for name in names {
-            let most = name.len().saturating_sub(1);
+            let max = name.len().saturating_sub(1);
             let same = shared
                 .iter()
                 .zip(&name)
-                .take(most)
+                .take(max)
                 .take_while(|(a, b)| a == b)
                 .count();
             shared.truncate(same);
         }
         let parts = shared.iter().rev().map(|part| format!(".{part}"));
         Self {
-            shared: parts.collect(),
+            suffix: parts.collect(),
         }
     }
 
     /// A cell that displays the short name and serializes the full name.
     pub(crate) fn cell(&self, name: &str) -> Cell {
-        Cell::new(name.strip_suffix(self.shared.as_str()).unwrap_or(name), name)
+        Cell::new(name.strip_suffix(self.suffix.as_str()).unwrap_or(name), name)
     }
 }
 
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     fn short(names: &[&str]) -> Vec<String> {
-        let compact = Compact::new(names.iter().copied());
+        let compact = NameShortener::new(names.iter().copied());
         names.iter().map(|name| compact.cell(name).text).collect()
     }
 

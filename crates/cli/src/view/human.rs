@@ -4,14 +4,14 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use natterjack_jsapi::{GoTime, Nanos};
 
-use crate::values::ratio;
+use crate::values::to_f64;
 
 /// Formats an integer with thousands separators.
 pub(crate) fn count(number: i128) -> String {
     let digits = number.unsigned_abs().to_string();
     let mut grouped = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             grouped.push(',');
         }
         grouped.push(digit);
@@ -27,19 +27,19 @@ pub(crate) fn count(number: i128) -> String {
 pub(crate) fn float(number: f64) -> String {
     let text = format!("{number:.3}");
     let text = text.trim_end_matches('0').trim_end_matches('.');
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let whole = whole.parse().map_or_else(|_| whole.to_owned(), count);
+    let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let integer = integer.parse().map_or_else(|_| integer.to_owned(), count);
     if fraction.is_empty() {
-        whole
+        integer
     } else {
-        format!("{whole}.{fraction}")
+        format!("{integer}.{fraction}")
     }
 }
 
 /// Formats a size in binary units.
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let mut value = ratio(bytes);
+    let mut value = to_f64(bytes);
     let mut unit = 0;
     while value >= 1024.0 && unit < UNITS.len() - 1 {
         value /= 1024.0;
@@ -72,7 +72,7 @@ pub(crate) fn duration(Nanos(nanos): Nanos) -> String {
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
     let clock = format!("{}m{}s", minutes % 60, seconds % 60);
     match (days / 365, days, hours, minutes) {
-        (0, 0, 0, 0) => format!("{:.2}s", ratio(nanos.unsigned_abs()) / 1e9),
+        (0, 0, 0, 0) => format!("{:.2}s", to_f64(nanos.unsigned_abs()) / 1e9),
         (0, 0, 0, _) => clock,
         (0, 0, _, _) => format!("{hours}h{clock}"),
         (0, _, _, _) => format!("{days}d{}h{clock}", hours % 24),
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_the_official_tool_writes_them() {
+    fn formats_match_the_nats_cli() {
         assert_eq!(
             (count(0), count(1_234_567), count(-1000)),
             ("0".into(), "1,234,567".into(), "-1,000".into())

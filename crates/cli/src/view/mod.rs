@@ -11,19 +11,19 @@ pub(crate) mod sheet;
 pub(crate) mod table;
 
 pub(crate) use cell::Cell;
-pub(crate) use output::{Output, say};
+pub(crate) use output::{Output, outln};
 pub(crate) use sheet::Sheet;
 pub(crate) use table::Table;
 
 /// Converts a label to its `snake_case` JSON key.
-fn key(label: &str) -> String {
-    let letters = |c: char| {
+fn json_key(label: &str) -> String {
+    let normalize = |c: char| {
         if c.is_alphanumeric() {
             c.to_ascii_lowercase()
         } else {
             ' '
         }
     };
-    let words: String = label.chars().map(letters).collect();
+    let words: String = label.chars().map(normalize).collect();
     words.split_whitespace().collect::<Vec<_>>().join("_")
 }

@@ -11,10 +11,10 @@ use super::table::Style;
 use super::{Sheet, Table};
 
 /// Writes a line to standard output.
-macro_rules! say {
+macro_rules! outln {
     ($session:expr, $($text:tt)*) => { $session.out.line(format_args!($($text)*)) };
 }
-pub(crate) use say;
+pub(crate) use outln;
 
 /// Buffered standard output of a command, with its format settings.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Output {
         Self {
             lines: Mutex::new(BufWriter::new(io::stdout())),
             json,
-            color: code(scheme).filter(|_| has_color),
+            color: color_code(scheme).filter(|_| has_color),
         }
     }
 
@@ -45,9 +45,9 @@ impl Output {
     }
 
     /// Prints a progress message, to standard error if results are JSON.
-    pub(crate) fn tell(&self, text: fmt::Arguments<'_>) -> io::Result<()> {
+    pub(crate) fn status(&self, text: fmt::Arguments<'_>) -> io::Result<()> {
         if self.json {
-            note(text);
+            log(text);
             return Ok(());
         }
         self.line(text)
@@ -90,7 +90,7 @@ impl Output {
     }
 }
 
-fn code(scheme: &str) -> Option<&'static str> {
+fn color_code(scheme: &str) -> Option<&'static str> {
     Some(match scheme {
         "red" => "\x1b[31m",
         "green" => "\x1b[32m",
@@ -103,14 +103,14 @@ fn code(scheme: &str) -> Option<&'static str> {
 }
 
 /// Writes a timestamped status line to standard error.
-pub(crate) fn note(text: impl fmt::Display) {
+pub(crate) fn log(text: impl fmt::Display) {
     let time = Zoned::now().strftime("%H:%M:%S");
     // There is nowhere to report a failure to write to standard error.
     drop(writeln!(io::stderr().lock(), "{time} {text}"));
 }
 
 /// Writes to standard error, without a timestamp or newline.
-pub(crate) fn aside(text: impl fmt::Display) {
+pub(crate) fn write_stderr(text: impl fmt::Display) {
     drop(write!(io::stderr().lock(), "{text}"));
 }
 
@@ -124,16 +124,16 @@ pub(crate) fn clear(out: &Output) -> io::Result<()> {
 }
 
 /// Colors `text` if standard output is a terminal and `NO_COLOR` is unset.
-pub(crate) fn paint(text: &str, color: &str) -> String {
+pub(crate) fn colorize(text: &str, color: &str) -> String {
     let wanted = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    match code(color).filter(|_| wanted) {
+    match color_code(color).filter(|_| wanted) {
         Some(code) => format!("{code}{text}\x1b[0m"),
         None => text.to_owned(),
     }
 }
 
 /// Terminal size as (columns, rows); 80 by 24 without a terminal.
-pub(crate) fn screen() -> (usize, usize) {
+pub(crate) fn terminal_size() -> (usize, usize) {
     rustix::termios::tcgetwinsize(io::stdout())
         .ok()
         .filter(|size| size.ws_col > 0 && size.ws_row > 0)

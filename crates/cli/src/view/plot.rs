@@ -1,7 +1,7 @@
 //! Renders bar charts and time series as text.
 
 use super::human;
-use crate::values::{ratio, whole};
+use crate::values::{to_f64, truncate};
 
 /// Renders a labeled bar chart, longest bar last.
 pub(crate) fn bars(
@@ -12,7 +12,7 @@ pub(crate) fn bars(
 ) -> String {
     let mut data = data.to_vec();
     data.sort_by(|a, b| a.1.total_cmp(&b.1));
-    let most = data.iter().map(|(_, value)| *value).fold(0.0, f64::max);
+    let max = data.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let longest = data
         .iter()
         .map(|(name, _)| name.chars().count())
@@ -24,7 +24,7 @@ pub(crate) fn bars(
         format!("{title}\n\n")
     };
     for (name, value) in data {
-        let bar = bar(if most > 0.0 { value / most } else { 0.0 }, width);
+        let bar = bar(if max > 0.0 { value / max } else { 0.0 }, width);
         text += &format!("  {name:>longest$}: {bar} ({})\n", show(value));
     }
     text
@@ -32,51 +32,51 @@ pub(crate) fn bars(
 
 /// A bar of at most `width` blocks.
 pub(crate) fn bar(part: f64, width: usize) -> String {
-    match share(part, width) {
+    match scale(part, width) {
         0 => "▏".to_owned(),
         length => "█".repeat(length),
     }
 }
 
-fn share(part: f64, width: usize) -> usize {
-    usize::try_from(whole((part * ratio(width as u64)).round())).unwrap_or(0)
+fn scale(part: f64, width: usize) -> usize {
+    usize::try_from(truncate((part * to_f64(width as u64)).round())).unwrap_or(0)
 }
 
 /// Counts `values` in `steps` buckets of equal width.
 pub(crate) fn histogram(values: &[f64], steps: usize, show: impl Fn(f64) -> String) -> Vec<(String, f64)> {
-    let least = values.iter().copied().fold(f64::INFINITY, f64::min);
-    let most = values.iter().copied().fold(0.0, f64::max);
+    let min = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let max = values.iter().copied().fold(0.0, f64::max);
     if values.is_empty() || steps == 0 {
         return Vec::new();
     }
-    let step = ((most - least) / ratio(steps as u64)).max(f64::MIN_POSITIVE);
+    let step = ((max - min) / to_f64(steps as u64)).max(f64::MIN_POSITIVE);
     let mut counts = vec![0u64; steps];
     for value in values {
-        let at = usize::try_from(whole((value - least) / step)).unwrap_or(0);
-        counts[at.min(steps - 1)] += 1;
+        let index = usize::try_from(truncate((value - min) / step)).unwrap_or(0);
+        counts[index.min(steps - 1)] += 1;
     }
-    let bound = |at: usize| show(least + step * ratio(at as u64 + 1));
+    let bound = |index: usize| show(min + step * to_f64(index as u64 + 1));
     counts
         .iter()
         .enumerate()
-        .map(|(at, count)| (format!("≤ {}", bound(at)), ratio(*count)))
+        .map(|(index, count)| (format!("≤ {}", bound(index)), to_f64(*count)))
         .collect()
 }
 
 /// Plots the last `width` values, newest on the right.
 pub(crate) fn line(title: &str, values: &[f64], width: usize, height: usize) -> String {
     let shown = &values[values.len().saturating_sub(width)..];
-    let most = shown.iter().copied().fold(0.0, f64::max);
+    let max = shown.iter().copied().fold(0.0, f64::max);
     let labels: Vec<String> = (0..height)
-        .map(|row| human::float((most * ratio((height - row) as u64) / ratio(height as u64)).round()))
+        .map(|row| human::float((max * to_f64((height - row) as u64) / to_f64(height as u64)).round()))
         .collect();
     let label_width = labels.iter().map(String::len).max().unwrap_or(0);
     let mut text = String::new();
     for (row, label) in labels.iter().enumerate() {
         text += &format!(" {label:>label_width$} ┤");
         for value in shown {
-            let filled = if most > 0.0 {
-                share(value / most, height * 8)
+            let filled = if max > 0.0 {
+                scale(value / max, height * 8)
             } else {
                 0
             };

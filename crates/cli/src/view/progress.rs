@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::human;
-use super::output::aside;
-use crate::values::ratio;
+use super::output::write_stderr;
+use crate::values::to_f64;
 
 const WIDTH: usize = 40;
 /// Minimum time between redraws.
-const TICK: Duration = Duration::from_millis(100);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Unit of progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) enum Unit {
 pub(crate) struct Progress {
     total: u64,
     unit: Unit,
-    begun: Instant,
+    started: Instant,
     state: Option<Mutex<State>>,
 }
 
@@ -37,13 +37,13 @@ struct State {
 
 impl Progress {
     /// Starts a progress bar, which stays hidden unless `enabled`.
-    pub(crate) fn new(wanted: bool, total: u64, unit: Unit) -> Self {
-        let shown = wanted && io::stderr().is_terminal();
+    pub(crate) fn new(enabled: bool, total: u64, unit: Unit) -> Self {
+        let shown = enabled && io::stderr().is_terminal();
         let state = shown.then(|| Mutex::new(State { done: 0, drawn: None }));
         Self {
             total,
             unit,
-            begun: Instant::now(),
+            started: Instant::now(),
             state,
         }
     }
@@ -53,21 +53,21 @@ impl Progress {
         let Some(state) = &self.state else { return };
         let mut state = state.lock();
         state.done += more;
-        if state.drawn.is_none_or(|drawn| drawn.elapsed() >= TICK) {
+        if state.drawn.is_none_or(|drawn| drawn.elapsed() >= REDRAW_INTERVAL) {
             state.drawn = Some(Instant::now());
-            aside(self.draw(state.done));
+            write_stderr(self.draw(state.done));
         }
     }
 
     fn draw(&self, done: u64) -> String {
         let total = self.total.max(done).max(1);
         let filled = usize::try_from(u128::from(done) * WIDTH as u128 / u128::from(total)).unwrap_or(0);
-        let rate = ratio(done) / self.begun.elapsed().as_secs_f64().max(0.001);
+        let rate = to_f64(done) / self.started.elapsed().as_secs_f64().max(0.001);
         let (done, total, rate) = match self.unit {
             Unit::Bytes => (
                 human::bytes(done),
                 human::bytes(total),
-                human::bytes(crate::values::whole(rate).unsigned_abs()),
+                human::bytes(crate::values::truncate(rate).unsigned_abs()),
             ),
             Unit::Messages => (
                 human::count(done.into()),
@@ -84,7 +84,7 @@ impl Drop for Progress {
     fn drop(&mut self) {
         if let Some(state) = &self.state {
             let done = state.lock().done;
-            aside(self.draw(done) + "\n");
+            write_stderr(self.draw(done) + "\n");
         }
     }
 }

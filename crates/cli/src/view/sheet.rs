@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr;
 
 use super::cell::Cell;
-use super::key;
+use super::json_key;
 
 #[derive(Debug)]
 enum Line {
@@ -57,27 +57,27 @@ impl Sheet {
 
     /// Converts to a JSON object, with a nested object per section.
     pub(crate) fn to_json(&self) -> Value {
-        let mut whole = Map::new();
+        let mut root = Map::new();
         let mut section: Option<(String, Map<String, Value>)> = None;
         let mut last = String::new();
         for line in &self.lines {
             match line {
                 Line::Section(title) => {
-                    whole.extend(section.take().map(|(title, rows)| (title, Value::Object(rows))));
-                    section = Some((key(title), Map::new()));
+                    root.extend(section.take().map(|(title, rows)| (title, Value::Object(rows))));
+                    section = Some((json_key(title), Map::new()));
                 }
                 Line::Row(label, cell) => {
-                    let rows = section.as_mut().map_or(&mut whole, |(_, rows)| rows);
+                    let rows = section.as_mut().map_or(&mut root, |(_, rows)| rows);
                     if !label.is_empty() {
-                        last = key(label);
+                        last = json_key(label);
                     }
                     add(rows, &last, cell.value.clone());
                 }
                 Line::Blank => {}
             }
         }
-        whole.extend(section.map(|(title, rows)| (title, Value::Object(rows))));
-        Value::Object(whole)
+        root.extend(section.map(|(title, rows)| (title, Value::Object(rows))));
+        Value::Object(root)
     }
 
     pub(crate) fn render(&self) -> String {
@@ -94,7 +94,7 @@ impl Sheet {
             text = format!("{}\n\n", self.heading);
         }
         for line in &self.lines {
-            let is_apart = text.is_empty() || text.ends_with("\n\n");
+            let follows_blank = text.is_empty() || text.ends_with("\n\n");
             match line {
                 Line::Row(label, cell) => {
                     let colon = if label.is_empty() { ' ' } else { ':' };
@@ -102,10 +102,10 @@ impl Sheet {
                     text += &format!("{space}{label}{colon} {}\n", cell.text);
                 }
                 Line::Section(title) => {
-                    let before = if is_apart { "" } else { "\n" };
+                    let before = if follows_blank { "" } else { "\n" };
                     text += &format!("{before}{title}:\n\n");
                 }
-                Line::Blank if !is_apart => text.push('\n'),
+                Line::Blank if !follows_blank => text.push('\n'),
                 Line::Blank => {}
             }
         }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr;
 
 use super::cell::Cell;
-use super::{csv, key};
+use super::{csv, json_key};
 
 #[derive(Debug, Default)]
 pub(crate) struct Table {
@@ -70,7 +70,7 @@ impl Table {
                 .headers
                 .iter()
                 .zip(row)
-                .map(|(header, cell)| (key(header), cell.value.clone()));
+                .map(|(header, cell)| (json_key(header), cell.value.clone()));
             Value::Object(fields.collect::<Map<_, _>>())
         };
         self.rows.iter().map(object).collect()
@@ -101,11 +101,11 @@ impl Table {
 
     fn markdown(&self) -> String {
         let mut text = format!("# {}\n", self.title);
-        for (at, line) in self.lines().enumerate() {
+        for (index, line) in self.lines().enumerate() {
             let cells: Vec<String> = line.iter().map(|cell| cell.replace('|', "\\|")).collect();
             // Writing to a string cannot fail.
             let _ = writeln!(text, "| {} |", cells.join(" | "));
-            if at == 0 {
+            if index == 0 {
                 let _ = writeln!(text, "|{}", " --- |".repeat(cells.len()));
             }
         }
@@ -179,9 +179,9 @@ fn row<'a>(cells: impl Iterator<Item = &'a str>, widths: &[usize]) -> String {
     let height = cells.iter().map(Vec::len).max().unwrap_or(1).max(1);
     let mut text = String::new();
     for line in 0..height {
-        for (at, width) in widths.iter().enumerate() {
+        for (index, width) in widths.iter().enumerate() {
             let cell = cells
-                .get(at)
+                .get(index)
                 .and_then(|lines| lines.get(line))
                 .copied()
                 .unwrap_or_default();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn for_programs() {
+    fn machine_readable_formats() {
         assert_eq!(
             table().to_json(),
             serde_json::json!([{"name": "A", "last_message": 2048}])

@@ -13,12 +13,12 @@ use crate::publish::outgoing;
 
 /// An API response: an error, or the fields of `T` in the same JSON object.
 #[derive(Debug, Default)]
-struct Answer<T> {
+struct Response<T> {
     error: Option<ApiErrorJson>,
     value: T,
 }
 
-impl<T: GoFields> GoFields for Answer<T> {
+impl<T: GoFields> GoFields for Response<T> {
     fn encode_fields(&self, object: &mut ObjectWriter<'_>) {
         object.omit("error", &self.error);
         object.embed(&self.value);
@@ -35,9 +35,9 @@ impl<T: GoFields> GoFields for Answer<T> {
 
 /// A response whose fields are ignored.
 #[derive(Debug, Default)]
-pub(super) struct Done;
+pub(super) struct EmptyResponse;
 
-impl GoFields for Done {
+impl GoFields for EmptyResponse {
     fn encode_fields(&self, _object: &mut ObjectWriter<'_>) {}
 
     fn decode_field(&mut self, _name: &str, _json: &Json<'_>, _cx: &mut Decoding) -> bool {
@@ -100,11 +100,11 @@ impl<T: GoJson + Default> GoFields for RecordPage<T> {
 
 /// Response to a purge request.
 #[derive(Debug, Default)]
-pub(super) struct Purged {
+pub(super) struct PurgeResponse {
     pub(super) purged: u64,
 }
 
-impl GoFields for Purged {
+impl GoFields for PurgeResponse {
     fn encode_fields(&self, object: &mut ObjectWriter<'_>) {
         object.field("purged", &self.purged);
     }
@@ -128,16 +128,17 @@ pub(super) fn api_error(error: ApiErrorJson) -> ApiError {
 }
 
 /// Parses an API response, turning an error response into `CallError::Api`.
-pub(super) fn read<T: GoFields + Default>(body: &[u8]) -> Result<T, CallError> {
-    let answer: Answer<T> = json::from_slice(body).map_err(|error| CallError::Answer(error.to_string()))?;
-    match answer.error {
+pub(super) fn parse_response<T: GoFields + Default>(body: &[u8]) -> Result<T, CallError> {
+    let response: Response<T> =
+        json::from_slice(body).map_err(|error| CallError::Answer(error.to_string()))?;
+    match response.error {
         Some(error) => Err(CallError::Api(api_error(error))),
-        None => Ok(answer.value),
+        None => Ok(response.value),
     }
 }
 
 /// Validates a name that will be used as a subject token.
-pub(super) fn check(name: &str) -> Result<&str, CallError> {
+pub(super) fn validate_name(name: &str) -> Result<&str, CallError> {
     match subjects::check_name(name) {
         Ok(()) => Ok(name),
         Err(_) => Err(CallError::Name(name.to_owned())),
@@ -151,23 +152,26 @@ impl JetStream {
     /// # Errors
     /// [`ApiRequestError`], including when the server responds with an error.
     pub async fn request(&self, call: &str, body: &[u8]) -> Result<bytes::Bytes, ApiRequestError> {
-        let answer = self.call_raw(call, body).await?;
-        let _: Done = read(&answer)?;
-        Ok(answer)
+        let response = self.call_raw(call, body).await?;
+        let _: EmptyResponse = parse_response(&response)?;
+        Ok(response)
     }
 
     /// Sends a request to `call`, e.g. `STREAM.INFO.ORDERS`, and returns the response body.
     pub(super) async fn call_raw(&self, call: &str, body: &[u8]) -> Result<bytes::Bytes, CallError> {
         let subject = format!("{}{call}", self.prefix);
-        let asked = self.client.ask(outgoing(&subject, None, &[], body), None).await;
-        let pending = asked.map_err(|error| CallError::Request(error.into()))?;
-        let answer = pending.wait(self.timeout).await.map_err(CallError::Request)?;
-        Ok(answer.payload().clone())
+        let sent = self
+            .client
+            .start_request(outgoing(&subject, None, &[], body), None)
+            .await;
+        let pending = sent.map_err(|error| CallError::Request(error.into()))?;
+        let response = pending.wait(self.timeout).await.map_err(CallError::Request)?;
+        Ok(response.payload().clone())
     }
 
     /// Sends a request to `call` and parses the response.
     pub(super) async fn call<T: GoFields + Default>(&self, call: &str, body: &[u8]) -> Result<T, CallError> {
-        read(&self.call_raw(call, body).await?)
+        parse_response(&self.call_raw(call, body).await?)
     }
 
     /// Fetches all pages of names from `call`.
@@ -195,12 +199,12 @@ impl JetStream {
     pub(super) async fn pages<T: GoJson + Default>(
         &self,
         call: &str,
-        ask: impl Fn(i64) -> Vec<u8>,
+        request_body: impl Fn(i64) -> Vec<u8>,
         name: impl Fn(&T) -> String,
     ) -> Result<Vec<T>, CallError> {
         let (mut records, mut seen, mut offset) = (Vec::new(), HashSet::new(), 0);
         loop {
-            let page: RecordPage<T> = self.call(call, &ask(offset)).await?;
+            let page: RecordPage<T> = self.call(call, &request_body(offset)).await?;
             let last = page.records.is_empty();
             offset += i64::try_from(page.records.len()).unwrap_or(i64::MAX);
             records.extend(
@@ -220,12 +224,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_a_value_or_an_error() {
-        let page: NamePage = read(br#"{"type":"x","total":2,"offset":0,"streams":["A","B"]}"#).unwrap();
+    fn a_response_is_a_value_or_an_error() {
+        let page: NamePage =
+            parse_response(br#"{"type":"x","total":2,"offset":0,"streams":["A","B"]}"#).unwrap();
         assert_eq!((page.total, page.names.len()), (2, 2));
-        let page: NamePage = read(br#"{"total":0,"streams":null}"#).unwrap();
+        let page: NamePage = parse_response(br#"{"total":0,"streams":null}"#).unwrap();
         assert!(page.names.is_empty());
-        let error = read::<Done>(
+        let error = parse_response::<EmptyResponse>(
             br#"{"type":"x","error":{"code":404,"err_code":10059,"description":"stream not found"}}"#,
         );
         let Err(CallError::Api(error)) = error else {
@@ -235,7 +240,10 @@ mod tests {
             (error.code, error.err_code, &*error.description),
             (404, 10059, "stream not found")
         );
-        assert!(matches!(read::<Done>(b"-ERR"), Err(CallError::Answer(_))));
-        assert!(check("a.b").is_err() && check("a").is_ok());
+        assert!(matches!(
+            parse_response::<EmptyResponse>(b"-ERR"),
+            Err(CallError::Answer(_))
+        ));
+        assert!(validate_name("a.b").is_err() && validate_name("a").is_ok());
     }
 }

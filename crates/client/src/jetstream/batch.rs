@@ -40,7 +40,7 @@ impl Batch {
         subject: impl AsRef<str>,
         message: PublishMessage,
     ) -> Result<(), PublishError> {
-        let message = self.numbered(message);
+        let message = self.with_batch_headers(message);
         if self.sent % CHECK_EVERY == 1 {
             let pending = self.js.send_publish(subject, message).await?;
             return pending.accepted().await;
@@ -62,7 +62,7 @@ impl Batch {
         subject: impl AsRef<str>,
         message: PublishMessage,
     ) -> Result<PubAck, PublishError> {
-        let message = self.numbered(message).header(BATCH_COMMIT, "1");
+        let message = self.with_batch_headers(message).header(BATCH_COMMIT, "1");
         self.js.send_publish(subject, message).await?.wait().await
     }
 
@@ -78,7 +78,7 @@ impl Batch {
         self.sent == 0
     }
 
-    fn numbered(&mut self, message: PublishMessage) -> PublishMessage {
+    fn with_batch_headers(&mut self, message: PublishMessage) -> PublishMessage {
         self.sent += 1;
         message
             .header(BATCH_ID, &self.id)

@@ -5,7 +5,7 @@ use natterjack_jsapi::request::{ConsumerList, Pause, Reset, StepDown, Unpin};
 use natterjack_jsapi::{GoTime, Nanos, json};
 
 use super::JetStream;
-use super::api::{Done, check};
+use super::api::{EmptyResponse, validate_name};
 use super::error::{
     ConsumerInfoError, CreateConsumerError, ListConsumersError, PauseConsumerError, PullError,
     ResetConsumerError, StepDownError, UnpinConsumerError,
@@ -80,10 +80,10 @@ impl JetStream {
     /// # Errors
     /// [`ListConsumersError`].
     pub async fn consumers(&self, stream: &str) -> Result<Vec<ConsumerInfo>, ListConsumersError> {
-        let call = format!("CONSUMER.LIST.{}", check(stream)?);
-        let ask = |offset| json::to_vec(&ConsumerList { offset });
+        let call = format!("CONSUMER.LIST.{}", validate_name(stream)?);
+        let request_body = |offset| json::to_vec(&ConsumerList { offset });
         Ok(self
-            .pages(&call, ask, |info: &ConsumerInfo| info.name.clone())
+            .pages(&call, request_body, |info: &ConsumerInfo| info.name.clone())
             .await?)
     }
 
@@ -114,7 +114,11 @@ impl JetStream {
         consumer: &str,
         pause_until: Option<GoTime>,
     ) -> Result<Paused, PauseConsumerError> {
-        let call = format!("CONSUMER.PAUSE.{}.{}", check(stream)?, check(consumer)?);
+        let call = format!(
+            "CONSUMER.PAUSE.{}.{}",
+            validate_name(stream)?,
+            validate_name(consumer)?
+        );
         Ok(self.call(&call, &json::to_vec(&Pause { pause_until })).await?)
     }
 
@@ -128,9 +132,13 @@ impl JetStream {
         consumer: &str,
         group: &str,
     ) -> Result<(), UnpinConsumerError> {
-        let call = format!("CONSUMER.UNPIN.{}.{}", check(stream)?, check(consumer)?);
+        let call = format!(
+            "CONSUMER.UNPIN.{}.{}",
+            validate_name(stream)?,
+            validate_name(consumer)?
+        );
         let group = group.to_owned();
-        let _: Done = self.call(&call, &json::to_vec(&Unpin { group })).await?;
+        let _: EmptyResponse = self.call(&call, &json::to_vec(&Unpin { group })).await?;
         Ok(())
     }
 
@@ -144,7 +152,11 @@ impl JetStream {
         consumer: &str,
         seq: Option<u64>,
     ) -> Result<ConsumerInfo, ResetConsumerError> {
-        let call = format!("CONSUMER.RESET.{}.{}", check(stream)?, check(consumer)?);
+        let call = format!(
+            "CONSUMER.RESET.{}.{}",
+            validate_name(stream)?,
+            validate_name(consumer)?
+        );
         let body = seq.map_or_else(Vec::new, |seq| json::to_vec(&Reset { seq }));
         Ok(self.call(&call, &body).await?)
     }
@@ -159,8 +171,12 @@ impl JetStream {
         consumer: &str,
         to: &StepDown,
     ) -> Result<(), StepDownError> {
-        let call = format!("CONSUMER.LEADER.STEPDOWN.{}.{}", check(stream)?, check(consumer)?);
-        let _: Done = self.call(&call, &step_down_body(to)).await?;
+        let call = format!(
+            "CONSUMER.LEADER.STEPDOWN.{}.{}",
+            validate_name(stream)?,
+            validate_name(consumer)?
+        );
+        let _: EmptyResponse = self.call(&call, &step_down_body(to)).await?;
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
 use natterjack_proto::Headers;
 
 use super::JetStream;
-use super::api::{Done, Purged, check, read};
+use super::api::{EmptyResponse, PurgeResponse, parse_response, validate_name};
 use super::error::{
     AccountInfoError, CallError, ConsumerInfoError, ConsumerNamesError, CreateConsumerError,
     CreateStreamError, DeleteConsumerError, DeleteMessageError, DeleteStreamError, GetMessageError,
@@ -46,7 +46,7 @@ impl StoredMessage {
         const NAME: &[u8] = b"\"data\":\"";
         let unreadable = || CallError::Answer("invalid payload encoding".into());
         let Some(start) = body.windows(NAME.len()).position(|at| at == NAME) else {
-            return read::<Stored>(body).map(|stored| stored.message);
+            return parse_response::<MsgGetResponse>(body).map(|stored| stored.message);
         };
         let start = start + NAME.len();
         let length = body[start..]
@@ -57,7 +57,7 @@ impl StoredMessage {
             .decode(&body[start..start + length])
             .map_err(|_| unreadable())?;
         let rest = [&body[..start], &body[start + length..]].concat();
-        let mut message = read::<Stored>(&rest)?.message;
+        let mut message = parse_response::<MsgGetResponse>(&rest)?.message;
         message.payload = payload.into();
         Ok(message)
     }
@@ -87,11 +87,11 @@ impl GoFields for StoredMessage {
 
 /// The response envelope of a stored message.
 #[derive(Debug, Default)]
-struct Stored {
+struct MsgGetResponse {
     message: StoredMessage,
 }
 
-impl GoFields for Stored {
+impl GoFields for MsgGetResponse {
     fn encode_fields(&self, _object: &mut ObjectWriter<'_>) {}
 
     fn decode_field(&mut self, name: &str, json: &Json<'_>, cx: &mut Decoding) -> bool {
@@ -117,7 +117,7 @@ impl JetStream {
     /// # Errors
     /// [`CreateStreamError`].
     pub async fn create_stream(&self, config: &StreamConfig) -> Result<StreamInfo, CreateStreamError> {
-        let call = format!("STREAM.CREATE.{}", check(&config.name)?);
+        let call = format!("STREAM.CREATE.{}", validate_name(&config.name)?);
         Ok(self.call(&call, &json::to_vec(config)).await?)
     }
 
@@ -126,7 +126,7 @@ impl JetStream {
     /// # Errors
     /// [`UpdateStreamError`].
     pub async fn update_stream(&self, config: &StreamConfig) -> Result<StreamInfo, UpdateStreamError> {
-        let call = format!("STREAM.UPDATE.{}", check(&config.name)?);
+        let call = format!("STREAM.UPDATE.{}", validate_name(&config.name)?);
         Ok(self.call(&call, &json::to_vec(config)).await?)
     }
 
@@ -135,7 +135,9 @@ impl JetStream {
     /// # Errors
     /// [`StreamInfoError`].
     pub async fn stream_info(&self, stream: &str) -> Result<StreamInfo, StreamInfoError> {
-        Ok(self.call(&format!("STREAM.INFO.{}", check(stream)?), b"").await?)
+        Ok(self
+            .call(&format!("STREAM.INFO.{}", validate_name(stream)?), b"")
+            .await?)
     }
 
     /// Deletes a stream with all its messages and consumers.
@@ -143,8 +145,8 @@ impl JetStream {
     /// # Errors
     /// [`DeleteStreamError`].
     pub async fn delete_stream(&self, stream: &str) -> Result<(), DeleteStreamError> {
-        let _: Done = self
-            .call(&format!("STREAM.DELETE.{}", check(stream)?), b"")
+        let _: EmptyResponse = self
+            .call(&format!("STREAM.DELETE.{}", validate_name(stream)?), b"")
             .await?;
         Ok(())
     }
@@ -154,9 +156,9 @@ impl JetStream {
     /// # Errors
     /// [`PurgeStreamError`].
     pub async fn purge_stream(&self, stream: &str, which: &Purge) -> Result<u64, PurgeStreamError> {
-        let call = format!("STREAM.PURGE.{}", check(stream)?);
-        let done: Purged = self.call(&call, &json::to_vec(which)).await?;
-        Ok(done.purged)
+        let call = format!("STREAM.PURGE.{}", validate_name(stream)?);
+        let response: PurgeResponse = self.call(&call, &json::to_vec(which)).await?;
+        Ok(response.purged)
     }
 
     /// Returns the names of all streams, or of the streams that match `subject`.
@@ -172,7 +174,7 @@ impl JetStream {
     /// # Errors
     /// [`GetMessageError`].
     pub async fn get_message(&self, stream: &str, which: &MsgGet) -> Result<StoredMessage, GetMessageError> {
-        let call = format!("STREAM.MSG.GET.{}", check(stream)?);
+        let call = format!("STREAM.MSG.GET.{}", validate_name(stream)?);
         let body = self.call_raw(&call, &json::to_vec(which)).await?;
         Ok(StoredMessage::read(&body)?)
     }
@@ -182,9 +184,9 @@ impl JetStream {
     /// # Errors
     /// [`DeleteMessageError`].
     pub async fn delete_message(&self, stream: &str, seq: u64) -> Result<(), DeleteMessageError> {
-        let call = format!("STREAM.MSG.DELETE.{}", check(stream)?);
+        let call = format!("STREAM.MSG.DELETE.{}", validate_name(stream)?);
         let which = MsgDelete { seq, no_erase: false };
-        let _: Done = self.call(&call, &json::to_vec(&which)).await?;
+        let _: EmptyResponse = self.call(&call, &json::to_vec(&which)).await?;
         Ok(())
     }
 
@@ -223,9 +225,9 @@ impl JetStream {
         } else {
             &config.name
         };
-        let mut call = format!("CONSUMER.CREATE.{}", check(stream)?);
+        let mut call = format!("CONSUMER.CREATE.{}", validate_name(stream)?);
         if !name.is_empty() {
-            call = format!("{call}.{}", check(name)?);
+            call = format!("{call}.{}", validate_name(name)?);
             if !config.filter_subject.is_empty() {
                 call = format!("{call}.{}", config.filter_subject);
             }
@@ -248,7 +250,11 @@ impl JetStream {
         stream: &str,
         consumer: &str,
     ) -> Result<ConsumerInfo, ConsumerInfoError> {
-        let call = format!("CONSUMER.INFO.{}.{}", check(stream)?, check(consumer)?);
+        let call = format!(
+            "CONSUMER.INFO.{}.{}",
+            validate_name(stream)?,
+            validate_name(consumer)?
+        );
         Ok(self.call(&call, b"").await?)
     }
 
@@ -257,8 +263,12 @@ impl JetStream {
     /// # Errors
     /// [`DeleteConsumerError`].
     pub async fn delete_consumer(&self, stream: &str, consumer: &str) -> Result<(), DeleteConsumerError> {
-        let call = format!("CONSUMER.DELETE.{}.{}", check(stream)?, check(consumer)?);
-        let _: Done = self.call(&call, b"").await?;
+        let call = format!(
+            "CONSUMER.DELETE.{}.{}",
+            validate_name(stream)?,
+            validate_name(consumer)?
+        );
+        let _: EmptyResponse = self.call(&call, b"").await?;
         Ok(())
     }
 
@@ -268,7 +278,7 @@ impl JetStream {
     /// [`ConsumerNamesError`].
     pub async fn consumer_names(&self, stream: &str) -> Result<Vec<String>, ConsumerNamesError> {
         Ok(self
-            .names(&format!("CONSUMER.NAMES.{}", check(stream)?), None)
+            .names(&format!("CONSUMER.NAMES.{}", validate_name(stream)?), None)
             .await?)
     }
 }

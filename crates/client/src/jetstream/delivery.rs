@@ -40,7 +40,7 @@ pub struct Delivery {
     message: Message,
     client: Client,
     timeout: Duration,
-    answered: AtomicBool,
+    acked: AtomicBool,
 }
 
 impl Delivery {
@@ -49,7 +49,7 @@ impl Delivery {
             message,
             client,
             timeout,
-            answered: AtomicBool::new(false),
+            acked: AtomicBool::new(false),
         }
     }
 
@@ -102,7 +102,7 @@ impl Delivery {
     /// # Errors
     /// [`AckError`].
     pub async fn ack(&self) -> Result<(), AckError> {
-        self.answer(b"+ACK").await
+        self.send_ack(b"+ACK").await
     }
 
     /// Acknowledges the message and waits for the server's confirmation.
@@ -110,14 +110,17 @@ impl Delivery {
     /// # Errors
     /// [`AckError`]; the call can be retried after a failure.
     pub async fn ack_sync(&self) -> Result<(), AckError> {
-        let reply = self.take()?;
-        let asked = self.client.ask(outgoing(&reply, None, &[], b"+ACK"), None).await;
-        let confirmed = match asked {
+        let reply = self.claim_ack()?;
+        let sent = self
+            .client
+            .start_request(outgoing(&reply, None, &[], b"+ACK"), None)
+            .await;
+        let confirmed = match sent {
             Ok(pending) => pending.wait(self.timeout).await.map_err(AckError::from),
             Err(error) => Err(error.into()),
         };
         if confirmed.is_err() {
-            self.answered.store(false, Ordering::Release);
+            self.acked.store(false, Ordering::Release);
         }
         confirmed.map(drop)
     }
@@ -142,7 +145,7 @@ impl Delivery {
             object.field("delay", &nanos(delay));
             object.end();
         }
-        self.answer(&body).await
+        self.send_ack(&body).await
     }
 
     /// Stops redelivery of the message without marking it as processed. `reason` appears in the advisory.
@@ -151,8 +154,8 @@ impl Delivery {
     /// [`AckError`].
     pub async fn term(&self, reason: Option<&str>) -> Result<(), AckError> {
         match reason {
-            Some(reason) => self.answer(format!("+TERM {reason}").as_bytes()).await,
-            None => self.answer(b"+TERM").await,
+            Some(reason) => self.send_ack(format!("+TERM {reason}").as_bytes()).await,
+            None => self.send_ack(b"+TERM").await,
         }
     }
 
@@ -162,25 +165,25 @@ impl Delivery {
     /// [`AckError`].
     pub async fn in_progress(&self) -> Result<(), AckError> {
         let reply = self.message.reply().ok_or(AckError::NotADelivery)?;
-        if self.answered.load(Ordering::Acquire) {
+        if self.acked.load(Ordering::Acquire) {
             return Err(AckError::Answered);
         }
         Ok(self.client.publish(&reply, b"+WPI").await?)
     }
 
-    async fn answer(&self, body: &[u8]) -> Result<(), AckError> {
-        let reply = self.take()?;
+    async fn send_ack(&self, body: &[u8]) -> Result<(), AckError> {
+        let reply = self.claim_ack()?;
         let sent = self.client.publish(&reply, body).await;
         if sent.is_err() {
-            self.answered.store(false, Ordering::Release);
+            self.acked.store(false, Ordering::Release);
         }
         Ok(sent?)
     }
 
     /// Marks the message as acknowledged and returns its ack subject. Fails if it was already marked.
-    fn take(&self) -> Result<std::borrow::Cow<'_, str>, AckError> {
+    fn claim_ack(&self) -> Result<std::borrow::Cow<'_, str>, AckError> {
         let reply = self.message.reply().ok_or(AckError::NotADelivery)?;
-        if self.answered.swap(true, Ordering::AcqRel) {
+        if self.acked.swap(true, Ordering::AcqRel) {
             return Err(AckError::Answered);
         }
         Ok(reply)

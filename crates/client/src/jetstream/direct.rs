@@ -12,7 +12,7 @@ use natterjack_proto::headers;
 use tokio::time::timeout;
 
 use super::JetStream;
-use super::api::check;
+use super::api::validate_name;
 use super::context::StoredMessage;
 use super::error::{CallError, GetMessageError};
 use crate::error::RequestError;
@@ -21,7 +21,7 @@ use crate::publish::outgoing;
 use crate::subscription::Subscription;
 
 /// Headers that the server adds to direct get replies.
-const ADDED: [&str; 7] = [
+const SERVER_HEADERS: [&str; 7] = [
     STREAM,
     SUBJECT,
     SEQUENCE,
@@ -31,7 +31,7 @@ const ADDED: [&str; 7] = [
     UP_TO_SEQUENCE,
 ];
 /// Buffer size for a batch request without a message limit.
-const BATCH: usize = 1024;
+const DEFAULT_BATCH_CAPACITY: usize = 1024;
 
 /// The replies to a batched direct get. Dropping it discards the remaining messages.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl JetStream {
     /// # Errors
     /// [`GetMessageError`].
     pub async fn direct_get(&self, stream: &str, which: &MsgGet) -> Result<StoredMessage, GetMessageError> {
-        let call = format!("DIRECT.GET.{}", check(stream)?);
+        let call = format!("DIRECT.GET.{}", validate_name(stream)?);
         Ok(self.direct(&call, &json::to_vec(which)).await?)
     }
 
@@ -63,18 +63,21 @@ impl JetStream {
         subject: &str,
     ) -> Result<StoredMessage, GetMessageError> {
         // The subject is part of the request subject, so that permissions can restrict it.
-        let call = format!("DIRECT.GET.{}.{subject}", check(stream)?);
+        let call = format!("DIRECT.GET.{}.{subject}", validate_name(stream)?);
         Ok(self.direct(&call, b"").await?)
     }
 
     async fn direct(&self, call: &str, body: &[u8]) -> Result<StoredMessage, CallError> {
         let subject = format!("{}{call}", self.prefix);
-        let asked = self.client.ask(outgoing(&subject, None, &[], body), None).await;
-        let pending = asked.map_err(|error| CallError::Request(error.into()))?;
-        let answer = pending.wait(self.timeout).await.map_err(CallError::Request)?;
-        match answer.status() {
-            None => stored(&answer),
-            Some((code, text)) => Err(refused(code, &text)),
+        let sent = self
+            .client
+            .start_request(outgoing(&subject, None, &[], body), None)
+            .await;
+        let pending = sent.map_err(|error| CallError::Request(error.into()))?;
+        let response = pending.wait(self.timeout).await.map_err(CallError::Request)?;
+        match response.status() {
+            None => to_stored_message(&response),
+            Some((code, text)) => Err(status_error(code, &text)),
         }
     }
 
@@ -88,16 +91,16 @@ impl JetStream {
         stream: &str,
         which: &MsgGet,
     ) -> Result<DirectBatch, GetMessageError> {
-        let subject = format!("{}DIRECT.GET.{}", self.prefix, check(stream)?);
-        let most = usize::try_from(which.batch).ok().filter(|most| *most > 0);
-        let room = most.unwrap_or(BATCH).saturating_add(1);
+        let subject = format!("{}DIRECT.GET.{}", self.prefix, validate_name(stream)?);
+        let max = usize::try_from(which.batch).ok().filter(|max| *max > 0);
+        let capacity = max.unwrap_or(DEFAULT_BATCH_CAPACITY).saturating_add(1);
         let inbox = self.client.new_inbox();
-        let room = room.min(tokio::sync::Semaphore::MAX_PERMITS);
-        let answer = |error: String| CallError::Answer(error);
+        let capacity = capacity.min(tokio::sync::Semaphore::MAX_PERMITS);
+        let invalid_response = |error: String| CallError::Answer(error);
         let subscription = self
             .client
-            .subscribe_bounded(&inbox, None, room)
-            .map_err(|error| answer(error.to_string()))?;
+            .subscribe_bounded(&inbox, None, capacity)
+            .map_err(|error| invalid_response(error.to_string()))?;
         self.client
             .publish_request(&subject, &inbox, json::to_vec(which))
             .await
@@ -118,12 +121,12 @@ impl DirectBatch {
         if self.ended {
             return None;
         }
-        let found = self.take().await;
+        let found = self.receive().await;
         self.ended = !matches!(found, Some(Ok(_)));
         found.map(|found| found.map_err(Into::into))
     }
 
-    async fn take(&mut self) -> Option<Result<StoredMessage, CallError>> {
+    async fn receive(&mut self) -> Option<Result<StoredMessage, CallError>> {
         let Ok(next) = timeout(self.timeout, self.subscription.next()).await else {
             return Some(Err(CallError::Request(RequestError::Timeout(self.timeout))));
         };
@@ -137,14 +140,14 @@ impl DirectBatch {
         }
         let number = |name| message.header(name).and_then(|text| text.parse().ok());
         match message.status() {
-            None => Some(stored(&message)),
+            None => Some(to_stored_message(&message)),
             Some((204, _)) => {
                 self.pending = number(NUM_PENDING);
                 self.up_to_seq = number(UP_TO_SEQUENCE);
                 None
             }
             Some((503, _)) => Some(Err(CallError::Request(RequestError::NoResponders))),
-            Some((code, text)) => Some(Err(refused(code, &text))),
+            Some((code, text)) => Some(Err(status_error(code, &text))),
         }
     }
 
@@ -174,7 +177,7 @@ impl DirectBatch {
 }
 
 /// Converts an error status to the equivalent API error.
-fn refused(code: u16, text: &str) -> CallError {
+fn status_error(code: u16, text: &str) -> CallError {
     let description = text.to_owned().into();
     match code {
         404 => CallError::Api(ApiError {
@@ -192,12 +195,12 @@ fn refused(code: u16, text: &str) -> CallError {
 }
 
 /// Converts a direct get reply to a stored message, removing the headers that the server added.
-fn stored(message: &Message) -> Result<StoredMessage, CallError> {
+fn to_stored_message(message: &Message) -> Result<StoredMessage, CallError> {
     let field = |name: &str| {
         let missing = || CallError::Answer(format!("no {name} header"));
         message.header(name).ok_or_else(missing)
     };
-    let is_added = |name: &[u8]| ADDED.iter().any(|added| added.as_bytes() == name);
+    let is_added = |name: &[u8]| SERVER_HEADERS.iter().any(|added| added.as_bytes() == name);
     let block = message.headers();
     let mut kept = Vec::new();
     if block.iter().any(|(name, _)| !is_added(name)) {
@@ -220,13 +223,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_of_the_server_are_taken_off() {
+    fn server_headers_are_removed() {
         let read = |fields: &str| {
             let block = format!(
                 "NATS/1.0\r\n{fields}Nats-Stream: S\r\nNats-Subject: a\r\nNats-Sequence: 7\r\nNats-Time-Stamp: 1970-01-01T00:00:01Z\r\n\r\n"
             );
             let (head, all) = (block.len(), block.len() + 2);
-            stored(&Message::parsed(
+            to_stored_message(&Message::parsed(
                 format!("HMSG i 1 {head} {all}\r\n{block}hi\r\n").as_bytes(),
             ))
             .unwrap()

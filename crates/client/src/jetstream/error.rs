@@ -154,7 +154,7 @@ impl From<RequestError> for PublishError {
         match error {
             RequestError::Publish(error) => Self::Send(error),
             RequestError::NoResponders => Self::NoStream,
-            RequestError::Timeout(longest) => Self::Timeout(longest),
+            RequestError::Timeout(timeout) => Self::Timeout(timeout),
             RequestError::Disconnected => Self::Disconnected,
         }
     }

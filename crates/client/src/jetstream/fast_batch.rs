@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::error::PublishError;
 use super::message::PublishMessage;
-use super::publish::read;
+use super::publish::parse_ack;
 use super::{JetStream, PubAck};
 use crate::error::SubscribeError;
 use crate::publish::outgoing;
@@ -19,14 +19,14 @@ const ACK_EVERY: u64 = 100;
 
 /// The operation code in a batch message's reply subject.
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum BatchOp {
     Start = 0,
     Append = 1,
     Commit = 2,
 }
 
 /// A response from the stream to a batch.
-enum Answer {
+enum Response {
     Flow,
     Committed(PubAck),
 }
@@ -35,7 +35,7 @@ enum Answer {
 #[derive(Debug)]
 pub struct FastBatch {
     js: JetStream,
-    answers: Subscription,
+    responses: Subscription,
     /// Prefix of the batch's reply subjects.
     prefix: String,
     sent: u64,
@@ -50,10 +50,10 @@ impl JetStream {
     /// [`SubscribeError`].
     pub async fn fast_batch(&self) -> Result<FastBatch, SubscribeError> {
         let inbox = self.client.new_inbox();
-        let answers = self.client.subscribe(format!("{inbox}.>")).await?;
+        let responses = self.client.subscribe(format!("{inbox}.>")).await?;
         Ok(FastBatch {
             js: self.clone(),
-            answers,
+            responses,
             prefix: format!("{inbox}.{}.{ACK_EVERY}.fail", nuid(&mut rand::random)),
             sent: 0,
             acked: 0,
@@ -72,14 +72,18 @@ impl FastBatch {
         subject: impl AsRef<str>,
         message: PublishMessage,
     ) -> Result<(), PublishError> {
-        let step = if self.sent == 0 { Step::Start } else { Step::Append };
-        self.send(subject.as_ref(), message, step).await?;
+        let op = if self.sent == 0 {
+            BatchOp::Start
+        } else {
+            BatchOp::Append
+        };
+        self.send(subject.as_ref(), message, op).await?;
         // The first response shows whether the stream allows fast batches.
         if self.sent == 1 {
-            self.flow().await?;
+            self.await_flow_ack().await?;
         }
         while self.sent - self.acked >= 2 * self.ack_every {
-            self.flow().await?;
+            self.await_flow_ack().await?;
         }
         Ok(())
     }
@@ -93,17 +97,22 @@ impl FastBatch {
         subject: impl AsRef<str>,
         message: PublishMessage,
     ) -> Result<PubAck, PublishError> {
-        self.send(subject.as_ref(), message, Step::Commit).await?;
+        self.send(subject.as_ref(), message, BatchOp::Commit).await?;
         loop {
-            if let Answer::Committed(ack) = self.answer().await? {
+            if let Response::Committed(ack) = self.next_response().await? {
                 return Ok(ack);
             }
         }
     }
 
-    async fn send(&mut self, subject: &str, message: PublishMessage, step: Step) -> Result<(), PublishError> {
+    async fn send(
+        &mut self,
+        subject: &str,
+        message: PublishMessage,
+        op: BatchOp,
+    ) -> Result<(), PublishError> {
         let (payload, headers) = message.into_parts()?;
-        let reply = format!("{}.{}.{}.$FI", self.prefix, self.sent + 1, step as u8);
+        let reply = format!("{}.{}.{}.$FI", self.prefix, self.sent + 1, op as u8);
         let headers = headers.to_bytes();
         self.js
             .client
@@ -113,20 +122,20 @@ impl FastBatch {
         Ok(())
     }
 
-    async fn flow(&mut self) -> Result<(), PublishError> {
-        match self.answer().await? {
-            Answer::Flow => Ok(()),
-            Answer::Committed(ack) => Err(PublishError::Answer(format!(
+    async fn await_flow_ack(&mut self) -> Result<(), PublishError> {
+        match self.next_response().await? {
+            Response::Flow => Ok(()),
+            Response::Committed(ack) => Err(PublishError::Answer(format!(
                 "the batch ended after {} messages",
                 ack.count
             ))),
         }
     }
 
-    async fn answer(&mut self) -> Result<Answer, PublishError> {
-        let longest = self.js.timeout;
-        let message = match timeout(longest, self.answers.next()).await {
-            Err(_) => return Err(PublishError::Timeout(longest)),
+    async fn next_response(&mut self) -> Result<Response, PublishError> {
+        let max_wait = self.js.timeout;
+        let message = match timeout(max_wait, self.responses.next()).await {
+            Err(_) => return Err(PublishError::Timeout(max_wait)),
             Ok(None) => return Err(PublishError::Disconnected),
             Ok(Some(message)) if message.is_no_responders() => return Err(PublishError::NoStream),
             Ok(Some(message)) => message,
@@ -134,11 +143,11 @@ impl FastBatch {
         let json: Value = serde_json::from_slice(message.payload())
             .map_err(|error| PublishError::Answer(error.to_string()))?;
         match json["type"].as_str() {
-            None => read(message.payload()).map(Answer::Committed),
+            None => parse_ack(message.payload()).map(Response::Committed),
             Some("ack") => {
                 self.acked = json["seq"].as_u64().unwrap_or(self.acked);
                 self.ack_every = json["msgs"].as_u64().unwrap_or(self.ack_every).max(1);
-                Ok(Answer::Flow)
+                Ok(Response::Flow)
             }
             Some("err") => Err(PublishError::Api(api_error(&json["error"]))),
             Some(_) => Err(PublishError::Answer(format!(

@@ -15,7 +15,7 @@ use crate::headers::{HeaderBlock, HeaderError};
 pub struct PublishMessage {
     payload: Bytes,
     headers: HeaderBlock,
-    refused: Option<HeaderError>,
+    header_error: Option<HeaderError>,
 }
 
 /// Formats a TTL header value: whole seconds, at least one.
@@ -48,7 +48,7 @@ impl PublishMessage {
     #[must_use]
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         if let Err(error) = self.headers.push(name.as_ref(), value.as_ref()) {
-            self.refused.get_or_insert(error);
+            self.header_error.get_or_insert(error);
         }
         self
     }
@@ -141,7 +141,7 @@ impl PublishMessage {
 
     /// Returns the payload and headers, or the first header error.
     pub(super) fn into_parts(self) -> Result<(Bytes, HeaderBlock), HeaderError> {
-        match self.refused {
+        match self.header_error {
             Some(error) => Err(error),
             None => Ok((self.payload, self.headers)),
         }

@@ -72,7 +72,7 @@ pub struct JetStream {
     prefix: Arc<str>,
     timeout: Duration,
     in_flight: Arc<Semaphore>,
-    most_in_flight: usize,
+    max_in_flight: usize,
     /// Number of retries for a publish that had no responders, and the delay before each.
     retries: (u32, Duration),
 }
@@ -86,7 +86,7 @@ impl JetStream {
             client,
             prefix: natterjack_jsapi::subjects::API_PREFIX.into(),
             in_flight: Arc::new(Semaphore::new(limits::PUBLISHES_IN_FLIGHT)),
-            most_in_flight: limits::PUBLISHES_IN_FLIGHT,
+            max_in_flight: limits::PUBLISHES_IN_FLIGHT,
             retries: (limits::PUBLISH_RETRIES, limits::PUBLISH_RETRY_WAIT),
         }
     }
@@ -114,9 +114,9 @@ impl JetStream {
 
     /// Sets the maximum number of publishes with an outstanding ack.
     #[must_use]
-    pub fn with_publishes_in_flight(mut self, most: usize) -> Self {
-        self.most_in_flight = most.clamp(1, IN_FLIGHT_MAX);
-        self.in_flight = Arc::new(Semaphore::new(self.most_in_flight));
+    pub fn with_publishes_in_flight(mut self, max: usize) -> Self {
+        self.max_in_flight = max.clamp(1, IN_FLIGHT_MAX);
+        self.in_flight = Arc::new(Semaphore::new(self.max_in_flight));
         self
     }
 

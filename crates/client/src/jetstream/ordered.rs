@@ -17,11 +17,11 @@ use super::error::{CreateConsumerError, OrderedError, PullError};
 use super::pull::{ConsumeOptions, Messages};
 
 /// Default inactive threshold, after which the server deletes an abandoned consumer. Matches the official clients.
-const INACTIVE: Duration = Duration::from_secs(5 * 60);
+const INACTIVE_THRESHOLD: Duration = Duration::from_secs(5 * 60);
 /// Minimum idle time after which `next_stored` asks the server whether any messages remain.
-const QUIET: Duration = Duration::from_secs(3);
+const IDLE_CHECK_DELAY: Duration = Duration::from_secs(3);
 /// Maximum delay before retrying a failed consumer creation.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Consecutive creation failures after which `next_stored` returns the error.
 const FAILURES_MAX: u32 = 10;
 
@@ -33,7 +33,7 @@ pub struct Ordered {
     stream: String,
     config: ConsumerConfig,
     options: ConsumeOptions,
-    current: Option<Current>,
+    current: Option<ActiveConsumer>,
     /// The stream sequence after which a replacement consumer starts, once known.
     seen: Option<u64>,
     /// Whether all messages that existed at the start have been returned.
@@ -41,12 +41,12 @@ pub struct Ordered {
     /// Consecutive failures to create a consumer.
     failures: u32,
     /// Earliest time for the next attempt to create a consumer.
-    hold: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 /// The current ephemeral consumer.
 #[derive(Debug)]
-struct Current {
+struct ActiveConsumer {
     name: String,
     messages: Messages,
     /// Consumer sequence of the last delivery.
@@ -68,15 +68,15 @@ impl JetStream {
         let mut ordered = Ordered {
             js: self.clone(),
             stream: stream.to_owned(),
-            config: wanted(config),
+            config: ordered_config(config),
             options,
             current: None,
             seen: None,
             is_current: false,
             failures: 0,
-            hold: None,
+            retry_at: None,
         };
-        let info = ordered.renew().await?;
+        let info = ordered.recreate().await?;
         ordered.is_current = info.num_pending == 0;
         // Fix the start position: a replacement with `DeliverPolicy::New` would skip messages published in between.
         if config.deliver_policy == DeliverPolicy::New {
@@ -87,9 +87,9 @@ impl JetStream {
 }
 
 /// Builds the ordered consumer's configuration from the delivery options in `config`.
-fn wanted(config: &ConsumerConfig) -> ConsumerConfig {
+fn ordered_config(config: &ConsumerConfig) -> ConsumerConfig {
     let inactive_threshold = match config.inactive_threshold.as_u64() {
-        0 => Nanos::from_secs(INACTIVE.as_secs().cast_signed()),
+        0 => Nanos::from_secs(INACTIVE_THRESHOLD.as_secs().cast_signed()),
         _ => config.inactive_threshold,
     };
     ConsumerConfig {
@@ -111,7 +111,7 @@ fn wanted(config: &ConsumerConfig) -> ConsumerConfig {
 }
 
 /// A copy of `config` that starts after stream sequence `seen`.
-fn behind(config: &ConsumerConfig, seen: u64) -> ConsumerConfig {
+fn resume_config(config: &ConsumerConfig, seen: u64) -> ConsumerConfig {
     ConsumerConfig {
         deliver_policy: DeliverPolicy::ByStartSequence,
         opt_start_seq: seen + 1,
@@ -125,14 +125,14 @@ impl Ordered {
     /// recreated, after a delay of at most one heartbeat interval if creating it failed.
     pub async fn next(&mut self) -> Option<Result<Delivery, OrderedError>> {
         loop {
-            if let Some(until) = self.hold {
+            if let Some(until) = self.retry_at {
                 drop(timeout_at(until, std::future::pending::<()>()).await);
-                self.hold = None;
+                self.retry_at = None;
             }
             if self.current.is_none()
-                && let Err(error) = self.renew().await
+                && let Err(error) = self.recreate().await
             {
-                self.hold = Some(Instant::now() + self.options.heartbeat.min(RETRY));
+                self.retry_at = Some(Instant::now() + self.options.heartbeat.min(RETRY_DELAY));
                 self.failures += 1;
                 return Some(Err(error));
             }
@@ -141,7 +141,7 @@ impl Ordered {
                 Ok(delivery) => {
                     let Ok(info) = delivery.info() else { continue };
                     if info.consumer_seq != current.delivered + 1 {
-                        self.abandon();
+                        self.discard_consumer();
                         continue;
                     }
                     current.delivered = info.consumer_seq;
@@ -153,7 +153,7 @@ impl Ordered {
                 Err(PullError::Send(error)) => return Some(Err(PullError::Send(error).into())),
                 // The consumer was deleted or lost, missed heartbeats, or dropped messages. Its replacement resumes at
                 // the same position.
-                Err(_) => self.abandon(),
+                Err(_) => self.discard_consumer(),
             }
         }
     }
@@ -161,9 +161,9 @@ impl Ordered {
     /// Returns the next message that existed when the consumer was created, or `None` after the last one. Tolerates
     /// short server outages.
     pub async fn next_stored(&mut self) -> Option<Result<Delivery, OrderedError>> {
-        let quiet = QUIET.max(self.js.timeout * 2);
+        let idle_delay = IDLE_CHECK_DELAY.max(self.js.timeout * 2);
         while !self.is_current {
-            match timeout(quiet, self.next()).await {
+            match timeout(idle_delay, self.next()).await {
                 // The remaining messages may have been removed meanwhile.
                 Err(_) => self.is_current = self.is_drained().await,
                 Ok(Some(Err(OrderedError::Create(CreateConsumerError::Request(_)))))
@@ -213,11 +213,11 @@ impl Ordered {
         self.current.as_ref().map(|current| current.name.as_str())
     }
 
-    async fn renew(&mut self) -> Result<ConsumerInfo, OrderedError> {
+    async fn recreate(&mut self) -> Result<ConsumerInfo, OrderedError> {
         let info = match self.seen {
             None => self.js.create_consumer(&self.stream, &self.config).await?,
             Some(seen) => {
-                let config = behind(&self.config, seen);
+                let config = resume_config(&self.config, seen);
                 self.js.create_consumer(&self.stream, &config).await?
             }
         };
@@ -225,7 +225,7 @@ impl Ordered {
             .js
             .pull_consumer(&self.stream, &info.name)?
             .messages(self.options)?;
-        self.current = Some(Current {
+        self.current = Some(ActiveConsumer {
             name: info.name.clone(),
             messages,
             delivered: 0,
@@ -235,7 +235,7 @@ impl Ordered {
 
     /// Discards the current consumer. It is deleted in the background, because it may already be gone and the result
     /// does not matter.
-    fn abandon(&mut self) {
+    fn discard_consumer(&mut self) {
         let Some(current) = self.current.take() else {
             return;
         };
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn ordered_config_keeps_delivery_options() {
-        let asked = ConsumerConfig {
+        let requested = ConsumerConfig {
             durable_name: "d".into(),
             filter_subjects: vec!["a".into(), "b".into()],
             deliver_policy: DeliverPolicy::New,
@@ -258,15 +258,15 @@ mod tests {
             headers_only: true,
             ..ConsumerConfig::default()
         };
-        let config = wanted(&asked);
+        let config = ordered_config(&requested);
         assert!(config.durable_name.is_empty() && config.mem_storage && config.headers_only);
-        assert_eq!(config.filter_subjects, asked.filter_subjects);
+        assert_eq!(config.filter_subjects, requested.filter_subjects);
         assert_eq!(
             (config.ack_policy, config.deliver_policy),
             (AckPolicy::None, DeliverPolicy::New)
         );
         assert_eq!(config.inactive_threshold.as_u64(), 300_000_000_000);
-        let next = behind(&config, 41);
+        let next = resume_config(&config, 41);
         assert_eq!(
             (next.deliver_policy, next.opt_start_seq),
             (DeliverPolicy::ByStartSequence, 42)

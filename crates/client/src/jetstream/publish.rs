@@ -81,9 +81,9 @@ impl Drop for PendingAck {
         let (Some(reply), Ok(runtime)) = (self.reply.take(), Handle::try_current()) else {
             return;
         };
-        let (client, longest) = (reply.client.clone(), self.timeout);
+        let (client, max_wait) = (reply.client.clone(), self.timeout);
         drop(runtime.spawn(async move {
-            if let Err(error) = answer(reply, longest).await {
+            if let Err(error) = await_ack(reply, max_wait).await {
                 let reason = error.to_string();
                 client.shared().report(Event::PublishFailed { reason });
             }
@@ -91,8 +91,8 @@ impl Drop for PendingAck {
     }
 }
 
-async fn answer(reply: PendingReply, longest: Duration) -> Result<PubAck, PublishError> {
-    read(reply.wait(longest).await?.payload())
+async fn await_ack(reply: PendingReply, max_wait: Duration) -> Result<PubAck, PublishError> {
+    parse_ack(reply.wait(max_wait).await?.payload())
 }
 
 impl PendingAck {
@@ -102,7 +102,7 @@ impl PendingAck {
     /// [`PublishError`].
     pub async fn wait(mut self) -> Result<PubAck, PublishError> {
         match self.reply.take() {
-            Some(reply) => answer(reply, self.timeout).await,
+            Some(reply) => await_ack(reply, self.timeout).await,
             None => Err(PublishError::Disconnected),
         }
     }
@@ -112,10 +112,10 @@ impl PendingAck {
         let Some(reply) = self.reply.take() else {
             return Err(PublishError::Disconnected);
         };
-        let answer = reply.wait(self.timeout).await?;
-        match answer.payload().is_empty() {
+        let response = reply.wait(self.timeout).await?;
+        match response.payload().is_empty() {
             true => Ok(()),
-            false => read(answer.payload()).map(drop),
+            false => parse_ack(response.payload()).map(drop),
         }
     }
 }
@@ -129,7 +129,7 @@ impl IntoFuture for PendingAck {
     }
 }
 
-pub(super) fn read(body: &[u8]) -> Result<PubAck, PublishError> {
+pub(super) fn parse_ack(body: &[u8]) -> Result<PubAck, PublishError> {
     let ack: PubAck = json::from_slice(body).map_err(|error| PublishError::Answer(error.to_string()))?;
     match ack.error {
         Some(error) => Err(PublishError::Api(api_error(error))),
@@ -204,7 +204,7 @@ impl JetStream {
             return Err(PublishError::TooManyInFlight);
         };
         let message = outgoing(subject, None, headers, payload);
-        let reply = self.client.ask(message, Some(permit)).await?;
+        let reply = self.client.start_request(message, Some(permit)).await?;
         Ok(PendingAck {
             reply: Some(reply),
             timeout: self.timeout,
@@ -214,7 +214,7 @@ impl JetStream {
     /// Waits until no acknowledgement is outstanding. Await a [`PendingAck`] for its result; a failure that nobody awaits
     /// is reported as an event.
     pub async fn wait_for_acks(&self) {
-        let all = u32::try_from(self.most_in_flight).unwrap_or(u32::MAX);
+        let all = u32::try_from(self.max_in_flight).unwrap_or(u32::MAX);
         drop(self.in_flight.acquire_many(all).await);
     }
 }
@@ -240,11 +240,12 @@ mod tests {
 
     #[test]
     fn acknowledgements() {
-        assert_eq!(read(br#"{"stream":"S","seq":3}"#).unwrap().seq, 3);
-        let refused =
-            read(br#"{"error":{"code":400,"err_code":10071,"description":"wrong"},"stream":"S","seq":0}"#);
-        assert!(matches!(refused, Err(PublishError::Api(error)) if error.err_code == 10071));
-        assert!(matches!(read(b"{}"), Err(PublishError::Answer(_))));
-        assert!(matches!(read(b"hi"), Err(PublishError::Answer(_))));
+        assert_eq!(parse_ack(br#"{"stream":"S","seq":3}"#).unwrap().seq, 3);
+        let rejected = parse_ack(
+            br#"{"error":{"code":400,"err_code":10071,"description":"wrong"},"stream":"S","seq":0}"#,
+        );
+        assert!(matches!(rejected, Err(PublishError::Api(error)) if error.err_code == 10071));
+        assert!(matches!(parse_ack(b"{}"), Err(PublishError::Answer(_))));
+        assert!(matches!(parse_ack(b"hi"), Err(PublishError::Answer(_))));
     }
 }

@@ -18,7 +18,7 @@ pub struct PushSubscription {
     js: JetStream,
     subscription: Subscription,
     /// Twice the heartbeat interval, if the consumer sends heartbeats.
-    silence: Option<Duration>,
+    idle_timeout: Option<Duration>,
 }
 
 impl JetStream {
@@ -43,7 +43,7 @@ impl JetStream {
         Ok(PushSubscription {
             js: self.clone(),
             subscription,
-            silence: (heartbeat > 0).then(|| Duration::from_nanos(heartbeat) * 2),
+            idle_timeout: (heartbeat > 0).then(|| Duration::from_nanos(heartbeat) * 2),
         })
     }
 }
@@ -53,9 +53,9 @@ impl PushSubscription {
     pub async fn next(&mut self) -> Option<Result<Delivery, PushError>> {
         loop {
             let next = self.subscription.next();
-            let message = match self.silence {
+            let message = match self.idle_timeout {
                 None => next.await,
-                Some(silence) => match timeout(silence, next).await {
+                Some(idle_timeout) => match timeout(idle_timeout, next).await {
                     Ok(message) => message,
                     Err(_) => return Some(Err(PushError::HeartbeatMissed)),
                 },
@@ -69,7 +69,7 @@ impl PushSubscription {
                     )));
                 }
                 Some((100, _)) => {
-                    if let Err(error) = self.on_idle(&message).await {
+                    if let Err(error) = self.on_control_message(&message).await {
                         return Some(Err(error.into()));
                     }
                 }
@@ -83,7 +83,7 @@ impl PushSubscription {
 
     /// Responds to flow control. The subject is the reply subject, or a header in the heartbeat of a stalled consumer.
     /// Responding only after all earlier messages were read keeps the queue from overflowing.
-    async fn on_idle(&self, message: &Message) -> Result<(), PublishError> {
+    async fn on_control_message(&self, message: &Message) -> Result<(), PublishError> {
         let reply = message.reply();
         match reply.as_deref().or_else(|| message.header(CONSUMER_STALLED)) {
             Some(subject) => self.js.client.publish(subject, b"").await,

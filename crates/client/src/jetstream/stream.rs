@@ -5,7 +5,7 @@ use natterjack_jsapi::request::{MsgDelete, MsgGet, Peer, Purge, StepDown, Stream
 use natterjack_jsapi::{ApiError, GoTime, errors};
 
 use super::JetStream;
-use super::api::{Done, check};
+use super::api::{EmptyResponse, validate_name};
 use super::consumer::{ConsumerConfig, ConsumerInfo, Paused, step_down_body};
 use super::context::StoredMessage;
 use super::error::{
@@ -24,7 +24,7 @@ pub use natterjack_jsapi::stream::{
 };
 
 /// Whether `error` is "stream not found".
-fn is_missing(error: &ApiError) -> bool {
+fn is_not_found(error: &ApiError) -> bool {
     error.err_code == errors::STREAM_NOT_FOUND.err_code
 }
 
@@ -56,12 +56,12 @@ impl JetStream {
     /// # Errors
     /// [`ListStreamsError`].
     pub async fn streams(&self, subject: Option<&str>) -> Result<Vec<StreamInfo>, ListStreamsError> {
-        let ask = |offset| {
+        let request = |offset| {
             let subject = subject.unwrap_or_default().to_owned();
             json::to_vec(&StreamList { offset, subject })
         };
         let name = |info: &StreamInfo| info.config.name.clone();
-        Ok(self.pages("STREAM.LIST", ask, name).await?)
+        Ok(self.pages("STREAM.LIST", request, name).await?)
     }
 
     /// Returns stream info with the requested `details`: deleted sequences and per-subject counts. Fetches all pages of
@@ -74,14 +74,14 @@ impl JetStream {
         stream: &str,
         details: &StreamInfoRequest,
     ) -> Result<StreamInfo, StreamInfoError> {
-        let call = format!("STREAM.INFO.{}", check(stream)?);
-        let mut ask = details.clone();
-        let first: InfoPage = self.call(&call, &json::to_vec(&ask)).await?;
+        let call = format!("STREAM.INFO.{}", validate_name(stream)?);
+        let mut request = details.clone();
+        let first: InfoPage = self.call(&call, &json::to_vec(&request)).await?;
         let mut info = first.info;
         let mut got = info.state.subjects.len();
         while got > 0 && (info.state.subjects.len() as u64) < first.total {
-            ask.offset += i64::try_from(got).unwrap_or(i64::MAX);
-            let next: InfoPage = self.call(&call, &json::to_vec(&ask)).await?;
+            request.offset += i64::try_from(got).unwrap_or(i64::MAX);
+            let next: InfoPage = self.call(&call, &json::to_vec(&request)).await?;
             got = next.info.state.subjects.len();
             info.state.subjects.extend(next.info.state.subjects);
         }
@@ -105,10 +105,10 @@ impl JetStream {
     pub async fn get_or_create_stream(&self, config: &StreamConfig) -> Result<Stream, CreateStreamError> {
         let js = self.clone();
         let found: Result<StreamInfo, CallError> = self
-            .call(&format!("STREAM.INFO.{}", check(&config.name)?), b"")
+            .call(&format!("STREAM.INFO.{}", validate_name(&config.name)?), b"")
             .await;
         let info = match found {
-            Err(CallError::Api(error)) if is_missing(&error) => self.create_stream(config).await?,
+            Err(CallError::Api(error)) if is_not_found(&error) => self.create_stream(config).await?,
             other => other?,
         };
         Ok(Stream { js, info })
@@ -122,9 +122,9 @@ impl JetStream {
         &self,
         config: &StreamConfig,
     ) -> Result<StreamInfo, CreateStreamError> {
-        let call = format!("STREAM.UPDATE.{}", check(&config.name)?);
+        let call = format!("STREAM.UPDATE.{}", validate_name(&config.name)?);
         match self.call(&call, &json::to_vec(config)).await {
-            Err(CallError::Api(error)) if is_missing(&error) => self.create_stream(config).await,
+            Err(CallError::Api(error)) if is_not_found(&error) => self.create_stream(config).await,
             other => Ok(other?),
         }
     }
@@ -153,8 +153,8 @@ impl JetStream {
         stream: &str,
         which: &MsgDelete,
     ) -> Result<(), DeleteMessageError> {
-        let call = format!("STREAM.MSG.DELETE.{}", check(stream)?);
-        let _: Done = self.call(&call, &json::to_vec(which)).await?;
+        let call = format!("STREAM.MSG.DELETE.{}", validate_name(stream)?);
+        let _: EmptyResponse = self.call(&call, &json::to_vec(which)).await?;
         Ok(())
     }
 
@@ -163,8 +163,8 @@ impl JetStream {
     /// # Errors
     /// [`StepDownError`].
     pub async fn stream_step_down(&self, stream: &str, to: &StepDown) -> Result<(), StepDownError> {
-        let call = format!("STREAM.LEADER.STEPDOWN.{}", check(stream)?);
-        let _: Done = self.call(&call, &step_down_body(to)).await?;
+        let call = format!("STREAM.LEADER.STEPDOWN.{}", validate_name(stream)?);
+        let _: EmptyResponse = self.call(&call, &step_down_body(to)).await?;
         Ok(())
     }
 
@@ -173,15 +173,15 @@ impl JetStream {
     /// # Errors
     /// [`RemovePeerError`].
     pub async fn remove_stream_peer(&self, stream: &str, peer: &str) -> Result<(), RemovePeerError> {
-        let call = format!("STREAM.PEER.REMOVE.{}", check(stream)?);
+        let call = format!("STREAM.PEER.REMOVE.{}", validate_name(stream)?);
         let (peer, peer_id) = (peer.to_owned(), String::new());
-        let _: Done = self.call(&call, &json::to_vec(&Peer { peer, peer_id })).await?;
+        let _: EmptyResponse = self.call(&call, &json::to_vec(&Peer { peer, peer_id })).await?;
         Ok(())
     }
 }
 
 /// Request for the first message on `subject` at or after `seq`.
-fn next(subject: &str, seq: u64) -> MsgGet {
+fn next_by_subject(subject: &str, seq: u64) -> MsgGet {
     MsgGet {
         seq: seq.max(1),
         next_by_subj: subject.to_owned(),
@@ -312,7 +312,7 @@ impl Stream {
         seq: u64,
     ) -> Result<StoredMessage, GetMessageError> {
         self.js
-            .get_message(self.name(), &next(subject.as_ref(), seq))
+            .get_message(self.name(), &next_by_subject(subject.as_ref(), seq))
             .await
     }
 
@@ -336,7 +336,7 @@ impl Stream {
         subject: impl AsRef<str>,
         seq: Option<u64>,
     ) -> Result<StoredMessage, GetMessageError> {
-        let which = next(subject.as_ref(), seq.unwrap_or(1));
+        let which = next_by_subject(subject.as_ref(), seq.unwrap_or(1));
         self.js.direct_get(self.name(), &which).await
     }
 

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_come_back() {
+    fn times_round_trip() {
         let time = UNIX_EPOCH + Duration::from_millis(1_700_000_000_123);
         assert_eq!(timestamp(time).to_string(), "2023-11-14T22:13:20.123Z");
         assert_eq!(system_time(timestamp(time)), time);

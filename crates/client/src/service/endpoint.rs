@@ -12,7 +12,7 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 
 use super::report::{EndpointInfo, EndpointStats};
-use super::{Shared, StartError, is_name};
+use super::{Shared, StartError, is_valid_name};
 use crate::client::Client;
 use crate::error::PublishError;
 use crate::headers::{HeaderBlock, HeaderError};
@@ -42,9 +42,9 @@ impl ServiceError {
 
     /// Extracts the service error from a reply, if it has one. For use by requesters.
     #[must_use]
-    pub fn of(answer: &Message) -> Option<Self> {
-        let code = answer.header(ERROR_CODE)?.parse().ok()?;
-        Some(Self::new(code, answer.header(ERROR).unwrap_or_default()))
+    pub fn of(response: &Message) -> Option<Self> {
+        let code = response.header(ERROR_CODE)?.parse().ok()?;
+        Some(Self::new(code, response.header(ERROR).unwrap_or_default()))
     }
 }
 
@@ -73,50 +73,50 @@ pub enum RespondError {
 
 /// An endpoint's subscription ID, info and statistics, shared with its service.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct EndpointState {
     pub(super) sid: u64,
     info: EndpointInfo,
-    counted: Mutex<Counted>,
+    counters: Mutex<Counters>,
 }
 
 #[derive(Debug, Default)]
-struct Counted {
+struct Counters {
     requests: u64,
     errors: u64,
     last_error: String,
     nanos: u64,
 }
 
-impl Served {
+impl EndpointState {
     pub(super) fn info(&self) -> EndpointInfo {
         self.info.clone()
     }
 
     pub(super) fn reset(&self) {
-        *self.counted.lock() = Counted::default();
+        *self.counters.lock() = Counters::default();
     }
 
     pub(super) fn stats(&self) -> EndpointStats {
-        let counted = self.counted.lock();
+        let counters = self.counters.lock();
         EndpointStats {
             name: self.info.name.clone(),
             subject: self.info.subject.clone(),
             queue_group: self.info.queue_group.clone(),
-            num_requests: counted.requests,
-            num_errors: counted.errors,
-            last_error: counted.last_error.clone(),
-            processing_time: counted.nanos,
-            average_processing_time: counted.nanos.checked_div(counted.requests).unwrap_or(0),
+            num_requests: counters.requests,
+            num_errors: counters.errors,
+            last_error: counters.last_error.clone(),
+            processing_time: counters.nanos,
+            average_processing_time: counters.nanos.checked_div(counters.requests).unwrap_or(0),
         }
     }
 
-    fn count(&self, since: Instant, error: Option<&ServiceError>) {
-        let mut counted = self.counted.lock();
-        counted.requests += 1;
-        counted.nanos += u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    fn record(&self, received_at: Instant, error: Option<&ServiceError>) {
+        let mut counters = self.counters.lock();
+        counters.requests += 1;
+        counters.nanos += u64::try_from(received_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
         if let Some(error) = error {
-            counted.errors += 1;
-            counted.last_error = error.to_string();
+            counters.errors += 1;
+            counters.last_error = error.to_string();
         }
     }
 }
@@ -217,11 +217,11 @@ impl EndpointBuilder {
         } = self;
         let subject = format!("{}{}", group.prefix, subject.as_ref());
         let name = name.unwrap_or_else(|| subject.replace(['.', '*', '>'], "-"));
-        if !is_name(&name) {
+        if !is_valid_name(&name) {
             return Err(StartError::Name(name));
         }
         let requests = group.client.queue_subscribe(&subject, &group.queue).await?;
-        let served = Arc::new(Served {
+        let state = Arc::new(EndpointState {
             sid: requests.sid,
             info: EndpointInfo {
                 name,
@@ -229,17 +229,17 @@ impl EndpointBuilder {
                 queue_group: group.queue,
                 metadata,
             },
-            counted: Mutex::default(),
+            counters: Mutex::default(),
         });
         let mut endpoints = group.shared.endpoints.lock();
         if endpoints.stopped {
             return Err(StartError::Stopped);
         }
-        endpoints.all.push(Arc::clone(&served));
+        endpoints.all.push(Arc::clone(&state));
         drop(endpoints);
         Ok(Endpoint {
             requests,
-            served,
+            state,
             shared: group.shared,
         })
     }
@@ -249,7 +249,7 @@ impl EndpointBuilder {
 #[derive(Debug)]
 pub struct Endpoint {
     requests: Subscription,
-    served: Arc<Served>,
+    state: Arc<EndpointState>,
     shared: Arc<Shared>,
 }
 
@@ -264,8 +264,8 @@ impl Endpoint {
         Request {
             message,
             client: self.requests.client.clone(),
-            served: Arc::clone(&self.served),
-            since: Instant::now(),
+            state: Arc::clone(&self.state),
+            received_at: Instant::now(),
         }
     }
 
@@ -287,7 +287,7 @@ impl Stream for Endpoint {
 impl Drop for Endpoint {
     fn drop(&mut self) {
         let mut endpoints = self.shared.endpoints.lock();
-        endpoints.all.retain(|one| !Arc::ptr_eq(one, &self.served));
+        endpoints.all.retain(|item| !Arc::ptr_eq(item, &self.state));
     }
 }
 
@@ -296,8 +296,8 @@ impl Drop for Endpoint {
 pub struct Request {
     message: Message,
     client: Client,
-    served: Arc<Served>,
-    since: Instant,
+    state: Arc<EndpointState>,
+    received_at: Instant,
 }
 
 impl Request {
@@ -323,8 +323,11 @@ impl Request {
     ///
     /// # Errors
     /// [`RespondError`].
-    pub async fn respond(&self, answer: Result<impl AsRef<[u8]>, ServiceError>) -> Result<(), RespondError> {
-        self.respond_with_headers(answer, HeaderBlock::new()).await
+    pub async fn respond(
+        &self,
+        response: Result<impl AsRef<[u8]>, ServiceError>,
+    ) -> Result<(), RespondError> {
+        self.respond_with_headers(response, HeaderBlock::new()).await
     }
 
     /// Like [`respond`](Self::respond), with headers.
@@ -333,16 +336,16 @@ impl Request {
     /// [`RespondError`].
     pub async fn respond_with_headers(
         &self,
-        answer: Result<impl AsRef<[u8]>, ServiceError>,
+        response: Result<impl AsRef<[u8]>, ServiceError>,
         mut headers: HeaderBlock,
     ) -> Result<(), RespondError> {
-        self.served.count(self.since, answer.as_ref().err());
+        self.state.record(self.received_at, response.as_ref().err());
         let reply = self.message.reply().ok_or(RespondError::NoReply)?;
-        if let Err(error) = &answer {
+        if let Err(error) = &response {
             headers.push(ERROR, &error.status)?;
             headers.push(ERROR_CODE, &error.code.to_string())?;
         }
-        let payload = answer.as_ref().map_or(&[][..], AsRef::as_ref);
+        let payload = response.as_ref().map_or(&[][..], AsRef::as_ref);
         Ok(self.client.publish_with_headers(reply, &headers, payload).await?)
     }
 }

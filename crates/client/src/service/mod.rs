@@ -36,7 +36,7 @@ pub use report::{EndpointInfo, EndpointStats, Info, Ping, Stats};
 /// Prefix of the discovery subjects.
 const PREFIX: &str = "$SRV";
 /// Default queue group of endpoints.
-const QUEUE: &str = "q";
+const DEFAULT_QUEUE_GROUP: &str = "q";
 
 /// An error while starting a service or an endpoint.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ impl ServiceExt for Client {
             client: self.clone(),
             description: String::new(),
             metadata: BTreeMap::new(),
-            queue: QUEUE.into(),
+            queue: DEFAULT_QUEUE_GROUP.into(),
         }
     }
 }
@@ -114,10 +114,10 @@ impl ServiceBuilder {
         version: impl Into<String>,
     ) -> Result<Service, StartError> {
         let (name, version) = (name.into(), version.into());
-        if !is_name(&name) {
+        if !is_valid_name(&name) {
             return Err(StartError::Name(name));
         }
-        if !is_version(&version) {
+        if !is_valid_version(&version) {
             return Err(StartError::Version(version));
         }
         let identity = report::Identity {
@@ -132,7 +132,7 @@ impl ServiceBuilder {
             started: crate::jetstream::timestamp(std::time::SystemTime::now()),
             endpoints: Mutex::default(),
         });
-        let task = answer(self.client.clone(), Arc::clone(&shared)).await?;
+        let task = spawn_discovery(self.client.clone(), Arc::clone(&shared)).await?;
         Ok(Service {
             group: Group::new(self.client, shared, self.queue),
             task,
@@ -140,7 +140,7 @@ impl ServiceBuilder {
     }
 }
 
-pub(crate) fn is_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     !name.is_empty()
         && name
             .bytes()
@@ -148,7 +148,7 @@ pub(crate) fn is_name(name: &str) -> bool {
 }
 
 /// Whether `version` is `MAJOR.MINOR.PATCH`, optionally followed by a `-` or `+` suffix.
-fn is_version(version: &str) -> bool {
+fn is_valid_version(version: &str) -> bool {
     let core = version.split(['-', '+']).next().unwrap_or_default();
     let parts: Vec<&str> = core.split('.').collect();
     let number = |part: &&str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
@@ -167,12 +167,12 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Endpoints {
     stopped: bool,
-    all: Vec<Arc<endpoint::Served>>,
+    all: Vec<Arc<endpoint::EndpointState>>,
 }
 
 /// Subscribes to the discovery subjects and spawns a task that responds to them.
-async fn answer(client: Client, shared: Arc<Shared>) -> Result<AbortHandle, StartError> {
-    let mut asked = futures_util::stream::SelectAll::new();
+async fn spawn_discovery(client: Client, shared: Arc<Shared>) -> Result<AbortHandle, StartError> {
+    let mut requests = futures_util::stream::SelectAll::new();
     let report::Identity { name, id, .. } = &shared.identity;
     for verb in ["PING", "INFO", "STATS"] {
         for subject in [
@@ -180,14 +180,14 @@ async fn answer(client: Client, shared: Arc<Shared>) -> Result<AbortHandle, Star
             format!("{PREFIX}.{verb}.{name}"),
             format!("{PREFIX}.{verb}.{name}.{id}"),
         ] {
-            asked.push(client.subscribe(subject).await?);
+            requests.push(client.subscribe(subject).await?);
         }
     }
     let task = tokio::spawn(async move {
-        while let Some(message) = asked.next().await {
+        while let Some(message) = requests.next().await {
             if let Some(reply) = message.reply() {
                 // Ignore errors: the requester may be gone, and closing the client ends this loop anyway.
-                drop(client.publish(reply, shared.report(&message)).await);
+                drop(client.publish(reply, shared.discovery_response(&message)).await);
             }
         }
     });
@@ -195,8 +195,8 @@ async fn answer(client: Client, shared: Arc<Shared>) -> Result<AbortHandle, Star
 }
 
 impl Shared {
-    fn report(&self, asked: &Message) -> Vec<u8> {
-        let subject = asked.subject();
+    fn discovery_response(&self, request: &Message) -> Vec<u8> {
+        let subject = request.subject();
         let json = match subject.split('.').nth(1) {
             Some("INFO") => serde_json::to_vec(&self.info()),
             Some("STATS") => serde_json::to_vec(&self.stats()),
@@ -283,11 +283,11 @@ impl Service {
         };
         let client = &self.group.client;
         for endpoint in &endpoints {
-            client.shared().stop(endpoint.sid);
+            client.shared().send_unsub(endpoint.sid);
         }
         let flushed = client.flush().await;
         for endpoint in &endpoints {
-            client.shared().forget(endpoint.sid);
+            client.shared().remove_subscription(endpoint.sid);
         }
         flushed
     }
@@ -305,12 +305,12 @@ mod tests {
 
     #[test]
     fn names_and_versions() {
-        assert!(is_name("a-B_9") && !is_name("") && !is_name("a.b"));
+        assert!(is_valid_name("a-B_9") && !is_valid_name("") && !is_valid_name("a.b"));
         for version in ["1.2.3", "0.0.1-rc.1", "1.2.3+build"] {
-            assert!(is_version(version), "{version}");
+            assert!(is_valid_version(version), "{version}");
         }
         for version in ["", "1", "1.2", "1.2.x", "v1.2.3", "1.2.3.4"] {
-            assert!(!is_version(version), "{version}");
+            assert!(!is_valid_version(version), "{version}");
         }
     }
 }

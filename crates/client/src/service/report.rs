@@ -13,7 +13,7 @@ pub(super) struct Identity {
     pub(super) metadata: BTreeMap<String, String>,
 }
 
-macro_rules! answers {
+macro_rules! discovery_responses {
     ($( $(#[$meta:meta])* $name:ident, $kind:literal, { $( $(#[$fmeta:meta])* $field:ident : $ty:ty, )* } )*) => {
         $(
             $(#[$meta])*
@@ -52,7 +52,7 @@ macro_rules! answers {
     };
 }
 
-answers! {
+discovery_responses! {
     /// The response to a ping.
     Ping, "ping", {}
 

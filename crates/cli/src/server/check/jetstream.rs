@@ -11,27 +11,27 @@ use super::thresholds::Thresholds;
 use super::{seconds, threshold};
 use crate::kv::bucket::{self, Kind};
 use crate::server::report::percent;
-use crate::session::{Session, typed};
-use crate::values::{now, ratio};
+use crate::session::{Session, from_value};
+use crate::values::{now, to_f64};
 use crate::view::human;
 
 pub(super) async fn run(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let args = &session.args;
     match outcome.suite {
         "stream" => {
-            let info = crate::stream::info(session, args.need("stream")?).await?;
-            let info: StreamInfo = typed(&info)?;
+            let info = crate::stream::info(session, args.require("stream")?).await?;
+            let info: StreamInfo = from_value(&info)?;
             let limits = Thresholds::new(Some(args), &info.config.metadata);
             stream(&limits, outcome, &info)
         }
         "consumer" => {
             let call = format!(
                 "CONSUMER.INFO.{}.{}",
-                args.need("stream")?,
-                args.need("consumer")?
+                args.require("stream")?,
+                args.require("consumer")?
             );
             let info = session.api(&call, &Value::Null).await?;
-            let info: ConsumerInfo = typed(&info)?;
+            let info: ConsumerInfo = from_value(&info)?;
             let limits = Thresholds::new(Some(args), &info.config.metadata);
             consumer(&limits, outcome, &info)
         }
@@ -46,7 +46,7 @@ pub(crate) fn stream(
     info: &StreamInfo,
 ) -> anyhow::Result<()> {
     replicas(limits, outcome, info)?;
-    let messages = ratio(info.state.messages);
+    let messages = to_f64(info.state.messages);
     let (warning, critical) = (limits.count("msgs-warn")?, limits.count("msgs-critical")?);
     if warning > 0.0 || critical > 0.0 {
         let help = "Messages stored in the stream";
@@ -60,15 +60,15 @@ pub(crate) fn stream(
         });
         let text = format!("{} messages", info.state.messages);
         match messages {
-            few if critical > 0.0 && few <= critical => outcome.critical(text),
-            few if warning > 0.0 && few <= warning => outcome.warn(text),
+            count_value if critical > 0.0 && count_value <= critical => outcome.critical(text),
+            count_value if warning > 0.0 && count_value <= warning => outcome.warn(text),
             _ => outcome.ok(text),
         }
     }
     let (warning, critical) = (limits.count("subjects-warn")?, limits.count("subjects-critical")?);
     if warning > 0.0 || critical > 0.0 {
         let (value, help) = (
-            ratio(info.state.num_subjects),
+            to_f64(info.state.num_subjects),
             "Number of subjects stored in the stream",
         );
         outcome.metrics.push(Metric {
@@ -81,7 +81,7 @@ pub(crate) fn stream(
         });
         let text = format!("{} subjects", info.state.num_subjects);
         // If warning < critical, the thresholds are upper bounds; otherwise they are lower bounds.
-        let is_beyond = |limit: f64| {
+        let is_exceeded = |limit: f64| {
             if warning < critical {
                 value >= limit
             } else {
@@ -89,8 +89,8 @@ pub(crate) fn stream(
             }
         };
         match () {
-            () if is_beyond(critical) => outcome.critical(text),
-            () if is_beyond(warning) => outcome.warn(text),
+            () if is_exceeded(critical) => outcome.critical(text),
+            () if is_exceeded(warning) => outcome.warn(text),
             () => outcome.ok(text),
         }
     }
@@ -111,7 +111,7 @@ fn replicas(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) -
         return Ok(());
     }
     let peers = group.replicas.len() as u64 + 1;
-    if expected > 0.0 && ratio(peers) != expected {
+    if expected > 0.0 && to_f64(peers) != expected {
         outcome.critical(format!("Expected {expected} replicas got {peers}"));
     } else {
         outcome.ok(format!("{peers} peers"));
@@ -124,12 +124,12 @@ fn replicas(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) -
     let lagged = group
         .replicas
         .iter()
-        .filter(|peer| lag > 0.0 && ratio(peer.lag) > lag)
+        .filter(|peer| lag > 0.0 && to_f64(peer.lag) > lag)
         .count();
     let inactive = group
         .replicas
         .iter()
-        .filter(|peer| seen > 0.0 && ratio(peer.active.as_u64()) / 1e9 > seen)
+        .filter(|peer| seen > 0.0 && to_f64(peer.active.as_u64()) / 1e9 > seen)
         .count();
     for (count, what) in [(offline, "offline"), (lagged, "lagged"), (inactive, "inactive")] {
         if count > 0 {
@@ -140,20 +140,20 @@ fn replicas(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) -
 }
 
 fn sources(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) -> anyhow::Result<()> {
-    let (least, most) = (limits.count("min-sources")?, limits.count("max-sources")?);
+    let (min, max) = (limits.count("min-sources")?, limits.count("max-sources")?);
     let (lag, seen) = (limits.count("lag-critical")?, limits.seconds("seen-critical")?);
-    let count = ratio(info.sources.len() as u64);
+    let count = to_f64(info.sources.len() as u64);
     let help = "Number of sources being consumed by this stream";
     outcome.metrics.push(Metric {
         name: "sources",
         value: count,
-        warning: least,
-        critical: most,
+        warning: min,
+        critical: max,
         help,
         ..Metric::default()
     });
     let text = format!("{count} sources");
-    if count < least || (most > 0.0 && count > most) {
+    if count < min || (max > 0.0 && count > max) {
         outcome.critical(text);
     } else {
         outcome.ok(text);
@@ -165,8 +165,8 @@ fn sources(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) ->
         outcome.critical("not mirrored");
     }
     for source in info.sources.iter().chain(&info.mirror) {
-        let active = ratio(source.active.as_u64()) / 1e9;
-        if lag > 0.0 && ratio(source.lag) >= lag {
+        let active = to_f64(source.active.as_u64()) / 1e9;
+        if lag > 0.0 && to_f64(source.lag) >= lag {
             outcome.critical(format!("{} Lag {}", source.name, source.lag));
         } else if seen > 0.0 && (active >= seen || source.active.0 < 0) {
             outcome.critical(format!("{} Seen {}", source.name, source.active));
@@ -182,8 +182,8 @@ pub(crate) fn consumer(
     outcome: &mut Outcome,
     info: &ConsumerInfo,
 ) -> anyhow::Result<()> {
-    let count = |count: i64| ratio(count.unsigned_abs());
-    let (acks, pulls, again) = (
+    let count = |count: i64| to_f64(count.unsigned_abs());
+    let (acks, pulls, redelivered) = (
         count(info.num_ack_pending),
         count(info.num_waiting),
         count(info.num_redelivered),
@@ -193,14 +193,14 @@ pub(crate) fn consumer(
         ("pull_waiting", pulls, "waiting-critical", "Waiting Pulls"),
         (
             "pending",
-            ratio(info.num_pending),
+            to_f64(info.num_pending),
             "unprocessed-critical",
             "Unprocessed Messages",
         ),
-        ("redelivered", again, "redelivery-critical", "Redelivered"),
+        ("redelivered", redelivered, "redelivery-critical", "Redelivered"),
     ] {
         let critical = limits.count(flag)?;
-        outcome.measure(
+        outcome.add_metric(
             name,
             value,
             0.0,
@@ -209,7 +209,7 @@ pub(crate) fn consumer(
             "Messages or pulls of the consumer",
         );
         if critical > 0.0 {
-            outcome.judge(value, 0.0, critical, format!("{what}: {value}"));
+            outcome.check_thresholds(value, 0.0, critical, format!("{what}: {value}"));
         }
     }
     let (delivered, acked) = (info.delivered.last_active, info.ack_floor.last_active);
@@ -221,7 +221,7 @@ pub(crate) fn consumer(
         ["No deliveries", "Last delivery"],
     )?;
     activity(limits, outcome, "last_ack", acked, ["No acks", "Last ack"])?;
-    if limits.on("pinned") {
+    if limits.is_on("pinned") {
         let pinned = info
             .priority_groups
             .iter()
@@ -255,10 +255,10 @@ fn activity(
         return Ok(());
     };
     let ago = human::since(at, now());
-    let value = ratio(ago.as_u64()) / 1e9;
-    outcome.measure(name, value, 0.0, critical, "s", "Seconds since then");
+    let value = to_f64(ago.as_u64()) / 1e9;
+    outcome.add_metric(name, value, 0.0, critical, "s", "Seconds since then");
     if critical > 0.0 {
-        outcome.judge(
+        outcome.check_thresholds(
             value,
             0.0,
             critical,
@@ -270,12 +270,12 @@ fn activity(
 
 async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let args = &session.args;
-    let name = args.need("bucket")?;
-    let info: StreamInfo = typed(&bucket::info(session, Kind::Values, name).await?)?;
+    let name = args.require("bucket")?;
+    let info: StreamInfo = from_value(&bucket::info(session, Kind::KeyValue, name).await?)?;
     outcome.ok(format!("bucket {name}"));
-    let value = ratio(info.state.messages);
+    let value = to_f64(info.state.messages);
     let limit = |flag: &str| -> anyhow::Result<f64> {
-        Ok(args.number(flag)?.map_or(-1.0, |n| ratio(n.unsigned_abs())))
+        Ok(args.number(flag)?.map_or(-1.0, |n| to_f64(n.unsigned_abs())))
     };
     let (warning, critical) = (limit("values-warn")?, limit("values-critical")?);
     let help = "How many values are stored in the bucket";
@@ -289,7 +289,7 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         ..Metric::default()
     });
     if warning >= 0.0 || critical >= 0.0 {
-        let is_beyond = |limit: f64| {
+        let is_exceeded = |limit: f64| {
             limit >= 0.0
                 && if critical < warning {
                     value <= limit
@@ -299,14 +299,14 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         };
         let text = format!("{value} values");
         match () {
-            () if is_beyond(critical) => outcome.critical(text),
-            () if is_beyond(warning) => outcome.warn(text),
+            () if is_exceeded(critical) => outcome.critical(text),
+            () if is_exceeded(warning) => outcome.warn(text),
             () => outcome.ok(text),
         }
     }
-    if let Some(key) = args.filled("key") {
-        let which = json!({"last_by_subj": format!("$KV.{name}.{key}")});
-        let found = session.api(&format!("STREAM.MSG.GET.KV_{name}"), &which).await;
+    if let Some(key) = args.non_empty("key") {
+        let request = json!({"last_by_subj": format!("$KV.{name}.{key}")});
+        let found = session.api(&format!("STREAM.MSG.GET.KV_{name}"), &request).await;
         // A delete marker has headers and no payload.
         match found {
             Ok(found) if found["message"]["hdrs"].is_null() || !found["message"]["data"].is_null() => {
@@ -316,7 +316,7 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
             Err(_) => outcome.critical(format!("key {key} not found")),
         }
     }
-    let bytes = ratio(info.state.bytes);
+    let bytes = to_f64(info.state.bytes);
     outcome.metrics.push(Metric {
         name: "bytes",
         value: bytes,
@@ -328,7 +328,7 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
 }
 
 async fn account(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let info: AccountInfo = typed(&session.api("INFO", &Value::Null).await?)?;
+    let info: AccountInfo = from_value(&session.api("INFO", &Value::Null).await?)?;
     let limits = &info.limits;
     for (names, unit, flag, used, limit) in [
         (
@@ -363,9 +363,9 @@ async fn account(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
         let warning = threshold(session, &format!("{flag}-warn"))?;
         let critical = threshold(session, &format!("{flag}-critical"))?;
         let share = percent(used, u64::try_from(limit).unwrap_or(0));
-        let value = ratio(share.unsigned_abs());
-        outcome.measure(names[0], ratio(used), 0.0, 0.0, unit, "JetStream resource usage");
-        outcome.measure(
+        let value = to_f64(share.unsigned_abs());
+        outcome.add_metric(names[0], to_f64(used), 0.0, 0.0, unit, "JetStream resource usage");
+        outcome.add_metric(
             names[1],
             value,
             warning,
@@ -384,8 +384,8 @@ async fn account(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
     if session.args.switch("replicas") == Some(false) {
         return Ok(());
     }
-    let streams = session.pages("STREAM.LIST", json!({}), "streams").await?;
-    let streams: anyhow::Result<Vec<StreamInfo>> = streams.iter().map(typed).collect();
+    let streams = session.api_paged("STREAM.LIST", json!({}), "streams").await?;
+    let streams: anyhow::Result<Vec<StreamInfo>> = streams.iter().map(from_value).collect();
     health(session, outcome, &streams?)
 }
 
@@ -415,11 +415,11 @@ fn state(stream: &StreamInfo, lag: f64, seen: f64) -> usize {
         () if seen > 0.0
             && replicas
                 .iter()
-                .any(|peer| ratio(peer.active.as_u64()) / 1e9 > seen) =>
+                .any(|peer| to_f64(peer.active.as_u64()) / 1e9 > seen) =>
         {
             4
         }
-        () if lag > 0.0 && replicas.iter().any(|peer| ratio(peer.lag) > lag) => 3,
+        () if lag > 0.0 && replicas.iter().any(|peer| to_f64(peer.lag) > lag) => 3,
         () => 0,
     }
 }
@@ -438,7 +438,7 @@ fn health(session: &Session, outcome: &mut Outcome, streams: &[StreamInfo]) -> a
             "replicas_not_seen" => (seen, "s"),
             _ => (0.0, ""),
         };
-        outcome.measure(name, ratio(count), 0.0, critical, unit, help);
+        outcome.add_metric(name, to_f64(count), 0.0, critical, unit, help);
     }
     let unhealthy: u64 = counts[1..].iter().sum();
     if unhealthy > 0 {

@@ -17,24 +17,24 @@ use regex::bytes::Regex;
 use serde_json::Value;
 
 use crate::session::Session;
-use crate::values::{now, ratio};
-use crate::view::{human, say};
+use crate::values::{now, to_f64};
+use crate::view::{human, outln};
 
 /// A duration threshold in seconds; 0 if unset.
 pub(super) fn seconds(session: &Session, flag: &str) -> anyhow::Result<f64> {
     let time = session.args.duration(flag)?.map_or(0, Nanos::as_u64);
-    Ok(ratio(time) / 1e9)
+    Ok(to_f64(time) / 1e9)
 }
 
 /// A numeric threshold; 0 if unset.
 pub(super) fn threshold(session: &Session, flag: &str) -> anyhow::Result<f64> {
-    Ok(ratio(session.args.count(flag)?.unwrap_or(0)))
+    Ok(to_f64(session.args.count(flag)?.unwrap_or(0)))
 }
 
 /// Runs the check `path` and prints its result.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCode> {
     let args = &session.args;
-    let name = |flag: &str, otherwise: &str| args.filled(flag).unwrap_or(otherwise).to_owned();
+    let name = |flag: &str, default: &str| args.non_empty(flag).unwrap_or(default).to_owned();
     let mut outcome = match path.trim_start_matches("server check ") {
         "connection" => Outcome::new("Connection", "connection"),
         "stream" => Outcome::new(name("stream", "Stream"), "stream"),
@@ -56,7 +56,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         ),
         _ => bail!("{path} is not implemented"),
     };
-    let done = match outcome.suite {
+    let result = match outcome.suite {
         "connection" => connection(session, &mut outcome).await,
         "message" => message(session, &mut outcome).await,
         "request" => request(session, &mut outcome).await,
@@ -65,7 +65,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         "meta" => system::meta(session, &mut outcome).await,
         _ => jetstream::run(session, &mut outcome).await,
     };
-    if let Err(error) = done {
+    if let Err(error) = result {
         outcome.critical(format!("{error:#}"));
     }
     let format = if session.out.json {
@@ -74,29 +74,29 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<ExitCod
         args.text("format").unwrap_or("nagios")
     };
     let (text, code) = outcome.render(format, &name("namespace", "nats_server_check"))?;
-    match args.filled("outfile") {
+    match args.non_empty("outfile") {
         Some(file) => std::fs::write(file, text + "\n").with_context(|| file.to_owned())?,
-        None => say!(session, "{}", text.trim_end())?,
+        None => outln!(session, "{}", text.trim_end())?,
     }
     Ok(code.into())
 }
 
 async fn connection(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let client = session.client().await?;
-    let connected = begun.elapsed();
-    let begun = Instant::now();
+    let connected = started.elapsed();
+    let started = Instant::now();
     client.flush().await?;
-    let rtt = begun.elapsed();
+    let rtt = started.elapsed();
     let inbox = client.new_inbox();
     let mut echo = client.subscribe(&inbox).await?;
-    let begun = Instant::now();
+    let started = Instant::now();
     client.publish(&inbox, "echo").await?;
     let reply = tokio::time::timeout(session.timeout, echo.next())
         .await
         .context("the server did not echo in time")?;
     reply.context("the connection was lost")?;
-    let echoed = begun.elapsed();
+    let echoed = started.elapsed();
     for (name, time, flag, what, help) in [
         (
             "connect_time",
@@ -125,7 +125,7 @@ async fn connection(session: &Session, outcome: &mut Outcome) -> anyhow::Result<
             unit: "s",
             help,
         });
-        outcome.judge(value, warning, critical, format!("{what} {time:?}"));
+        outcome.check_thresholds(value, warning, critical, format!("{what} {time:?}"));
     }
     Ok(())
 }
@@ -133,14 +133,14 @@ async fn connection(session: &Session, outcome: &mut Outcome) -> anyhow::Result<
 async fn message(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     use base64::Engine;
     let args = &session.args;
-    let (stream, subject) = (args.need("stream")?, args.need("subject")?);
-    let which = serde_json::json!({"last_by_subj": subject});
-    let stored = session.api(&format!("STREAM.MSG.GET.{stream}"), &which).await?;
+    let (stream, subject) = (args.require("stream")?, args.require("subject")?);
+    let request = serde_json::json!({"last_by_subj": subject});
+    let stored = session.api(&format!("STREAM.MSG.GET.{stream}"), &request).await?;
     let message = &stored["message"];
     let payload = message["data"].as_str().unwrap_or_default();
     let payload = base64::engine::general_purpose::STANDARD.decode(payload)?;
     let mut time = GoTime::parse(message["time"].as_str().unwrap_or_default()).unwrap_or_default();
-    if args.on("body-timestamp") {
+    if args.is_on("body-timestamp") {
         let text = String::from_utf8_lossy(&payload);
         time = GoTime(
             text.trim()
@@ -150,7 +150,7 @@ async fn message(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
         );
     }
     let age = human::since(time, now());
-    let value = ratio(age.as_u64()) / 1e9;
+    let value = to_f64(age.as_u64()) / 1e9;
     let (warning, critical) = (seconds(session, "age-warn")?, seconds(session, "age-critical")?);
     let help = "The age of the message";
     outcome.metrics.push(Metric {
@@ -161,7 +161,7 @@ async fn message(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
         unit: "s",
         help,
     });
-    let (size, help) = (ratio(payload.len() as u64), "The size of the message");
+    let (size, help) = (to_f64(payload.len() as u64), "The size of the message");
     outcome.metrics.push(Metric {
         name: "size",
         value: size,
@@ -169,8 +169,8 @@ async fn message(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
         help,
         ..Metric::default()
     });
-    outcome.judge(value, warning, critical, format!("{} old", human::duration(age)));
-    let pattern = Regex::new(args.filled("content").unwrap_or("."))?;
+    outcome.check_thresholds(value, warning, critical, format!("{} old", human::duration(age)));
+    let pattern = Regex::new(args.non_empty("content").unwrap_or("."))?;
     if args.given("content") && !pattern.is_match(&payload) {
         outcome.critical(format!("does not match {pattern}"));
     }
@@ -183,15 +183,19 @@ async fn request(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
     for (name, value) in args.pairs("headers")? {
         headers.push(&name, value.as_str().unwrap_or_default())?;
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let reply = session
-        .request_with(args.need("subject")?, &headers, args.owned("payload").as_bytes())
+        .request_with(
+            args.require("subject")?,
+            &headers,
+            args.string("payload").as_bytes(),
+        )
         .await;
     let (warning, critical) = (
         seconds(session, "response-warn")?,
         seconds(session, "response-critical")?,
     );
-    let value = begun.elapsed().as_secs_f64();
+    let value = started.elapsed().as_secs_f64();
     let help = "How long the request took";
     outcome.metrics.push(Metric {
         name: "time",
@@ -202,7 +206,7 @@ async fn request(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
         help,
     });
     let reply = reply.context("could not send request")?;
-    if let Some(pattern) = args.filled("match-payload").map(Regex::new).transpose()?
+    if let Some(pattern) = args.non_empty("match-payload").map(Regex::new).transpose()?
         && !pattern.is_match(reply.payload())
     {
         outcome.critical("response does not match regexp");
@@ -213,18 +217,18 @@ async fn request(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
             outcome.critical(format!("invalid header {name:?} = {found:?}"));
         }
     }
-    outcome.judge(
+    outcome.check_thresholds(
         value,
         warning,
         critical,
-        format!("response took {:?}", begun.elapsed()),
+        format!("response took {:?}", started.elapsed()),
     );
     Ok(())
 }
 
 /// Checks the expiry of a credentials file.
 fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let file = session.args.need("credential")?;
+    let file = session.args.require("credential")?;
     let text = std::fs::read_to_string(file).context("credential not accessible")?;
     let token = text
         .lines()
@@ -244,7 +248,7 @@ fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let value = if expires == 0 {
         0.0
     } else {
-        ratio(u64::try_from(left).unwrap_or(0))
+        to_f64(u64::try_from(left).unwrap_or(0))
     };
     let help = "Expiry time in seconds";
     outcome.metrics.push(Metric {

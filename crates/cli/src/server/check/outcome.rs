@@ -48,7 +48,7 @@ pub(crate) struct Outcome {
     pub(crate) suite: &'static str,
     pub(crate) criticals: Vec<String>,
     pub(crate) warnings: Vec<String>,
-    pub(crate) fine: Vec<String>,
+    pub(crate) oks: Vec<String>,
     pub(crate) metrics: Vec<Metric>,
 }
 
@@ -62,7 +62,7 @@ impl Outcome {
     }
 
     /// Adds a measured value with its thresholds.
-    pub(crate) fn measure(
+    pub(crate) fn add_metric(
         &mut self,
         name: &'static str,
         value: f64,
@@ -90,11 +90,11 @@ impl Outcome {
     }
 
     pub(crate) fn ok(&mut self, text: impl Into<String>) {
-        self.fine.push(text.into());
+        self.oks.push(text.into());
     }
 
     /// Records `shown` as critical, warning or OK, by comparing `value` with the thresholds. A threshold of 0 is unset.
-    pub(crate) fn judge(&mut self, value: f64, warning: f64, critical: f64, shown: String) {
+    pub(crate) fn check_thresholds(&mut self, value: f64, warning: f64, critical: f64, shown: String) {
         if critical > 0.0 && value >= critical {
             self.critical(shown);
         } else if warning > 0.0 && value >= warning {
@@ -130,7 +130,7 @@ impl Outcome {
         for (kind, texts) in [
             ("Crit", &self.criticals),
             ("Warn", &self.warnings),
-            ("OK", &self.fine),
+            ("OK", &self.oks),
         ] {
             parts.extend(texts.iter().map(|text| format!("{kind}:{text}")));
         }
@@ -142,15 +142,15 @@ impl Outcome {
     }
 
     fn json(&self) -> Value {
-        let mut whole =
+        let mut object =
             json!({"status": self.status().1, "check_suite": self.suite, "check_name": self.name});
         for (key, texts) in [
             ("warning", &self.warnings),
             ("critical", &self.criticals),
-            ("ok", &self.fine),
+            ("ok", &self.oks),
         ] {
             if !texts.is_empty() {
-                whole[key] = texts.clone().into();
+                object[key] = texts.clone().into();
             }
         }
         let metric = |metric: &Metric| {
@@ -168,13 +168,13 @@ impl Outcome {
             }
             Value::Object(fields)
         };
-        whole["perf_data"] = self.metrics.iter().map(metric).collect();
-        whole
+        object["perf_data"] = self.metrics.iter().map(metric).collect();
+        object
     }
 
     fn prometheus(&self, namespace: &str) -> String {
         let item = self.name.replace('"', ".");
-        let (code, word) = self.status();
+        let (code, label) = self.status();
         let mut families: Vec<(String, String)> = Vec::new();
         for metric in &self.metrics {
             let name = format!("{namespace}_{}_{}", self.suite, metric.name);
@@ -196,7 +196,7 @@ impl Outcome {
         );
         families.push((
             name.clone(),
-            format!("{help}{name}{{item=\"{item}\",status=\"{word}\"}} {code}\n"),
+            format!("{help}{name}{{item=\"{item}\",status=\"{label}\"}} {code}\n"),
         ));
         families.sort_unstable();
         families.into_iter().map(|(_, text)| text).collect()
@@ -206,7 +206,7 @@ impl Outcome {
         let mut text = format!("{}: {}\n", self.name, self.status().1);
         let mut findings = Table::new("", &["Status", "Message"]);
         for (kind, texts) in [
-            ("OK", &self.fine),
+            ("OK", &self.oks),
             ("Warning", &self.warnings),
             ("Critical", &self.criticals),
         ] {
@@ -248,7 +248,7 @@ impl Outcome {
 /// Converts to a JSON number, using an integer if there is no fraction.
 fn number(value: f64) -> Value {
     if value.fract() == 0.0 && value.abs() < 9e15 {
-        crate::values::whole(value).into()
+        crate::values::truncate(value).into()
     } else {
         value.into()
     }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn as_monitoring_systems_read_it() {
+    fn output_formats() {
         let (text, code) = outcome().render("nagios", "").unwrap();
         assert_eq!(
             text,
@@ -304,12 +304,12 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_decides() {
+    fn most_severe_finding_sets_the_status() {
         let mut outcome = Outcome::new("a", "b");
         assert_eq!(outcome.status().0, 0);
-        outcome.judge(5.0, 4.0, 6.0, "5".into());
+        outcome.check_thresholds(5.0, 4.0, 6.0, "5".into());
         assert_eq!(outcome.status().0, 1);
-        outcome.judge(7.0, 4.0, 6.0, "7".into());
+        outcome.check_thresholds(7.0, 4.0, 6.0, "7".into());
         assert_eq!(outcome.status().0, 2);
     }
 }

@@ -6,19 +6,19 @@ use serde_json::{Value, json};
 
 use super::outcome::Outcome;
 use super::{number, seconds, threshold};
-use crate::server::report::ask;
-use crate::server::system::{nothing, one};
+use crate::server::report::gather_endpoint;
+use crate::server::system::{empty_body, request_one};
 use crate::session::Session;
-use crate::values::ratio;
+use crate::values::to_f64;
 use crate::view::human;
 
 pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let args = &session.args;
-    let answer = one(session, args.need("name")?, "VARZ", nothing())
+    let response = request_one(session, args.require("name")?, "VARZ", empty_body())
         .await
         .context("varz failed")?;
-    let varz = &answer["data"];
-    for (flag, is_so, what) in [
+    let varz = &response["data"];
+    for (flag, condition, what) in [
         (
             "js-required",
             varz["jetstream"]["config"].is_object(),
@@ -27,7 +27,7 @@ pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::
         ("tls-required", varz["tls_required"] == true, "TLS"),
         ("auth-required", varz["auth_required"] == true, "Authentication"),
     ] {
-        match (args.on(flag), is_so) {
+        match (args.is_on(flag), condition) {
             (false, _) => {}
             (true, true) => outcome.ok(format!("{what} required")),
             (true, false) => outcome.critical(format!("{what} not required")),
@@ -44,15 +44,15 @@ pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::
         let value = number(&varz[name]);
         let warning = threshold(session, &format!("{flag}-warn"))?;
         let critical = threshold(session, &format!("{flag}-critical"))?;
-        outcome.measure(name, value, warning, critical, unit, help);
+        outcome.add_metric(name, value, warning, critical, unit, help);
         let text = format!("{name} {value:.2}");
         if warning == 0.0 && critical == 0.0 {
             continue;
         }
         if critical >= warning {
-            outcome.judge(value, warning, critical, text);
+            outcome.check_thresholds(value, warning, critical, text);
         } else if matches!(flag, "conn" | "subs") {
-            at_least(outcome, value, warning, critical, text);
+            check_lower_bounds(outcome, value, warning, critical, text);
         } else {
             outcome.critical(format!("{name} invalid thresholds"));
         }
@@ -61,10 +61,10 @@ pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::
 }
 
 /// Checks a value against thresholds that are lower bounds.
-fn at_least(outcome: &mut Outcome, value: f64, warning: f64, critical: f64, text: String) {
+fn check_lower_bounds(outcome: &mut Outcome, value: f64, warning: f64, critical: f64, text: String) {
     match value {
-        few if few <= critical => outcome.critical(text),
-        few if few <= warning => outcome.warn(text),
+        actual if actual <= critical => outcome.critical(text),
+        actual if actual <= warning => outcome.warn(text),
         _ => outcome.ok(text),
     }
 }
@@ -72,14 +72,14 @@ fn at_least(outcome: &mut Outcome, value: f64, warning: f64, critical: f64, text
 fn uptime(session: &Session, outcome: &mut Outcome, varz: &Value) -> anyhow::Result<()> {
     let time = |name: &str| GoTime::parse(varz[name].as_str().unwrap_or_default()).unwrap_or_default();
     let up = human::since(time("start"), time("now"));
-    let value = ratio(up.as_u64()) / 1e9;
+    let value = to_f64(up.as_u64()) / 1e9;
     let warning = seconds(session, "uptime-warn")?;
     let critical = seconds(session, "uptime-critical")?;
     let help = "NATS Server uptime in seconds";
-    outcome.measure("uptime", value, warning, critical, "s", help);
+    outcome.add_metric("uptime", value, warning, critical, "s", help);
     if (warning, critical) != (0.0, 0.0) {
         let text = format!("Up {}", human::duration(up));
-        at_least(outcome, value, warning, critical, text);
+        check_lower_bounds(outcome, value, warning, critical, text);
     }
     Ok(())
 }
@@ -94,7 +94,7 @@ fn certificates(session: &Session, outcome: &mut Outcome, varz: &Value) -> anyho
     }
     let now = GoTime::parse(varz["now"].as_str().unwrap_or_default()).unwrap_or_default();
     let mut found = false;
-    for (what, place) in [
+    for (what, listener) in [
         ("server", varz),
         ("cluster", &varz["cluster"]),
         ("gateway", &varz["gateway"]),
@@ -103,16 +103,16 @@ fn certificates(session: &Session, outcome: &mut Outcome, varz: &Value) -> anyho
         ("websocket", &varz["websocket"]),
     ] {
         let expires =
-            GoTime::parse(place["tls_cert_not_after"].as_str().unwrap_or_default()).unwrap_or_default();
+            GoTime::parse(listener["tls_cert_not_after"].as_str().unwrap_or_default()).unwrap_or_default();
         if expires.is_zero() {
             continue;
         }
         found = true;
-        let left = ratio(u64::try_from(expires.0 - now.0).unwrap_or(0)) / 1e9;
+        let left = to_f64(u64::try_from(expires.0 - now.0).unwrap_or(0)) / 1e9;
         let text = format!("{what} TLS certificate expires at {expires}");
         match left {
-            short if short <= critical => outcome.critical(text),
-            short if short <= warning => outcome.warn(text),
+            remaining if remaining <= critical => outcome.critical(text),
+            remaining if remaining <= warning => outcome.warn(text),
             _ => outcome.ok(text),
         }
     }
@@ -123,10 +123,10 @@ fn certificates(session: &Session, outcome: &mut Outcome, varz: &Value) -> anyho
 }
 
 pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let answers = ask(session, "JSZ", &json!({"leader_only": true}))
+    let responses = gather_endpoint(session, "JSZ", &json!({"leader_only": true}))
         .await
         .context("JSZ API request failed")?;
-    let group = &answers[0]["data"]["meta_cluster"];
+    let group = &responses[0]["data"]["meta_cluster"];
     let leader = group["leader"].as_str().unwrap_or_default();
     if !group.is_object() || leader.is_empty() {
         bail!(if group.is_object() {
@@ -136,9 +136,9 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
         });
     }
     let replicas: Vec<&Value> = group["replicas"].as_array().into_iter().flatten().collect();
-    let peers = ratio(replicas.len() as u64 + 1);
+    let peers = to_f64(replicas.len() as u64 + 1);
     let expected = threshold(session, "expect")?;
-    outcome.measure("peers", peers, expected, expected, "", "Configured RAFT peers");
+    outcome.add_metric("peers", peers, expected, expected, "", "Configured RAFT peers");
     if expected > 0.0 && (peers - expected).abs() > 0.5 {
         outcome.critical(format!("{peers} peers of expected {expected}"));
     }
@@ -146,7 +146,7 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
         threshold(session, "lag-critical")?,
         seconds(session, "seen-critical")?,
     );
-    let count = |is_so: &dyn Fn(&Value) -> bool| replicas.iter().filter(|peer| is_so(peer)).count();
+    let count = |condition: &dyn Fn(&Value) -> bool| replicas.iter().filter(|peer| condition(peer)).count();
     let offline = count(&|peer| peer["offline"] == true);
     let outdated = count(&|peer| peer["current"] != true);
     let inactive = count(&|peer| seen > 0.0 && number(&peer["active"]) / 1e9 > seen);
@@ -162,7 +162,7 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
         ("peer_inactive", inactive, "inactive", "Inactive RAFT peers"),
         ("peer_lagged", lagged, "lagged", "Lagged RAFT peers"),
     ] {
-        outcome.measure(name, ratio(count as u64), 0.0, 0.0, "", help);
+        outcome.add_metric(name, to_f64(count as u64), 0.0, 0.0, "", help);
         if count > 0 {
             outcome.critical(format!("{count} {what}"));
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::anyhow;
 
 use crate::args::Args;
-use crate::values::{self, ratio};
+use crate::values::{self, to_f64};
 
 const PREFIX: &str = "io.nats.monitor.";
 
@@ -24,8 +24,8 @@ impl<'a> Thresholds<'a> {
     }
 
     /// Whether the metadata enables automatic checks (`io.nats.monitor.enabled`).
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.on("enabled")
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_on("enabled")
     }
 
     fn parsed<T>(&self, flag: &str, parse: impl Fn(&str) -> Result<T, String>) -> anyhow::Result<Option<T>> {
@@ -42,7 +42,7 @@ impl<'a> Thresholds<'a> {
             (None, Some(args)) => args.count(flag)?.unwrap_or(0),
             (None, None) => 0,
         };
-        Ok(ratio(count))
+        Ok(to_f64(count))
     }
 
     /// A duration threshold in seconds; 0 if unset.
@@ -52,15 +52,15 @@ impl<'a> Thresholds<'a> {
             (None, Some(args)) => args.duration(flag)?,
             (None, None) => None,
         };
-        Ok(ratio(time.map_or(0, natterjack_jsapi::Nanos::as_u64)) / 1e9)
+        Ok(to_f64(time.map_or(0, natterjack_jsapi::Nanos::as_u64)) / 1e9)
     }
 
     /// Whether a boolean option is on.
-    pub(super) fn on(&self, flag: &str) -> bool {
+    pub(super) fn is_on(&self, flag: &str) -> bool {
         match self.metadata.get(&format!("{PREFIX}{flag}")) {
             // The values that Go's `strconv.ParseBool` accepts as true.
             Some(text) => matches!(text.as_str(), "1" | "t" | "T" | "true" | "TRUE" | "True"),
-            None => self.args.is_some_and(|args| args.on(flag)),
+            None => self.args.is_some_and(|args| args.is_on(flag)),
         }
     }
 }
@@ -82,11 +82,11 @@ mod tests {
             .map(|(key, value)| (format!("{PREFIX}{key}"), (*value).to_owned()))
             .collect();
         let limits = Thresholds::new(None, &metadata);
-        assert!(limits.is_wanted() && !limits.on("pinned"));
+        assert!(limits.is_enabled() && !limits.is_on("pinned"));
         assert_eq!(limits.count("msgs-critical").unwrap(), 10.0);
         assert_eq!(limits.count("msgs-warn").unwrap(), 0.0);
         assert_eq!(limits.seconds("seen-critical").unwrap(), 300.0);
-        let refused = limits.count("lag-critical").unwrap_err().to_string();
-        assert!(refused.contains("io.nats.monitor.lag-critical"), "{refused}");
+        let message = limits.count("lag-critical").unwrap_err().to_string();
+        assert!(message.contains("io.nats.monitor.lag-critical"), "{message}");
     }
 }

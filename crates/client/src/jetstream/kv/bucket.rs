@@ -16,7 +16,7 @@ use crate::jetstream::{JetStream, nanos};
 /// Maximum history per key.
 const HISTORY_MAX: i64 = 64;
 /// Duplicate window of a bucket, unless `max_age` is shorter.
-const DUPLICATES: Duration = Duration::from_secs(120);
+const DUPLICATE_WINDOW_MAX: Duration = Duration::from_secs(120);
 
 /// Configuration of a bucket.
 #[derive(Debug, Clone, Default)]
@@ -101,7 +101,7 @@ impl Status {
 }
 
 /// Whether `name` is a valid bucket name.
-pub(crate) fn is_bucket(name: &str) -> bool {
+pub(crate) fn is_valid_bucket_name(name: &str) -> bool {
     !name.is_empty()
         && name
             .bytes()
@@ -109,14 +109,14 @@ pub(crate) fn is_bucket(name: &str) -> bool {
 }
 
 fn stream_name(bucket: &str) -> Result<String, BucketError> {
-    if is_bucket(bucket) {
+    if is_valid_bucket_name(bucket) {
         Ok(format!("KV_{bucket}"))
     } else {
         Err(BucketError::InvalidName(bucket.to_owned()))
     }
 }
 
-const fn unlimited(n: i64) -> i64 {
+const fn zero_as_unlimited(n: i64) -> i64 {
     if n == 0 { -1 } else { n }
 }
 
@@ -146,8 +146,8 @@ impl Config {
             return Err(BucketError::History(self.history));
         }
         let window = match self.max_age {
-            Duration::ZERO => DUPLICATES,
-            age => age.min(DUPLICATES),
+            Duration::ZERO => DUPLICATE_WINDOW_MAX,
+            age => age.min(DUPLICATE_WINDOW_MAX),
         };
         let mirror = self.mirror.as_ref().map(|mirror| {
             let mut mirror = source(mirror, &self.bucket);
@@ -167,7 +167,7 @@ impl Config {
             max_consumers: -1,
             max_msgs: -1,
             max_msgs_per_subject: self.history.max(1),
-            max_bytes: unlimited(self.max_bytes),
+            max_bytes: zero_as_unlimited(self.max_bytes),
             max_age: nanos(self.max_age),
             max_msg_size: if self.max_value_size == 0 {
                 -1
@@ -189,7 +189,11 @@ impl Config {
             },
             placement: self.placement.clone(),
             republish: self.republish.clone(),
-            sources: self.sources.iter().map(|one| source(one, &self.bucket)).collect(),
+            sources: self
+                .sources
+                .iter()
+                .map(|item| source(item, &self.bucket))
+                .collect(),
             mirror,
             allow_msg_ttl: self.limit_markers.is_some(),
             subject_delete_marker_ttl: self.limit_markers.map_or(Nanos(0), nanos),
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_are_buckets_whose_keys_move() {
+    fn source_buckets_get_a_subject_transform() {
         let from = StreamSource {
             name: "a".into(),
             ..StreamSource::default()

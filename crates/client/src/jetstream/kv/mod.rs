@@ -32,7 +32,7 @@ use super::error::{GetMessageError, PublishError, StreamInfoError};
 use super::message::ttl_text;
 use super::publish::PublishOptions;
 
-pub(super) use bucket::is_bucket;
+pub(super) use bucket::is_valid_bucket_name;
 pub use bucket::{Config, Status};
 pub use error::{BucketError, CreateError, EntryError, PurgeDeletesError, PutError, UpdateError, WatchError};
 pub use watch::{Keys, Watch};
@@ -92,7 +92,7 @@ pub struct Store {
     allow_direct: bool,
 }
 
-fn is_key(key: &str, wildcards: bool) -> bool {
+fn is_valid_key(key: &str, wildcards: bool) -> bool {
     let allowed =
         |b: u8| b.is_ascii_alphanumeric() || b"-/_=.".contains(&b) || (wildcards && matches!(b, b'*' | b'>'));
     !key.is_empty()
@@ -130,8 +130,8 @@ impl Store {
         Ok(Status::new(self.bucket.clone(), info))
     }
 
-    fn key<'a>(&self, key: &'a str) -> Result<&'a str, InvalidKey> {
-        if is_key(key, false) {
+    fn validate_key<'a>(&self, key: &'a str) -> Result<&'a str, InvalidKey> {
+        if is_valid_key(key, false) {
             Ok(key)
         } else {
             Err(InvalidKey(key.to_owned()))
@@ -148,7 +148,7 @@ impl Store {
     /// # Errors
     /// [`PutError`].
     pub async fn put(&self, key: impl AsRef<str>, value: impl AsRef<[u8]>) -> Result<u64, PutError> {
-        let key = self.key(key.as_ref())?;
+        let key = self.validate_key(key.as_ref())?;
         Ok(self
             .write(key, value.as_ref(), &PublishOptions::default())
             .await?)
@@ -159,7 +159,7 @@ impl Store {
     /// # Errors
     /// [`CreateError::AlreadyExists`] if the key has a value.
     pub async fn create(&self, key: impl AsRef<str>, value: impl AsRef<[u8]>) -> Result<u64, CreateError> {
-        self.create_as(key.as_ref(), value.as_ref(), PublishOptions::default())
+        self.create_with_options(key.as_ref(), value.as_ref(), PublishOptions::default())
             .await
     }
 
@@ -175,16 +175,17 @@ impl Store {
     ) -> Result<u64, CreateError> {
         let mut options = PublishOptions::default();
         options.headers.push_valid(TTL, &ttl_text(ttl));
-        self.create_as(key.as_ref(), value.as_ref(), options).await
+        self.create_with_options(key.as_ref(), value.as_ref(), options)
+            .await
     }
 
-    async fn create_as(
+    async fn create_with_options(
         &self,
         key: &str,
         value: &[u8],
         mut options: PublishOptions,
     ) -> Result<u64, CreateError> {
-        let key = self.key(key)?;
+        let key = self.validate_key(key)?;
         options.expected_last_subject_seq = Some(0);
         match self.write(key, value, &options).await {
             Err(error) if is_conflict(&error) => {}
@@ -217,18 +218,23 @@ impl Store {
             expected_last_subject_seq: Some(revision),
             ..PublishOptions::default()
         };
-        self.change(key.as_ref(), value.as_ref(), &options).await
+        self.write_checked(key.as_ref(), value.as_ref(), &options).await
     }
 
-    async fn change(&self, key: &str, value: &[u8], options: &PublishOptions) -> Result<u64, UpdateError> {
-        let key = self.key(key)?;
+    async fn write_checked(
+        &self,
+        key: &str,
+        value: &[u8],
+        options: &PublishOptions,
+    ) -> Result<u64, UpdateError> {
+        let key = self.validate_key(key)?;
         match self.write(key, value, options).await {
             Err(error) if is_conflict(&error) => Err(UpdateError::WrongRevision),
             other => Ok(other?),
         }
     }
 
-    async fn mark(
+    async fn write_marker(
         &self,
         key: &str,
         operation: Operation,
@@ -249,7 +255,7 @@ impl Store {
         if let Some(ttl) = ttl {
             headers.push_valid(TTL, &ttl_text(ttl));
         }
-        self.change(key, b"", &options).await.map(drop)
+        self.write_checked(key, b"", &options).await.map(drop)
     }
 
     /// Deletes a key; its older values stay in its history.
@@ -257,7 +263,8 @@ impl Store {
     /// # Errors
     /// [`UpdateError`].
     pub async fn delete(&self, key: impl AsRef<str>) -> Result<(), UpdateError> {
-        self.mark(key.as_ref(), Operation::Delete, None, None).await
+        self.write_marker(key.as_ref(), Operation::Delete, None, None)
+            .await
     }
 
     /// Deletes a key if its latest revision is `revision`.
@@ -269,7 +276,8 @@ impl Store {
         key: impl AsRef<str>,
         revision: Option<u64>,
     ) -> Result<(), UpdateError> {
-        self.mark(key.as_ref(), Operation::Delete, revision, None).await
+        self.write_marker(key.as_ref(), Operation::Delete, revision, None)
+            .await
     }
 
     /// Deletes a key and its history.
@@ -277,7 +285,8 @@ impl Store {
     /// # Errors
     /// [`UpdateError`].
     pub async fn purge(&self, key: impl AsRef<str>) -> Result<(), UpdateError> {
-        self.mark(key.as_ref(), Operation::Purge, None, None).await
+        self.write_marker(key.as_ref(), Operation::Purge, None, None)
+            .await
     }
 
     /// Like [`purge`](Self::purge), but the purge marker expires after `ttl`.
@@ -285,7 +294,8 @@ impl Store {
     /// # Errors
     /// [`UpdateError`].
     pub async fn purge_with_ttl(&self, key: impl AsRef<str>, ttl: Duration) -> Result<(), UpdateError> {
-        self.mark(key.as_ref(), Operation::Purge, None, Some(ttl)).await
+        self.write_marker(key.as_ref(), Operation::Purge, None, Some(ttl))
+            .await
     }
 
     /// Deletes a key and its history if its latest revision is `revision`.
@@ -297,7 +307,8 @@ impl Store {
         key: impl AsRef<str>,
         revision: Option<u64>,
     ) -> Result<(), UpdateError> {
-        self.mark(key.as_ref(), Operation::Purge, revision, None).await
+        self.write_marker(key.as_ref(), Operation::Purge, revision, None)
+            .await
     }
 
     /// Returns the value of a key, or `None` if it does not exist or was deleted.
@@ -315,7 +326,7 @@ impl Store {
     /// # Errors
     /// [`EntryError`].
     pub async fn entry(&self, key: impl AsRef<str>) -> Result<Option<Entry>, EntryError> {
-        let key = self.key(key.as_ref())?;
+        let key = self.validate_key(key.as_ref())?;
         let subject = format!("{}{key}", self.prefix);
         let found = if self.allow_direct {
             self.js.direct_get_last(&self.stream, &subject).await
@@ -326,7 +337,7 @@ impl Store {
             };
             self.js.get_message(&self.stream, &which).await
         };
-        self.found(key, found)
+        self.to_entry(key, found)
     }
 
     /// Returns the entry of a key at `revision`, or `None` if that revision belongs to another key or no longer exists.
@@ -338,7 +349,7 @@ impl Store {
         key: impl AsRef<str>,
         revision: u64,
     ) -> Result<Option<Entry>, EntryError> {
-        let key = self.key(key.as_ref())?;
+        let key = self.validate_key(key.as_ref())?;
         let which = MsgGet {
             seq: revision,
             ..MsgGet::default()
@@ -348,10 +359,10 @@ impl Store {
         } else {
             self.js.get_message(&self.stream, &which).await
         };
-        self.found(key, found)
+        self.to_entry(key, found)
     }
 
-    fn found(
+    fn to_entry(
         &self,
         key: &str,
         found: Result<StoredMessage, GetMessageError>,
@@ -446,12 +457,12 @@ mod tests {
     #[test]
     fn keys_are_subjects_without_wildcards() {
         for good in ["a", "a.b", "A-_/=9"] {
-            assert!(is_key(good, false), "{good}");
+            assert!(is_valid_key(good, false), "{good}");
         }
         for bad in ["", ".a", "a.", "a..b", "a b", "a*", ">", "é"] {
-            assert!(!is_key(bad, false), "{bad}");
+            assert!(!is_valid_key(bad, false), "{bad}");
         }
-        assert!(is_key("a.*.>", true));
+        assert!(is_valid_key("a.*.>", true));
     }
 
     #[test]

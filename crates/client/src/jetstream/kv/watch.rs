@@ -5,7 +5,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};
 
 use super::error::WatchError;
-use super::{Entry, InvalidKey, Operation, Store, is_key};
+use super::{Entry, InvalidKey, Operation, Store, is_valid_key};
 use crate::jetstream::ConsumeOptions;
 use crate::jetstream::delivery::Delivery;
 use crate::jetstream::ordered::Ordered;
@@ -137,7 +137,7 @@ impl Store {
         let mut filter_subjects = Vec::new();
         for key in keys {
             let key = key.as_ref();
-            if !is_key(key, true) {
+            if !is_valid_key(key, true) {
                 return Err(InvalidKey(key.to_owned()).into());
             }
             filter_subjects.push(format!("{}{key}", self.prefix));

@@ -8,7 +8,7 @@ use natterjack_jsapi::GoTime;
 use serde::{Deserialize, Serialize};
 
 /// Prefix of a digest string.
-const DIGEST: &str = "SHA-256=";
+const DIGEST_PREFIX: &str = "SHA-256=";
 
 /// A link to another object or to a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,11 +167,11 @@ pub(super) fn encoded(bytes: &[u8]) -> String {
 
 /// Formats a hash as a digest string.
 pub(super) fn digest_text(hash: &[u8]) -> String {
-    format!("{DIGEST}{}", encoded(hash))
+    format!("{DIGEST_PREFIX}{}", encoded(hash))
 }
 
 /// Whether the digest string `written` matches `hash`. Padding is ignored, because clients differ.
-pub(super) fn is_digest(written: &str, hash: &[u8]) -> bool {
+pub(super) fn digest_matches(written: &str, hash: &[u8]) -> bool {
     let (written, own) = (written.trim_end_matches('='), digest_text(hash));
     written == own.trim_end_matches('=')
 }
@@ -200,7 +200,7 @@ mod tests {
         let hash = Sha256::digest(b"abc");
         let written = "SHA-256=ungWv48Bz-pBQUDeXa4iI7ADYaOWF3qctBD_YfIAFa0=";
         assert_eq!(digest_text(&hash), written);
-        assert!(is_digest(written, &hash) && is_digest(written.trim_end_matches('='), &hash));
-        assert!(!is_digest("SHA-256=", &hash));
+        assert!(digest_matches(written, &hash) && digest_matches(written.trim_end_matches('='), &hash));
+        assert!(!digest_matches("SHA-256=", &hash));
     }
 }

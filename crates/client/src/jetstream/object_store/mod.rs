@@ -25,7 +25,7 @@ use natterjack_jsapi::request::{MsgGet, Purge};
 use natterjack_jsapi::stream::{Compression, Discard, Placement, Storage, StreamConfig, StreamInfo};
 
 use super::error::{GetMessageError, StreamInfoError};
-use super::kv::is_bucket;
+use super::kv::is_valid_bucket_name;
 use super::ordered::Ordered;
 use super::{ConsumeOptions, JetStream, nanos};
 
@@ -72,7 +72,7 @@ pub struct ObjectStore {
 pub struct Watch(Ordered);
 
 fn stream_name(bucket: &str) -> Result<String, ObjectStoreError> {
-    if is_bucket(bucket) {
+    if is_valid_bucket_name(bucket) {
         Ok(format!("OBJ_{bucket}"))
     } else {
         Err(ObjectStoreError::InvalidName(bucket.to_owned()))
@@ -199,14 +199,14 @@ impl ObjectStore {
     /// # Errors
     /// [`ObjectInfoError::NotFound`] if it does not exist or was deleted.
     pub async fn info(&self, name: impl AsRef<str>) -> Result<ObjectInfo, ObjectInfoError> {
-        match self.any_info(name.as_ref()).await? {
+        match self.info_including_deleted(name.as_ref()).await? {
             Some(info) if !info.deleted => Ok(info),
             _ => Err(ObjectInfoError::NotFound),
         }
     }
 
     /// Like `info`, but also returns deleted objects.
-    async fn any_info(&self, name: &str) -> Result<Option<ObjectInfo>, ObjectInfoError> {
+    async fn info_including_deleted(&self, name: &str) -> Result<Option<ObjectInfo>, ObjectInfoError> {
         if name.is_empty() {
             return Err(ObjectInfoError::InvalidName);
         }

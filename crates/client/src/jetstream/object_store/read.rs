@@ -11,15 +11,15 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
 
 use super::error::GetObjectError;
-use super::info::is_digest;
+use super::info::digest_matches;
 use super::{ObjectInfo, ObjectStore};
 use crate::jetstream::ConsumeOptions;
 use crate::jetstream::ordered::Ordered;
 
 /// Capacity of the channel from the background task to the reader, in chunks.
-const AHEAD: usize = 4;
+const READ_AHEAD_CHUNKS: usize = 4;
 /// Maximum chunks requested from the server at a time.
-const ON_THE_WAY: usize = 16;
+const CHUNKS_IN_FLIGHT: usize = 16;
 
 /// An object being read, chunk by chunk or as [`AsyncRead`]. The end is reported only after the size and digest have
 /// been verified; a mismatch is an error.
@@ -56,18 +56,18 @@ impl ObjectStore {
     }
 
     async fn open(&self, info: ObjectInfo) -> Result<Object, GetObjectError> {
-        let (sender, chunks) = mpsc::channel(AHEAD);
+        let (sender, chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
         if info.size > 0 {
             let config = ConsumerConfig {
                 filter_subject: self.chunk_subject(&info.nuid),
                 ..ConsumerConfig::default()
             };
             let options = ConsumeOptions {
-                max_messages: ON_THE_WAY,
+                max_messages: CHUNKS_IN_FLIGHT,
                 ..ConsumeOptions::default()
             };
             let ordered = self.js.ordered(&self.stream, &config, options).await?;
-            drop(tokio::spawn(read(ordered, info.clone(), sender)));
+            drop(tokio::spawn(forward_chunks(ordered, info.clone(), sender)));
         }
         Ok(Object {
             info,
@@ -78,7 +78,11 @@ impl ObjectStore {
 }
 
 /// Forwards all chunks to `to`, followed by an error if the read or the digest check fails.
-async fn read(mut ordered: Ordered, info: ObjectInfo, to: mpsc::Sender<Result<Bytes, GetObjectError>>) {
+async fn forward_chunks(
+    mut ordered: Ordered,
+    info: ObjectInfo,
+    to: mpsc::Sender<Result<Bytes, GetObjectError>>,
+) {
     let (mut left, mut hash) = (info.size, Sha256::new());
     while left > 0 {
         let next = tokio::select! {
@@ -95,9 +99,10 @@ async fn read(mut ordered: Ordered, info: ObjectInfo, to: mpsc::Sender<Result<By
             left = left.saturating_sub(chunk.len() as u64);
         }
         let is_last = left == 0 || chunk.is_err();
-        let is_wrong = left == 0 && !is_digest(&info.digest, &std::mem::take(&mut hash).finalize());
+        let digest_mismatch =
+            left == 0 && !digest_matches(&info.digest, &std::mem::take(&mut hash).finalize());
         if to.send(chunk).await.is_err() || is_last {
-            if is_wrong {
+            if digest_mismatch {
                 drop(to.send(Err(GetObjectError::Digest)).await);
             }
             break;

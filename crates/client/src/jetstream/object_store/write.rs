@@ -32,7 +32,7 @@ impl ObjectStore {
         data: &mut (impl AsyncRead + Unpin),
     ) -> Result<ObjectInfo, PutObjectError> {
         let meta = meta.into();
-        let before = self.any_info(&meta.name).await?;
+        let before = self.info_including_deleted(&meta.name).await?;
         let id = nuid(&mut rand::random);
         let chunk_size = meta.chunk_size.filter(|size| *size > 0).unwrap_or(CHUNK_BYTES);
         let written = match self.put_chunks(&id, chunk_size, data).await {
@@ -127,7 +127,7 @@ impl ObjectStore {
         let renamed = meta.name != name;
         if renamed
             && self
-                .any_info(&meta.name)
+                .info_including_deleted(&meta.name)
                 .await?
                 .is_some_and(|other| !other.deleted)
         {
@@ -180,7 +180,7 @@ impl ObjectStore {
     async fn put_link(&self, name: String, link: Link) -> Result<ObjectInfo, PutObjectError> {
         // A link may replace another link, but not a regular object.
         if self
-            .any_info(&name)
+            .info_including_deleted(&name)
             .await?
             .is_some_and(|old| !old.deleted && old.link().is_none())
         {

@@ -11,7 +11,7 @@ use crate::jetstream::error::PullError;
 
 /// How to stop a continuous pull.
 #[derive(Debug)]
-enum End {
+enum StopMode {
     /// Stop immediately.
     Stop,
     /// Stop after the messages already received.
@@ -21,7 +21,7 @@ enum End {
 /// Handle to a continuous pull in a background task. Dropping it stops the pull, like [`stop`](Self::stop).
 #[derive(Debug)]
 pub struct Consuming {
-    end: mpsc::Sender<End>,
+    stop_tx: mpsc::Sender<StopMode>,
     task: JoinHandle<()>,
 }
 
@@ -31,19 +31,19 @@ impl PullConsumer {
     ///
     /// # Errors
     /// As [`messages`](Self::messages).
-    pub fn consume<F, Fut>(&self, options: ConsumeOptions, take: F) -> Result<Consuming, PullError>
+    pub fn consume<F, Fut>(&self, options: ConsumeOptions, handler: F) -> Result<Consuming, PullError>
     where
         F: FnMut(Result<Delivery, PullError>) -> Fut + Send + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
         let messages = self.messages(options)?;
-        let (end, ends) = mpsc::channel(1);
-        let task = tokio::spawn(run(messages, ends, take));
-        Ok(Consuming { end, task })
+        let (end, stop_rx) = mpsc::channel(1);
+        let task = tokio::spawn(run(messages, stop_rx, handler));
+        Ok(Consuming { stop_tx: end, task })
     }
 }
 
-async fn run<F, Fut>(mut messages: Messages, mut ends: mpsc::Receiver<End>, mut take: F)
+async fn run<F, Fut>(mut messages: Messages, mut stop_rx: mpsc::Receiver<StopMode>, mut handler: F)
 where
     F: FnMut(Result<Delivery, PullError>) -> Fut,
     Fut: Future<Output = ()>,
@@ -52,18 +52,18 @@ where
     loop {
         let next = tokio::select! {
             biased;
-            end = ends.recv(), if !draining => match end {
-                Some(End::Drain) => {
+            end = stop_rx.recv(), if !draining => match end {
+                Some(StopMode::Drain) => {
                     messages.drain();
                     draining = true;
                     continue;
                 }
-                Some(End::Stop) | None => return,
+                Some(StopMode::Stop) | None => return,
             },
             next = messages.next() => next,
         };
         match next {
-            Some(next) => take(next).await,
+            Some(next) => handler(next).await,
             None => return,
         }
     }
@@ -73,12 +73,12 @@ impl Consuming {
     /// Stops pulling and waits for the running callback to return. Messages received but not yet handled are
     /// redelivered after their ack wait.
     pub async fn stop(self) {
-        self.finish(End::Stop).await;
+        self.finish(StopMode::Stop).await;
     }
 
     /// Stops pulling, and waits until all received messages have been handled.
     pub async fn drain(self) {
-        self.finish(End::Drain).await;
+        self.finish(StopMode::Drain).await;
     }
 
     /// Waits until the pull ends on its own.
@@ -86,14 +86,14 @@ impl Consuming {
         self.join().await;
     }
 
-    async fn finish(self, how: End) {
+    async fn finish(self, mode: StopMode) {
         // Sending fails only if the task has already ended.
-        drop(self.end.send(how).await);
+        drop(self.stop_tx.send(mode).await);
         self.join().await;
     }
 
     async fn join(self) {
-        let Self { end, task } = self;
+        let Self { stop_tx: end, task } = self;
         let ended = task.await;
         drop(end);
         if let Err(error) = ended

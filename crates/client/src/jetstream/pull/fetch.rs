@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::signal::{Over, Signal, TOO_LARGE};
-use super::{Ask, PullConsumer};
+use super::signal::{PullEnd, Signal, TOO_LARGE};
+use super::{PullConsumer, PullRequest};
 use crate::error::PublishError;
 use crate::jetstream::delivery::Delivery;
 use crate::jetstream::error::PullError;
 
 /// How long after a pull's expiry the client still waits for the server.
-const GRACE: Duration = Duration::from_secs(2);
+const EXPIRY_GRACE: Duration = Duration::from_secs(2);
 /// Pulls shorter than this have no heartbeat by default.
-const HEARTBEAT_WORTH: Duration = Duration::from_secs(10);
+const HEARTBEAT_MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// Message limit of a batch that is limited by bytes.
 const BATCH_BY_BYTES: usize = 65_536;
 
@@ -46,24 +46,26 @@ impl Default for FetchOptions {
 }
 
 impl FetchOptions {
-    fn ask(&self) -> Result<Ask, PullError> {
+    fn to_request(&self) -> Result<PullRequest, PullError> {
         if self.max_messages == 0 || self.max_bytes == Some(0) {
-            return Err(PullError::Invalid("the batch limits must be greater than zero".into()));
+            return Err(PullError::Invalid(
+                "the batch limits must be greater than zero".into(),
+            ));
         }
         let no_wait = self.no_wait || self.expires.is_zero();
         let expires = if no_wait { Duration::ZERO } else { self.expires };
-        let usual = if expires >= HEARTBEAT_WORTH {
+        let default_heartbeat = if expires >= HEARTBEAT_MIN_EXPIRY {
             expires / 4
         } else {
             Duration::ZERO
         };
-        let heartbeat = self.heartbeat.unwrap_or(usual);
+        let heartbeat = self.heartbeat.unwrap_or(default_heartbeat);
         if heartbeat > expires / 2 {
             return Err(PullError::Invalid(
                 "heartbeat must be at most half of expires".into(),
             ));
         }
-        Ok(Ask {
+        Ok(PullRequest {
             batch: self.max_messages,
             bytes: self.max_bytes.unwrap_or(0),
             expires,
@@ -125,18 +127,18 @@ impl PullConsumer {
     /// # Errors
     /// As [`fetch_bytes`](Self::fetch_bytes).
     pub async fn fetch_with(&self, options: &FetchOptions) -> Result<Vec<Delivery>, PullError> {
-        let ask = options.ask()?;
-        let (inbox, mut subscription) = self.open(ask.batch)?;
-        self.ask(&inbox, ask).await?;
-        let end = Instant::now() + ask.expires + GRACE;
+        let request = options.to_request()?;
+        let (inbox, mut subscription) = self.open_inbox(request.batch)?;
+        self.send_pull(&inbox, request).await?;
+        let deadline = Instant::now() + request.expires + EXPIRY_GRACE;
         let mut deliveries = Vec::new();
-        while deliveries.len() < ask.batch {
-            let silence = if ask.heartbeat.is_zero() {
-                end
+        while deliveries.len() < request.batch {
+            let heartbeat_deadline = if request.heartbeat.is_zero() {
+                deadline
             } else {
-                Instant::now() + ask.heartbeat * 2
+                Instant::now() + request.heartbeat * 2
             };
-            let failed = match timeout_at(silence.min(end), subscription.next()).await {
+            let error = match timeout_at(heartbeat_deadline.min(deadline), subscription.next()).await {
                 Err(_) => PullError::HeartbeatMissed,
                 Ok(None) => PullError::Send(PublishError::Closed),
                 Ok(Some(message)) => match Signal::of(&message) {
@@ -145,21 +147,21 @@ impl PullConsumer {
                         continue;
                     }
                     Signal::Heartbeat => continue,
-                    Signal::Over(Over { too_large: true, .. }) => PullError::Status {
+                    Signal::Ended(PullEnd { too_large: true, .. }) => PullError::Status {
                         code: 409,
                         description: TOO_LARGE.to_owned(),
                     },
-                    Signal::Over(_) | Signal::Gone => break,
+                    Signal::Ended(_) | Signal::LeaderLost => break,
                     Signal::Unpinned => {
                         self.unpin();
                         break;
                     }
                     Signal::NoResponders => PullError::NoResponders,
-                    Signal::Refused(code, description) => PullError::Status { code, description },
+                    Signal::Error(code, description) => PullError::Status { code, description },
                 },
             };
             if deliveries.is_empty() {
-                return Err(failed);
+                return Err(error);
             }
             break;
         }

@@ -32,7 +32,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn complete(&self, pull: &mut Pull) {
+    pub(super) fn apply_to(&self, pull: &mut Pull) {
         pull.group.clone_from(&self.group.group);
         pull.min_pending = self.group.min_pending;
         pull.min_ack_pending = self.group.min_ack_pending;
@@ -41,7 +41,7 @@ impl Member {
     }
 
     /// Stores the pin ID from a delivered message.
-    pub(super) fn delivered(&self, message: &Message) {
+    pub(super) fn update_pin(&self, message: &Message) {
         if let Some(pin) = message.header(PIN_ID) {
             let mut known = self.pin.lock();
             if *known != pin {

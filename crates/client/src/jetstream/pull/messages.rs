@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::demand::Demand;
 use super::signal::{Signal, TOO_LARGE};
-use super::{Ask, PullConsumer};
+use super::{PullConsumer, PullRequest};
 use crate::event::{Event, Events};
 use crate::jetstream::delivery::Delivery;
 use crate::jetstream::error::PullError;
@@ -57,7 +57,7 @@ pub struct Messages {
     /// Number of dropped messages already reported.
     dropped: u64,
     /// Earliest time for the next pull, after one that had no responders.
-    hold: Option<Instant>,
+    retry_at: Option<Instant>,
     draining: bool,
     ended: bool,
 }
@@ -75,7 +75,7 @@ impl PullConsumer {
         }
         let demand = Demand::new(&options)?;
         // Double the buffer: after missed heartbeats, an old pull may still deliver alongside the new one.
-        let (inbox, subscription) = self.open(options.max_messages.saturating_mul(2))?;
+        let (inbox, subscription) = self.open_inbox(options.max_messages.saturating_mul(2))?;
         Ok(Messages {
             events: self.js.client.events(),
             consumer: self.clone(),
@@ -84,7 +84,7 @@ impl PullConsumer {
             options,
             demand,
             dropped: 0,
-            hold: None,
+            retry_at: None,
             draining: false,
             ended: false,
         })
@@ -99,7 +99,7 @@ impl Messages {
             let dropped = self.subscription.dropped();
             if dropped > self.dropped {
                 let new = dropped - std::mem::replace(&mut self.dropped, dropped);
-                self.demand.lost(usize::try_from(new).unwrap_or(usize::MAX));
+                self.demand.on_dropped(usize::try_from(new).unwrap_or(usize::MAX));
                 return Some(Err(PullError::Dropped(new)));
             }
             if let Err(error) = self.refill().await {
@@ -128,27 +128,27 @@ impl Messages {
     }
 
     async fn refill(&mut self) -> Result<(), PullError> {
-        if self.draining || self.hold.is_some() {
+        if self.draining || self.retry_at.is_some() {
             return Ok(());
         }
-        let Some(more) = self.demand.more() else {
+        let Some(more) = self.demand.next_request() else {
             return Ok(());
         };
-        let ask = Ask {
+        let request = PullRequest {
             batch: more.messages,
             bytes: more.bytes,
             expires: self.options.expires,
             no_wait: false,
             heartbeat: self.options.heartbeat,
         };
-        self.consumer.ask(&self.inbox, ask).await?;
-        self.demand.asked(more);
+        self.consumer.send_pull(&self.inbox, request).await?;
+        self.demand.on_requested(more);
         Ok(())
     }
 
     async fn step(&mut self) -> Option<Result<Delivery, PullError>> {
-        let silence = self
-            .hold
+        let deadline = self
+            .retry_at
             .unwrap_or_else(|| Instant::now() + self.options.heartbeat * 2);
         tokio::select! {
             biased;
@@ -162,14 +162,14 @@ impl Messages {
             event = self.events.next() => {
                 // Pull requests do not survive a reconnect.
                 if matches!(event, Some(Event::Reconnected | Event::Missed(_))) {
-                    self.demand.forget();
-                    self.hold = None;
+                    self.demand.reset();
+                    self.retry_at = None;
                 }
                 None
             }
-            _ = timeout_at(silence, std::future::pending::<()>()) => {
-                self.demand.forget();
-                match self.hold.take() {
+            _ = timeout_at(deadline, std::future::pending::<()>()) => {
+                self.demand.reset();
+                match self.retry_at.take() {
                     Some(_) => None,
                     None => Some(Err(PullError::HeartbeatMissed)),
                 }
@@ -180,30 +180,30 @@ impl Messages {
     fn on_message(&mut self, message: Message) -> Option<Result<Delivery, PullError>> {
         match Signal::of(&message) {
             Signal::Delivery => {
-                self.demand.came(message.size());
+                self.demand.on_received(message.size());
                 return Some(Ok(self.consumer.delivery(message)));
             }
             Signal::Heartbeat => {}
-            Signal::Over(over) if self.demand.is_hopeless(&over) => {
-                return self.refused(409, TOO_LARGE.to_owned());
+            Signal::Ended(end) if self.demand.exceeds_max_bytes(&end) => {
+                return self.fail(409, TOO_LARGE.to_owned());
             }
-            Signal::Over(over) => self.demand.over(&over),
-            Signal::Gone => self.demand.forget(),
+            Signal::Ended(end) => self.demand.on_pull_ended(&end),
+            Signal::LeaderLost => self.demand.reset(),
             Signal::Unpinned => {
                 self.consumer.unpin();
-                self.demand.forget();
+                self.demand.reset();
             }
             Signal::NoResponders => {
-                self.demand.forget();
-                self.hold = Some(Instant::now() + self.options.heartbeat);
+                self.demand.reset();
+                self.retry_at = Some(Instant::now() + self.options.heartbeat);
                 return Some(Err(PullError::NoResponders));
             }
-            Signal::Refused(code, description) => return self.refused(code, description),
+            Signal::Error(code, description) => return self.fail(code, description),
         }
         None
     }
 
-    fn refused(&mut self, code: u16, description: String) -> Option<Result<Delivery, PullError>> {
+    fn fail(&mut self, code: u16, description: String) -> Option<Result<Delivery, PullError>> {
         self.ended = true;
         Some(Err(PullError::Status { code, description }))
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use natterjack_jsapi::json;
 use natterjack_jsapi::request::Pull;
 
-use super::api::check;
+use super::api::validate_name;
 use super::consumer::ConsumerInfo;
 use super::delivery::Delivery;
 use super::error::{ConsumerInfoError, PullError};
@@ -29,7 +29,7 @@ pub use group::PriorityGroup;
 pub use messages::{ConsumeOptions, Messages};
 
 /// Extra queue capacity for status messages.
-const STATUS_ROOM: usize = 64;
+const STATUS_CAPACITY: usize = 64;
 
 /// A pull consumer. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -47,7 +47,7 @@ impl JetStream {
     /// [`PullError::Invalid`] if a name is invalid.
     pub fn pull_consumer(&self, stream: &str, consumer: &str) -> Result<PullConsumer, PullError> {
         for name in [stream, consumer] {
-            check(name).map_err(|_| PullError::Invalid(format!("name {name:?}")))?;
+            validate_name(name).map_err(|_| PullError::Invalid(format!("name {name:?}")))?;
         }
         Ok(PullConsumer {
             js: self.clone(),
@@ -60,7 +60,7 @@ impl JetStream {
 
 /// Parameters of one pull request.
 #[derive(Debug, Clone, Copy)]
-struct Ask {
+struct PullRequest {
     batch: usize,
     /// Byte limit; 0 is unlimited.
     bytes: usize,
@@ -91,27 +91,27 @@ impl PullConsumer {
     }
 
     /// Subscribes to a new inbox with capacity for `batch` messages.
-    fn open(&self, batch: usize) -> Result<(String, Subscription), PullError> {
+    fn open_inbox(&self, batch: usize) -> Result<(String, Subscription), PullError> {
         let inbox = self.js.client.new_inbox();
-        let room = batch
-            .saturating_add(STATUS_ROOM)
+        let capacity = batch
+            .saturating_add(STATUS_CAPACITY)
             .min(tokio::sync::Semaphore::MAX_PERMITS);
-        let subscription = self.js.client.subscribe_bounded(&inbox, None, room)?;
+        let subscription = self.js.client.subscribe_bounded(&inbox, None, capacity)?;
         Ok((inbox, subscription))
     }
 
-    async fn ask(&self, inbox: &str, ask: Ask) -> Result<(), PullError> {
-        let whole = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+    async fn send_pull(&self, inbox: &str, request: PullRequest) -> Result<(), PullError> {
+        let to_i64 = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         let mut pull = Pull {
-            batch: whole(ask.batch),
-            max_bytes: whole(ask.bytes),
-            expires: nanos(ask.expires),
-            no_wait: ask.no_wait,
-            idle_heartbeat: nanos(ask.heartbeat),
+            batch: to_i64(request.batch),
+            max_bytes: to_i64(request.bytes),
+            expires: nanos(request.expires),
+            no_wait: request.no_wait,
+            idle_heartbeat: nanos(request.heartbeat),
             ..Pull::default()
         };
         if let Some(member) = &self.group {
-            member.complete(&mut pull);
+            member.apply_to(&mut pull);
         }
         let subject = format!(
             "{}CONSUMER.MSG.NEXT.{}.{}",
@@ -126,7 +126,7 @@ impl PullConsumer {
 
     fn delivery(&self, message: Message) -> Delivery {
         if let Some(member) = &self.group {
-            member.delivered(&message);
+            member.update_pin(&message);
         }
         Delivery::new(message, self.js.client.clone(), self.js.timeout)
     }

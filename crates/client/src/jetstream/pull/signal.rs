@@ -15,20 +15,20 @@ pub(super) enum Signal {
     /// An idle heartbeat.
     Heartbeat,
     /// The pull expired, completed, or found no messages.
-    Over(Over),
+    Ended(PullEnd),
     /// The leader changed or its server shut down; the pull must be sent again.
-    Gone,
+    LeaderLost,
     /// Another client is pinned; the pull must be sent again without the old pin ID.
     Unpinned,
     /// No responders (503).
     NoResponders,
     /// Any other error status.
-    Refused(u16, String),
+    Error(u16, String),
 }
 
 /// The end of a pull, with the undelivered message and byte counts if the server reports them.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Over {
+pub(super) struct PullEnd {
     pub(super) messages: Option<usize>,
     pub(super) bytes: Option<usize>,
     /// The next message was larger than the remaining bytes of the request.
@@ -44,16 +44,16 @@ impl Signal {
             (100, _) => Self::Heartbeat,
             (404 | 408, _) | (409, "Batch Completed" | TOO_LARGE) => {
                 let left = |name| message.header(name).and_then(|n| n.parse().ok());
-                Self::Over(Over {
+                Self::Ended(PullEnd {
                     messages: left(PENDING_MESSAGES),
                     bytes: left(PENDING_BYTES),
                     too_large: text == TOO_LARGE,
                 })
             }
-            (409, "Leadership Change" | "Server Shutdown") => Self::Gone,
+            (409, "Leadership Change" | "Server Shutdown") => Self::LeaderLost,
             (423, _) => Self::Unpinned,
             (503, _) => Self::NoResponders,
-            (code, text) => Self::Refused(code, text.to_owned()),
+            (code, text) => Self::Error(code, text.to_owned()),
         }
     }
 }
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(of("NATS/1.0 100 Idle Heartbeat\r\n\r\n"), Signal::Heartbeat);
         assert_eq!(
             of("NATS/1.0 404 No Messages\r\n\r\n"),
-            Signal::Over(Over::default())
+            Signal::Ended(PullEnd::default())
         );
         let left = "Nats-Pending-Messages: 7\r\nNats-Pending-Bytes: 9\r\n\r\n";
         for (line, too_large) in [
@@ -86,17 +86,17 @@ mod tests {
             ("409 Batch Completed", false),
             ("409 Message Size Exceeds MaxBytes", true),
         ] {
-            let over = Over {
+            let end = PullEnd {
                 messages: Some(7),
                 bytes: Some(9),
                 too_large,
             };
-            assert_eq!(of(&format!("NATS/1.0 {line}\r\n{left}")), Signal::Over(over));
+            assert_eq!(of(&format!("NATS/1.0 {line}\r\n{left}")), Signal::Ended(end));
         }
-        assert_eq!(of("NATS/1.0 409 Leadership Change\r\n\r\n"), Signal::Gone);
+        assert_eq!(of("NATS/1.0 409 Leadership Change\r\n\r\n"), Signal::LeaderLost);
         assert_eq!(of("NATS/1.0 503\r\n\r\n"), Signal::NoResponders);
         assert_eq!(of("NATS/1.0 423 Nats-Wrong-Pin-Id\r\n\r\n"), Signal::Unpinned);
-        let deleted = Signal::Refused(409, "Consumer Deleted".into());
+        let deleted = Signal::Error(409, "Consumer Deleted".into());
         assert_eq!(of("NATS/1.0 409 Consumer Deleted\r\n\r\n"), deleted);
     }
 }

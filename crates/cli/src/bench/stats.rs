@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
 use crate::ids;
-use crate::values::{ratio, whole};
+use crate::values::{to_f64, truncate};
 use crate::view::{csv, human, plot};
 
 /// Maximum recorded latency: one hour, in nanoseconds.
@@ -15,26 +15,26 @@ const LATENCY_MAX: u64 = 3_600_000_000_000;
 
 /// Statistics of one client.
 #[derive(Debug)]
-pub(super) struct Figures {
+pub(super) struct Stats {
     pub(super) messages: u64,
-    begun: Option<Instant>,
+    started: Option<Instant>,
     ended: Option<Instant>,
     /// Latency per operation, in nanoseconds.
     latencies: Histogram<u64>,
 }
 
-impl Figures {
+impl Stats {
     pub(super) fn new() -> anyhow::Result<Self> {
         Ok(Self {
             messages: 0,
-            begun: None,
+            started: None,
             ended: None,
             latencies: Histogram::new_with_max(LATENCY_MAX, 3)?,
         })
     }
 
     pub(super) fn begin(&mut self) -> Instant {
-        *self.begun.get_or_insert_with(Instant::now)
+        *self.started.get_or_insert_with(Instant::now)
     }
 
     pub(super) fn end(&mut self) {
@@ -42,7 +42,7 @@ impl Figures {
     }
 
     pub(super) fn elapsed(&self) -> Duration {
-        self.begun.map_or(Duration::ZERO, |begun| begun.elapsed())
+        self.started.map_or(Duration::ZERO, |started| started.elapsed())
     }
 
     /// Records the latency of one operation.
@@ -53,20 +53,20 @@ impl Figures {
 
     fn seconds(&self) -> f64 {
         let took = self
-            .begun
+            .started
             .zip(self.ended)
-            .map_or(Duration::ZERO, |(begun, ended)| ended - begun);
+            .map_or(Duration::ZERO, |(started, ended)| ended - started);
         took.as_secs_f64().max(1e-9)
     }
 
     fn rate(&self) -> f64 {
-        ratio(self.messages) / self.seconds()
+        to_f64(self.messages) / self.seconds()
     }
 }
 
 fn rates(rate: f64, size: u64) -> String {
-    let bytes = human::bytes(whole(rate * ratio(size)).unsigned_abs());
-    format!("{} msgs/sec ~ {bytes}/sec", human::count(whole(rate).into()))
+    let bytes = human::bytes(truncate(rate * to_f64(size)).unsigned_abs());
+    format!("{} msgs/sec ~ {bytes}/sec", human::count(truncate(rate).into()))
 }
 
 /// Formats nanoseconds as microseconds with two decimals.
@@ -78,15 +78,15 @@ fn micros(nanos: f64) -> String {
     } else {
         (micros.trunc(), &fraction[2..])
     };
-    format!("{}.{fraction}us", human::count(whole(whole_part).into()))
+    format!("{}.{fraction}us", human::count(truncate(whole_part).into()))
 }
 
 fn quantiles(latencies: &Histogram<u64>) -> [(&'static str, f64); 7] {
-    let at = |share: f64| ratio(latencies.value_at_quantile(share));
+    let at = |share: f64| to_f64(latencies.value_at_quantile(share));
     [
-        ("min", ratio(latencies.min())),
+        ("min", to_f64(latencies.min())),
         ("avg", latencies.mean()),
-        ("max", ratio(latencies.max())),
+        ("max", to_f64(latencies.max())),
         ("P50", at(0.5)),
         ("P90", at(0.9)),
         ("P99", at(0.99)),
@@ -105,56 +105,56 @@ fn latency_text(latencies: &Histogram<u64>) -> String {
 }
 
 /// Aggregates all clients: the message rate from the earliest start to the latest end, and the merged latencies.
-fn together(all: &[Figures]) -> (f64, Option<Histogram<u64>>) {
-    let begun = all.iter().filter_map(|one| one.begun).min();
-    let ended = all.iter().filter_map(|one| one.ended).max();
-    let seconds = begun
+fn aggregate(all: &[Stats]) -> (f64, Option<Histogram<u64>>) {
+    let started = all.iter().filter_map(|stats| stats.started).min();
+    let ended = all.iter().filter_map(|stats| stats.ended).max();
+    let seconds = started
         .zip(ended)
-        .map_or(1e-9, |(begun, ended)| (ended - begun).as_secs_f64().max(1e-9));
-    let messages: u64 = all.iter().map(|one| one.messages).sum();
-    let mut latencies = all.first().map(|one| one.latencies.clone());
+        .map_or(1e-9, |(started, ended)| (ended - started).as_secs_f64().max(1e-9));
+    let messages: u64 = all.iter().map(|stats| stats.messages).sum();
+    let mut latencies = all.first().map(|stats| stats.latencies.clone());
     if let Some(sum) = &mut latencies {
-        for one in &all[1..] {
+        for stats in &all[1..] {
             // All histograms have the same range, so merging should not fail.
-            if sum.add(&one.latencies).is_err() {
+            if sum.add(&stats.latencies).is_err() {
                 break;
             }
         }
     }
-    (ratio(messages) / seconds, latencies)
+    (to_f64(messages) / seconds, latencies)
 }
 
 /// Formats the results like the official `nats` CLI.
-pub(super) fn report(title: &str, all: &[Figures], size: u64) -> String {
-    let (rate, latencies) = together(all);
+pub(super) fn report(title: &str, all: &[Stats], size: u64) -> String {
+    let (rate, latencies) = aggregate(all);
     let latencies = latencies.filter(|latencies| !latencies.is_empty());
     let mut text = String::new();
-    if let [one] = all {
+    if let [stats] = all {
         text += &format!(
             "NATS {title} stats: {}{}\n",
-            rates(one.rate(), size),
-            latency_text(&one.latencies)
+            rates(stats.rate(), size),
+            latency_text(&stats.latencies)
         );
     } else {
-        for (number, one) in (1..).zip(all) {
-            let messages = human::count(one.messages.into());
+        for (number, stats) in (1..).zip(all) {
+            let messages = human::count(stats.messages.into());
             text += &format!(
                 "  [{number}] {}{} ({messages} msgs)\n",
-                rates(one.rate(), size),
-                latency_text(&one.latencies)
+                rates(stats.rate(), size),
+                latency_text(&stats.latencies)
             );
         }
-        let each: Vec<f64> = all.iter().map(Figures::rate).collect();
-        let average = each.iter().sum::<f64>() / ratio(each.len() as u64);
-        let deviation =
-            (each.iter().map(|rate| (rate - average).powi(2)).sum::<f64>() / ratio(each.len() as u64)).sqrt();
-        let least = each.iter().copied().fold(f64::INFINITY, f64::min);
-        let most = each.iter().copied().fold(0.0, f64::max);
-        let [least, average, most, deviation] =
-            [least, average, most, deviation].map(|n| human::count(whole(n).into()));
+        let each: Vec<f64> = all.iter().map(Stats::rate).collect();
+        let average = each.iter().sum::<f64>() / to_f64(each.len() as u64);
+        let deviation = (each.iter().map(|rate| (rate - average).powi(2)).sum::<f64>()
+            / to_f64(each.len() as u64))
+        .sqrt();
+        let min = each.iter().copied().fold(f64::INFINITY, f64::min);
+        let max = each.iter().copied().fold(0.0, f64::max);
+        let [min, average, max, deviation] =
+            [min, average, max, deviation].map(|n| human::count(truncate(n).into()));
         text += &format!("\n NATS {title} aggregated stats: {}\n", rates(rate, size));
-        text +=
-            &format!(" message rates min {least} | avg {average} | max {most} | stddev {deviation} msgs\n");
+        text += &format!(" message rates min {min} | avg {average} | max {max} | stddev {deviation} msgs\n");
         if let Some(latencies) = &latencies {
             let parts = quantiles(latencies).map(|(name, value)| format!("{name} {}", micros(value)));
             text += &format!(" latencies per operation {}\n", parts.join(" | "));
@@ -168,14 +168,14 @@ pub(super) fn report(title: &str, all: &[Figures], size: u64) -> String {
 
 /// Latency histogram up to P99. The slowest 1% would dominate the scale.
 fn histogram(latencies: &Histogram<u64>) -> String {
-    let most = latencies.value_at_quantile(0.99).max(10);
+    let max = latencies.value_at_quantile(0.99).max(10);
     let bars: Vec<(String, f64)> = latencies
-        .iter_linear(most.div_ceil(10))
+        .iter_linear(max.div_ceil(10))
         .take(10)
         .map(|step| {
             (
-                format!("≤ {}", micros(ratio(step.value_iterated_to()))),
-                ratio(step.count_since_last_iteration()),
+                format!("≤ {}", micros(to_f64(step.value_iterated_to()))),
+                to_f64(step.count_since_last_iteration()),
             )
         })
         .collect();
@@ -193,32 +193,36 @@ fn histogram(latencies: &Histogram<u64>) -> String {
 }
 
 /// Formats the results as CSV, one row per client.
-pub(super) fn csv(all: &[Figures], size: u64) -> String {
+pub(super) fn csv(all: &[Stats], size: u64) -> String {
     let run = ids::unique();
     let headers = "#RunID,ClientID,MsgCount,MsgBytes,MsgsPerSec,BytesPerSec,DurationSecs,MinLatencyMicroSecs,\
                    AvgLatencyMicroSecs,MaxLatencyMicroSecs,P50LatencyMicroSecs,P90LatencyMicroSecs,P99LatencyMicroSecs,\
                    P99.9LatencyMicroSecs,StdDevLatencyMicroSecs";
     let mut text = csv::line(headers.split(','), ',');
-    for (index, one) in all.iter().enumerate() {
-        let (messages, rate) = (one.messages, one.rate());
+    for (index, stats) in all.iter().enumerate() {
+        let (messages, rate) = (stats.messages, stats.rate());
         let mut cells = vec![
             run.clone(),
             format!("P{index}"),
             messages.to_string(),
             (messages * size).to_string(),
-            whole(rate).to_string(),
+            truncate(rate).to_string(),
         ];
-        let mut fractions = vec![rate * ratio(size), one.seconds()];
-        fractions.extend(quantiles(&one.latencies).iter().map(|(_, value)| value / 1000.0));
-        fractions.push(one.latencies.stdev() / 1000.0);
+        let mut fractions = vec![rate * to_f64(size), stats.seconds()];
+        fractions.extend(
+            quantiles(&stats.latencies)
+                .iter()
+                .map(|(_, value)| value / 1000.0),
+        );
+        fractions.push(stats.latencies.stdev() / 1000.0);
         cells.extend(fractions.iter().map(|value| format!("{value:.6}")));
         text += &csv::line(cells, ',');
     }
     text
 }
 
-pub(super) fn to_json(all: &[Figures], size: u64) -> Value {
-    let (rate, latencies) = together(all);
+pub(super) fn to_json(all: &[Stats], size: u64) -> Value {
+    let (rate, latencies) = aggregate(all);
     let named = |latencies: &Histogram<u64>| -> Value {
         quantiles(latencies)
             .iter()
@@ -226,9 +230,9 @@ pub(super) fn to_json(all: &[Figures], size: u64) -> Value {
             .collect::<serde_json::Map<_, _>>()
             .into()
     };
-    let client = |one: &Figures| json!({"messages": one.messages, "seconds": one.seconds(), "messages_per_second": one.rate(), "latency_ns": named(&one.latencies)});
+    let client = |stats: &Stats| json!({"messages": stats.messages, "seconds": stats.seconds(), "messages_per_second": stats.rate(), "latency_ns": named(&stats.latencies)});
     json!({
-        "messages": all.iter().map(|one| one.messages).sum::<u64>(), "message_size": size, "messages_per_second": rate,
+        "messages": all.iter().map(|stats| stats.messages).sum::<u64>(), "message_size": size, "messages_per_second": rate,
         "latency_ns": latencies.as_ref().map(named), "clients": all.iter().map(client).collect::<Vec<_>>(),
     })
 }
@@ -238,28 +242,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_of_one_and_of_several() {
-        let figures = |messages: u64| {
-            let mut figures = Figures::new().unwrap();
-            figures.begin();
-            figures.messages = messages;
-            figures.record(Duration::from_micros(1500));
-            figures.end();
-            figures
+    fn reports_for_one_and_several_clients() {
+        let make_stats = |messages: u64| {
+            let mut make_stats = Stats::new().unwrap();
+            make_stats.begin();
+            make_stats.messages = messages;
+            make_stats.record(Duration::from_micros(1500));
+            make_stats.end();
+            make_stats
         };
-        let one = report("Core NATS publisher", &[figures(10)], 128);
+        let stats = report("Core NATS publisher", &[make_stats(10)], 128);
         assert!(
-            one.starts_with("NATS Core NATS publisher stats: ") && one.contains("min: 1,49")
-                || one.contains("min: 1,50"),
-            "{one}"
+            stats.starts_with("NATS Core NATS publisher stats: ") && stats.contains("min: 1,49")
+                || stats.contains("min: 1,50"),
+            "{stats}"
         );
-        let two = report("x", &[figures(10), figures(20)], 128);
+        let two = report("x", &[make_stats(10), make_stats(20)], 128);
         assert!(
             two.contains("[2] ") && two.contains("(20 msgs)") && two.contains("aggregated stats"),
             "{two}"
         );
-        assert_eq!(csv(&[figures(1), figures(2)], 1).lines().count(), 3);
-        assert_eq!(to_json(&[figures(1), figures(2)], 1)["messages"], 3);
+        assert_eq!(csv(&[make_stats(1), make_stats(2)], 1).lines().count(), 3);
+        assert_eq!(to_json(&[make_stats(1), make_stats(2)], 1)["messages"], 3);
         assert_eq!(
             (micros(80.0), micros(2_173_580.0), micros(999.0)),
             ("0.08us".into(), "2,173.58us".into(), "1.00us".into())

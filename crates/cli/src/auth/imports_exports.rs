@@ -3,11 +3,11 @@
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
-use super::change::{push, remove, save_account};
+use super::edit::{push, remove, save_account};
 use super::store::{Entry, Store};
 use crate::args::Args;
-use crate::session::{Session, token};
-use crate::view::{Cell, Table, say};
+use crate::session::{Session, validate_name};
+use crate::view::{Cell, Table, outln};
 
 /// Runs `auth account exports`, `imports` and `mappings`.
 pub(super) fn run(
@@ -31,9 +31,9 @@ pub(super) fn run(
     }
     let nats = &mut account.claims["nats"];
     if group == "mappings" {
-        let source = args.need("source")?.to_owned();
+        let source = args.require("source")?.to_owned();
         match verb {
-            "add" => map(args, nats, &source)?,
+            "add" => add_mapping(args, nats, &source)?,
             "rm" => {
                 let mappings = nats["mappings"].as_object_mut();
                 let removed = mappings.and_then(|mappings| mappings.remove(&source));
@@ -42,7 +42,7 @@ pub(super) fn run(
             _ => return session.out.json(&nats["mappings"][&source]),
         }
     } else {
-        let subject = args.filled("subject").unwrap_or_default().to_owned();
+        let subject = args.non_empty("subject").unwrap_or_default().to_owned();
         let is_wanted = |entry: &Value| entry["subject"] == subject.as_str();
         let found = nats[group]
             .as_array_mut()
@@ -68,7 +68,7 @@ pub(super) fn run(
         }
     }
     save_account(store, operator, &account)?;
-    Ok(say!(
+    Ok(outln!(
         session,
         "Changed the {group} of account {}; run `auth account push` to update the servers",
         account.name
@@ -76,7 +76,7 @@ pub(super) fn run(
 }
 
 /// Subjects of a KV bucket (`%` is its name), each with the local subject that follows the importer's prefix.
-const BUCKET: [(&str, &str); 5] = [
+const BUCKET_SUBJECTS: [(&str, &str); 5] = [
     ("$JS.API.STREAM.INFO.KV_%", "STREAM.INFO.KV_%"),
     ("$JS.API.DIRECT.GET.KV_%.$KV.%.>", "DIRECT.GET.KV_%.$KV.%.>"),
     ("$JS.API.CONSUMER.CREATE.KV_%.>", "CONSUMER.CREATE.KV_%.>"),
@@ -94,14 +94,14 @@ fn bucket(
     nats: &mut Value,
 ) -> anyhow::Result<()> {
     let args = &session.args;
-    let bucket = token(args.need("bucket")?)?;
+    let bucket = validate_name(args.require("bucket")?)?;
     let source = match group {
-        "imports" => Some(account_key(store, operator, args.need("source")?)?),
+        "imports" => Some(account_key(store, operator, args.require("source")?)?),
         _ => None,
     };
-    for (subject, below) in BUCKET {
+    for (subject, suffix) in BUCKET_SUBJECTS {
         let subject = subject.replace('%', bucket);
-        let kind = if below.is_empty() { "stream" } else { "service" };
+        let kind = if suffix.is_empty() { "stream" } else { "service" };
         let mut entry = json!({"name": format!("KV_{bucket}"), "subject": subject, "type": kind});
         let shown = match &source {
             None => {
@@ -109,9 +109,9 @@ fn bucket(
                 subject.clone()
             }
             Some(source) => {
-                let local = match below {
+                let local = match suffix {
                     "" => subject.clone(),
-                    below => format!("{}.{}", args.need("prefix")?, below.replace('%', bucket)),
+                    suffix => format!("{}.{}", args.require("prefix")?, suffix.replace('%', bucket)),
                 };
                 entry["account"] = source.as_str().into();
                 entry["local_subject"] = local.as_str().into();
@@ -126,14 +126,14 @@ fn bucket(
             bail!("{subject:?} is already in the {group}");
         }
         push(nats, group, entry);
-        let doing = if source.is_none() {
+        let action = if source.is_none() {
             "Exporting"
         } else {
             "Importing"
         };
         session
             .out
-            .tell(format_args!("{doing} {kind} subject: {shown}"))?;
+            .status(format_args!("{action} {kind} subject: {shown}"))?;
     }
     Ok(())
 }
@@ -149,21 +149,26 @@ fn account_key(store: &Store, operator: &Entry, source: &str) -> anyhow::Result<
 }
 
 /// Sets the fields common to exports and imports.
-fn common(args: &Args, entry: &mut Value) {
+fn apply_common(args: &Args, entry: &mut Value) {
     for flag in ["name", "subject"] {
-        if let Some(text) = args.filled(flag) {
+        if let Some(text) = args.non_empty(flag) {
             entry[flag] = text.into();
         }
     }
     if entry["type"].is_null() {
-        entry["type"] = if args.on("service") { "service" } else { "stream" }.into();
+        entry["type"] = if args.is_on("service") {
+            "service"
+        } else {
+            "stream"
+        }
+        .into();
     }
 }
 
 fn export(args: &Args, mut entry: Value) -> anyhow::Result<Value> {
-    common(args, &mut entry);
+    apply_common(args, &mut entry);
     for (flag, field) in [("description", "description"), ("url", "info_url")] {
-        if let Some(text) = args.filled(flag) {
+        if let Some(text) = args.non_empty(flag) {
             entry[field] = text.into();
         }
     }
@@ -177,33 +182,34 @@ fn export(args: &Args, mut entry: Value) -> anyhow::Result<Value> {
 }
 
 fn import(args: &Args, store: &Store, operator: &Entry, mut entry: Value) -> anyhow::Result<Value> {
-    common(args, &mut entry);
-    if let Some(source) = args.filled("source") {
+    apply_common(args, &mut entry);
+    if let Some(source) = args.non_empty("source") {
         entry["account"] = account_key(store, operator, source)?.into();
     }
     if entry["account"].is_null() {
         bail!("--source is required: the exporting account");
     }
-    if let Some(local) = args.filled("local") {
+    if let Some(local) = args.non_empty("local") {
         entry["local_subject"] = local.into();
     }
     for (flag, field) in [("share", "share"), ("traceable", "allow_trace")] {
-        if args.on(flag) {
+        if args.is_on(flag) {
             entry[field] = true.into();
         }
     }
     Ok(entry)
 }
 
-fn map(args: &Args, nats: &mut Value, source: &str) -> anyhow::Result<()> {
-    if let Some(file) = args.filled("config") {
+fn add_mapping(args: &Args, nats: &mut Value, source: &str) -> anyhow::Result<()> {
+    if let Some(file) = args.non_empty("config") {
         let text = std::fs::read(file).with_context(|| file.to_owned())?;
         nats["mappings"][source] =
             serde_json::from_slice(&text).with_context(|| format!("{file} is not valid JSON"))?;
         return Ok(());
     }
-    let mut target = json!({"subject": args.need("target")?, "weight": args.count("weight")?.unwrap_or(100)});
-    if let Some(cluster) = args.filled("cluster") {
+    let mut target =
+        json!({"subject": args.require("target")?, "weight": args.count("weight")?.unwrap_or(100)});
+    if let Some(cluster) = args.non_empty("cluster") {
         target["cluster"] = cluster.into();
     }
     if nats["mappings"].is_null() {
@@ -218,7 +224,7 @@ fn list(session: &Session, group: &str, account: &Entry) -> anyhow::Result<()> {
     let text = |value: &Value| Cell::from(value.as_str().unwrap_or_default());
     let title = format!(
         "{} of account {}",
-        crate::stream::show::capital(group),
+        crate::stream::show::capitalize(group),
         account.name
     );
     if group == "mappings" {

@@ -35,12 +35,12 @@ pub(super) enum Item {
 }
 
 /// A reader that reports the bytes read to a progress bar.
-struct Counted {
+struct ProgressReader {
     file: BufReader<File>,
     progress: Progress,
 }
 
-impl Read for Counted {
+impl Read for ProgressReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read(out)?;
         self.progress.add(read as u64);
@@ -50,12 +50,12 @@ impl Read for Counted {
 
 /// Classifies archive entries and checks their order: state, consumers, then messages by ascending sequence.
 #[derive(Default)]
-struct Order {
+struct EntryOrder {
     consumers_left: Option<u64>,
     last_seq: u64,
 }
 
-impl Order {
+impl EntryOrder {
     fn item(&mut self, entry: Entry) -> anyhow::Result<Item> {
         let name = String::from_utf8_lossy(&entry.name).into_owned();
         let Some(left) = self.consumers_left else {
@@ -75,7 +75,11 @@ impl Order {
             return Ok(Item::Consumer(entry));
         }
         if entry.seq <= self.last_seq {
-            bail!("message {} of {name:?} is out of order after sequence {}", entry.seq, self.last_seq);
+            bail!(
+                "message {} of {name:?} is out of order after sequence {}",
+                entry.seq,
+                self.last_seq
+            );
         }
         self.last_seq = entry.seq;
         Ok(Item::Message(entry))
@@ -83,18 +87,18 @@ impl Order {
 }
 
 impl Backup {
-    pub(super) fn open(folder: &Path) -> anyhow::Result<Self> {
-        let archive = folder.join(ARCHIVE);
-        if !archive.is_file() && folder.join(OLD_ARCHIVE).is_file() {
+    pub(super) fn open(dir: &Path) -> anyhow::Result<Self> {
+        let archive = dir.join(ARCHIVE);
+        if !archive.is_file() && dir.join(OLD_ARCHIVE).is_file() {
             bail!(
                 "{} was made by a server older than 2.15: restore it, then back up the stream again",
-                folder.display()
+                dir.display()
             );
         }
         if !archive.is_file() {
-            bail!("{} does not contain a backup", folder.display());
+            bail!("{} does not contain a backup", dir.display());
         }
-        let file = folder.join(META);
+        let file = dir.join(META);
         let text = std::fs::read(&file).with_context(|| file.display().to_string())?;
         let meta: Value =
             serde_json::from_slice(&text).with_context(|| format!("{} is not valid JSON", file.display()))?;
@@ -111,13 +115,13 @@ impl Backup {
         mut each: impl FnMut(Item) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let file = File::open(&self.archive).with_context(|| self.archive.display().to_string())?;
-        let is_shown = session.args.on("progress") && !session.out.json;
+        let is_shown = session.args.is_on("progress") && !session.out.json;
         let progress = Progress::new(is_shown, file.metadata()?.len(), Unit::Bytes);
-        let mut unpacker = Unpacker::new(Counted {
+        let mut unpacker = Unpacker::new(ProgressReader {
             file: BufReader::new(file),
             progress,
         });
-        let (mut order, mut count) = (Order::default(), 0u64);
+        let (mut order, mut count) = (EntryOrder::default(), 0u64);
         loop {
             let next = match unpacker.next_entry() {
                 Ok(Some(entry)) => order.item(entry).map(Some),
@@ -153,42 +157,42 @@ impl Backup {
 }
 
 /// Writes a new backup in a staging directory, which is renamed into place once complete.
-pub(crate) struct Target {
-    folder: PathBuf,
+pub(crate) struct BackupWriter {
+    dir: PathBuf,
     staging: TempDir,
     body: BufWriter<File>,
     packer: Packer,
 }
 
-impl std::fmt::Debug for Target {
+impl std::fmt::Debug for BackupWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target")
-            .field("folder", &self.folder)
+            .field("folder", &self.dir)
             .finish_non_exhaustive()
     }
 }
 
-impl Target {
-    pub(super) fn new(folder: &Path) -> anyhow::Result<Self> {
-        let folder = std::path::absolute(folder)?;
-        if folder.exists()
-            && std::fs::read_dir(&folder)
-                .with_context(|| folder.display().to_string())?
+impl BackupWriter {
+    pub(super) fn new(dir: &Path) -> anyhow::Result<Self> {
+        let dir = std::path::absolute(dir)?;
+        if dir.exists()
+            && std::fs::read_dir(&dir)
+                .with_context(|| dir.display().to_string())?
                 .next()
                 .is_some()
         {
-            bail!("{} is not empty", folder.display());
+            bail!("{} is not empty", dir.display());
         }
-        let around = folder.parent().context("the target has no parent directory")?;
-        std::fs::create_dir_all(around).with_context(|| around.display().to_string())?;
-        let staging = tempfile::Builder::new().prefix(".backup-").tempdir_in(around)?;
+        let parent = dir.parent().context("the target has no parent directory")?;
+        std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
+        let staging = tempfile::Builder::new().prefix(".backup-").tempdir_in(parent)?;
         let body = File::options()
             .read(true)
             .write(true)
             .create_new(true)
             .open(staging.path().join(BODY))?;
         Ok(Self {
-            folder,
+            dir,
             staging,
             body: BufWriter::new(body),
             packer: Packer::resume(),
@@ -221,23 +225,23 @@ impl Target {
         let mut file = File::create(self.staging.path().join(META))?;
         file.write_all(&serde_json::to_vec_pretty(meta)?)?;
         file.sync_all()?;
-        if self.folder.exists() {
-            std::fs::remove_dir(&self.folder)?;
+        if self.dir.exists() {
+            std::fs::remove_dir(&self.dir)?;
         }
-        let whole = self.staging.keep();
-        std::fs::rename(&whole, &self.folder).with_context(|| self.folder.display().to_string())
+        let staged = self.staging.keep();
+        std::fs::rename(&staged, &self.dir).with_context(|| self.dir.display().to_string())
     }
 }
 
 /// Size of a message in the given storage type, as servers account for it.
 pub(super) fn stored_size(storage: &Value, entry: &Entry) -> u64 {
     let (name, headers, payload) = (entry.name.len(), entry.headers.len(), entry.payload.len());
-    let around = match (storage == "memory", headers) {
+    let overhead = match (storage == "memory", headers) {
         (true, _) => 16,
         (false, 0) => 30,
         (false, _) => 34,
     };
-    (name + headers + payload + around) as u64
+    (name + headers + payload + overhead) as u64
 }
 
 /// Iterates over the names and values in a header block.

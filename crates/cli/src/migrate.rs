@@ -11,13 +11,13 @@ use crate::session::Session;
 /// Runs the command `name`.
 pub(crate) fn run(session: &Session, name: &str) -> anyhow::Result<ExitCode> {
     let args = &session.args;
-    let to = args.need("to")?;
+    let to = args.require("to")?;
     let program = Server::program().ok_or_else(|| {
         anyhow!("no natterjack-server next to this program or in PATH; set NATTERJACK_SERVER to its path")
     })?;
     let mut command = Command::new(&program);
     command.arg(name).args(args.all("folder")).args(["--to", to]);
-    if let Some(config) = args.filled("config") {
+    if let Some(config) = args.non_empty("config") {
         command.args(["--config", config]);
     }
     let status = command.status().with_context(|| program.display().to_string())?;

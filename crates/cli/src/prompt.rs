@@ -4,10 +4,10 @@ use std::io::{self, BufRead, IsTerminal};
 
 use anyhow::bail;
 
-use crate::view::output::aside;
+use crate::view::output::write_stderr;
 
 /// Whether both stdin and stdout are terminals.
-pub(crate) fn possible() -> bool {
+pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 
@@ -19,14 +19,14 @@ pub(crate) fn line(question: &str, default: &str) -> anyhow::Result<String> {
         } else {
             format!(" [{default}]")
         };
-        aside(format_args!("? {question}{hint}: "));
-        let mut answer = String::new();
-        if io::stdin().lock().read_line(&mut answer)? == 0 {
+        write_stderr(format_args!("? {question}{hint}: "));
+        let mut input = String::new();
+        if io::stdin().lock().read_line(&mut input)? == 0 {
             bail!("no answer");
         }
-        let answer = answer.trim();
-        if !answer.is_empty() {
-            return Ok(answer.to_owned());
+        let input = input.trim();
+        if !input.is_empty() {
+            return Ok(input.to_owned());
         }
         if !default.is_empty() {
             return Ok(default.to_owned());
@@ -43,17 +43,17 @@ pub(crate) fn value<T>(
     loop {
         match parse(&line(question, default)?) {
             Ok(value) => return Ok(value),
-            Err(error) => aside(format_args!("  {error}\n")),
+            Err(error) => write_stderr(format_args!("  {error}\n")),
         }
     }
 }
 
 /// Prompts for yes or no.
-pub(crate) fn yes(question: &str, default: bool) -> anyhow::Result<bool> {
+pub(crate) fn confirm(question: &str, default: bool) -> anyhow::Result<bool> {
     value(
         question,
         if default { "yes" } else { "no" },
-        |answer| match answer.to_lowercase().as_str() {
+        |input| match input.to_lowercase().as_str() {
             "y" | "yes" => Ok(true),
             "n" | "no" => Ok(false),
             _ => Err("answer yes or no".to_owned()),
@@ -62,16 +62,16 @@ pub(crate) fn yes(question: &str, default: bool) -> anyhow::Result<bool> {
 }
 
 /// Prompts for one of `choices`, by number or by name.
-pub(crate) fn choose(question: &str, all: &[String]) -> anyhow::Result<String> {
-    for (at, name) in (1..).zip(all) {
-        aside(format_args!("  {at}) {name}\n"));
+pub(crate) fn choose(question: &str, choices: &[String]) -> anyhow::Result<String> {
+    for (number, name) in (1..).zip(choices) {
+        write_stderr(format_args!("  {number}) {name}\n"));
     }
-    value(question, "1", |answer| {
-        let by_number = answer
+    value(question, "1", |input| {
+        let by_number = input
             .parse::<usize>()
             .ok()
-            .and_then(|at| all.get(at.checked_sub(1)?));
-        let chosen = by_number.or_else(|| all.iter().find(|name| *name == answer));
+            .and_then(|number| choices.get(number.checked_sub(1)?));
+        let chosen = by_number.or_else(|| choices.iter().find(|name| *name == input));
         chosen.cloned().ok_or_else(|| "not in the list".to_owned())
     })
 }
@@ -83,8 +83,8 @@ pub(crate) fn secret(question: &str) -> anyhow::Result<String> {
     let mut silent = before.clone();
     silent.local_modes.remove(LocalModes::ECHO);
     tcsetattr(io::stdin(), OptionalActions::Now, &silent)?;
-    let answer = line(question, "");
+    let input = line(question, "");
     tcsetattr(io::stdin(), OptionalActions::Now, &before)?;
-    aside("\n");
-    answer
+    write_stderr("\n");
+    input
 }

@@ -17,13 +17,13 @@ use crate::transport::Io;
 
 /// The write half of the current connection, if any, and the chunk being written.
 #[derive(Default)]
-pub(crate) struct Outlet {
+pub(crate) struct Writer {
     io: Option<WriteHalf<Io>>,
     chunk: Vec<u8>,
     written: usize,
 }
 
-impl std::fmt::Debug for Outlet {
+impl std::fmt::Debug for Writer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Outlet")
             .field("left", &(self.chunk.len() - self.written))
@@ -31,7 +31,7 @@ impl std::fmt::Debug for Outlet {
     }
 }
 
-impl Outlet {
+impl Writer {
     /// Switches to a new connection.
     pub(crate) fn open(&mut self, io: WriteHalf<Io>) {
         *self = Self {
@@ -73,8 +73,8 @@ impl Outlet {
 impl Shared {
     /// Writes and flushes buffered output. Ready when none is left.
     fn poll_write(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut outlet = self.outlet.lock();
-        let Outlet { io, chunk, written } = &mut *outlet;
+        let mut writer = self.writer.lock();
+        let Writer { io, chunk, written } = &mut *writer;
         let Some(io) = io.as_mut() else {
             return Poll::Ready(Ok(()));
         };
@@ -92,7 +92,7 @@ impl Shared {
                 if chunk.is_empty() {
                     return Pin::new(io).poll_flush(cx);
                 }
-                self.room.notify_waiters();
+                self.space_available.notify_waiters();
             }
             match ready!(Pin::new(&mut *io).poll_write(cx, &chunk[*written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -108,7 +108,7 @@ impl Shared {
 
     /// Shuts down the write half of the socket.
     pub(crate) async fn shutdown(&self) -> io::Result<()> {
-        poll_fn(|cx| match self.outlet.lock().io.as_mut() {
+        poll_fn(|cx| match self.writer.lock().io.as_mut() {
             Some(io) => Pin::new(io).poll_shutdown(cx),
             None => Poll::Ready(Ok(())),
         })
@@ -116,18 +116,18 @@ impl Shared {
     }
 
     /// Writes buffered output on the calling thread, blocking for at most `DROP_TIMEOUT`.
-    pub(crate) fn write_now(&self) {
+    pub(crate) fn write_blocking(&self) {
         // Waiting for a full socket helps only on a multi-threaded runtime, where other threads drive I/O meanwhile.
-        let driven =
+        let is_multi_threaded =
             Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
         let end = Instant::now() + limits::DROP_TIMEOUT;
         let mut writing = pin!(tokio::task::unconstrained(self.write_all()));
         let mut cx = Context::from_waker(Waker::noop());
-        while writing.as_mut().poll(&mut cx).is_pending() && driven && Instant::now() < end {
+        while writing.as_mut().poll(&mut cx).is_pending() && is_multi_threaded && Instant::now() < end {
             std::thread::park_timeout(Duration::from_millis(1));
         }
         // The socket stores only one waker, which may have been the connection task's, so wake that task.
-        self.work.notify_one();
+        self.write_ready.notify_one();
     }
 }
 
@@ -136,15 +136,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn publishes_cut_off_are_sent_again() {
+    fn partly_written_publishes_are_resent() {
         let text = "SUB a 1\r\nPUB gone 2\r\nhi\r\nPUB cut 2\r\nho\r\nPING\r\nPUB ask _INBOX.x.7 0\r\n\r\nHPUB z _INBOX.y 12 12\r\nNATS/1.0\r\n\r\n\r\n";
         let closed = |written| {
-            let mut outlet = Outlet {
+            let mut writer = Writer {
                 io: None,
                 chunk: text.into(),
                 written,
             };
-            String::from_utf8(outlet.close(Some("_INBOX.x"))).unwrap()
+            String::from_utf8(writer.close(Some("_INBOX.x"))).unwrap()
         };
         let last = "HPUB z _INBOX.y 12 12\r\nNATS/1.0\r\n\r\n\r\n";
         let cut = text.find("PUB cut").unwrap();

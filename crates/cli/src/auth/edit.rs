@@ -11,7 +11,7 @@ use super::{expiry, show, signer};
 use crate::args::Args;
 use crate::session::Session;
 use crate::values::now;
-use crate::view::{Cell, Table, say};
+use crate::view::{Cell, Table, outln};
 
 /// Permission flags, each with its path in the user claims.
 const PERMISSIONS: [(&str, &str, &str); 4] = [
@@ -29,7 +29,7 @@ fn save_operator(store: &Store, operator: &Entry) -> anyhow::Result<()> {
         &key,
         operator.subject(),
         &operator.name,
-        ends(claims),
+        expires_at(claims),
         &claims["nats"],
     )?;
     store.save_operator(&operator.name, &token)
@@ -43,13 +43,13 @@ pub(super) fn save_account(store: &Store, operator: &Entry, account: &Entry) -> 
         &signer,
         account.subject(),
         &account.name,
-        ends(claims),
+        expires_at(claims),
         &claims["nats"],
     )?;
     store.save_account(&operator.name, &account.name, &token)
 }
 
-fn ends(claims: &Value) -> i64 {
+fn expires_at(claims: &Value) -> i64 {
     claims["exp"].as_i64().unwrap_or(0)
 }
 
@@ -67,11 +67,11 @@ fn tags(args: &Args, nats: &mut Value) {
 /// Runs `auth operator edit` and `auth operator keys`.
 pub(super) fn operator(session: &Session, path: &str, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
-    let mut operator = store.operator(args.filled("name"))?;
+    let mut operator = store.operator(args.non_empty("name"))?;
     let nats = &mut operator.claims["nats"];
     match path {
         "auth operator edit" => {
-            if let Some(url) = args.filled("account-server") {
+            if let Some(url) = args.non_empty("account-server") {
                 nats["account_server_url"] = url.into();
             }
             if args.given("service") {
@@ -81,7 +81,7 @@ pub(super) fn operator(session: &Session, path: &str, store: &Store) -> anyhow::
         }
         "auth operator keys list" => {
             for key in nats["signing_keys"].as_array().into_iter().flatten() {
-                say!(session, "{}", key.as_str().unwrap_or_default())?;
+                outln!(session, "{}", key.as_str().unwrap_or_default())?;
             }
             return Ok(());
         }
@@ -89,11 +89,11 @@ pub(super) fn operator(session: &Session, path: &str, store: &Store) -> anyhow::
             let key = KeyPair::new_operator();
             store.save_key(&key)?;
             push(nats, "signing_keys", key.public_key().into());
-            say!(session, "{}", key.public_key())?;
+            outln!(session, "{}", key.public_key())?;
             return save_operator(store, &operator);
         }
         "auth operator keys rm" => {
-            let key = args.need("key")?.to_owned();
+            let key = args.require("key")?.to_owned();
             session.confirm(&format!(
                 "remove signing key {key}; accounts it signed become invalid"
             ))?;
@@ -179,7 +179,7 @@ pub(super) fn account(
     if let Some(bearer) = args.switch("bearer") {
         limits["disallow_bearer"] = (!bearer).into();
     }
-    if let Some(traffic) = args.filled("js-cluster-traffic") {
+    if let Some(traffic) = args.non_empty("js-cluster-traffic") {
         nats["cluster_traffic"] = traffic.into();
     }
     tags(args, nats);
@@ -206,7 +206,7 @@ pub(super) fn revoke(
 }
 
 /// Maps a `--connection` value to the connection type used in JWTs.
-fn connection(kind: &str) -> &str {
+fn connection_type(kind: &str) -> &str {
     match kind {
         "nats" => "STANDARD",
         "ws" => "WEBSOCKET",
@@ -235,10 +235,10 @@ fn permissions(args: &Args, nats: &mut Value) -> anyhow::Result<()> {
     }
     if args.given("connection") {
         let kinds = args.list("connection");
-        let kinds: Vec<&str> = kinds.iter().map(|kind| connection(kind)).collect();
+        let kinds: Vec<&str> = kinds.iter().map(|kind| connection_type(kind)).collect();
         nats["allowed_connection_types"] = kinds.into();
     }
-    if let Some(zone) = args.filled("locale") {
+    if let Some(zone) = args.non_empty("locale") {
         nats["times_location"] = zone.into();
     }
     if let Some(bearer) = args.switch("bearer") {
@@ -255,7 +255,7 @@ pub(super) fn user(
     account: &Entry,
 ) -> anyhow::Result<()> {
     let args = &session.args;
-    let name = args.need("name")?;
+    let name = args.require("name")?;
     let mut user = store.user(&operator.name, &account.name, name)?;
     let nats = &mut user.claims["nats"];
     permissions(args, nats)?;
@@ -266,18 +266,19 @@ pub(super) fn user(
         &signer,
         user.subject(),
         name,
-        ends(&user.claims),
+        expires_at(&user.claims),
         &user.claims["nats"],
     )?;
     store.save_user(&operator.name, &account.name, name, &token)?;
     let user = store.user(&operator.name, &account.name, name)?;
     show(session, &user)?;
-    args.filled("credential")
-        .map_or(Ok(()), |file| super::credential(session, store, &user, file))
+    args.non_empty("credential").map_or(Ok(()), |file| {
+        super::write_credentials(session, store, &user, file)
+    })
 }
 
 /// The public key of a signing key entry, which is either a string or a scoped key object.
-fn public(key: &Value) -> &str {
+fn public_key(key: &Value) -> &str {
     key.as_str().or_else(|| key["key"].as_str()).unwrap_or_default()
 }
 
@@ -295,7 +296,7 @@ pub(super) fn keys(
         "auth account keys add" => {
             let key = KeyPair::new_account();
             store.save_key(&key)?;
-            let role = args.filled("role").filter(|_| !args.on("unscoped"));
+            let role = args.non_empty("role").filter(|_| !args.is_on("unscoped"));
             let entry = match role {
                 None => key.public_key().into(),
                 Some(role) => {
@@ -308,23 +309,23 @@ pub(super) fn keys(
                 }
             };
             push(nats, "signing_keys", entry);
-            say!(session, "{}", key.public_key())?;
+            outln!(session, "{}", key.public_key())?;
             save_account(store, operator, &account)
         }
         "auth account keys rm" => {
-            let key = args.need("key")?.to_owned();
+            let key = args.require("key")?.to_owned();
             session.confirm(&format!(
                 "remove signing key {key}; users it signed become invalid"
             ))?;
-            remove(nats, "signing_keys", |known| public(known) == key)?;
+            remove(nats, "signing_keys", |known| public_key(known) == key)?;
             save_account(store, operator, &account)
         }
         "auth account keys info" => {
             let keys = nats["signing_keys"].as_array().into_iter().flatten();
-            let wanted = args.filled("key");
+            let wanted = args.non_empty("key");
             let key = keys
                 .into_iter()
-                .find(|key| wanted.is_none_or(|wanted| public(key) == wanted));
+                .find(|key| wanted.is_none_or(|wanted| public_key(key) == wanted));
             session.out.json(key.context("there is no such signing key")?)
         }
         _ => {
@@ -336,7 +337,7 @@ pub(super) fn keys(
                 .flatten()
             {
                 let text = |name: &str| Cell::from(key[name].as_str().unwrap_or_default());
-                table.row([Cell::from(public(key)), text("role"), text("description")]);
+                table.row([Cell::from(public_key(key)), text("role"), text("description")]);
             }
             session.out.table(&table)
         }
@@ -346,7 +347,7 @@ pub(super) fn keys(
 /// Runs `auth account query`: fetches an account JWT from the servers.
 pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) -> anyhow::Result<()> {
     let args = &session.args;
-    let name = args.need("account")?;
+    let name = args.require("account")?;
     let known = store.account(&operator.name, Some(name));
     let key = known.as_ref().map_or(name, |account| account.subject());
     let reply = session
@@ -357,7 +358,7 @@ pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) ->
         bail!("no server knows account {name:?}");
     }
     let claims = crate::jwt::claims(&token)?;
-    if let Some(file) = args.filled("output") {
+    if let Some(file) = args.non_empty("output") {
         std::fs::write(file, &token).with_context(|| file.to_owned())?;
     }
     let entry = Entry {
@@ -371,7 +372,7 @@ pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) ->
 /// Runs `auth operator import`: adds an operator JWT and its keys to the store.
 pub(super) fn import(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
-    let file = args.need("exported")?;
+    let file = args.require("exported")?;
     let token = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
     let claims = crate::jwt::claims(&token)?;
     if claims["nats"]["type"] != "operator" {

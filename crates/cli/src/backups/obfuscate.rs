@@ -13,7 +13,7 @@ use natterjack_jsapi::headers as known;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::folder::headers;
+use super::directory::headers;
 
 const VERSION: u64 = 1;
 const SECRET_BYTES: usize = 32;
@@ -23,7 +23,7 @@ const BLOCK_BYTES: usize = 64;
 /// Stream name prefixes that are preserved, because tools recognize buckets by them.
 const PREFIXES: [&str; 2] = ["KV_", "OBJ_"];
 /// Headers whose values are preserved: they control message handling and contain no names.
-const PLAIN: [&str; 10] = [
+const PRESERVED_HEADERS: [&str; 10] = [
     "KV-Operation",
     known::MARKER_REASON,
     known::TTL,
@@ -36,20 +36,20 @@ const PLAIN: [&str; 10] = [
     known::INCREMENT,
 ];
 /// Headers whose values are subjects.
-const SUBJECTS: [&str; 3] = [
+const SUBJECT_HEADERS: [&str; 3] = [
     known::EXPECTED_LAST_SUBJECT_SEQ_SUBJECT,
     known::SCHEDULE_TARGET,
     known::SCHEDULE_SOURCE,
 ];
 
 /// Hashes names with a secret key, and remembers the name behind each hash.
-pub(super) struct Names {
+pub(super) struct Obfuscator {
     secret: [u8; SECRET_BYTES],
     by_hash: BTreeMap<String, String>,
 }
 
 /// HMAC-SHA256 of the concatenated `parts`.
-fn keyed(secret: &[u8; SECRET_BYTES], parts: &[&[u8]]) -> [u8; 32] {
+fn hmac_sha256(secret: &[u8; SECRET_BYTES], parts: &[&[u8]]) -> [u8; 32] {
     let pad = |with: u8| {
         let mut block = [with; BLOCK_BYTES];
         block.iter_mut().zip(secret).for_each(|(byte, key)| *byte ^= key);
@@ -63,7 +63,7 @@ fn keyed(secret: &[u8; SECRET_BYTES], parts: &[&[u8]]) -> [u8; 32] {
     outer.finalize().into()
 }
 
-impl Names {
+impl Obfuscator {
     /// Creates an obfuscator with a random key.
     pub(super) fn new() -> Self {
         Self {
@@ -96,17 +96,18 @@ impl Names {
     }
 
     /// Path of the key file for the copy in `dir`.
-    pub(super) fn file(folder: &Path) -> PathBuf {
-        let mut name = folder.components().collect::<PathBuf>().into_os_string();
+    pub(super) fn key_file(dir: &Path) -> PathBuf {
+        let mut name = dir.components().collect::<PathBuf>().into_os_string();
         name.push(".keys.json");
         name.into()
     }
 
     /// Writes the key file for the copy in `dir`. An existing file is overwritten only if it is `loaded_from`.
-    pub(super) fn save(&self, folder: &Path, earlier: Option<&str>) -> anyhow::Result<()> {
-        let file = Self::file(folder);
-        let is_same = earlier
-            .is_some_and(|earlier| std::path::absolute(earlier).ok() == std::path::absolute(&file).ok());
+    pub(super) fn save(&self, dir: &Path, loaded_from: Option<&str>) -> anyhow::Result<()> {
+        let file = Self::key_file(dir);
+        let is_same = loaded_from.is_some_and(|loaded_from| {
+            std::path::absolute(loaded_from).ok() == std::path::absolute(&file).ok()
+        });
         let mut options = std::fs::OpenOptions::new();
         options.write(true).create_new(!is_same).truncate(is_same);
         #[cfg(unix)]
@@ -122,11 +123,11 @@ impl Names {
             return String::new();
         }
         let chars = HASH_CHARS_MIN.max(name.len());
-        let mut bytes = keyed(&self.secret, &[name.as_bytes()]).to_vec();
+        let mut bytes = hmac_sha256(&self.secret, &[name.as_bytes()]).to_vec();
         let mut count = 1u32;
         while bytes.len() * 8 / 5 < chars {
             let last = &bytes[bytes.len() - 32..];
-            let next = keyed(&self.secret, &[last, name.as_bytes(), &count.to_be_bytes()]);
+            let next = hmac_sha256(&self.secret, &[last, name.as_bytes(), &count.to_be_bytes()]);
             bytes.extend_from_slice(&next);
             count += 1;
         }
@@ -208,7 +209,7 @@ impl Names {
         for source in config["sources"].as_array_mut().into_iter().flatten() {
             self.origin(source);
         }
-        forget(config, &["description", "metadata", "placement"]);
+        remove_keys(config, &["description", "metadata", "placement"]);
         if let Some(source) = meta.get_mut("source") {
             self.replace(source, "stream", Self::stream);
             self.replace(source, "subjects", Self::subject);
@@ -224,7 +225,7 @@ impl Names {
         for key in ["filter_subject", "filter_subjects", "deliver_subject"] {
             self.replace(config, key, Self::subject);
         }
-        forget(config, &["description", "metadata"]);
+        remove_keys(config, &["description", "metadata"]);
         let name = String::from_utf8_lossy(&entry.name).into_owned();
         let name = name.strip_prefix(CONSUMERS).unwrap_or(&name);
         entry.name = format!("{CONSUMERS}{}", self.token(name)).into_bytes();
@@ -241,8 +242,8 @@ impl Names {
             for (name, value) in headers(&entry.headers) {
                 let is_one_of = |names: &[&str]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
                 let value = match () {
-                    () if is_one_of(&PLAIN) => value.to_owned(),
-                    () if is_one_of(&SUBJECTS) => self.subject(value),
+                    () if is_one_of(&PRESERVED_HEADERS) => value.to_owned(),
+                    () if is_one_of(&SUBJECT_HEADERS) => self.subject(value),
                     () => self.token(value),
                 };
                 block += &format!("{name}: {value}\r\n");
@@ -270,7 +271,7 @@ impl Names {
     }
 }
 
-fn forget(value: &mut Value, keys: &[&str]) {
+fn remove_keys(value: &mut Value, keys: &[&str]) {
     if let Some(map) = value.as_object_mut() {
         map.retain(|key, _| !keys.contains(&key.as_str()));
     }
@@ -281,13 +282,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_keyed_and_lead_back() {
+    fn hashes_are_keyed_and_can_be_revealed() {
         // RFC 4231, test case 2, with the key zero-padded.
         let mut secret = [0; SECRET_BYTES];
         secret[..4].copy_from_slice(b"Jefe");
-        let mac = keyed(&secret, &[b"what do ya want ", b"for nothing?"]);
+        let mac = hmac_sha256(&secret, &[b"what do ya want ", b"for nothing?"]);
         assert_eq!(mac[..4], [0x5b, 0xdc, 0xc1, 0x46]);
-        let mut names = Names::new();
+        let mut names = Obfuscator::new();
         let (short, long) = (names.subject("$KV.a.*.>"), names.token(&"long".repeat(40)));
         assert_eq!(
             (short.len(), long.len()),

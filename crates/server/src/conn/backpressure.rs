@@ -1,16 +1,13 @@
 //! A connection under backpressure: its task stops reading, but still writes and detects a closed connection.
 
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::time::timeout;
 
-use super::session::Session;
 use super::write::Flushed;
 use super::{CloseReason, Conn};
-use crate::clock;
 use crate::mailbox::Backpressure;
 
 /// Interval of checks on a waiting connection.
@@ -56,17 +53,3 @@ async fn resume(conn: &Conn) -> Flushed {
     ready.map_or(Flushed::Failed, |_| conn.outbound.resume(&conn.io))
 }
 
-impl Session {
-    /// Waits while a stream or the API cannot keep up with this client's messages.
-    pub(super) async fn wait_for_backpressure(&mut self) {
-        let Some(backpressure) = self.dispatcher.backpressure.take() else {
-            return;
-        };
-        let conn = Arc::clone(&self.conn);
-        let check_expiry = || {
-            self.close_if_expired(clock::mono());
-            false
-        };
-        wait_for_capacity(&conn, &backpressure, check_expiry).await;
-    }
-}

@@ -14,6 +14,7 @@ use natterjack_proto::encode;
 use tokio::io::{Interest, Ready};
 use tokio::time::timeout;
 
+use super::backpressure::wait_for_capacity;
 use super::keepalive::Due;
 use super::read::{LARGE_READ_BYTES, Read};
 use super::session::Session;
@@ -293,5 +294,20 @@ pub(super) async fn drain(conn: &Conn) {
                 }
             }
         }
+    }
+}
+
+impl Session {
+    /// Waits while a stream or the API cannot keep up with this client's messages.
+    async fn wait_for_backpressure(&mut self) {
+        let Some(backpressure) = self.dispatcher.backpressure.take() else {
+            return;
+        };
+        let conn = Arc::clone(&self.conn);
+        let check_expiry = || {
+            self.close_if_expired(clock::mono());
+            false
+        };
+        wait_for_capacity(&conn, &backpressure, check_expiry).await;
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::args::Args;
+use crate::input::args::Args;
 
 /// Default server URL.
 const DEFAULT_SERVER: &str = "nats://127.0.0.1:4222";

@@ -7,10 +7,10 @@ use natterjack_client::ConnectOptions;
 
 use crate::connect::{self, without_password};
 use crate::context::{Context, Store};
+use crate::input::{edit, prompt};
 use crate::session::Session;
 use crate::view::output::log;
 use crate::view::{Cell, Sheet, Table, outln};
-use crate::{edit, prompt};
 
 /// Timeout for testing a context's connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

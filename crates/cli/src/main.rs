@@ -2,59 +2,35 @@
 //! everything else to standard error.
 #![forbid(unsafe_code)]
 
-mod account;
-mod args;
 mod audit;
 mod auth;
 mod backups;
-mod balance;
 mod bench;
-mod certificates;
 mod connect;
 mod consumer;
 mod context;
 mod contexts;
-mod counter;
-mod dev;
 mod doctor;
-mod edit;
-mod error_codes;
-mod events;
-mod expression;
-mod fields;
-mod graph;
 mod ids;
-mod jwt;
+mod input;
+mod jetstream;
 mod kv;
-mod latency;
-mod manual;
-mod migrate;
-mod object;
-mod payload;
-mod prompt;
-mod publish;
-mod pull;
-mod request;
+mod messaging;
+mod monitoring;
 mod run;
 mod schema;
 mod server;
-mod service;
 mod session;
-mod step_down;
 mod stream;
 mod subscribe;
-mod template;
-mod top;
-mod trace;
-mod traffic;
+mod tools;
 mod tree;
-mod values;
 mod view;
 
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
-use args::Args;
+use input::args::Args;
 use session::Session;
 use view::output::{colorize, write_stderr};
 

@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 
+use crate::jetstream::{counter, object};
+use crate::messaging::{publish, request, service, trace};
+use crate::monitoring::{account, events, latency, top, traffic};
 use crate::session::Session;
-use crate::stream::backup;
-use crate::{
-    account, audit, auth, backups, bench, consumer, contexts, counter, dev, doctor, error_codes, events, jwt,
-    kv, latency, manual, migrate, object, publish, request, schema, server, service, stream, subscribe, top,
-    trace, traffic,
-};
+use crate::stream::{self, backup};
+use crate::tools::{dev, error_codes, jwt, manual, migrate};
+use crate::{audit, auth, backups, bench, consumer, contexts, doctor, kv, schema, server, subscribe};
 
 /// Runs the command the arguments name.
 pub(crate) async fn command(session: &Session) -> anyhow::Result<ExitCode> {

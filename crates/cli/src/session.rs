@@ -10,11 +10,12 @@ use natterjack_jsapi::{ApiError, subjects};
 use serde_json::Value;
 use tokio::sync::OnceCell;
 
-use crate::args::Args;
+use crate::connect;
 use crate::context::Context;
+use crate::input::args::Args;
+use crate::input::prompt;
 use crate::view::Output;
 use crate::view::output::log;
-use crate::{connect, prompt};
 
 /// Maximum messages buffered per subscription.
 const SUBSCRIPTION_CAPACITY: usize = 512 * 1024;

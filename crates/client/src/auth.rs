@@ -12,7 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use natterjack_auth::creds;
 use natterjack_proto::Connect;
 
-use crate::address::Credentials;
+use crate::net::address::Credentials;
 
 /// The client's credentials could not be loaded or used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

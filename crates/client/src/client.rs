@@ -11,17 +11,17 @@ use natterjack_subject::names::nuid;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::address::Server;
-use crate::conn;
-use crate::connect::connect_any;
+use crate::connection::conn;
+use crate::connection::connect::connect_any;
+use crate::connection::shared::{Phase, Shared, Sink, SubscriptionEntry, Waiter};
 use crate::error::{ConnectError, FlushError, PublishError, RequestError, SubscribeError};
 use crate::event::{Event, Events};
 use crate::headers::HeaderBlock;
 use crate::message::Message;
+use crate::net::address::Server;
 use crate::options::{ConnectOptions, Observer};
 use crate::publish::{Outgoing, outgoing};
 use crate::reply::PendingReply;
-use crate::shared::{Phase, Shared, Sink, SubscriptionEntry, Waiter};
 use crate::statistics::Statistics;
 use crate::subscription::Subscription;
 

@@ -22,30 +22,24 @@
 //! ```
 #![forbid(unsafe_code)]
 
-mod address;
 pub mod auth;
 pub mod client;
-mod conn;
-mod connect;
+mod connection;
 pub mod error;
 pub mod event;
 pub mod headers;
 pub mod jetstream;
 pub mod limits;
 pub mod message;
+mod net;
 pub mod options;
 mod publish;
 pub mod reply;
 pub mod request;
 pub mod server;
 pub mod service;
-mod shared;
-mod socks;
 pub mod statistics;
 pub mod subscription;
-mod tls;
-mod transport;
-mod writer;
 
 pub use auth::{Auth, AuthError};
 pub use client::{Client, State, connect, connect_with_options};

@@ -1,21 +1,20 @@
 //! Connection options.
 
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use natterjack_proto::Connect;
 
-use crate::address::{Credentials, Server};
 use crate::auth::{self, Auth, AuthError, Signer};
 use crate::event::Event;
 use crate::limits;
-use crate::socks::Proxy;
-use crate::tls::TlsOptions;
+use crate::net::address::{Credentials, Server};
+use crate::net::socks::Proxy;
+use crate::net::tls::TlsOptions;
 
 /// Computes the reconnect delay from the number of attempts so far.
 #[derive(Clone)]

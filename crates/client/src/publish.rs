@@ -5,10 +5,10 @@ use natterjack_proto::encode;
 use natterjack_subject::{Filter, Subject, is_valid_literal};
 
 use crate::client::Client;
+use crate::connection::shared::Phase;
 use crate::error::PublishError;
 use crate::headers::HeaderBlock;
 use crate::limits;
-use crate::shared::Phase;
 
 /// Parts of a message to publish.
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::archive::{Archive, Artifact};
 use super::{servers, streams};
-use crate::values::now;
+use crate::input::values::now;
 
 /// A threshold of a check.
 #[derive(Debug)]

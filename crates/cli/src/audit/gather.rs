@@ -9,9 +9,9 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::archive::{SERVER_ENDPOINTS, Tags, Writer, tags_of};
+use crate::input::values::now;
 use crate::server::system::gather_raw;
 use crate::session::Session;
-use crate::values::now;
 
 /// Per-account monitoring endpoints, each with the artifact type of its responses.
 const ACCOUNT_ENDPOINTS: [(&str, &str); 5] = [

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::archive::{Archive, Artifact};
 use super::checks::{Check, Findings, require_artifacts};
-use crate::values::{now, to_f64, truncate};
+use crate::input::values::{now, to_f64, truncate};
 use crate::view::human;
 
 fn number(value: &Value) -> f64 {

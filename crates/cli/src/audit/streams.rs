@@ -7,11 +7,11 @@ use natterjack_jsapi::stream::StreamInfo;
 
 use super::archive::{Archive, Artifact};
 use super::checks::{Check, Findings};
+use crate::input::values::to_f64;
 use crate::server::check::jetstream;
 use crate::server::check::outcome::Outcome;
 use crate::server::check::thresholds::Thresholds;
 use crate::session::from_value;
-use crate::values::to_f64;
 
 /// A stream replica, as reported by its server.
 struct Replica {

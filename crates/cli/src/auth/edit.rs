@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::store::{Entry, Store, sign};
 use super::{expiry, show, signer};
-use crate::args::Args;
+use crate::input::args::Args;
+use crate::input::values::now;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::{Cell, Table, outln};
 
 /// Permission flags, each with its path in the user claims.
@@ -357,7 +357,7 @@ pub(super) async fn query(session: &Session, store: &Store, operator: &Entry) ->
     if token.is_empty() {
         bail!("no server knows account {name:?}");
     }
-    let claims = crate::jwt::claims(&token)?;
+    let claims = crate::tools::jwt::claims(&token)?;
     if let Some(file) = args.non_empty("output") {
         std::fs::write(file, &token).with_context(|| file.to_owned())?;
     }
@@ -374,7 +374,7 @@ pub(super) fn import(session: &Session, store: &Store) -> anyhow::Result<()> {
     let args = &session.args;
     let file = args.require("exported")?;
     let token = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
-    let claims = crate::jwt::claims(&token)?;
+    let claims = crate::tools::jwt::claims(&token)?;
     if claims["nats"]["type"] != "operator" {
         bail!("{file} is not an operator JWT");
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::edit::{push, remove, save_account};
 use super::store::{Entry, Store};
-use crate::args::Args;
+use crate::input::args::Args;
 use crate::session::{Session, validate_name};
 use crate::view::{Cell, Table, outln};
 

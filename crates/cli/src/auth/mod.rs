@@ -10,13 +10,14 @@ mod store;
 use anyhow::{Context as _, bail};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
-use store::{Entry, Store, sign};
 
+use crate::ids;
+use crate::input::prompt;
+use crate::input::values::now;
 use crate::server::system;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::{Cell, Sheet, Table, outln};
-use crate::{ids, prompt};
+use store::{Entry, Store, sign};
 
 /// Default maximum payload of a user.
 const DEFAULT_MAX_PAYLOAD: i64 = 1024 * 1024;

@@ -13,7 +13,7 @@ use nkeys::KeyPair;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha512_256};
 
-use crate::values::now;
+use crate::input::values::now;
 
 /// JOSE header of every JWT.
 const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
@@ -86,7 +86,7 @@ impl Store {
         let token = fs::read_to_string(&path).with_context(|| format!("there is no {what} {name:?}"))?;
         Ok(Entry {
             name: name.to_owned(),
-            claims: crate::jwt::claims(&token)?,
+            claims: crate::tools::jwt::claims(&token)?,
             path,
         })
     }

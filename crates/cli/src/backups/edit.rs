@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use super::directory::{Backup, BackupWriter, Item, headers, stored_size};
 use super::filters::{DropReason, Filters};
 use super::obfuscate::Obfuscator;
-use crate::args::Args;
+use crate::input::args::Args;
+use crate::input::values::now;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::{Sheet, human, outln};
 
 /// Flags recorded in `backup.json` to document how the copy was made.

@@ -6,7 +6,7 @@ use natterjack_jsapi::GoTime;
 use regex::bytes::Regex;
 
 use super::directory::headers;
-use crate::args::Args;
+use crate::input::args::Args;
 use crate::subscribe::matches;
 
 /// Why a message is dropped.

@@ -9,9 +9,9 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use super::directory::{BackupWriter, stored_size};
-use crate::pull::parse_metadata;
+use crate::input::values::now;
+use crate::jetstream::pull::parse_metadata;
 use crate::session::validate_name;
-use crate::values::now;
 
 /// Appends received messages to a new backup.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use natterjack_client::Message;
 use serde_json::{Value, json};
 
 use super::{Worker, batch_request, stream};
-use crate::pull::{self, Pull, set_filters};
+use crate::jetstream::pull::{self, Pull, set_filters};
 use crate::session::Session;
 
 /// Maximum wait for messages that should already be stored.

@@ -15,14 +15,14 @@ use anyhow::{Context as _, anyhow, bail};
 use natterjack_client::{Client, HeaderBlock};
 use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
-use stats::Stats;
 
-use crate::publish::SLEEP_FLAG;
+use crate::input::values::to_f64;
+use crate::messaging::publish::SLEEP_FLAG;
 use crate::session::{Session, sleep};
-use crate::values::to_f64;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};
+use stats::Stats;
 
 /// Largest `max_payload` that a server can have.
 const PAYLOAD_MAX: i64 = 64 * 1024 * 1024;

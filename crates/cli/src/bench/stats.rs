@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
 use crate::ids;
-use crate::values::{to_f64, truncate};
+use crate::input::values::{to_f64, truncate};
 use crate::view::{csv, human, plot};
 
 /// Maximum recorded latency: one hour, in nanoseconds.

@@ -4,9 +4,10 @@ use anyhow::bail;
 use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
 
-use crate::args::Args;
-use crate::fields::{self, Field, FieldType};
-use crate::{prompt, pull, values};
+use crate::input::args::Args;
+use crate::input::fields::{self, Field, FieldType};
+use crate::input::{prompt, values};
+use crate::jetstream::pull;
 
 const ACK: FieldType = FieldType::Keyword(&[
     ("none", "none"),

@@ -10,15 +10,17 @@ use natterjack_jsapi::{GoTime, Nanos};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use crate::balance::Group;
-use crate::expression::Expression;
+use crate::input::expression::Expression;
+use crate::input::values::{self, now, to_f64};
+use crate::input::{fields, prompt};
+use crate::jetstream::balance::{self, Group};
+use crate::monitoring::graph;
 use crate::session::{Session, from_value, validate_name};
+use crate::stream;
 use crate::stream::report::{leaders, number, replicas};
-use crate::stream::{self, show::capitalize};
-use crate::values::{self, now, to_f64};
+use crate::stream::show::capitalize;
 use crate::view::output::log;
 use crate::view::{Cell, Table, human, outln};
-use crate::{balance, fields, graph, prompt};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -227,7 +229,7 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     fields::strip_server_metadata(&mut old);
     let mut new = match args.non_empty("config") {
         Some(file) => fields::from_file(file)?,
-        None if args.is_on("interactive") => crate::edit::json(&old)?,
+        None if args.is_on("interactive") => crate::input::edit::json(&old)?,
         None => old.clone(),
     };
     config::apply(&mut new, args)?;
@@ -436,7 +438,7 @@ fn conditions(session: &Session) -> anyhow::Result<Vec<Condition>> {
     if let Some(text) = args.non_empty("expression") {
         let expression = Expression::parse(text)?;
         all.push(Box::new(move |c| {
-            expression.is_true(&crate::expression::fields(c))
+            expression.is_true(&crate::input::expression::fields(c))
         }));
     }
     if args.is_on("pull") {
@@ -540,7 +542,7 @@ async fn step_down(session: &Session) -> anyhow::Result<()> {
     let name = format!("{}.{}", validate_name(&stream)?, validate_name(&consumer)?);
     print(
         session,
-        crate::step_down::run(session, "CONSUMER", &name).await?,
+        crate::jetstream::step_down::run(session, "CONSUMER", &name).await?,
         false,
     )
 }

@@ -6,8 +6,8 @@ use anyhow::bail;
 use natterjack_client::Message;
 use natterjack_jsapi::Nanos;
 
-use crate::payload;
-use crate::pull::{Pull, parse_metadata};
+use crate::jetstream::pull::{Pull, parse_metadata};
+use crate::messaging::payload;
 use crate::session::Session;
 use crate::view::{human, outln};
 

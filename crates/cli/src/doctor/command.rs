@@ -31,7 +31,7 @@ mod tests {
     use std::os::unix::ffi::OsStringExt as _;
 
     use super::*;
-    use crate::args::Args;
+    use crate::input::args::Args;
 
     /// The arguments that the CLI receives when a shell runs `command`.
     fn run_in_shell(command: &str) -> Args {

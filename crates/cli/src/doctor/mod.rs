@@ -15,8 +15,8 @@ use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
+use crate::input::values::now;
 use crate::session::{Session, from_value};
-use crate::values::now;
 use crate::view::outln;
 use crate::view::output::colorize;
 

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::{Check, Finding, Snapshot, finding};
 use crate::connect::without_password;
+use crate::input::values::truncate;
 use crate::server::report::percent;
-use crate::values::truncate;
 
 /// Usage of a limit, in percent, at which it is reported.
 const USAGE_WARNING_PERCENT: i64 = 80;

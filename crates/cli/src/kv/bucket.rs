@@ -5,8 +5,8 @@ use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
-use crate::args::Args;
-use crate::fields::{self, Field, FieldType};
+use crate::input::args::Args;
+use crate::input::fields::{self, Field, FieldType};
 use crate::session::{Session, from_value, is_api_error, validate_name};
 use crate::stream::config::placement;
 use crate::stream::show::capitalize;

@@ -8,16 +8,16 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bucket::Kind;
 use natterjack_client::{HeaderBlock, Message};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::headers::{EXPECTED_LAST_SUBJECT_SEQ, KV_OPERATION, MARKER_REASON, ROLLUP, TTL};
 use serde_json::{Value, json};
 
-use crate::pull::{self, Pull, parse_metadata};
+use crate::input::values::now;
+use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::session::{Session, is_api_error, parse_response};
-use crate::values::now;
 use crate::view::{Cell, Table, human, outln};
+use bucket::Kind;
 
 const BATCH: u64 = 500;
 const NO_MESSAGE: u16 = 10037;

@@ -6,9 +6,9 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use super::system;
-use crate::expression::Expression;
+use crate::input::expression::Expression;
+use crate::input::values::now;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::{Cell, Table};
 
 /// `--sort` values that sort in descending order, with their CONNZ fields.

@@ -6,9 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 
+use crate::input::prompt;
 use crate::session::Session;
 use crate::view::outln;
-use crate::{auth, ids, prompt};
+use crate::{auth, ids};
 
 /// The available configurations, with their descriptions.
 const KINDS: [(&str, &str); 4] = [

@@ -7,9 +7,9 @@ use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
 use super::system::{self, empty_body, gather_timed, request_one};
-use crate::account::nanos;
+use crate::input::values::{now, to_f64, truncate};
+use crate::monitoring::account::nanos;
 use crate::session::Session;
-use crate::values::{now, to_f64, truncate};
 use crate::view::compact::NameShortener;
 use crate::view::{Cell, Sheet, Table, human, outln, plot};
 

@@ -17,9 +17,10 @@ use natterjack_jsapi::GoTime;
 use natterjack_subject::transform::Transform;
 use serde_json::{Value, json};
 
+use crate::ids;
+use crate::input::prompt;
 use crate::session::Session;
 use crate::view::{Cell, Sheet, outln};
-use crate::{ids, prompt};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -28,7 +29,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "server info" => list::info(session).await,
         "server ping" => list::ping(session).await,
         "server generate" => generate::run(session),
-        "server graph" => crate::graph::server(session).await,
+        "server graph" => crate::monitoring::graph::server(session).await,
         "server report downgrade" => downgrade::run(session).await,
         "server passwd" => password(session),
         "server mappings" => mapping(session),
@@ -42,7 +43,7 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             session.out.json(&response)
         }
         "server cluster step-down" => step_down(session).await,
-        "server cluster balance" => crate::balance::clients(session).await,
+        "server cluster balance" => crate::jetstream::balance::clients(session).await,
         "server cluster rescue" => rescue::run(session).await,
         "server cluster evacuate" => {
             let peer = session.require_or_prompt("peer", "Server to evacuate")?;

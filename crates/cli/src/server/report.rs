@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::system::{gather, with_server_filters};
 use super::{connections, list};
+use crate::input::values::{now, to_f64, truncate};
 use crate::session::{Session, sleep};
-use crate::values::{now, to_f64, truncate};
 use crate::view::output::{clear, terminal_size};
 use crate::view::{Cell, Table, human, outln, plot};
 

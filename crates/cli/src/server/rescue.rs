@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::system;
-use crate::prompt;
+use crate::input::prompt;
 use crate::session::Session;
 use crate::view::{Cell, Table, outln};
 

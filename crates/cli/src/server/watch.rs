@@ -117,7 +117,7 @@ async fn servers(session: &Session) -> anyhow::Result<Rows> {
             number(&stats["mem"]),
             stats["cpu"]
                 .as_f64()
-                .map_or(0, |cpu| crate::values::truncate(cpu).unsigned_abs()),
+                .map_or(0, |cpu| crate::input::values::truncate(cpu).unsigned_abs()),
             count(&stats["routes"]),
             count(&stats["gateways"]),
             number(&stats["sent"]["msgs"]),
@@ -341,7 +341,10 @@ fn activity(
     if args.is_on("reverse") {
         sorted.reverse();
     }
-    let rate_header = format!("Events / {}", human::duration(crate::account::nanos(rate)));
+    let rate_header = format!(
+        "Events / {}",
+        human::duration(crate::monitoring::account::nanos(rate))
+    );
     let headers = ["Type", "Account", "Count", rate_header.as_str(), "Asset"];
     let mut table = Table::new(format!("Top {top} JS API activity"), &headers);
     for ([kind, account, asset], counts) in sorted.into_iter().take(usize::try_from(top)?) {

@@ -11,7 +11,7 @@ use natterjack_client::{Client, Message};
 use serde_json::{Value, json};
 
 use super::{config, info, is_internal, print};
-use crate::fields;
+use crate::input::fields;
 use crate::session::{Session, parse_response, validate_name};
 use crate::view::progress::{Progress, Unit};
 use crate::view::{human, outln};

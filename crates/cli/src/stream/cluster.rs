@@ -4,10 +4,11 @@ use anyhow::bail;
 use serde_json::{Value, json};
 
 use super::{print, select_stream, validate_name};
-use crate::balance::{self, Group};
+use crate::jetstream::balance::{self, Group};
+use crate::jetstream::step_down;
+use crate::monitoring::graph;
 use crate::session::Session;
 use crate::view::outln;
-use crate::{graph, step_down};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     if path == "stream cluster balance" {

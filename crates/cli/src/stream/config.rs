@@ -6,9 +6,9 @@ use anyhow::{Context as _, bail};
 use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
-use crate::args::Args;
-use crate::fields::{self, Field, FieldType};
-use crate::{prompt, values};
+use crate::input::args::Args;
+use crate::input::fields::{self, Field, FieldType};
+use crate::input::{prompt, values};
 
 const STORAGE: FieldType = FieldType::Keyword(&[
     ("file", "file"),

@@ -8,10 +8,11 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Map, Value, json};
 
 use super::select_stream;
-use crate::pull::{self, Pull, parse_metadata};
+use crate::input::{prompt, values};
+use crate::jetstream::pull::{self, Pull, parse_metadata};
+use crate::messaging::payload;
 use crate::session::Session;
 use crate::view::{Table, human, outln};
-use crate::{payload, prompt, values};
 
 /// Maximum page size of `stream view`, as in the official `nats` CLI.
 const PAGE_MAX: u64 = 25;

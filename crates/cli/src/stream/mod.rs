@@ -13,10 +13,10 @@ use anyhow::bail;
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
+use crate::input::{fields, prompt};
 use crate::session::{Session, from_value, validate_name};
 use crate::view::output::log;
 use crate::view::{Cell, Table, outln};
-use crate::{fields, prompt};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -97,7 +97,7 @@ pub(crate) fn print(session: &Session, info: Value, only_state: bool) -> anyhow:
         .sheet(&show::sheet(&from_value::<StreamInfo>(&info)?, only_state))
 }
 
-async fn show(session: &Session, only_state: bool) -> anyhow::Result<()> {
+pub(crate) async fn show(session: &Session, only_state: bool) -> anyhow::Result<()> {
     let name = select_stream(session).await?;
     print(session, info(session, &name).await?, only_state)
 }
@@ -150,7 +150,7 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     fields::strip_server_metadata(&mut old);
     let mut new = match args.non_empty("config") {
         Some(file) => fields::from_file(file)?,
-        None if args.is_on("interactive") => crate::edit::json(&old)?,
+        None if args.is_on("interactive") => crate::input::edit::json(&old)?,
         None => old.clone(),
     };
     new["name"] = name.as_str().into();

@@ -8,10 +8,10 @@ use natterjack_client::HeaderBlock;
 use serde_json::json;
 
 use super::select_stream;
-use crate::pull::{self, Pull, parse_metadata};
+use crate::input::values::{to_f64, truncate};
+use crate::jetstream::pull::{self, Pull, parse_metadata};
+use crate::messaging::template::{self, Values};
 use crate::session::{Session, sleep, take_server_error};
-use crate::template::{self, Values};
-use crate::values::{to_f64, truncate};
 use crate::view::outln;
 
 const BATCH: u64 = 500;

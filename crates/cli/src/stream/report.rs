@@ -8,9 +8,9 @@ use regex::Regex;
 use serde_json::json;
 
 use super::{list_infos, table};
-use crate::expression::{Expression, fields};
+use crate::input::expression::{Expression, fields};
+use crate::input::values::now;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::{Cell, Table, human, outln};
 
 /// Lists a group's servers, marking the leader with `*` and lagging or offline replicas with `!`.

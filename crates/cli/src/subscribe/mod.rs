@@ -13,8 +13,8 @@ use natterjack_jsapi::Nanos;
 use tokio::sync::mpsc;
 
 use crate::backups::Recorder;
-use crate::payload;
-use crate::pull::parse_metadata;
+use crate::jetstream::pull::parse_metadata;
+use crate::messaging::payload;
 use crate::session::{Session, take_server_error};
 use crate::view::output::log;
 use crate::view::{human, outln};

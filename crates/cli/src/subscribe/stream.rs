@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::Printer;
-use crate::pull::{self, Pull, parse_metadata};
+use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::session::{Session, is_api_error, validate_name};
 use crate::view::output::log;
 

@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::matches;
+use crate::input::values::to_f64;
 use crate::session::Session;
-use crate::values::to_f64;
 use crate::view::output::{clear, terminal_size};
 use crate::view::{Cell, Table, outln, plot};
 

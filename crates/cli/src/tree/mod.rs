@@ -13,10 +13,9 @@ mod zsh;
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
+use crate::input::values;
 pub(crate) use parser::{command_for, full_command, resolve};
 pub(crate) use zsh::zsh_completions;
-
-use crate::values;
 
 const COMMANDS: &str = include_str!("commands.txt");
 const FLAGS: &str = include_str!("flags.txt");

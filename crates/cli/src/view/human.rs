@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use natterjack_jsapi::{GoTime, Nanos};
 
-use crate::values::to_f64;
+use crate::input::values::to_f64;
 
 /// Formats an integer with thousands separators.
 pub(crate) fn count(number: i128) -> String {

@@ -1,7 +1,7 @@
 //! Renders bar charts and time series as text.
 
 use super::human;
-use crate::values::{to_f64, truncate};
+use crate::input::values::{to_f64, truncate};
 
 /// Renders a labeled bar chart, longest bar last.
 pub(crate) fn bars(

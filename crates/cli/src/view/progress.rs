@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::human;
 use super::output::write_stderr;
-use crate::values::to_f64;
+use crate::input::values::to_f64;
 
 const WIDTH: usize = 40;
 /// Minimum time between redraws.
@@ -67,7 +67,7 @@ impl Progress {
             Unit::Bytes => (
                 human::bytes(done),
                 human::bytes(total),
-                human::bytes(crate::values::truncate(rate).unsigned_abs()),
+                human::bytes(crate::input::values::truncate(rate).unsigned_abs()),
             ),
             Unit::Messages => (
                 human::count(done.into()),

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::outcome::{Metric, Outcome};
 use super::thresholds::Thresholds;
 use super::{seconds, threshold};
+use crate::input::values::{now, to_f64};
 use crate::kv::bucket::{self, Kind};
 use crate::server::report::percent;
 use crate::session::{Session, from_value};
-use crate::values::{now, to_f64};
 use crate::view::human;
 
 pub(super) async fn run(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {

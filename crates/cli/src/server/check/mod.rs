@@ -12,13 +12,13 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use natterjack_client::HeaderBlock;
 use natterjack_jsapi::{GoTime, Nanos};
-use outcome::{Metric, Outcome};
 use regex::bytes::Regex;
 use serde_json::Value;
 
+use crate::input::values::{now, to_f64};
 use crate::session::Session;
-use crate::values::{now, to_f64};
 use crate::view::{human, outln};
+use outcome::{Metric, Outcome};
 
 /// A duration threshold in seconds; 0 if unset.
 pub(super) fn seconds(session: &Session, flag: &str) -> anyhow::Result<f64> {
@@ -235,7 +235,7 @@ fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         .map(str::trim)
         .find(|line| line.starts_with("ey"))
         .context("the file does not contain a JWT")?;
-    let claims = crate::jwt::claims(token)?;
+    let claims = crate::tools::jwt::claims(token)?;
     let expires = claims["exp"].as_i64().unwrap_or(0);
     let left = GoTime(expires.saturating_mul(1_000_000_000))
         .0

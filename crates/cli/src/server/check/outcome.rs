@@ -248,7 +248,7 @@ impl Outcome {
 /// Converts to a JSON number, using an integer if there is no fraction.
 fn number(value: f64) -> Value {
     if value.fract() == 0.0 && value.abs() < 9e15 {
-        crate::values::truncate(value).into()
+        crate::input::values::truncate(value).into()
     } else {
         value.into()
     }

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 use super::outcome::Outcome;
 use super::{number, seconds, threshold};
+use crate::input::values::to_f64;
 use crate::server::report::gather_endpoint;
 use crate::server::system::{empty_body, request_one};
 use crate::session::Session;
-use crate::values::to_f64;
 use crate::view::human;
 
 pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {

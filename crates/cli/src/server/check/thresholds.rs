@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use anyhow::anyhow;
 
-use crate::args::Args;
-use crate::values::{self, to_f64};
+use crate::input::args::Args;
+use crate::input::values::{self, to_f64};
 
 const PREFIX: &str = "io.nats.monitor.";
 

@@ -21,13 +21,13 @@ use natterjack_proto::{Info, ServerOp, ServerParser, Step, encode};
 use tokio::io::{AsyncReadExt, ReadHalf};
 use tokio::time::timeout;
 
-use crate::address::Server;
-use crate::connect::{self, Established};
+use crate::connection::connect::{self, Established};
+use crate::connection::shared::{Phase, Shared, State};
 use crate::error::ConnectError;
 use crate::event::Event;
 use crate::limits;
-use crate::shared::{Phase, Shared, State};
-use crate::transport::Io;
+use crate::net::address::Server;
+use crate::net::transport::Io;
 
 /// Why a connection ended.
 enum ConnectionEnd {
@@ -342,8 +342,8 @@ fn resubscribe(shared: &Shared, info: &Info) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connection::shared::{Sink, SubscriptionEntry};
     use crate::options::ConnectOptions;
-    use crate::shared::{Sink, SubscriptionEntry};
     use tokio::sync::mpsc;
 
     fn shared_with(queue: usize) -> (Arc<Shared>, mpsc::Receiver<crate::message::Message>) {

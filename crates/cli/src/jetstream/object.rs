@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::ids;
+use crate::input::values::now;
+use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::kv::bucket::{self, Kind};
-use crate::pull::{self, Pull, parse_metadata};
 use crate::session::{Session, is_api_error, parse_response, take_server_error};
-use crate::values::now;
 use crate::view::progress::{Progress, Unit};
 use crate::view::{Cell, Sheet, Table, human, outln};
 

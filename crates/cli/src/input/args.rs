@@ -11,8 +11,8 @@ use natterjack_client::HeaderBlock;
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Map, Value};
 
+use crate::input::values;
 use crate::tree;
-use crate::values;
 
 /// The arguments and flags of the running command.
 #[derive(Debug)]

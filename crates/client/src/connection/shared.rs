@@ -10,12 +10,12 @@ use natterjack_proto::{Delivered, Info, encode};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, broadcast, mpsc, oneshot};
 
+use crate::connection::writer::Writer;
 use crate::event::Event;
 use crate::limits;
 use crate::message::Message;
 use crate::options::ConnectOptions;
 use crate::statistics::Statistics;
-use crate::writer::Writer;
 
 /// The state of the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -89,7 +89,7 @@ pub(crate) async fn run(
             } else {
                 *value
             };
-            lines[index].push(crate::values::to_f64(shown));
+            lines[index].push(crate::input::values::to_f64(shown));
             let old = lines[index].len().saturating_sub(HISTORY);
             lines[index].drain(..old);
         }

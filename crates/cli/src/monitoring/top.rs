@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
+use crate::input::values::truncate;
 use crate::server::system::{empty_body, request_one};
 use crate::session::{Session, sleep};
-use crate::values::truncate;
 use crate::view::output::{clear, terminal_size};
 use crate::view::{Cell, Table, csv, human, outln};
 

@@ -8,7 +8,7 @@ use anyhow::bail;
 use natterjack_jsapi::cluster::ClusterInfo;
 use serde_json::{Value, json};
 
-use crate::account::nanos;
+use crate::monitoring::account::nanos;
 use crate::server::connections;
 use crate::server::system::{request_one, with_server_filters};
 use crate::session::{Session, sleep};
@@ -127,7 +127,7 @@ pub(crate) async fn clients(session: &Session) -> anyhow::Result<()> {
         let last = natterjack_jsapi::GoTime::parse(last).unwrap_or_default();
         connection["kind"].as_str().unwrap_or("Client") == kind
             && connection["cid"].as_u64() != Some(own_cid)
-            && human::since(last, crate::values::now()) >= idle
+            && human::since(last, crate::input::values::now()) >= idle
     };
     let mut servers: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
     for response in &responses {

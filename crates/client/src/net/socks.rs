@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::address::{Credentials, credentials};
 use crate::error::ConnectError;
+use crate::net::address::{Credentials, credentials};
 
 const VERSION: u8 = 5;
 const AUTH_NONE: u8 = 0;

@@ -10,10 +10,10 @@ use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::pull::parse_metadata;
+use crate::input::values;
+use crate::jetstream::pull::parse_metadata;
+use crate::messaging::template::{self, Values};
 use crate::session::Session;
-use crate::template::{self, Values};
-use crate::values;
 use crate::view::outln;
 
 /// Runs the command `line` with `input` on stdin, and returns its stdout.

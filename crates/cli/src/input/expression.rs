@@ -6,7 +6,7 @@ use natterjack_jsapi::json::{self, GoFields};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use crate::values::to_f64;
+use crate::input::values::to_f64;
 
 /// Maximum nesting depth.
 const DEPTH_MAX: usize = 64;

@@ -7,8 +7,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer as _;
 
+use crate::input::values::now;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::output::log;
 use crate::view::{human, outln};
 

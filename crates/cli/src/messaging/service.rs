@@ -7,13 +7,14 @@ use natterjack_client::Message;
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
-use crate::account::nanos;
+use crate::ids;
+use crate::input::values::now;
+use crate::messaging::{payload, request};
+use crate::monitoring::account::nanos;
 use crate::server::system;
 use crate::session::Session;
-use crate::values::now;
 use crate::view::output::log;
 use crate::view::{Cell, Sheet, Table, human, outln};
-use crate::{ids, payload, request};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {

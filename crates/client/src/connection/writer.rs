@@ -11,9 +11,9 @@ use natterjack_proto::{ClientOp, ClientParser, Step};
 use tokio::io::{AsyncWrite, WriteHalf};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use crate::connection::shared::Shared;
 use crate::limits;
-use crate::shared::Shared;
-use crate::transport::Io;
+use crate::net::transport::Io;
 
 /// The write half of the current connection, if any, and the chunk being written.
 #[derive(Default)]

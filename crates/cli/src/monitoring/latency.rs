@@ -7,11 +7,11 @@ use hdrhistogram::Histogram;
 use natterjack_client::ConnectOptions;
 use natterjack_jsapi::Nanos;
 
-use crate::account::nanos;
 use crate::bench::size;
 use crate::connect;
+use crate::input::values::to_f64;
+use crate::monitoring::account::nanos;
 use crate::session::{Session, sleep};
-use crate::values::to_f64;
 use crate::view::{Cell, Sheet, human, outln};
 
 /// Size of the send timestamp at the start of each payload.

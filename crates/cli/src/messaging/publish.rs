@@ -11,9 +11,9 @@ use natterjack_jsapi::headers;
 use serde_json::{Value, json};
 
 use crate::ids;
+use crate::input::values::{self, now};
+use crate::messaging::template::{self, Values};
 use crate::session::{Session, parse_response, sleep, take_server_error};
-use crate::template::{self, Values};
-use crate::values::{self, now};
 use crate::view::human;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};

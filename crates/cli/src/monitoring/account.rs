@@ -8,12 +8,12 @@ use natterjack_jsapi::account::{AccountInfo, Limits};
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::{Value, json};
 
-use crate::certificates;
 use crate::connect::without_password;
+use crate::input::values::now;
+use crate::monitoring::certificates;
 use crate::server::{connections, system};
 use crate::session::{Session, from_value};
 use crate::stream::backup;
-use crate::values::now;
 use crate::view::{Cell, Sheet, Table, human, outln};
 
 /// Runs the command `path`.

@@ -12,11 +12,11 @@ use bytes::BytesMut;
 use natterjack_proto::{Info, ServerOp, ServerParser, Step, encode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::address::{Scheme, Server};
 use crate::error::ConnectError;
 use crate::limits;
+use crate::net::address::{Scheme, Server};
+use crate::net::transport::{self, Io};
 use crate::options::ConnectOptions;
-use crate::transport::{self, Io};
 
 /// A connection that has completed the handshake.
 pub(crate) struct Established {

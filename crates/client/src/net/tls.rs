@@ -17,7 +17,7 @@ use rustls::{CertificateError, ClientConfig};
 use tokio_rustls::TlsConnector;
 
 use crate::error::ConnectError;
-use crate::transport::Io;
+use crate::net::transport::Io;
 
 /// TLS settings.
 #[derive(Debug, Clone, Default)]

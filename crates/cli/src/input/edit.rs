@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use crate::{prompt, values};
+use crate::input::{prompt, values};
 
 /// Opens `file` in the editor and waits until it is closed.
 pub(crate) fn file(file: &std::path::Path) -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::pull::{self, Pull};
+use crate::jetstream::pull::{self, Pull};
 use crate::session::{Session, take_server_error};
 use crate::view::output::log;
 use crate::view::{Sheet, human, outln};

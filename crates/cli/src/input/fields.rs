@@ -4,8 +4,8 @@
 use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
 
-use crate::args::Args;
-use crate::values;
+use crate::input::args::Args;
+use crate::input::values;
 
 /// How a flag's value is converted to a field value.
 #[derive(Debug, Clone, Copy)]

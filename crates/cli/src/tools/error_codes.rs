@@ -154,7 +154,7 @@ fn edit(session: &Session) -> anyhow::Result<()> {
         || serde_json::json!({"constant": "", "code": 0, "error_code": next, "description": "", "comment": "", "help": "", "url": "", "deprecates": ""}),
         |index| codes[index].clone(),
     );
-    let after = crate::edit::json(&before)?;
+    let after = crate::input::edit::json(&before)?;
     let problems = problems(&after);
     if !problems.is_empty() {
         bail!("{}", problems.join(", "));

@@ -7,10 +7,10 @@ use natterjack_client::{HeaderBlock, Message};
 use natterjack_jsapi::Nanos;
 use rand::RngExt;
 
-use crate::payload;
-use crate::publish::{SLEEP_FLAG, expand_payload, headers_for, payloads};
+use crate::messaging::payload;
+use crate::messaging::publish::{SLEEP_FLAG, expand_payload, headers_for, payloads};
+use crate::messaging::template::{self, Values};
 use crate::session::{Session, sleep, take_server_error};
-use crate::template::{self, Values};
 use crate::view::outln;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};

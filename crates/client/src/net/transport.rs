@@ -12,8 +12,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use crate::address::{Scheme, Server};
 use crate::error::ConnectError;
+use crate::net::address::{Scheme, Server};
 use crate::options::ConnectOptions;
 
 /// Maximum size of an outgoing WebSocket frame.

@@ -1,0 +1,7 @@
+//! Object store and counter commands, and helpers shared by the JetStream commands: pulling messages and moving leaders.
+
+pub(crate) mod balance;
+pub(crate) mod counter;
+pub(crate) mod object;
+pub(crate) mod pull;
+pub(crate) mod step_down;

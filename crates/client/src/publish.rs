@@ -157,12 +157,12 @@ impl Client {
         loop {
             let space = self.shared().space_available.notified();
             tokio::pin!(space);
-            room.as_mut().enable();
+            space.as_mut().enable();
             if self.try_send(message)? {
                 self.shared().write_ready.notify_one();
                 return Ok(());
             }
-            room.await;
+            space.await;
         }
     }
 

@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 use natterjack_auth::jwt::Trust;
 use natterjack_auth::password::is_bcrypt;
+use natterjack_broker::broker::Broker;
 use natterjack_config::tls::Handshake;
 use natterjack_config::{Options, size};
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_subject::names::name_hash;
-
-use crate::broker::Broker;
 
 /// A `max_payload` above this causes a warning.
 const PAYLOAD_WARNING_BYTES: usize = 8 * 1024 * 1024;

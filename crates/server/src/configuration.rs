@@ -1,11 +1,11 @@
 //! Reads the configuration file with its includes, and applies the command line flags on top. `natterjack-config`
 //! defines the keys.
 
+use natterjack_broker::operator;
 use natterjack_conf::{Source, decode, include_path};
 use natterjack_config::{Flags, Options, Settings};
+use natterjack_net::files::read_bytes;
 
-use crate::files::read_bytes;
-use crate::operator;
 use crate::run::print_stderr;
 
 /// Resolves includes and variables from the local file system and environment.

@@ -11,57 +11,16 @@
 // The futures of the JetStream API nest deeper than the default allows.
 #![recursion_limit = "256"]
 
-mod accept;
-mod account;
-mod activation;
-mod active_config;
 mod banner;
-mod broker;
-mod callout;
-mod clock;
-mod closed_conns;
 mod configuration;
-mod conn;
-mod descriptors;
-mod dial;
-mod files;
-mod format;
-mod fsck;
-mod gateway;
-mod hooks;
-mod http;
-mod jetstream;
-mod lame_duck;
-mod leaf;
-mod listen;
-mod log;
-mod login;
-mod mailbox;
-mod migrate;
 mod monitor;
-mod mqtt;
-mod ocsp;
-mod operator;
-mod password_checks;
-mod peers;
-mod ports;
-mod raft_channel;
+mod process;
 mod reload;
-mod remote;
-mod route;
-mod router;
 mod run;
 mod server;
-mod server_link;
-mod service_manager;
-mod shutdown;
-mod signal;
-mod spawn;
-mod system;
-mod tls;
-mod unauthenticated;
-mod websocket;
+mod system_api;
+mod tools;
 
-#[cfg(any(fuzzing, test, feature = "fuzz"))]
-pub use conn::io::s2::fuzz_s2;
+#[cfg(any(fuzzing, feature = "fuzz"))]
+pub use natterjack_net::socket::io::s2::fuzz_s2;
 pub use run::main;

@@ -7,18 +7,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use natterjack_broker::active_config::activation::{activate, revalidate_connections};
+use natterjack_broker::active_config::{ActiveConfig, auth_timeout_ns};
+use natterjack_broker::broker::Broker;
+use natterjack_broker::link::{leaf, route};
+use natterjack_broker::{ocsp, operator};
 use natterjack_config::leafnodes::Hubs;
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::Presentation;
 use natterjack_config::{Gateways, Options, Settings, changes};
+use natterjack_frontend::mqtt;
+use natterjack_net::tls::{ClientTls, LoadedTls};
+use natterjack_net::{clock, log};
 
-use crate::activation::{activate, revalidate_connections};
-use crate::active_config::{ActiveConfig, auth_timeout_ns};
-use crate::broker::Broker;
 use crate::configuration::settings;
+use crate::process::ports;
 use crate::server::Server;
-use crate::tls::{ClientTls, LoadedTls};
-use crate::{clock, leaf, log, mqtt, ocsp, operator, ports, route};
 
 /// Reloads the configuration from the flags and the file, and logs the outcome.
 ///

@@ -5,26 +5,31 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use natterjack_broker::account::remote_connections;
+use natterjack_broker::active_config::{self, ActiveConfig, tls_renewal};
+use natterjack_broker::broker::Broker;
+use natterjack_broker::link::{gateway, leaf, route};
+use natterjack_broker::ocsp::staple::Stapler;
+use natterjack_broker::{ocsp, operator, system};
 use natterjack_config::operator::Resolver;
 use natterjack_config::{Command, Flags, Settings, USAGE, flags};
+use natterjack_frontend::client::accept;
+use natterjack_frontend::{mqtt, websocket};
+use natterjack_jetstream_server::storage;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
+use natterjack_net::listen::{self, Listener};
+use natterjack_net::log::{self, FATAL, Logger};
+use natterjack_net::{descriptors, tls};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinHandle;
 
-use crate::account::remote_connections;
-use crate::active_config::{self, ActiveConfig};
-use crate::broker::Broker;
 use crate::configuration::{explain, options, settings};
-use crate::jetstream::storage;
-use crate::listen::{self, Listener};
-use crate::log::{self, FATAL, Logger};
-use crate::ocsp::staple::Stapler;
+use crate::process::signal::{self, SignalAction, Signals};
+use crate::process::{lame_duck, ports, service_manager, shutdown};
 use crate::server::Server;
-use crate::signal::{self, SignalAction, Signals};
-use crate::{
-    accept, banner, descriptors, fsck, gateway, lame_duck, leaf, migrate, monitor, mqtt, ocsp, operator,
-    ports, reload, route, service_manager, shutdown, system, tls, websocket,
-};
+use crate::system_api::{requests, stats};
+use crate::tools::{fsck, migrate};
+use crate::{banner, monitor, reload};
 
 /// How the server stopped.
 enum Exit {
@@ -158,7 +163,7 @@ fn run(settings: Settings, tls: tls::LoadedTls, flags: &Flags) -> ExitCode {
         }
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.on_thread_unpark(crate::jetstream::inline_commit::mark_worker_idle);
+    builder.on_thread_unpark(storage::inline_commit::mark_worker_idle);
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -200,7 +205,7 @@ async fn serve(
     let server = Server::new(settings.options, flags.clone())?;
     let broker = &server.broker;
     let mut signals = Signals::new(Arc::clone(&broker.shutdown_requested)).map_err(|e| e.to_string())?;
-    let handlers = system::requests::Handlers(Arc::downgrade(&server));
+    let handlers = requests::Handlers(Arc::downgrade(&server));
     let _already_set = broker.request_handlers.set(Box::new(handlers));
     reload::prepare_tls(broker, &tls);
     let config = ActiveConfig::new(broker.options.clone())
@@ -245,7 +250,7 @@ async fn serve(
     };
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
     ocsp::staple::spawn_refresh_tasks(broker, staplers);
-    tls::renewal::start(broker);
+    tls_renewal::start(broker);
     start_links(broker)?;
     operator::fetch_system_account(broker);
     let clients = accept::accept(Arc::clone(broker), listener);
@@ -320,7 +325,7 @@ fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
     }
     remote_connections::subscribe_to_reports(&server.broker);
     if !server.broker.options.no_system_account {
-        tokio::spawn(system::stats::publish_periodically(Arc::clone(server)));
+        tokio::spawn(stats::publish_periodically(Arc::clone(server)));
     }
     monitor::start(server)?;
     if server.broker.options.jetstream.enabled {

@@ -5,15 +5,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use natterjack_broker::broker::Broker;
 use natterjack_config::{Flags, Options};
+use natterjack_frontend::mqtt::Mqtt;
+use natterjack_jetstream_server::{Host, JetStream};
 use natterjack_jsapi::GoTime;
+use natterjack_net::clock;
 use parking_lot::Mutex;
 
-use crate::broker::Broker;
-use crate::clock;
-use crate::jetstream::{Host, JetStream};
 use crate::monitor::cpu::Cpu;
-use crate::mqtt::Mqtt;
 
 /// The commit that this server was built from, or `unknown`.
 pub(crate) const GIT_COMMIT: &str = env!("NATTERJACK_COMMIT");

@@ -39,7 +39,7 @@ pub(super) const CHECKS: &[Check] = &[
         for_each_consumer(f, "natterjack consumer edit {} --max-pending 5000", |c| {
             let max = c.config.max_ack_pending;
             (max > 0 && c.num_ack_pending >= max).then(|| {
-                format!("{most} messages are unacknowledged; delivery is stalled until some are acknowledged")
+                format!("{max} messages are unacknowledged; delivery is stalled until some are acknowledged")
             })
         })
     }),

@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     } else {
         tokio::select! {
             formed = await_members(&urls) => formed?,
-            () = &mut ended => return Ok(()),
+            () = &mut shutdown => return Ok(()),
         }
         "A cluster with JetStream is running. It stops"
     };
@@ -57,7 +57,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         urls.join(",")
     )?;
     session.out.flush()?;
-    ended.await;
+    shutdown.await;
     drop(servers);
     Ok(())
 }

@@ -6,17 +6,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use natterjack_auth::account::{Export, Kind};
 use natterjack_auth::jwt::{Tenant, written_claims};
+use natterjack_broker::account::stats::{has_connections, stat};
+use natterjack_broker::account::{Account, GLOBAL_ACCOUNT, Traffic};
+use natterjack_broker::broker::Broker;
+use natterjack_broker::system;
 use natterjack_jsapi::GoTime;
+use natterjack_net::clock;
+use natterjack_net::format::extend;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::{HttpError, bad_request, subsz, with_server_id};
-use crate::account::stats::{has_connections, stat};
-use crate::account::{Account, GLOBAL_ACCOUNT, Traffic};
-use crate::broker::Broker;
-use crate::format::extend;
 use crate::server::Server;
-use crate::{clock, system};
 
 /// Services that every account imports from the system account: the request subject, and whether the requester's
 /// identity is shared with the service.

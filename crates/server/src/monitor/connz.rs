@@ -4,7 +4,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use natterjack_broker::account::GLOBAL_ACCOUNT;
+use natterjack_broker::account::uncounted::is_counted;
+use natterjack_broker::broker::Broker;
+use natterjack_broker::conn::{Conn, Kind};
+use natterjack_broker::router::sub::{Sub, Target};
+use natterjack_broker::system::reported_user;
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_net::clock;
+use natterjack_net::format::extend;
 use natterjack_subject::collides;
 use serde_json::{Map, Value, json};
 
@@ -12,14 +20,6 @@ use super::query::Query;
 use super::subsz::entry as subscription;
 use super::varz::format_duration;
 use super::{HttpError, bad_request, with_server_id};
-use crate::account::GLOBAL_ACCOUNT;
-use crate::account::uncounted::is_counted;
-use crate::broker::Broker;
-use crate::clock;
-use crate::conn::{Conn, Kind};
-use crate::format::extend;
-use crate::router::sub::{Sub, Target};
-use crate::system::reported_user;
 
 /// Query parameter that a system request sets for an unknown numeric `state`. It matches no connection.
 pub(crate) const NO_STATE: &str = "no-state";
@@ -176,7 +176,13 @@ fn sort(found: &mut [ConnEntry], by: &str, state: &str) -> Result<(), HttpError>
                 state == "closed",
                 "sort by reason only valid on closed connections",
             )?;
-            found.sort_by_cached_key(|l| l.conn.state.lock().reason.map(crate::conn::CloseReason::text));
+            found.sort_by_cached_key(|l| {
+                l.conn
+                    .state
+                    .lock()
+                    .reason
+                    .map(natterjack_broker::conn::CloseReason::text)
+            });
         }
         other => return Err(bad_request(format!("invalid sorting option: {other}"))),
     }

@@ -1,11 +1,13 @@
 //! `/ui`: the web console, which displays the monitoring endpoints. Its files are embedded in the binary, and a Content
 //! Security Policy forbids loading anything else.
 
+pub(super) mod index;
+pub(super) mod peek;
+
 use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
-
-use crate::broker::Broker;
+use natterjack_broker::broker::Broker;
 
 /// Allows only the console's own script, stylesheet and requests, and forbids framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \

@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use hyper::StatusCode;
+use natterjack_jetstream_server::JetStream;
 use natterjack_store::Health;
 use serde_json::{Map, Value, json};
 
 use super::HttpError;
 use super::query::Query;
-use crate::jetstream::JetStream;
 use crate::server::Server;
 
 struct Unhealthy {

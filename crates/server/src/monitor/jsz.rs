@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use natterjack_broker::broker::Broker;
+use natterjack_jetstream_server::stream::Stream;
+use natterjack_jetstream_server::{JsAccount, MetaGroup, peer_infos};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::cluster::InGroup;
+use natterjack_net::format::{extend, to_json};
 use natterjack_raft::member::server_key;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::{HttpError, bad_request, varz, with_server_id};
-use crate::broker::Broker;
-use crate::format::{extend, to_json};
-use crate::jetstream::stream::Stream;
-use crate::jetstream::{JsAccount, MetaGroup, peer_infos};
 use crate::server::Server;
 
 /// Error for a `leader-only` request to a server that is not the meta leader.

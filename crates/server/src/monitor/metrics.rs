@@ -1,20 +1,22 @@
 //! `/metrics`: Prometheus metrics in text format 0.0.4. nats-server has no such endpoint. Values that are also in
 //! `/varz` or `/jsz` match them. The server's own metrics are followed by those of the exporter for nats-server.
 
+mod exporter;
+
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use natterjack_broker::broker::Broker;
+use natterjack_jetstream_server::JetStream;
+use natterjack_jetstream_server::timings::{self, Timings};
 use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_store::{Health, JournalStats};
 
 use super::query::Query;
-use super::{HttpError, exporter, varz};
-use crate::broker::Broker;
-use crate::jetstream::JetStream;
-use crate::jetstream::timings::{self, Timings};
+use super::{HttpError, varz};
 use crate::server::Server;
 
 /// Content type of the response.

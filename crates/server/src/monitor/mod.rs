@@ -1,27 +1,19 @@
 //! HTTP monitoring: the server's state as JSON in nats-server's format, and as Prometheus metrics.
 
 pub(crate) mod accountz;
-mod cmdline;
 pub(crate) mod connz;
 mod console;
 pub(crate) mod cpu;
-mod exporter;
-mod gatewayz;
 pub(crate) mod healthz;
-mod index;
 pub(crate) mod jsz;
-mod leafz;
-pub(crate) mod link_counters;
+mod links;
 mod metrics;
-mod peek;
 pub(crate) mod query;
 pub(crate) mod queues;
 pub(crate) mod raftz;
-mod routez;
 pub(crate) mod slowz;
 mod subsz;
 pub(crate) mod varz;
-mod websocket;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,6 +25,9 @@ use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, LOCA
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use natterjack_broker::broker::Broker;
+use natterjack_net::format::{escape, extend};
+use natterjack_net::listen::{self, Incoming, Listener};
 use serde_json::{Map, Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -40,12 +35,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::broker::Broker;
-use crate::format::{escape, extend};
-use crate::listen::{self, Incoming, Listener};
 use crate::server::Server;
-use cmdline::cmdline;
-use peek::HttpClient;
+use console::index;
+use console::peek::{self, HttpClient};
+use links::{gatewayz, leafz, routez};
 use query::Query;
 
 /// How long a connection may take to send its first request, as in nats-server.
@@ -282,7 +275,7 @@ fn bad_request(text: String) -> HttpError {
 fn with_server_id(broker: &Broker, rest: Value) -> Value {
     let mut all = Map::new();
     all.insert("server_id".into(), broker.id.clone().into());
-    all.insert("now".into(), crate::clock::wall().to_string().into());
+    all.insert("now".into(), natterjack_net::clock::wall().to_string().into());
     extend(&mut all, rest);
     Value::Object(all)
 }

@@ -1,16 +1,16 @@
 //! `/raftz`: the raft groups with a member on this server, as those members see them.
 
 use hyper::StatusCode;
+use natterjack_jetstream_server::{MetaGroup, consumer_group_name};
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_net::format::extend;
+use natterjack_peers::Peer;
 use natterjack_raft::Member;
 use natterjack_raft::member::{ServerId, Status, server_key};
 use natterjack_store::LogIndex;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use crate::format::extend;
-use crate::jetstream::{MetaGroup, consumer_group_name};
-use crate::peers::Peer;
 use crate::server::Server;
 
 /// Name of the meta group.

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use natterjack_broker::broker::Broker;
+use natterjack_broker::conn::{CloseReason, Conn, Kind};
+use natterjack_jetstream_server::stream::BackloggedConsumer;
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_net::clock;
+use natterjack_net::format::extend;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::{HttpError, with_server_id};
-use crate::broker::Broker;
-use crate::clock;
-use crate::conn::{CloseReason, Conn, Kind};
-use crate::format::extend;
-use crate::jetstream::stream::BackloggedConsumer;
 use crate::server::Server;
 
 /// Default number of entries per list.

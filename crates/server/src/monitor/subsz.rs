@@ -2,15 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use natterjack_broker::account::Account;
+use natterjack_broker::broker::Broker;
+use natterjack_broker::router::sub::Sub;
+use natterjack_net::format::extend;
 use natterjack_subject::sublist::Stats;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::{HttpError, bad_request, with_server_id};
-use crate::account::Account;
-use crate::broker::Broker;
-use crate::format::extend;
-use crate::router::sub::Sub;
 
 /// Default number of subscriptions per page.
 const DEFAULT_LIMIT: i64 = 1024;

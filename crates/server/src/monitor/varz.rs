@@ -1,21 +1,27 @@
 //! `/varz`: general server settings and statistics.
 
+pub(super) mod cmdline;
+mod websocket;
+
 use std::sync::Arc;
 
 use natterjack_auth::jwt::written_claims;
+use natterjack_broker::broker::Broker;
+use natterjack_broker::system::feature_flags;
 use natterjack_config::link::WritePolicy;
+use natterjack_frontend::mqtt;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::ApiStats;
 use natterjack_jsapi::versioning::API_LEVEL;
+use natterjack_net::clock;
+use natterjack_net::format::{extend, seconds, to_json};
+use natterjack_net::tls::Endpoint;
 use serde_json::{Map, Value, json};
 
-use super::{accountz, cmdline, cpu, gatewayz, jsz, leafz, routez, websocket};
-use crate::broker::Broker;
-use crate::format::{extend, seconds, to_json};
+pub(crate) use super::cpu;
+use super::links::{gatewayz, leafz, routez};
+use super::{accountz, jsz};
 use crate::server::Server;
-use crate::system::feature_flags;
-use crate::tls::Endpoint;
-use crate::{clock, mqtt};
 
 /// Formats a duration as nats-server does for `uptime` and `idle`.
 pub(super) fn format_duration(ns: i64) -> String {
@@ -58,7 +64,7 @@ fn anonymous_pages(statm: &str) -> Option<u64> {
 
 /// `/debug/vars`. Of Go's runtime statistics, only the memory obtained from the OS has an equivalent here.
 pub(crate) fn expvars() -> Value {
-    json!({"memstats": {"Sys": memory()}, "cmdline": cmdline()})
+    json!({"memstats": {"Sys": memory()}, "cmdline": cmdline::cmdline()})
 }
 
 /// CPU time used so far, in seconds.

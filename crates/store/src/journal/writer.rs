@@ -630,7 +630,7 @@ mod tests {
             files: Vec::new(),
             released: HashMap::new(),
             hard_states: HashMap::new(),
-            newest: crate::journal::files::newest::Record::default(),
+            newest: files::newest::Record::default(),
             witness: dir.join("WITNESS"),
         };
         Journal::start(Arc::new(OsDisk), dir, settings, None, start).unwrap()

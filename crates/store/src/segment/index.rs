@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn indexes_read_back() {
-        let mut subjects = super::collector::SubjectCollector::default();
+        let mut subjects = collector::SubjectCollector::default();
         for (slot, subject) in ["a", "a.b", "c", "a.b"].iter().enumerate() {
             subjects.add(subject.as_bytes(), u32::try_from(slot).unwrap());
         }
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn encrypted_indexes_use_memory_only_while_open() {
-        let mut subjects = super::collector::SubjectCollector::default();
+        let mut subjects = collector::SubjectCollector::default();
         for slot in 0..1000 {
             subjects.add(b"a", slot);
         }

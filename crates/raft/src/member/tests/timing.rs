@@ -2,8 +2,8 @@
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
+use super::replication::wire::{Append, Request, RequestVote};
 use super::types::RaftEntry;
-use super::wire::{Append, Request, RequestVote};
 use super::world::{Disk as _, now};
 use super::*;
 

@@ -1,0 +1,120 @@
+//! Keeps this server connected to another cluster, through any of its servers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_config::cluster::RouteUrl;
+use natterjack_net::dial::{self, CONNECT_TIMEOUT};
+use rand::seq::SliceRandom as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::{Gateways, outbound};
+use crate::broker::Broker;
+use crate::link::dial_error_text;
+
+/// Delay between attempts, plus up to [`JITTER_MS`], so that servers do not reconnect at the same moment.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const JITTER_MS: u64 = 100;
+/// Longest delay with `connect_backoff`.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// Maintains the outbound connection to `cluster` until shutdown. Gives up on a gossiped cluster after
+/// `connect_retries`, unless that cluster has an inbound connection.
+pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>, cluster: String) {
+    let (mut failures, mut is_reconnect) = (0_u32, false);
+    loop {
+        let is_configured = gateways.is_configured(&cluster);
+        let mut urls = gateways.servers(&cluster);
+        // Spread this cluster's connections over the servers of the other cluster.
+        urls.shuffle(&mut rand::rng());
+        let should_log = broker
+            .config
+            .load()
+            .presentation
+            .reports_failure(failures + 1, is_reconnect);
+        let mut was_connected = false;
+        for url in urls {
+            let attempt = Attempt {
+                cluster: &cluster,
+                url: &url,
+                number: failures + 1,
+                is_configured,
+            };
+            if let Some(stream) = attempt.connect(&gateways, should_log).await {
+                was_connected = outbound::serve(&broker, &gateways, stream, &cluster, &url).await;
+                break;
+            }
+        }
+        is_reconnect |= was_connected;
+        failures = if was_connected { 0 } else { failures + 1 };
+        let has_inbound = || {
+            gateways
+                .inbound()
+                .iter()
+                .any(|inbound| inbound.cluster == cluster)
+        };
+        if !is_configured && failures > gateways.options.connect_retries && !has_inbound() {
+            gateways.known.lock().set_dialled(&cluster, false);
+            return;
+        }
+        let mut delay = if was_connected {
+            Duration::ZERO
+        } else {
+            RETRY_DELAY
+        };
+        if gateways.options.connect_backoff {
+            delay = delay
+                .saturating_mul(1 << failures.saturating_sub(1).min(5))
+                .min(RETRY_DELAY_MAX);
+        }
+        delay += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
+        // An inbound gateway connection cuts the delay short.
+        let _timed_out = timeout(delay, gateways.changed.notified()).await;
+    }
+}
+
+/// Connects to any address of `host_port` but this server's own.
+async fn connect(gateways: &Gateways, host_port: &str) -> std::io::Result<TcpStream> {
+    let mut addresses = dial::resolve(host_port).await?;
+    if let Some(listener) = gateways.listening.get() {
+        addresses.retain(|address| !dial::is_own(*address, *listener));
+    }
+    if addresses.is_empty() {
+        return Err(std::io::Error::other("the address is this server's own"));
+    }
+    dial::connect_any(addresses, CONNECT_TIMEOUT).await
+}
+
+/// One attempt to reach a server of another cluster.
+struct Attempt<'a> {
+    cluster: &'a str,
+    url: &'a RouteUrl,
+    number: u32,
+    is_configured: bool,
+}
+
+impl Attempt<'_> {
+    async fn connect(&self, gateways: &Gateways, should_log: bool) -> Option<TcpStream> {
+        let (cluster, address, number) = (self.cluster, self.url.address(), self.number);
+        let kind = if self.is_configured {
+            "explicit"
+        } else {
+            "implicit"
+        };
+        let target = format!("to {kind} gateway {cluster:?} ({address}) at {address} (attempt {number})");
+        if should_log {
+            tracing::info!("Connecting {target}");
+        } else {
+            tracing::debug!("Connecting {target}");
+        }
+        let reason = match connect(gateways, &address).await {
+            Ok(stream) => return Some(stream),
+            Err(error) => dial_error_text(&error),
+        };
+        if should_log {
+            tracing::error!("Error connecting {target}: dial tcp {address}: {reason}");
+        }
+        None
+    }
+}

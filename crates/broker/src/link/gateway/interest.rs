@@ -1,0 +1,175 @@
+//! Interest of an account in this cluster, as announced to other clusters: each subject and queue group once, for
+//! subscribers on all its servers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use natterjack_net::clock;
+use natterjack_proto::route::{self, GatewayCommand, RouteInfo, Sender};
+use parking_lot::Mutex;
+
+use crate::account::{Account, Traffic};
+use crate::conn::Conn;
+use crate::link::route::interest::{Counts, is_propagated, subject_key};
+use crate::link::send_protocol;
+use crate::router::sub::{Sub, SubRef, Target};
+
+/// How long other clusters may not yet know of a new subscription, in nanoseconds.
+const RECENT_NS: u64 = 2_000_000_000;
+
+/// Prefix of JetStream API requests, and the requests under it that a single stream answers.
+const API_PREFIX: &[u8] = b"$JS.API.";
+const STREAM_REQUESTS: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
+
+/// Whether a request on `subject` is for the meta group.
+pub(crate) fn is_meta_request(subject: &[u8]) -> bool {
+    let endpoint = subject.strip_prefix(API_PREFIX);
+    endpoint.is_some_and(|endpoint| !STREAM_REQUESTS.iter().any(|prefix| endpoint.starts_with(prefix)))
+}
+
+#[derive(Debug, Default)]
+struct State {
+    counts: Counts,
+    /// Inbound gateway connections, over which interest is announced.
+    links: Vec<Arc<Conn>>,
+}
+
+/// Interest and traffic of an account between clusters.
+#[derive(Debug)]
+pub struct Interest {
+    account: Arc<str>,
+    /// Name of this cluster.
+    cluster: Arc<str>,
+    is_system: bool,
+    state: Mutex<State>,
+    /// Time of the most recent subscription.
+    subscribed_ns: AtomicU64,
+    /// Traffic sent to other clusters.
+    pub sent: Traffic,
+    /// Traffic received from other clusters.
+    pub received: Traffic,
+}
+
+/// Sends RS+ or RS- for `key`, which is `subject` or `subject queue`.
+fn announce(conn: &Conn, account: &str, key: &[u8], has_interest: bool) {
+    let mut out = Vec::with_capacity(key.len() + account.len() + 16);
+    let (subject, queue) = match memchr::memchr(b' ', key) {
+        Some(space) => (&key[..space], Some(&key[space + 1..])),
+        None => (key, None),
+    };
+    let sender = Sender::Clients(Some(account.as_bytes()));
+    if has_interest {
+        route::sub(&mut out, sender, subject, queue.map(|queue| (queue, 1)));
+    } else {
+        route::unsub(&mut out, sender, subject, queue);
+    }
+    send_protocol(conn, &out);
+}
+
+impl Interest {
+    pub(super) fn new(account: &Arc<str>, cluster: &Arc<str>, is_system: bool) -> Self {
+        Self {
+            account: Arc::clone(account),
+            cluster: Arc::clone(cluster),
+            is_system,
+            state: Mutex::default(),
+            subscribed_ns: AtomicU64::new(0),
+            sent: Traffic::default(),
+            received: Traffic::default(),
+        }
+    }
+
+    /// Whether `sub` is announced to other clusters. Each server announces the interest of its whole cluster.
+    fn is_announced(&self, sub: &Sub) -> bool {
+        matches!(sub.target, Target::Route(_)) || is_propagated(sub, self.is_system)
+    }
+
+    /// Adds a subscription.
+    pub(crate) fn on_subscribe(&self, sub: &Sub) {
+        if self.is_announced(sub) {
+            self.subscribed_ns.store(sub.since_ns, Ordering::Release);
+            self.change(sub, |count| count + 1);
+        }
+    }
+
+    /// Removes a subscription.
+    pub(crate) fn on_unsubscribe(&self, sub: &Sub) {
+        if self.is_announced(sub) {
+            self.change(sub, |count| count.saturating_sub(1));
+        }
+    }
+
+    fn change(&self, sub: &Sub, change: impl FnOnce(usize) -> usize) {
+        let key = subject_key(sub);
+        let mut state = self.state.lock();
+        let (before, after) = state.counts.change(&key, change);
+        if (before == 0) != (after == 0) {
+            // Sent under the lock, which keeps changes in order.
+            for conn in &state.links {
+                announce(conn, &self.account, &key, after > 0);
+            }
+        }
+    }
+
+    fn send_command(&self, conn: &Conn, command: GatewayCommand) {
+        let mut info = RouteInfo::default();
+        info.gateway = self.cluster.to_string();
+        info.gateway_cmd = command.code();
+        info.gateway_cmd_payload = BASE64_STANDARD.encode(self.account.as_bytes());
+        let mut line = Vec::new();
+        info.encode(&mut line);
+        send_protocol(conn, &line);
+    }
+
+    /// Sends the account's complete interest over `conn`, and every later change. This puts the account in
+    /// interest-only mode.
+    pub(super) fn attach(&self, conn: &Arc<Conn>) {
+        let mut state = self.state.lock();
+        self.send_command(conn, GatewayCommand::InterestBegins);
+        for key in state.counts.keys() {
+            announce(conn, &self.account, key, true);
+        }
+        self.send_command(conn, GatewayCommand::InterestComplete);
+        state.links.push(Arc::clone(conn));
+    }
+
+    /// Stops announcing interest over `conn`.
+    pub(super) fn detach(&self, conn: &Arc<Conn>) {
+        self.state.lock().links.retain(|other| !Arc::ptr_eq(other, conn));
+    }
+
+    /// Whether the subscription for `reply` is so recent that other clusters may not know of it yet.
+    pub(crate) fn is_recent(&self, account: &Account, reply: &[u8]) -> bool {
+        let now = clock::mono();
+        let is_recent = |since: u64| now.saturating_sub(since) < RECENT_NS;
+        is_recent(self.subscribed_ns.load(Ordering::Acquire)) && {
+            let found = account.sublist.read().matches(reply);
+            let queues = found.queues.iter().flat_map(|queue| &queue.members);
+            let mut all = found.plain.iter().chain(queues);
+            all.any(|SubRef(sub)| self.is_announced(sub) && is_recent(sub.since_ns))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_requests_are_not_meta_requests() {
+        for subject in ["$JS.API.INFO", "$JS.API.STREAM.CREATE.*", "$JS.API.>"] {
+            assert!(is_meta_request(subject.as_bytes()), "{subject}");
+        }
+        for subject in [
+            "$JS.API.CONSUMER.MSG.NEXT.S.*",
+            "$JS.API.DIRECT.GET.S",
+            "$JS.ACK.S.>",
+            "a",
+            ">",
+        ] {
+            assert!(!is_meta_request(subject.as_bytes()), "{subject}");
+        }
+    }
+}

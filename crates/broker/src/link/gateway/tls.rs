@@ -1,0 +1,65 @@
+//! Sets up a gateway connection and its TLS, which starts before any protocol line.
+
+use std::sync::Arc;
+
+use natterjack_net::tls::Endpoint;
+use natterjack_proto::route::Scope;
+use tokio::net::TcpStream;
+
+use super::Gateways;
+use crate::broker::Broker;
+use crate::conn::{CloseReason, Kind};
+use crate::link::remote::{Timers, open_tcp_link};
+use crate::link::{Refused, ServerLink};
+
+/// Longest ping interval of gateways, nanoseconds.
+const PING_INTERVAL_NS_MAX: u64 = 15_000_000_000;
+
+impl Gateways {
+    /// Creates the link for a new gateway connection.
+    pub(super) fn open_link(
+        &self,
+        broker: &Arc<Broker>,
+        stream: TcpStream,
+        address: std::net::SocketAddr,
+    ) -> ServerLink {
+        let limits = &broker.options.limits;
+        let timers = Timers {
+            ping_interval_ns: limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
+            ping_max: limits.ping_max,
+            handshake_ns: self.options.auth_timeout_ns,
+            writes: *self.writes.lock(),
+        };
+        let mut link = open_tcp_link(broker, stream, address, Kind::Gateway, timers);
+        link.parser.scope = Scope::Gateway;
+        link
+    }
+
+    /// Runs the TLS handshake with `endpoint`, if there is one; `host` is set on the dialling side.
+    pub(super) async fn tls_handshake(
+        link: &ServerLink,
+        endpoint: Option<&Arc<Endpoint>>,
+        host: Option<&str>,
+    ) -> Result<(), Refused> {
+        let (Some(endpoint), Some(stream)) = (endpoint, link.conn.io.socket()) else {
+            return Ok(());
+        };
+        let label = link.conn.label();
+        let side = if host.is_some() { "client" } else { "server" };
+        tracing::debug!("{label} - Starting TLS gateway {side} handshake");
+        let result = match host {
+            Some(host) => endpoint.connect(&stream, host).await,
+            None => endpoint.accept(&stream, &[]).await,
+        };
+        let session = result.map_err(|failure| {
+            if let Some(detail) = failure.detail() {
+                tracing::debug!("{label} - {detail}");
+            }
+            let text = failure.text(stream.local_addr().ok(), link.conn.address);
+            tracing::error!("{label} - TLS gateway handshake error: {text}");
+            Refused::silent(CloseReason::TlsHandshakeFailure)
+        })?;
+        link.conn.io.enable_tls(session, false);
+        Ok(())
+    }
+}

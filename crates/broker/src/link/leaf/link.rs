@@ -1,0 +1,118 @@
+//! The shared handle of a connection between a leaf node and its hub, through which other tasks send messages.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use natterjack_config::cluster::Compression;
+use natterjack_config::leafnodes::Remote;
+use natterjack_config::link::RttThresholds;
+use natterjack_net::socket::write::Queued;
+use natterjack_proto::route::{self, Sender};
+use parking_lot::Mutex;
+
+use super::rules::Rules;
+use crate::account::Account;
+use crate::conn::{CloseReason, Conn};
+use crate::link::{self, current_level, send_protocol};
+use crate::router::message::{Routed, Via};
+
+/// Prefixes of reply subjects that only servers generate. The other servers of a leaf node's cluster may have no return
+/// path for them.
+const SERVER_REPLY_PREFIXES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
+
+/// A connection to a leaf node or to a hub, after its handshake.
+#[derive(Debug)]
+pub struct Leaf {
+    /// Socket, outbound queue and counters.
+    pub conn: Arc<Conn>,
+    /// The local account that it connects.
+    pub account: Arc<Account>,
+    /// The other server's name.
+    pub remote_name: String,
+    /// The other server's cluster; its server name if it has no cluster, and empty if it sent neither.
+    pub(crate) remote_cluster: String,
+    /// The remote account, if the other server named it.
+    pub(crate) remote_account: String,
+    /// Whether this server is the leaf node and the other one the hub.
+    pub is_spoke: bool,
+    /// Whether this server hides the interest of other leaf nodes from the other server.
+    pub is_isolated: bool,
+    /// The remote that this server dialled; `None` if it accepted the connection.
+    pub(super) remote: Option<Remote>,
+    /// This server's compression setting, which a reload may change.
+    pub(super) compression: Mutex<Compression>,
+    /// Subjects whose messages may cross the connection.
+    pub(crate) rules: Rules,
+    /// Number of the other server's subscriptions over this connection.
+    pub subscriptions: AtomicU64,
+}
+
+/// A subscription of the other server.
+#[derive(Debug)]
+pub struct LeafSub {
+    /// The connection that carries its messages.
+    pub leaf: Arc<Leaf>,
+    /// Members of its queue group on the other server.
+    pub(crate) weight: AtomicUsize,
+}
+
+impl Leaf {
+    /// Whether `message`, which is routed on `to`, is to be sent to the remote subscribers in `queue`. No message
+    /// returns to the server or cluster it came from. A hub gets only the messages of this server and its leaf nodes,
+    /// since the other servers of the cluster have their own connections.
+    pub(crate) fn should_forward(&self, to: &[u8], queue: Option<&[u8]>, message: &Routed<'_>) -> bool {
+        let is_eligible = match message.via {
+            Via::Local | Via::Gateway => true,
+            Via::Route { .. } => {
+                !self.is_spoke || SERVER_REPLY_PREFIXES.iter().any(|prefix| to.starts_with(prefix))
+            }
+            Via::Leaf(from) => !std::ptr::eq(&**from, self),
+        };
+        is_eligible
+            && !message.is_from_leaf_cluster(Some(self.remote_cluster.as_bytes()))
+            && self.rules.may_send(to, queue)
+    }
+
+    /// Applies a reloaded compression `mode`. Turning compression on or off closes the connection, since it needs a new
+    /// handshake.
+    pub(super) fn set_compression(&self, mode: Compression, thresholds: &RttThresholds) {
+        let before = std::mem::replace(&mut *self.compression.lock(), mode);
+        if before == mode || self.conn.io.websocket().is_some() {
+            return;
+        }
+        match (self.conn.io.s2(), current_level(&self.conn, mode, thresholds)) {
+            (Some(s2), Some(level)) => s2.set_level(level),
+            (None, _) if mode == Compression::Off => {}
+            _ => self.conn.close(CloseReason::ClientClosed),
+        }
+    }
+
+    /// Sends the other server the number of subscriptions for `key`, which is `subject` or `subject queue`.
+    pub(super) fn announce(&self, key: &[u8], count: usize) {
+        let mut line = Vec::with_capacity(key.len() + 16);
+        let (subject, queue) = match memchr::memchr(b' ', key) {
+            Some(space) => (&key[..space], Some(&key[space + 1..])),
+            None => (key, None),
+        };
+        if count > 0 {
+            route::sub(
+                &mut line,
+                Sender::Leaf,
+                subject,
+                queue.map(|queue| (queue, count)),
+            );
+        } else {
+            route::unsub(&mut line, Sender::Leaf, subject, queue);
+        }
+        send_protocol(&self.conn, &line);
+    }
+
+    /// Queues `message` as [`link::forward`] does.
+    pub(crate) fn forward(&self, to: &[u8], queues: &[u8], message: &Routed<'_>) -> (Queued, bool) {
+        if let Some(reply) = message.reply.filter(|_| self.rules.may_respond()) {
+            self.conn.allow_reply(reply);
+        }
+        self.account.leafs.sent.add_one(message.body.len());
+        link::forward(&self.conn, Sender::Leaf, to, queues, message)
+    }
+}

@@ -1,0 +1,440 @@
+//! The task of one connection between a leaf node and its hub after the handshake: interest and messages.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use natterjack_auth::jwt::Admission;
+use natterjack_config::cluster::Compression;
+use natterjack_config::leafnodes::Remote;
+use natterjack_jsapi::subjects::is_api_request;
+use natterjack_net::socket::io::Io;
+use natterjack_proto::encode;
+use natterjack_proto::leaf::LeafInfo;
+use natterjack_proto::quote::quote;
+use natterjack_proto::route::{Forwarded, Interest, RouteOp, Scope};
+
+use super::errors::{log_error, loop_detected, reconnect_delay_for};
+use super::link::{Leaf, LeafSub};
+use super::rules::{JetStreamSide, LOOP_PREFIX, Rules, isolation_rules};
+use super::{LeafNodes, compression};
+use crate::account::Account;
+use crate::account::uncounted::is_counted;
+use crate::broker::Broker;
+use crate::conn::{CloseReason, Conn, Kind};
+use crate::link::gateway::replies::{GatewayReply, PREFIX};
+use crate::link::raft_channel::TUNNEL_SUBJECTS;
+use crate::link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, remote, to_routed, unquoted};
+use crate::login::limits::{max_payload, max_subscriptions};
+use crate::mqtt::domain::local_only_subjects;
+use crate::router::dispatcher::{Dispatcher, Mapped};
+use crate::router::message::Via;
+use crate::router::sub::Sub;
+use crate::router::trace::Link;
+use crate::system;
+
+/// The terms negotiated in a handshake.
+pub(super) struct Terms {
+    pub(super) account: Arc<Account>,
+    /// Name, cluster and JetStream domain of the other server.
+    pub(super) name: String,
+    pub(super) cluster: String,
+    pub(super) domain: String,
+    pub(super) remote_account: String,
+    pub(super) is_spoke: bool,
+    /// Whether both servers belong to the same JetStream cluster.
+    pub(super) shares_jetstream: bool,
+    pub(super) is_isolated: bool,
+    pub(super) rules: Rules,
+    /// The remote that this server dialled.
+    pub(super) remote: Option<Remote>,
+}
+
+/// Callback that records the addresses in a hub's INFO.
+pub(super) type DiscoveryCallback = Box<dyn Fn(&LeafInfo) + Send>;
+
+struct Task {
+    broker: Arc<Broker>,
+    leafs: Arc<LeafNodes>,
+    link: ServerLink,
+    leaf: Arc<Leaf>,
+    dispatcher: Dispatcher,
+    /// The claims of the leaf node's token, in operator mode.
+    admission: Option<Arc<Admission>>,
+    /// Subscriptions of the other server, by their `LS+` arguments without the weight.
+    subs: HashMap<Box<[u8]>, Arc<Sub>>,
+    /// Reconnect delay, if longer than the default.
+    reconnect_delay: Option<Duration>,
+    on_info: Option<DiscoveryCallback>,
+    is_unregistered: bool,
+}
+
+/// Creates the link for a new leaf node connection, whose handshake may take `timeout_ns`.
+pub(super) fn open_link(broker: &Arc<Broker>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
+    let limits = &broker.options.limits;
+    let block = Arc::clone(&broker.config.load().leafnodes);
+    let timers = remote::Timers {
+        ping_interval_ns: limits.ping_interval_ns,
+        ping_max: limits.ping_max,
+        handshake_ns: timeout_ns,
+        writes: block.write_policy,
+    };
+    let mut link = remote::open_link(broker, io, address, Kind::Leaf, timers);
+    link.rtt_thresholds = block.rtt_thresholds;
+    link.parser.scope = Scope::LeafNode;
+    link
+}
+
+/// Logs that a connection closed; `remote` is the other server, if its name is known.
+pub(super) fn log_closed(conn: &Conn, remote: Option<&str>) {
+    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
+    let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
+    tracing::info!(
+        "{} - Leafnode connection closed: {}{remote}",
+        conn.label(),
+        reason.text()
+    );
+}
+
+/// Strips all gateway reply prefixes from `reply`, which leaves the subject that a response is delivered to.
+fn strip_gateway_prefixes(mut reply: &[u8]) -> &[u8] {
+    while let Some(origin) = GatewayReply::parse(reply) {
+        reply = origin.reply;
+    }
+    reply
+}
+
+/// Adds the deny rules that isolate the two servers' JetStream systems, unless JetStream is extended or the account
+/// uses that of the remote side.
+fn isolate_jetstream(broker: &Broker, conn: &Conn, terms: &Terms) -> Rules {
+    let config = broker.config.load();
+    let (account, label) = (&*terms.account.name, conn.label());
+    let mut rules = terms.rules.clone();
+    let is_system = account == broker.system_account();
+    if terms.shares_jetstream {
+        if is_system {
+            let (domain, name) = (&terms.domain, &terms.name);
+            tracing::info!(
+                "{label} - Extending JetStream domain {domain:?} as System Account connected from server {name}"
+            );
+        }
+        return rules;
+    }
+    let local = JetStreamSide {
+        domain: &config.options.jetstream.domain,
+        has_jetstream: broker.has_jetstream(),
+    };
+    if is_system {
+        rules = rules.denying([TUNNEL_SUBJECTS], [TUNNEL_SUBJECTS]);
+        let cluster = if terms.is_spoke {
+            ""
+        } else {
+            terms.cluster.as_str()
+        };
+        let origin = if cluster.is_empty() {
+            terms.name.clone()
+        } else {
+            format!("{}/{cluster}", terms.name)
+        };
+        tracing::info!("{label} - System account connected from {origin}");
+        let reason = if local.domain == terms.domain {
+            "both servers keep their own"
+        } else {
+            "domains differ"
+        };
+        tracing::info!("{label} - JetStream not extended, {reason}");
+    } else if config
+        .options
+        .default_domains
+        .get(account)
+        .is_some_and(String::is_empty)
+    {
+        tracing::debug!(
+            "{label} - Skipping deny \"$JS.API.>\" for account {account:?} due to default domain"
+        );
+        return rules;
+    }
+    if local.has_jetstream && !terms.is_spoke && !is_system {
+        // The leaf node decides whether it uses the hub's JetStream, by an empty `default_js_domain`.
+        rules = rules.offering_api();
+    }
+    let isolation = isolation_rules(local, &terms.domain);
+    match &isolation.log_line {
+        Some(line) => tracing::info!("{label} - {line}"),
+        None => {
+            let both = isolation.deny_both_ways.join(" ");
+            tracing::debug!("{label} - Adding deny [{both}] for account {account:?}");
+        }
+    }
+    if let Some(own) = &isolation.own_api {
+        tracing::debug!("{label} - Adding deny {own:?} for outgoing messages to account {account:?}");
+    }
+    let outgoing = isolation
+        .deny_both_ways
+        .iter()
+        .copied()
+        .chain(isolation.own_api.as_deref());
+    let rules = rules.denying(local_only_subjects(&config, account).iter().copied(), []);
+    rules.denying(outgoing, isolation.deny_both_ways.iter().copied())
+}
+
+/// Serves the connection until it closes. Returns the reconnect delay if it is longer than the default.
+pub(super) async fn run(
+    broker: Arc<Broker>,
+    leafs: Arc<LeafNodes>,
+    mut link: ServerLink,
+    terms: Terms,
+    on_info: Option<DiscoveryCallback>,
+) -> Option<Duration> {
+    let rules = isolate_jetstream(&broker, &link.conn, &terms);
+    link.deadline = None;
+    link.send_first_ping();
+    let leaf = Arc::new(Leaf {
+        conn: Arc::clone(&link.conn),
+        account: Arc::clone(&terms.account),
+        remote_name: terms.name,
+        remote_cluster: terms.cluster,
+        remote_account: terms.remote_account,
+        is_spoke: terms.is_spoke,
+        is_isolated: terms.is_isolated,
+        compression: compression(&broker.config.load().leafnodes, terms.remote.as_ref()).into(),
+        remote: terms.remote,
+        rules,
+        subscriptions: 0.into(),
+    });
+    leafs.add(&leaf);
+    leaf.conn.is_logged_in.store(true, Ordering::Relaxed);
+    terms.account.leafs.attach(&terms.account, &leaf);
+    link.flush();
+    system::on_connected(&broker, &leaf.conn);
+    let admission = leaf.conn.state.lock().admission.clone();
+    let mut task = Task {
+        admission,
+        dispatcher: Dispatcher::new(&broker, &terms.account),
+        subs: HashMap::new(),
+        reconnect_delay: None,
+        is_unregistered: false,
+        broker,
+        leafs,
+        link,
+        leaf,
+        on_info,
+    };
+    read_loop(&mut task).await;
+    task.unregister();
+    task.link.finish(&task.broker).await;
+    task.reconnect_delay
+}
+
+impl LinkHandler for Task {
+    fn link(&mut self) -> &mut ServerLink {
+        &mut self.link
+    }
+
+    fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
+        match op {
+            RouteOp::Sub(interest) => return self.on_sub(interest),
+            RouteOp::Unsub(interest) => self.on_unsub(interest),
+            RouteOp::Message(message) => return self.on_message(message, shared),
+            RouteOp::Ping => self.link.send(encode::PONG),
+            RouteOp::Pong => self.on_pong(),
+            RouteOp::Info { json } => {
+                if let (Some(on_info), Ok(info)) = (&self.on_info, LeafInfo::parse(json)) {
+                    on_info(&info);
+                }
+            }
+            RouteOp::Err { text } => self.on_error(&unquoted(text)),
+            RouteOp::Connect { .. } => return Err(Refused::silent(CloseReason::ProtocolViolation)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn dispatchers(&mut self) -> impl Iterator<Item = &mut Dispatcher> + Send {
+        std::iter::once(&mut self.dispatcher)
+    }
+}
+
+impl Task {
+    fn on_pong(&mut self) {
+        // The compression level follows the RTT, in the mode of the last reload. `accept` keeps the remote server's
+        // mode.
+        let own = *self.leaf.compression.lock();
+        if own != Compression::Accept {
+            self.link.compression = Some(own);
+        }
+        self.link.on_pong();
+    }
+
+    fn on_error(&mut self, text: &str) {
+        self.reconnect_delay = log_error(&self.link.conn, text).or(self.reconnect_delay);
+    }
+
+    /// Handles a denied publish or subscription. A leaf node that violates the hub's permissions is disconnected;
+    /// anything else is only dropped.
+    fn on_denied(
+        &mut self,
+        action: &str,
+        kind: &str,
+        subject: &[u8],
+        is_violation: bool,
+    ) -> Result<(), Refused> {
+        let (subject, label) = (quote(subject), self.link.conn.label());
+        if self.leaf.is_spoke || !is_violation {
+            tracing::debug!("{label} - Permissions Violation for {action} {subject}");
+            return Ok(());
+        }
+        tracing::error!("{label} - {kind} Violation on {subject} - Check other side configuration");
+        self.reconnect_delay = reconnect_delay_for("Permissions Violation").map(|(delay, _)| delay);
+        let text = format!("Permissions Violation for {action} {subject}");
+        Err(Refused::with_error(text, CloseReason::ProtocolViolation))
+    }
+
+    fn on_sub(&mut self, interest: &Interest<'_>) -> Result<(), Refused> {
+        let subject = interest.subject;
+        let account = &self.dispatcher.account;
+        if subject.starts_with(LOOP_PREFIX) && *subject == *account.leafs.loop_subject() {
+            let text = loop_detected(&account.name);
+            self.reconnect_delay = reconnect_delay_for(&text).map(|(delay, _)| delay);
+            return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
+        }
+        let key = interest_key(interest);
+        if let Some(sub) = self.subs.get(&key) {
+            sub.set_weight(interest.weight);
+            account.leafs.on_subscribe(sub);
+            return Ok(());
+        }
+        let (rules, queue) = (&self.leaf.rules, interest.queue);
+        if !rules.accepts_interest(subject, queue) {
+            let is_violation = rules.is_subscribe_violation(subject, queue);
+            return self.on_denied("Subscription to", "Subscription", subject, is_violation);
+        }
+        if self.is_at_subscription_limit() {
+            tracing::error!("{} - maximum subscriptions exceeded", self.link.conn.label());
+            self.link.send(b"-ERR 'maximum subscriptions exceeded'\r\n");
+            return Ok(());
+        }
+        let remote = LeafSub {
+            leaf: Arc::clone(&self.leaf),
+            weight: interest.weight.into(),
+        };
+        let sub = Sub::leaf(subject, interest.queue, remote);
+        if account.subscribe(&sub) {
+            self.leaf
+                .subscriptions
+                .fetch_add(is_counted(&sub).into(), Ordering::Relaxed);
+            self.subs.insert(key, sub);
+        } else {
+            self.link.send(b"-ERR 'Invalid Subscription'\r\n");
+        }
+        Ok(())
+    }
+
+    /// Whether a leaf node has reached the subscription limit of the server, its account or its token.
+    fn is_at_subscription_limit(&self) -> bool {
+        let server = self.broker.options.limits.max_subscriptions;
+        let limit = max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref());
+        !self.leaf.is_spoke && limit.is_some_and(|limit| self.subs.len() as u64 >= limit)
+    }
+
+    /// Rejects a leaf node's message that exceeds the payload limit of the server, its account or its token.
+    fn check_size(&self, len: usize) -> Result<(), Refused> {
+        // The limits do not apply to a hub's messages.
+        if self.leaf.is_spoke {
+            return Ok(());
+        }
+        let server = self.broker.config.load().options.limits.max_payload_bytes;
+        let limit = max_payload(server, &self.dispatcher.account, self.admission.as_deref());
+        if len <= limit {
+            return Ok(());
+        }
+        let label = self.link.conn.label();
+        tracing::error!("{label} - maximum payload exceeded: {len} vs {limit}");
+        self.link.send(b"-ERR 'Maximum Payload Violation'\r\n");
+        Err(Refused::silent(CloseReason::MaxPayloadExceeded))
+    }
+
+    fn on_unsub(&mut self, interest: &Interest<'_>) {
+        if let Some(sub) = self.subs.remove(&interest_key(interest)) {
+            self.dispatcher.account.unsubscribe(&sub);
+            self.leaf
+                .subscriptions
+                .fetch_sub(is_counted(&sub).into(), Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a message on `subject` is a response that `allow_responses` permits. Uses up that permission.
+    fn is_response(&self, subject: &[u8]) -> bool {
+        let reply = GatewayReply::parse(subject).map_or(subject, |origin| origin.reply);
+        self.link.conn.use_reply_permission(reply)
+    }
+
+    fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
+        let subject = message.subject;
+        self.check_size(message.body.len())?;
+        if !self.leaf.rules.may_receive(subject) && !self.is_response(subject) {
+            let is_violation = self.leaf.rules.is_publish_violation(subject);
+            return self.on_denied("Publish to", "Publish", subject, is_violation);
+        }
+        self.leaf.account.leafs.received.add_one(message.body.len());
+        let mapped = self.dispatcher.apply_mappings(subject);
+        let mut routed = to_routed(message, shared, Via::Leaf(&self.leaf));
+        // The response would be a JetStream API request that bypasses the link's permissions.
+        routed.reply = routed
+            .reply
+            .filter(|reply| !is_api_request(strip_gateway_prefixes(reply)));
+        // Recording a gateway reply subject diverts later messages on it to this connection, which must be allowed to
+        // receive them.
+        if routed
+            .reply
+            .is_some_and(|reply| reply.starts_with(PREFIX) && self.leaf.rules.may_send(reply, None))
+        {
+            self.dispatcher.record_gateway_reply(&mut routed);
+        }
+        let to = match &mapped {
+            Mapped::Unchanged => subject,
+            Mapped::Dropped => return Ok(()),
+            Mapped::To(to) => {
+                routed = routed.with_subject(subject, to);
+                // The remote server cannot know the queue groups of the mapped subject.
+                routed.groups = routed.groups.filter(|groups| groups.iter().next().is_some());
+                to
+            }
+        };
+        self.dispatcher
+            .route_inbound(Link::Leaf(&self.leaf), subject, to, &routed);
+        Ok(())
+    }
+
+    /// Removes the connection and its subscriptions from the account.
+    fn unregister(&mut self) {
+        if std::mem::replace(&mut self.is_unregistered, true) {
+            return;
+        }
+        let account = Arc::clone(&self.dispatcher.account);
+        account.leafs.detach(&self.leaf);
+        self.leafs.remove(&self.leaf);
+        let mut subs: Vec<_> = std::mem::take(&mut self.subs).into_values().collect();
+        account.unsubscribe_all(&subs);
+        self.dispatcher.flush();
+        let conn = &self.link.conn;
+        log_closed(conn, Some(&self.leaf.remote_name));
+        let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
+        system::on_closed(&self.broker, conn, reason);
+        subs.retain(|sub| is_counted(sub));
+        self.broker.record_closed(conn, subs);
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // Also unregisters after a panic.
+        if !self.is_unregistered {
+            self.unregister();
+            self.link.conn.io.shutdown();
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! OCSP certificate revocation checks. `staple.rs` staples the status of the server's own certificates, `peer.rs`
+//! checks the certificates of the other side, and this file queries responders.
+
+pub mod peer;
+pub mod staple;
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use data_encoding::BASE64;
+use natterjack_config::HttpUrl;
+use natterjack_net::ocsp::certificate::{self, ChainLink};
+use natterjack_net::ocsp::message::{self, RESPONSE_BYTES_MAX, Response};
+use natterjack_net::{clock, http};
+use tokio::time::timeout;
+
+const REQUEST_CONTENT_TYPE: &str = "application/ocsp-request";
+
+/// Encodes `request` as the path suffix of a GET request.
+fn encode_for_url(request: &[u8]) -> String {
+    let mut path = String::new();
+    for character in BASE64.encode(request).chars() {
+        let _infallible = match character {
+            '+' | '/' | '=' => write!(path, "%{:02X}", u32::from(character)),
+            _ => write!(path, "{character}"),
+        };
+    }
+    path
+}
+
+/// Queries the responders in `urls` in order, and returns the first response, both raw and parsed.
+///
+/// # Errors
+/// No responder was reachable, or the response is invalid.
+async fn fetch(
+    urls: &[HttpUrl],
+    link: &ChainLink,
+    time_limit: Duration,
+) -> Result<(Vec<u8>, Response), FetchError> {
+    let unreadable = || FetchError::Invalid("x509: malformed certificate".into());
+    let cert = certificate::parse(&link.certificate).ok_or_else(unreadable)?;
+    let issuer = certificate::parse(&link.issuer).ok_or_else(unreadable)?;
+    let request = message::request(&cert, &issuer);
+    let mut last_error = "no available ocsp servers".to_owned();
+    for url in urls {
+        let display_url = url.redacted("");
+        tracing::debug!("Trying OCSP responder url [{}]", display_url.trim_matches('"'));
+        let read = |response: Vec<u8>| {
+            let answer = message::parse_response(&response, &cert, &issuer)?;
+            if answer.is_signer_expired(clock::unix_s()) {
+                return Err(message::SIGNER_EXPIRED);
+            }
+            Ok((response, answer))
+        };
+        // Try GET first, like nats-server, but some responders accept only POST.
+        let answer = async {
+            let first = http::get(url, None, &encode_for_url(&request), RESPONSE_BYTES_MAX)
+                .await
+                .map(read);
+            if matches!(first, Ok(Ok(_))) {
+                return first;
+            }
+            let second = http::post(url, REQUEST_CONTENT_TYPE, request.clone(), RESPONSE_BYTES_MAX).await;
+            second.map(read).or(first)
+        };
+        match timeout(time_limit, answer).await {
+            Ok(Ok(result)) => return result.map_err(|reason| FetchError::Invalid(reason.to_owned())),
+            Ok(Err(reason)) => last_error = format!("exhausted ocsp servers: {display_url}: {reason}"),
+            Err(_) => last_error = format!("exhausted ocsp servers: {display_url}: timeout"),
+        }
+    }
+    Err(FetchError::Unreachable(last_error))
+}
+
+/// Why no OCSP response was obtained.
+#[derive(Debug)]
+enum FetchError {
+    /// No responder answered.
+    Unreachable(String),
+    /// The response is invalid.
+    Invalid(String),
+}
+
+impl FetchError {
+    fn text(&self) -> &str {
+        match self {
+            Self::Unreachable(text) | Self::Invalid(text) => text,
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Fetches missing account JWTs from an account server by HTTP, from the resolver's folder, or from other servers. `natterjack-auth`
+//! decides which are trusted.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use natterjack_auth::jwt::{AccountClaims, Claims, decode, extract_token};
+use natterjack_auth::nkey::is_account;
+use natterjack_config::operator::{FETCH_TIMEOUT_NS, Resolver};
+use natterjack_net::http;
+use natterjack_subject::names::nuid;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::timeout;
+
+use super::{change, jwt_store, sync};
+use crate::broker::Broker;
+use crate::router::dispatcher::Dispatcher;
+use crate::router::message::Routed;
+use crate::router::sub::{Service, Sub};
+
+/// Maximum number of accounts in one fetch, which follows imports.
+const ACCOUNTS_PER_FETCH_MAX: usize = 100;
+/// Maximum number of concurrent fetches, since unauthenticated clients can name any account.
+const CONCURRENT_FETCHES_MAX: usize = 32;
+/// Longer responses from an account server are rejected.
+const JWT_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum number of queued responses from other servers.
+const RESPONSES_MAX: usize = 64;
+/// How long to wait for one more response when the number of servers is unknown.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Receives the result of a fetch.
+pub(crate) type FetchHandle = watch::Receiver<Option<Result<(), String>>>;
+
+/// Running fetches.
+#[derive(Debug)]
+pub(crate) struct Fetches {
+    running: Mutex<HashMap<String, FetchHandle>>,
+    permits: Semaphore,
+}
+
+impl Default for Fetches {
+    fn default() -> Self {
+        Self {
+            running: Mutex::default(),
+            permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
+        }
+    }
+}
+
+/// Fetches and applies the account `key` for a login. Other JetStream servers then fetch it too, since they handle its
+/// requests. Returns `None` if there is no source to query.
+pub(crate) fn account(broker: &Arc<Broker>, key: &str) -> Option<FetchHandle> {
+    start(broker, key, true)
+}
+
+/// Fetches the account `key` for this server only, unless it is already loaded.
+pub async fn ensure_account(broker: &Arc<Broker>, key: &str) {
+    let trust = broker.config.load().trust.clone();
+    if trust.is_some_and(|trust| trust.tenant(key).is_none())
+        && let Some(handle) = start(broker, key, false)
+    {
+        wait_for_fetch(handle).await;
+    }
+}
+
+/// Waits until a fetch has finished. The fetch logs its own failure.
+pub(crate) async fn wait_for_fetch(mut handle: FetchHandle) {
+    let _finished = handle.wait_for(Option::is_some).await.is_ok();
+}
+
+fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
+    let has_source = match broker.resolver.get()? {
+        Resolver::Url(_) => true,
+        Resolver::Full(_) | Resolver::Cache(_) => {
+            lookup_targets(broker).count > 0 || stored(broker, key).is_some()
+        }
+        _ => false,
+    };
+    if !has_source || !is_account(key) {
+        return None;
+    }
+    let mut running = broker.fetches.running.lock();
+    if let Some(handle) = running.get(key) {
+        return Some(handle.clone());
+    }
+    let (done, handle) = watch::channel(None);
+    running.insert(key.to_owned(), handle.clone());
+    drop(running);
+    let (broker, key) = (Arc::clone(broker), key.to_owned());
+    tokio::spawn(async move {
+        let started = Instant::now();
+        let outcome = fetch(&broker, &key).await;
+        let took = started.elapsed();
+        if took > Duration::from_secs(1) {
+            tracing::warn!("Account [{key}] fetch took {took:?}");
+        } else {
+            tracing::debug!("Account [{key}] fetch took {took:?}");
+        }
+        if let Err(reason) = &outcome {
+            tracing::warn!("Account fetch failed: {reason}");
+        }
+        if let Some(jetstream) = broker.jetstream().filter(|_| is_shared && outcome.is_ok()) {
+            jetstream.on_account_fetched(&key).await;
+        }
+        broker.fetches.running.lock().remove(&key);
+        let _ignored = done.send(Some(outcome));
+    });
+    Some(handle)
+}
+
+/// The servers that can answer a lookup.
+struct LookupTargets {
+    /// Members of the cluster, plus one for each hub of the system account and each gateway.
+    count: usize,
+    /// Whether there may be more, behind these hubs and gateways.
+    may_be_more: bool,
+}
+
+fn lookup_targets(broker: &Broker) -> LookupTargets {
+    let system = broker.accounts.get(broker.system_account());
+    let links = system.map(|system| system.leafs.all()).unwrap_or_default();
+    let hubs = links.iter().filter(|link| link.is_spoke).count();
+    let clusters = hubs
+        + broker
+            .gateways
+            .get()
+            .map_or(0, |gateways| gateways.outbound().len());
+    LookupTargets {
+        count: clusters + broker.cluster.get().map_or(0, |cluster| cluster.remotes()),
+        may_be_more: clusters > 0,
+    }
+}
+
+/// A valid JWT for the account `key` that was placed in the resolver's directory and is not applied yet.
+fn stored(broker: &Broker, key: &str) -> Option<String> {
+    let folder = broker.resolver.get()?.folder().filter(|_| is_account(key))?;
+    let token = jwt_store::token(folder.dir.as_ref(), key)?;
+    let trust = broker.config.load().trust.clone()?;
+    let is_new = trust.tenant(key).is_none_or(|tenant| tenant.token != token);
+    (is_new && trust.read(&token).is_ok()).then_some(token)
+}
+
+/// Fetches the account `key`, and those that it imports from.
+async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
+    let resolver = broker.resolver.get().ok_or("no account resolver defined")?;
+    let _permit = broker
+        .fetches
+        .permits
+        .acquire()
+        .await
+        .map_err(|error| error.to_string())?;
+    let (mut tokens, mut pending, mut seen) = (Vec::new(), vec![key.to_owned()], BTreeSet::new());
+    while let Some(next) = pending.pop() {
+        if tokens.len() == ACCOUNTS_PER_FETCH_MAX || !seen.insert(next.clone()) {
+            continue;
+        }
+        let token = match fetch_one(broker, resolver, &next).await {
+            Ok(token) => token,
+            Err(reason) if next == key => return Err(reason),
+            // The import stays inactive until its exporter is loaded.
+            Err(reason) => {
+                tracing::debug!("Failed to fetch exporting account [{next}]: {reason}");
+                continue;
+            }
+        };
+        pending.extend(missing_exporters(broker, &token));
+        tokens.push((next, token));
+    }
+    change::update(broker, &tokens, resolver.folder()).await
+}
+
+/// Returns the accounts that the account of `token` imports from and that are not loaded.
+pub(super) fn missing_exporters(broker: &Broker, token: &str) -> Vec<String> {
+    let claims: Option<Claims<AccountClaims>> = decode(token).ok();
+    let trust = broker.config.load().trust.clone();
+    let is_loaded = |key: &str| trust.as_ref().is_some_and(|trust| trust.tenant(key).is_some());
+    let imports = claims.into_iter().flat_map(|claims| claims.body.imports);
+    let exporters = imports.map(|import| import.account);
+    exporters
+        .filter(|key| is_account(key) && !is_loaded(key))
+        .collect()
+}
+
+async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, String> {
+    let timeout_ns = resolver
+        .folder()
+        .map_or(FETCH_TIMEOUT_NS, |folder| folder.timeout_ns);
+    let time_limit = Duration::from_nanos(timeout_ns);
+    if let Resolver::Url(url) = resolver {
+        let failed = |reason: &str| format!("could not fetch <{}>: {reason}", url.redacted(key));
+        let tls = broker.resolver_tls.load_full();
+        let response = timeout(time_limit, http::get(url, tls.as_deref(), key, JWT_BYTES_MAX)).await;
+        let body = response
+            .map_err(|_| failed("timeout"))?
+            .map_err(|reason| failed(&reason))?;
+        return Ok(extract_token(&String::from_utf8_lossy(&body)).to_owned());
+    }
+    if let Some(token) = stored(broker, key) {
+        return Ok(token);
+    }
+    timeout(time_limit, look_up(broker, key))
+        .await
+        .map_err(|_| "fetching jwt timed out".to_owned())?
+}
+
+/// Receives the responses of other servers.
+#[derive(Debug)]
+struct ResponseHandler(mpsc::Sender<Vec<u8>>);
+
+impl Service for ResponseHandler {
+    fn on_message(&self, message: &Routed<'_>, _: &mut Dispatcher) -> bool {
+        let _ignored = self.0.try_send(message.payload().to_vec());
+        true
+    }
+}
+
+/// Asks all other servers for the account `key`. Servers without it send an empty response.
+async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
+    let not_found = || "account jwt not found".to_owned();
+    let system = broker
+        .accounts
+        .get(broker.system_account())
+        .ok_or_else(not_found)?;
+    let inbox = format!("{}.{}", sync::inbox(broker), nuid(&mut rand::random));
+    let (sender, mut responses) = mpsc::channel(RESPONSES_MAX);
+    let sub = Sub::service(inbox.as_bytes(), Arc::new(ResponseHandler(sender)));
+    system.subscribe(&sub);
+    let _guard = SubGuard(&system, &sub);
+    let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
+    // The dispatcher must not live across an await.
+    {
+        let mut dispatcher = Dispatcher::new(broker, &system);
+        dispatcher.route(&Routed {
+            subject: subject.as_bytes(),
+            reply: Some(inbox.as_bytes()),
+            ..Routed::default()
+        });
+        dispatcher.flush();
+    }
+    let targets = lookup_targets(broker);
+    let mut remaining = targets.count;
+    loop {
+        let response = match remaining {
+            0 if targets.may_be_more => timeout(STRAGGLER_TIMEOUT, responses.recv()).await.ok().flatten(),
+            0 => None,
+            _ => responses.recv().await,
+        };
+        let response = response.ok_or_else(not_found)?;
+        if !response.is_empty() {
+            return String::from_utf8(response).map_err(|_| not_found());
+        }
+        remaining = remaining.saturating_sub(1);
+    }
+}
+
+/// Removes an internal subscription on drop.
+struct SubGuard<'a>(&'a crate::account::Account, &'a Arc<Sub>);
+
+impl Drop for SubGuard<'_> {
+    fn drop(&mut self) {
+        self.0.unsubscribe(self.1);
+    }
+}

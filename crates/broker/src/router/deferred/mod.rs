@@ -1,0 +1,282 @@
+//! Defers publishes, pulls and acks while their stream changes its leader, instead of responding with 503 or losing
+//! them.
+//!
+//! A leader change starts when the leader's marker subscription is removed (see [`leaderless`]). It ends when the next
+//! leader's marker has arrived and the queue is empty, when no leader is expected any more, or on timeout.
+//!
+//! A message is deferred for all its subscribers, on the first server of the cluster that it reaches, so no subscriber
+//! receives it twice. That holds for messages from clients, leaf nodes, gateways and imports. In the meantime leaf
+//! nodes and gateways keep the old leader's interest; otherwise their servers would respond with 503 themselves.
+//!
+//! Deferred messages are held only in memory and are not acknowledged yet, so after a crash their publishers time out.
+
+pub mod leaderless;
+mod message;
+mod recent_pulls;
+mod release;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use natterjack_net::clock;
+use natterjack_subject::sublist::{MatchSet, Sublist, Subscriber};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::message::OwnedMessage;
+use self::recent_pulls::{Pull, RecentPulls};
+use super::dispatcher::Dispatcher;
+use super::message::Routed;
+use super::sub::{Sub, SubRef, Target};
+use crate::account::Account;
+use crate::broker::Broker;
+use crate::hooks::ReplicatedStream;
+
+/// Maximum time that a publish is deferred, nanoseconds. Official clients time out after 5 s.
+const PUBLISH_WAIT_NS: u64 = 3_000_000_000;
+/// Maximum time that pulls and acks are deferred, enough for an election on slow disks. Go's `Consume` pauses for 30 s
+/// after a 503.
+const CONSUMER_WAIT_NS: u64 = 20_000_000_000;
+/// Memory limit for the deferred messages of one account.
+const BYTES_MAX: usize = 32 << 20;
+
+/// A stream that is between two leaders.
+#[derive(Debug)]
+struct LeaderChange {
+    stream: Arc<ReplicatedStream>,
+    since_ns: u64,
+    /// Oldest first.
+    messages: VecDeque<OwnedMessage>,
+    /// Removed subscriptions of the old leader whose interest leaf nodes and gateways still see.
+    retained_subs: Vec<Arc<Sub>>,
+    /// Wakes the task that releases the messages.
+    elected: Arc<Notify>,
+}
+
+impl LeaderChange {
+    /// Whether to defer a publish with the subscribers `matched`. Only a publish that expects an ack may delay ordinary
+    /// subscribers, and only early in the change. Subscriptions created during the change count as the new leader's, so
+    /// that nothing overtakes the queue.
+    fn should_defer(&self, has_reply: bool, matched: &MatchSet<SubRef>, now_ns: u64) -> bool {
+        let is_new = |sub: &SubRef| sub.0.since_ns >= self.since_ns;
+        (has_reply && now_ns < self.since_ns + PUBLISH_WAIT_NS)
+            || (matched.queues.is_empty() && matched.plain.iter().all(is_new))
+    }
+}
+
+/// A stream and the index of one of its subjects.
+#[derive(Debug, Clone)]
+struct StreamSubject(Arc<ReplicatedStream>, usize);
+
+impl StreamSubject {
+    fn all(stream: &Arc<ReplicatedStream>) -> impl Iterator<Item = Self> {
+        let positions = 0..stream.subjects.len();
+        positions.map(|at| Self(Arc::clone(stream), at))
+    }
+}
+
+impl Subscriber for StreamSubject {
+    type Id = (u64, usize);
+
+    fn id(&self) -> Self::Id {
+        (self.0.group, self.1)
+    }
+
+    fn subject(&self) -> &[u8] {
+        self.0.subjects[self.1].as_bytes()
+    }
+
+    fn queue(&self) -> Option<&[u8]> {
+        None
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By stream name.
+    changes: HashMap<Box<[u8]>, LeaderChange>,
+    subjects: Sublist<StreamSubject>,
+    bytes: usize,
+}
+
+impl State {
+    /// The leader change of the stream that receives publishes, pulls or acks on `subject`.
+    fn change_for(&mut self, subject: &[u8]) -> Option<&mut LeaderChange> {
+        if let Some(name) = leaderless::consumer_stream(subject) {
+            return self.changes.get_mut(name);
+        }
+        let mut matched = MatchSet::default();
+        self.subjects.match_into(subject, &mut matched);
+        self.changes.get_mut(matched.plain.first()?.0.name.as_bytes())
+    }
+}
+
+/// The leader changes of an account's streams, as this server sees them.
+#[derive(Debug, Default)]
+pub struct Deferrals {
+    /// Set only where JetStream is clustered.
+    owner: OnceLock<(Weak<Broker>, Weak<Account>)>,
+    /// Whether there is any change; checked for each message.
+    is_active: AtomicBool,
+    state: Mutex<State>,
+    recent_pulls: Mutex<RecentPulls>,
+}
+
+impl Deferrals {
+    /// Enables deferring for the account of `dispatcher`.
+    pub fn enable(dispatcher: &Dispatcher) {
+        let owner = (
+            Arc::downgrade(&dispatcher.broker),
+            Arc::downgrade(&dispatcher.account),
+        );
+        let _already_set = dispatcher.account.deferrals.owner.set(owner);
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.owner.get().is_some()
+    }
+
+    /// Whether any stream is between two leaders.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    fn dispatcher(&self) -> Option<Dispatcher> {
+        let (broker, account) = self.owner.get()?;
+        Some(Dispatcher::new(&broker.upgrade()?, &account.upgrade()?))
+    }
+
+    /// Releases the messages of a stream if `sub` is the marker of its new leader.
+    pub(crate) fn on_subscribe(&self, sub: &Sub) {
+        if let Some(name) = leaderless::leader_marker_stream(sub)
+            && let Some(change) = self.state.lock().changes.get(name)
+        {
+            change.elected.notify_one();
+        }
+    }
+
+    /// Starts a leader change if `sub`, which is closed or withdrawn, was the leader marker of a replicated stream.
+    pub(crate) fn on_unsubscribe(&self, sub: &Sub) {
+        if let Some(name) = leaderless::leader_marker_stream(sub)
+            && let Some(dispatcher) = self.dispatcher()
+            && let Some(stream) = leaderless::replicated_stream(&dispatcher, name)
+        {
+            let has_crashed = match &sub.target {
+                Target::Route(remote) => remote.route.conn.is_closed(),
+                Target::Gateway(remote) => remote.gateway.conn.is_closed(),
+                _ => false,
+            };
+            let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().for_stream(name, clock::mono()));
+            self.begin(
+                &mut self.state.lock(),
+                dispatcher,
+                stream,
+                lost_pulls.unwrap_or_default(),
+            );
+        }
+    }
+
+    fn begin(
+        &self,
+        state: &mut State,
+        dispatcher: Dispatcher,
+        stream: Arc<ReplicatedStream>,
+        lost_pulls: Vec<Pull>,
+    ) {
+        let name = stream.name.as_bytes();
+        if state.changes.contains_key(name) {
+            return;
+        }
+        for subject in StreamSubject::all(&stream) {
+            let _validated_at_creation = state.subjects.insert(subject);
+        }
+        let elected = Arc::default();
+        let change = LeaderChange {
+            stream: Arc::clone(&stream),
+            since_ns: clock::mono(),
+            messages: VecDeque::new(),
+            retained_subs: Vec::new(),
+            elected: Arc::clone(&elected),
+        };
+        state.changes.insert(name.into(), change);
+        self.is_active.store(true, Ordering::Release);
+        tokio::spawn(release::run(dispatcher, stream, elected, lost_pulls));
+    }
+
+    /// If the removed `sub` belongs to a stream in a leader change, keeps its interest on leaf nodes and gateways until
+    /// the change ends, and returns `true`.
+    pub(crate) fn retain_interest(&self, sub: &Arc<Sub>) -> bool {
+        if !self.is_active() || !leaderless::may_be_stream(sub) {
+            return false;
+        }
+        let mut state = self.state.lock();
+        let change = state.change_for(&sub.subject);
+        let change = change.filter(|change| sub.since_ns < change.since_ns);
+        change
+            .map(|change| change.retained_subs.push(Arc::clone(sub)))
+            .is_some()
+    }
+}
+
+impl Dispatcher {
+    /// Routes `message` on its own subject, or defers it. Returns whether it was delivered or deferred.
+    pub(super) fn route_or_defer(&mut self, message: &Routed<'_>) -> bool {
+        let matched = self.matches(message.subject);
+        // Checked after matching, because a change starts before the leader's subscriptions are removed.
+        let deferrals = &self.account.deferrals;
+        if deferrals.is_active() && defer(&mut deferrals.state.lock(), message, &matched) {
+            return true;
+        }
+        if let Some(reply) = message.reply
+            && leaderless::pulled_stream(message.subject).is_some()
+        {
+            deferrals
+                .recent_pulls
+                .lock()
+                .push(message.subject, reply, message.payload(), clock::mono());
+        }
+        self.deliver_to_matches(message.subject, &matched, None, message) || self.defer_undelivered(message)
+    }
+
+    /// Defers a request without responders, for a stream whose leader change this server has not observed: the stream
+    /// or the server is new, or the stream had no quorum.
+    fn defer_undelivered(&self, message: &Routed<'_>) -> bool {
+        let Some(stream) = leaderless::awaited_stream(self, message) else {
+            return false;
+        };
+        if leaderless::has_leader(&self.account, &stream) && !self.has_stale_matches() {
+            return false;
+        }
+        let deferrals = &self.account.deferrals;
+        let mut state = deferrals.state.lock();
+        deferrals.begin(
+            &mut state,
+            Self::new(&self.broker, &self.account),
+            stream,
+            Vec::new(),
+        );
+        defer(&mut state, message, &MatchSet::default())
+    }
+}
+
+/// Queues `message` if its stream is between two leaders and there is room. Returns whether it did.
+fn defer(state: &mut State, message: &Routed<'_>, matched: &MatchSet<SubRef>) -> bool {
+    let has_room = state.bytes < BYTES_MAX;
+    let Some(change) = state.change_for(message.subject).filter(|_| has_room) else {
+        return false;
+    };
+    let now_ns = clock::mono();
+    let wait_ns = if leaderless::consumer_stream(message.subject).is_some() {
+        CONSUMER_WAIT_NS
+    } else if change.should_defer(message.reply.is_some(), matched, now_ns) {
+        PUBLISH_WAIT_NS
+    } else {
+        return false;
+    };
+    let message = OwnedMessage::new(message, now_ns + wait_ns);
+    let size = message.size();
+    change.messages.push_back(message);
+    state.bytes += size;
+    true
+}

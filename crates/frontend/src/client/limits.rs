@@ -1,0 +1,72 @@
+//! The limits that follow from a client's login: expiry, payload size and subscriptions.
+
+use natterjack_auth::jwt::Expiry;
+use natterjack_broker::conn::CloseReason;
+use natterjack_broker::login::limits::{expiry_error, max_payload, max_subscriptions, time_left};
+use natterjack_net::clock;
+use natterjack_proto::ServerError;
+
+use super::session::Session;
+
+/// When a client's login expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LoginExpiry {
+    /// Monotonic nanoseconds.
+    pub(crate) at: u64,
+    expiry: Expiry,
+}
+
+impl LoginExpiry {
+    /// Converts `expiry` to the monotonic clock.
+    pub(super) fn new(expiry: Expiry) -> Self {
+        let left_ns = time_left(expiry).and_then(|left| u64::try_from(left.as_nanos()).ok());
+        Self {
+            at: clock::mono().saturating_add(left_ns.unwrap_or(0)),
+            expiry,
+        }
+    }
+}
+
+impl Session {
+    /// Closes the connection if the user's or the account's JWT has expired.
+    pub(crate) fn close_if_expired(&mut self, now: u64) {
+        if let Some(end) = self.login_expiry.take_if(|end| end.at <= now) {
+            self.close_with_error(
+                Some(&expiry_error(end.expiry)),
+                CloseReason::AuthenticationExpired,
+            );
+        }
+    }
+
+    /// Applies the user's and the account's limits. A client at or above its subscription limit is disconnected, as in
+    /// nats-server.
+    pub(super) fn enforce_limits(&mut self) {
+        if self.conn.is_closed() {
+            return;
+        }
+        self.parser.max_payload = Some(self.max_payload());
+        let count = self.conn.state.lock().subs.len() as u64;
+        if self.max_subscriptions().is_some_and(|max| count >= max) {
+            self.close_with_error(
+                Some(&ServerError::MaximumSubscriptions),
+                CloseReason::MaxSubscriptionsExceeded,
+            );
+        }
+    }
+
+    /// Maximum payload that the client may publish, bytes.
+    pub(crate) fn max_payload(&self) -> usize {
+        let server = self.config.options.limits.max_payload_bytes;
+        let account = &self.dispatcher.account;
+        if self.admission.is_none() {
+            return account.limits.lock().max_payload.unwrap_or(server);
+        }
+        max_payload(server, account, self.admission.as_deref())
+    }
+
+    /// Maximum number of subscriptions that the client may have.
+    pub(super) fn max_subscriptions(&self) -> Option<u64> {
+        let server = self.broker.options.limits.max_subscriptions;
+        max_subscriptions(server, &self.dispatcher.account, self.admission.as_deref())
+    }
+}

@@ -1,0 +1,17 @@
+//! Connections of NATS clients: one task each, from the handshake to the teardown.
+
+pub mod accept;
+mod connect;
+#[cfg(test)]
+mod cost_tests;
+pub(crate) mod handshake;
+mod limits;
+pub(crate) mod login;
+mod publish;
+mod read;
+mod reconfigure;
+pub(crate) mod session;
+mod subscribe;
+mod task;
+mod teardown;
+mod trace;

@@ -1,0 +1,110 @@
+//! Publishing: checks a message and hands it to the router.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use natterjack_auth::Verdict;
+use natterjack_auth::access::{Action, decide};
+use natterjack_broker::router::dispatcher::Mapped;
+use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::no_responders::send_no_responders;
+use natterjack_proto::{Publish, ServerError};
+use natterjack_subject::is_valid_publish;
+
+use super::session::Session;
+
+impl Session {
+    pub(super) fn on_publish(&mut self, publish: &Publish<'_>, shared: Option<&Bytes>) {
+        self.received.add(publish.body.len());
+        if self.connect.pedantic && !is_valid_publish(publish.subject) {
+            self.send_error(&ServerError::InvalidPublishSubject);
+        }
+        let conn = Arc::clone(&self.conn);
+        let mut message = Routed {
+            subject: publish.subject,
+            reply: publish.reply,
+            headers_len: publish.headers().len(),
+            body: publish.body,
+            shared,
+            from: Some(&conn),
+            ..Routed::default()
+        };
+        let mapped = match self.dispatcher.apply_mappings(publish.subject) {
+            Mapped::Unchanged => None,
+            Mapped::To(subject) => Some(subject),
+            Mapped::Dropped => return self.send_ok(),
+        };
+        let mut changed = None;
+        if message.headers_len > 0 && self.dispatcher.may_be_traced(message.headers()) {
+            match self.trace_publish(&message, mapped.as_deref()) {
+                ControlFlow::Continue(rewritten) => changed = rewritten,
+                ControlFlow::Break(()) => return,
+            }
+        }
+        message.subject = mapped.as_deref().unwrap_or(publish.subject);
+        if let Some(changed) = &changed {
+            message = changed.apply(&message);
+        }
+        if let Err(error) = self.check_publish(message.subject, message.reply) {
+            self.send_error(&error);
+            if let Some(trace) = self.dispatcher.trace.take() {
+                trace.report.ingress_error(&error.text());
+                trace.send(&mut self.dispatcher);
+            }
+            return;
+        }
+        self.send_ok();
+        if self
+            .dispatcher
+            .account
+            .responses
+            .is_tracked_remotely(message.subject)
+        {
+            self.dispatcher.send_responder_info(message.subject, &conn);
+        }
+        let delivered = self.dispatcher.route(&message);
+        let trace = self.dispatcher.trace.take();
+        if !delivered
+            && self.connect.no_responders
+            && let Some(reply) = publish.reply
+        {
+            send_no_responders(&mut self.dispatcher, &conn, reply, message.subject);
+        }
+        if let Some(trace) = trace {
+            trace.send(&mut self.dispatcher);
+        }
+    }
+
+    /// Checks whether the client may publish to `subject` with the reply subject `reply`.
+    pub(crate) fn check_publish(&mut self, subject: &[u8], reply: Option<&[u8]>) -> Result<(), ServerError> {
+        if !self.may_publish(subject) {
+            return Err(ServerError::PublishDenied {
+                subject: subject.to_vec(),
+            });
+        }
+        let permissions = self.permissions.as_deref();
+        match reply {
+            Some(reply) if !decide(self.party, permissions, Action::Reply, reply, None).is_allowed() => {
+                Err(ServerError::PublishReplyDenied {
+                    reply: reply.to_vec(),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn may_publish(&mut self, subject: &[u8]) -> bool {
+        let party = self.party;
+        let check = |permissions| decide(party, permissions, Action::Publish, subject, None);
+        let verdict = match (&self.permissions, self.publish_cache.get(subject)) {
+            (None, _) => check(None),
+            (_, Some(verdict)) => *verdict,
+            (Some(permissions), None) => {
+                let verdict = check(Some(permissions));
+                self.cache_publish_verdict(subject, verdict)
+            }
+        };
+        verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.use_reply_permission(subject))
+    }
+}

@@ -1,0 +1,189 @@
+//! The existing stream configs and limits that a new config is validated against. They are indexed, so that validation
+//! does not slow down with thousands of streams.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use natterjack_jetstream::Environment;
+use natterjack_jetstream::stream::{Context, NoStreams, Streams};
+use natterjack_jsapi::stream::{Storage, StreamConfig};
+use natterjack_subject::sublist::{Sublist, Subscriber};
+use parking_lot::RwLockReadGuard;
+
+/// One of a stream's subjects.
+#[derive(Debug, Clone)]
+struct StreamSubject {
+    group: u64,
+    /// Position in the stream's subject list.
+    index: usize,
+    subject: Box<[u8]>,
+}
+
+impl Subscriber for StreamSubject {
+    type Id = (u64, usize);
+
+    fn id(&self) -> Self::Id {
+        (self.group, self.index)
+    }
+
+    fn subject(&self) -> &[u8] {
+        &self.subject
+    }
+
+    fn queue(&self) -> Option<&[u8]> {
+        None
+    }
+}
+
+fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = StreamSubject> {
+    config
+        .subjects
+        .iter()
+        .enumerate()
+        .map(move |(index, subject)| StreamSubject {
+            group,
+            index,
+            subject: subject.as_bytes().into(),
+        })
+}
+
+/// The stream configs of an account, indexed by name and by subject, and the storage that they reserve.
+#[derive(Debug)]
+pub(crate) struct ConfigIndex {
+    streams: HashMap<String, (u64, Arc<StreamConfig>)>,
+    subjects: Sublist<StreamSubject>,
+    /// Bytes reserved through `max_bytes`: by file streams, then by memory streams.
+    reserved: [i128; 2],
+}
+
+impl Default for ConfigIndex {
+    fn default() -> Self {
+        Self {
+            streams: HashMap::new(),
+            subjects: Sublist::with_cache(false),
+            reserved: [0; 2],
+        }
+    }
+}
+
+impl ConfigIndex {
+    /// Inserts or replaces a stream's config.
+    pub(crate) fn insert(&mut self, group: u64, config: Arc<StreamConfig>) {
+        self.remove(&config.name);
+        for entry in subjects(group, &config) {
+            // Old configs may have invalid subjects. Those overlap with nothing.
+            let _invalid = self.subjects.insert(entry);
+        }
+        self.reserved[storage_index(config.storage)] += i128::from(config.max_bytes.max(0));
+        self.streams.insert(config.name.clone(), (group, config));
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) {
+        let Some((group, config)) = self.streams.remove(name) else {
+            return;
+        };
+        for entry in subjects(group, &config) {
+            self.subjects.remove(&entry);
+        }
+        self.reserved[storage_index(config.storage)] -= i128::from(config.max_bytes.max(0));
+    }
+
+    /// Bytes reserved by all streams with this storage type, other than the stream `except`.
+    pub(super) fn reserved(&self, storage: Storage, except: &str) -> i128 {
+        let excluded = self
+            .streams
+            .get(except)
+            .filter(|(_, excluded)| excluded.storage == storage);
+        self.reserved[storage_index(storage)]
+            - excluded.map_or(0, |(_, excluded)| i128::from(excluded.max_bytes.max(0)))
+    }
+}
+
+fn storage_index(storage: Storage) -> usize {
+    usize::from(storage == Storage::Memory)
+}
+
+impl Streams for ConfigIndex {
+    fn config(&self, name: &str) -> Option<&StreamConfig> {
+        self.streams.get(name).map(|(_, config)| &**config)
+    }
+
+    fn overlaps(&self, subjects: &[String], except: &str) -> bool {
+        let except = self.streams.get(except).map(|(group, _)| *group);
+        let mut found = false;
+        for subject in subjects {
+            self.subjects.overlapping(subject.as_bytes(), &mut |entry| {
+                found |= Some(entry.group) != except;
+            });
+        }
+        found
+    }
+
+    fn all(&self) -> Vec<&StreamConfig> {
+        self.streams.values().map(|(_, config)| &**config).collect()
+    }
+}
+
+/// A consistent view of an account's stream configs and limits. Holds a lock, so it must not live across an await.
+#[derive(Debug)]
+pub(crate) struct Configs<'a> {
+    pub(crate) index: RwLockReadGuard<'a, ConfigIndex>,
+    /// Whether JetStream is enabled; otherwise its streams are hidden.
+    pub(super) is_enabled: bool,
+    pub(crate) environment: Arc<Environment>,
+}
+
+impl Configs<'_> {
+    /// The visible streams.
+    pub(crate) fn streams(&self) -> &dyn Streams {
+        if self.is_enabled { &*self.index } else { &NoStreams }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&StreamConfig> {
+        self.streams().config(name)
+    }
+
+    /// The context for validating a config.
+    pub(crate) fn context(&self, pedantic: bool) -> Context<'_> {
+        Context {
+            environment: &self.environment,
+            streams: self.streams(),
+            pedantic,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(name: &str, subjects: &[&str], max_bytes: i64) -> Arc<StreamConfig> {
+        Arc::new(StreamConfig {
+            name: name.into(),
+            subjects: subjects.iter().map(|s| (*s).to_owned()).collect(),
+            max_bytes,
+            ..StreamConfig::default()
+        })
+    }
+
+    #[test]
+    fn the_index_tracks_inserts_updates_and_removals() {
+        let mut index = ConfigIndex::default();
+        let overlaps =
+            |index: &ConfigIndex, subject: &str, except| index.overlaps(&[subject.to_owned()], except);
+        index.insert(2, config("A", &["a.>", "b"], 100));
+        index.insert(3, config("B", &["c.*"], -1));
+        assert!(overlaps(&index, "*.x", "") && overlaps(&index, "*.x", "A"));
+        assert!(overlaps(&index, "b", "B") && !overlaps(&index, "b", "A"));
+        assert!(!overlaps(&index, "c.d.e", ""));
+        assert_eq!(index.reserved(Storage::File, ""), 100);
+        assert_eq!(index.reserved(Storage::File, "A"), 0);
+        index.insert(2, config("A", &["b"], 7));
+        assert!(!overlaps(&index, "a.x", ""));
+        assert_eq!(index.reserved(Storage::File, "B"), 7);
+        index.remove("A");
+        index.remove("A");
+        assert!(!overlaps(&index, "b", "") && index.config("A").is_none());
+        assert_eq!((index.all().len(), index.reserved(Storage::File, "")), (1, 0));
+    }
+}

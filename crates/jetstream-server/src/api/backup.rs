@@ -1,0 +1,146 @@
+//! STREAM.SNAPSHOT and STREAM.RESTORE: validates the request, and spawns a task for the transfer.
+
+use std::sync::Arc;
+
+use natterjack_jetstream::archive::Packer;
+use natterjack_jetstream::stream::check_restore;
+use natterjack_jsapi::request::{Restore, Snapshot};
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::subjects::is_reserved_destination;
+use natterjack_jsapi::{ApiError, errors, response};
+use natterjack_net::spawn::run_blocking;
+use natterjack_subject::is_valid_literal;
+
+use super::{ApiTask, Request, audit};
+use crate::account::JsAccount;
+use crate::backup::restore::{self, ArchiveReceiver};
+use crate::backup::{self, Packing, SnapshotOptions};
+use crate::time;
+
+/// Clamps a requested size in bytes; 0 selects the default.
+fn clamp_size(requested: i64, default: usize, min: usize, max: usize) -> usize {
+    if requested == 0 {
+        return default;
+    }
+    usize::try_from(requested).unwrap_or(min).clamp(min, max)
+}
+
+impl ApiTask {
+    pub(super) async fn snapshot(&mut self, request: &Request, name: &str) {
+        if let Err(error) = self.try_snapshot(request, name).await {
+            self.respond_error(request, "stream_snapshot_response", &error);
+        }
+    }
+
+    async fn try_snapshot(&mut self, request: &Request, name: &str) -> Result<(), ApiError> {
+        if request.is_empty() {
+            return Err(errors::BAD_REQUEST);
+        }
+        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+        let params: Snapshot = request.parse("JSApiStreamSnapshotRequest", self.account.is_strict())?;
+        let deliver = params.deliver_subject.as_bytes();
+        if !is_valid_literal(deliver) || is_reserved_destination(deliver) {
+            return Err(errors::SNAPSHOT_DELIVER_SUBJECT_INVALID);
+        }
+        let consumers = !params.no_consumers;
+        let head = stream.execute(move |task| {
+            let mut packer = Packer::default();
+            let (state, snapshot) = task.group.pack_head(&mut packer, consumers, time::now());
+            (Packing { packer, snapshot }, state)
+        });
+        let (packing, state) = head.await.ok_or(errors::STREAM_NOT_FOUND)?;
+        let chunk = clamp_size(params.chunk_size, 128 * 1024, 1024, 1024 * 1024);
+        let options = SnapshotOptions {
+            deliver_subject: params.deliver_subject,
+            chunk_bytes: chunk,
+            // The window must hold at least one chunk.
+            window_bytes: clamp_size(params.window_size, 8 * 1024 * 1024, chunk, 32 * 1024 * 1024),
+        };
+        let mut out = Vec::new();
+        response::snapshot(&mut out, &*stream.config(), &state);
+        self.respond(request, &out);
+        let account = Arc::clone(&self.account);
+        let advisories = audit::BackupAdvisories::new(&self.account, name, request);
+        advisories.snapshot_created(&mut self.outbox, &state);
+        tokio::spawn(async move {
+            backup::send_snapshot(&stream.name, &account, &options, packing).await;
+            let mut outbox = account.outbox();
+            advisories.snapshot_complete(&mut outbox);
+            outbox.dispatcher.flush();
+        });
+        Ok(())
+    }
+
+    pub(super) fn restore(&mut self, request: &Request, name: &str) {
+        match run_blocking(request.is_large(), || self.try_restore(request, name)) {
+            Ok(config) => {
+                let receiver = restore::subscribe(&self.account, name);
+                let advisories = audit::BackupAdvisories::new(&self.account, name, request);
+                advisories.restore_created(&mut self.outbox);
+                let mut out = Vec::new();
+                response::restore(&mut out, &receiver.subject);
+                self.respond(request, &out);
+                let account = Arc::clone(&self.account);
+                tokio::spawn(async move {
+                    receive_and_restore(&account, config, &receiver, &advisories).await;
+                    receiver.close(&account);
+                });
+            }
+            Err(error) => self.respond_error(request, "stream_restore_response", &error),
+        }
+    }
+
+    fn try_restore(&self, request: &Request, name: &str) -> Result<StreamConfig, ApiError> {
+        if request.is_empty() {
+            return Err(errors::BAD_REQUEST);
+        }
+        let mut params: Restore = request.parse("JSApiStreamRestoreRequest", self.account.is_strict())?;
+        if params.config.name.is_empty() {
+            name.clone_into(&mut params.config.name);
+        }
+        if params.config.name != name {
+            return Err(errors::STREAM_MISMATCH);
+        }
+        let configs = self.account.configs();
+        let context = configs.context(false);
+        check_restore(name, &params.config, &context, |config| {
+            self.account.check_resources(config)
+        })
+    }
+}
+
+/// Receives the chunks, restores the stream, and sends the result to the last chunk's reply subject. Sends nothing if
+/// the chunks stop arriving.
+async fn receive_and_restore(
+    account: &Arc<JsAccount>,
+    config: StreamConfig,
+    receiver: &ArchiveReceiver,
+    advisories: &audit::BackupAdvisories,
+) {
+    let Some(received) = receiver.receive(account).await else {
+        return;
+    };
+    let mut outbox = account.outbox();
+    let name = config.name.clone();
+    let result = match account.jetstream.meta_group() {
+        Some(meta) => meta.restore_stream(account, config, received.path).await,
+        None => account.restore_stream(config, received.path).await.map(|info| {
+            let mut out = Vec::new();
+            response::record(&mut out, "stream_create_response", &info);
+            out
+        }),
+    };
+    if result.is_ok() {
+        audit::stream_action(&mut outbox, account, &name, "CREATED", "create");
+    }
+    let out = result.unwrap_or_else(|error| {
+        let mut out = Vec::new();
+        response::error(&mut out, "stream_create_response", &error);
+        out
+    });
+    advisories.restore_complete(&mut outbox, received.bytes);
+    if !received.reply.is_empty() {
+        outbox.send_response(&received.reply, &out);
+    }
+    outbox.dispatcher.flush();
+}

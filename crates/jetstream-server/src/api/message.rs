@@ -1,0 +1,79 @@
+//! STREAM.MSG.GET and STREAM.MSG.DELETE.
+
+use natterjack_jetstream::{Command, Outcome, direct};
+use natterjack_jsapi::request::{MsgDelete, MsgGet};
+use natterjack_jsapi::response::{self, StoredMessage};
+use natterjack_jsapi::{ApiError, GoTime, errors};
+
+use super::{Request, StreamApiRequest};
+use crate::stream_task::StreamTask;
+
+/// Parses a STREAM.MSG.GET request, and runs the checks that need no stream.
+pub(super) fn parse_msg_get(request: &Request, strict: bool) -> Result<MsgGet, ApiError> {
+    let mut params: MsgGet = request.parse("JSApiMsgGetRequest", strict)?;
+    let is_batch = params.batch > 0 || params.max_bytes > 0;
+    // Only direct gets support several subjects.
+    params.multi_last.clear();
+    if is_batch || direct::check(&params).is_err() {
+        return Err(errors::BAD_REQUEST);
+    }
+    Ok(params)
+}
+
+impl StreamApiRequest {
+    /// Responds with a stored message. As in nats-server, a successful get is neither counted nor audited.
+    pub(super) fn get_message(&self, task: &mut StreamTask) {
+        match self.find_message(task) {
+            Ok(found) => task.outbox.send_response(&self.request.reply, &found),
+            failure @ Err(_) => self.finish(task, failure),
+        }
+    }
+
+    fn find_message(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+        let params = parse_msg_get(&self.request, self.account.is_strict())?;
+        let found = match direct::find(task.group.store(), &params) {
+            Some(found) => found,
+            None if direct::is_damaged(task.group.store(), &params) => {
+                return Err(errors::stream_general("message is damaged"));
+            }
+            None => return Err(errors::NO_MESSAGE_FOUND),
+        };
+        let message = StoredMessage {
+            subject: found.subject(),
+            seq: found.seq().0,
+            headers: if params.no_hdr { &[] } else { found.headers() },
+            data: found.payload(),
+            time: GoTime(found.ts_ns()),
+        };
+        let mut out = Vec::new();
+        response::message(&mut out, &message);
+        Ok(out)
+    }
+
+    pub(super) fn delete_message(self, task: &mut StreamTask) {
+        let params: MsgDelete = match self.parse("JSApiMsgDeleteRequest") {
+            Ok(params) => params,
+            Err(error) => return self.finish(task, Err(error)),
+        };
+        if let Err(error) = task.group.check_delete(params.seq) {
+            let config = task.group.stream().config();
+            if config.sealed || config.deny_delete || config.num_replicas > 1 {
+                return self.finish(task, Err(error));
+            }
+            // As in nats-server, a missing message counts as an API error only for a replicated stream.
+            let failure = self.error_response(&error);
+            return self.respond(task, &[], &failure);
+        }
+        let command = Command::Delete {
+            seq: params.seq,
+            erase: !params.no_erase,
+        };
+        task.propose(command, move |task, outcome| {
+            let result = match outcome {
+                Outcome::Failed(why) => Err(errors::stream_msg_delete_failed(why)),
+                _ => Ok(self.success_response()),
+            };
+            self.finish(task, result);
+        });
+    }
+}

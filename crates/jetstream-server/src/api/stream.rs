@@ -1,0 +1,220 @@
+//! Stream requests: create, update and delete on a standalone server, and info and purge in the stream's task.
+
+use std::ops::ControlFlow;
+
+use natterjack_jetstream::limits::INFO_SUBJECTS_MAX;
+use natterjack_jetstream::stream::config::check_create_with;
+use natterjack_jetstream::stream::{Create, check_update};
+use natterjack_jetstream::{Command, Outcome};
+use natterjack_jsapi::cluster::{ClusterInfo, InGroup};
+use natterjack_jsapi::request::{Purge, StreamInfoRequest};
+use natterjack_jsapi::response::{self, Page};
+use natterjack_jsapi::stream::StreamRequest;
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_net::spawn::run_blocking;
+use natterjack_subject::Filter;
+
+use super::{ApiTask, Request, StreamApiRequest, audit};
+use crate::stream_task::StreamTask;
+use crate::time;
+
+/// Maximum number of deleted sequences in a response. nats-server has no limit; this many fit in the largest message.
+const DELETED_MAX: usize = 4_000_000;
+
+/// Parses a STREAM.PURGE request, and runs the checks that need no stream.
+pub(super) fn parse_purge(request: &Request, strict: bool) -> Result<Purge, ApiError> {
+    let params: Purge = request.parse("JSApiStreamPurgeRequest", strict)?;
+    if params.seq > 0 && params.keep > 0 {
+        return Err(errors::BAD_REQUEST);
+    }
+    Ok(params)
+}
+
+/// Whether the request sets `storage` explicitly. nats-server checks for resources before it applies that field's
+/// default.
+fn has_storage_field(request: &Request) -> bool {
+    let body = serde_json::from_slice::<serde_json::Value>(&request.body);
+    body.is_ok_and(|body| body.get("storage").is_some())
+}
+
+impl ApiTask {
+    fn parse_stream_config(&self, request: &Request) -> Result<StreamRequest, ApiError> {
+        request.parse("StreamConfigRequest", self.account.is_strict())
+    }
+
+    pub(super) async fn create(&mut self, request: &Request, name: &str) {
+        let kind = "stream_create_response";
+        match self.try_create(request, name).await {
+            Ok(out) => self.respond(request, &out),
+            Err(error) => self.respond_error(request, kind, &error),
+        }
+    }
+
+    async fn try_create(&mut self, request: &Request, name: &str) -> Result<Vec<u8>, ApiError> {
+        let checked = run_blocking(request.is_large(), || {
+            let params = self.parse_stream_config(request)?;
+            let configs = self.account.configs();
+            let has_room = |config: &_| match self.account.check_resources(config) {
+                Err(error) if has_storage_field(request) => Err(error),
+                _ => Ok(()),
+            };
+            check_create_with(name, &params, &configs.context(params.pedantic), has_room)
+        });
+        match checked? {
+            Create::Existing => {}
+            Create::New(config) => {
+                self.account.check_resources(&config)?;
+                self.account
+                    .create_stream(config, "")
+                    .await
+                    .map_err(errors::stream_create)?;
+                audit::stream_action(&mut self.outbox, &self.account, name, "CREATED", "create");
+            }
+        }
+        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+        let mut info = stream
+            .execute(|task| task.group.info(time::now()))
+            .await
+            .ok_or(errors::STREAM_NOT_FOUND)?;
+        // nats-server omits the domain here.
+        info.domain.clear();
+        let mut out = Vec::new();
+        response::created(&mut out, &info);
+        Ok(out)
+    }
+
+    pub(super) async fn update(&mut self, request: &Request, name: &str) {
+        match self.try_update(request, name).await {
+            Ok(out) => self.respond(request, &out),
+            Err(error) => self.respond_error(request, "stream_update_response", &error),
+        }
+    }
+
+    async fn try_update(&mut self, request: &Request, name: &str) -> Result<Vec<u8>, ApiError> {
+        let checked = run_blocking(request.is_large(), || {
+            let params = self.parse_stream_config(request)?;
+            let configs = self.account.configs();
+            let context = configs.context(params.pedantic);
+            check_update(name, configs.get(name), &params, &context)
+        });
+        let config = checked?;
+        let is_slow = request.is_large();
+        self.account.check_resources(&config)?;
+        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+        let info = self.account.update_stream(&stream, config, is_slow).await?;
+        audit::stream_action(&mut self.outbox, &self.account, name, "UPDATED", "modify");
+        let mut out = Vec::new();
+        response::record(&mut out, "stream_update_response", &info);
+        Ok(out)
+    }
+
+    pub(super) async fn delete(&mut self, request: &Request, name: &str) {
+        let kind = "stream_delete_response";
+        if !request.is_empty() {
+            self.respond_error(request, kind, &errors::NOT_EMPTY_REQUEST);
+            return;
+        }
+        let Some(stream) = self.stream(name) else {
+            self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
+            return;
+        };
+        match self.account.delete_stream(&stream).await {
+            Ok(()) => {
+                audit::stream_action(&mut self.outbox, &self.account, name, "DELETED", "delete");
+                let mut out = Vec::new();
+                response::success(&mut out, kind);
+                self.respond(request, &out);
+            }
+            Err(why) => self.respond_error(request, kind, &errors::stream_delete(why)),
+        }
+    }
+}
+
+impl StreamApiRequest {
+    pub(super) fn stream_info(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+        let params: StreamInfoRequest = self.parse("JSApiStreamInfoRequest")?;
+        let mut info = task.group.info(time::now());
+        if params.deleted_details {
+            let runs = task.group.store().deleted(DELETED_MAX);
+            info.state.deleted = runs
+                .iter()
+                .flat_map(|(first, count)| first.0..first.0 + count)
+                .collect();
+        }
+        let mut paging = Page::default();
+        if !params.subjects_filter.is_empty() {
+            let skip = u64::try_from(params.offset).unwrap_or(0);
+            let subjects = &mut info.state.subjects;
+            let mut total = 0;
+            if let Ok(filter) = Filter::parse(params.subjects_filter.as_bytes()) {
+                let page = skip..skip.saturating_add(INFO_SUBJECTS_MAX);
+                let mut visit = |subject: &[u8], count| {
+                    let is_in_page = page.contains(&total);
+                    is_in_page.then(|| subjects.insert(String::from_utf8_lossy(subject).into_owned(), count));
+                    total += 1;
+                    ControlFlow::Continue(())
+                };
+                task.group.store().subjects(&filter, &mut visit);
+            }
+            if total > 0 {
+                paging = Page {
+                    total,
+                    offset: skip,
+                    limit: INFO_SUBJECTS_MAX,
+                };
+            }
+        }
+        let mut out = Vec::new();
+        let jetstream = &self.account.jetstream;
+        if let Some(meta) = jetstream.meta_group() {
+            let group_info =
+                meta.stream_group_info(meta.local_replicas.group_of(&task.stream).unwrap_or_default());
+            let client_cluster = self.request.origin_cluster.as_deref();
+            info.alternates = meta.alternates(&self.account.account.name, &task.stream.name, client_cluster);
+            for alternate in &mut info.alternates {
+                alternate.domain.clone_from(&info.domain);
+            }
+            response::stream_info(&mut out, &paging, &InGroup::new(info, &group_info));
+        } else {
+            info.cluster = Some(ClusterInfo {
+                leader: jetstream.host.name().to_owned(),
+                ..ClusterInfo::default()
+            });
+            response::stream_info(&mut out, &paging, &info);
+        }
+        Ok(out)
+    }
+
+    pub(super) fn purge(self, task: &mut StreamTask) {
+        let command = parse_purge(&self.request, self.account.is_strict()).and_then(|params| {
+            task.group.check_purge()?;
+            // A purge with filter `>` counts as unfiltered, and so may advance the stream's last sequence.
+            let filter = if params.filter == ">" {
+                String::new()
+            } else {
+                params.filter
+            };
+            Ok(Command::Purge {
+                filter,
+                up_to: params.seq,
+                keep: params.keep,
+            })
+        });
+        let command = match command {
+            Ok(command) => command,
+            Err(error) => return self.finish(task, Err(error)),
+        };
+        task.propose(command, move |task, outcome| {
+            let result = match outcome {
+                Outcome::Purged(count) => {
+                    let mut out = Vec::new();
+                    response::purged(&mut out, count);
+                    Ok(out)
+                }
+                Outcome::Failed(why) => Err(errors::stream_purge_failed(why)),
+                _ => Err(errors::STREAM_NOT_FOUND),
+            };
+            self.finish(task, result);
+        });
+    }
+}

@@ -1,0 +1,211 @@
+//! Sends a stream snapshot to a client in chunks, with a window of unacknowledged bytes. `natterjack-jetstream` defines
+//! the archive format.
+
+mod legacy_backup;
+pub(crate) mod restore;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use natterjack_broker::account::{Account, Watcher};
+use natterjack_broker::router::dispatcher::Dispatcher;
+use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::sub::{Service, Sub};
+use natterjack_jetstream::archive::Packer;
+use natterjack_jetstream::{Effects as _, pack_messages};
+use natterjack_store::{Seq, Snapshot};
+use tokio::sync::Notify;
+use tokio::task::JoinError;
+use tokio::time::timeout;
+
+use super::account::JsAccount;
+use crate::stream::outbox::Outbox;
+
+/// Timeout for the ack of a chunk.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for interest in the deliver subject. Clients may subscribe only after they get the response.
+const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Options of a snapshot request.
+#[derive(Debug, Clone)]
+pub(super) struct SnapshotOptions {
+    pub(super) deliver_subject: String,
+    pub(super) chunk_bytes: usize,
+    pub(super) window_bytes: usize,
+}
+
+/// The flow control window: counts unacknowledged bytes.
+#[derive(Debug, Default)]
+struct Window {
+    in_flight: AtomicUsize,
+    /// Notified when a chunk is acknowledged or the interest changes.
+    changed: Notify,
+}
+
+impl Watcher for Window {
+    fn on_change(&self) {
+        self.changed.notify_one();
+    }
+}
+
+impl Service for Window {
+    fn on_message(&self, message: &Routed<'_>, _: &mut Dispatcher) -> bool {
+        // …ACK.<stream>.<id>.<size>.<index>
+        let size = natterjack_subject::tokens(message.subject).nth(5);
+        let size = size.and_then(|s| std::str::from_utf8(s).ok()?.parse::<usize>().ok());
+        let size = size.unwrap_or(0);
+        let subtract = |n: usize| Some(n.saturating_sub(size));
+        let _before = self
+            .in_flight
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        self.changed.notify_one();
+        true
+    }
+}
+
+/// An archive in progress: its head is packed, and the messages of `snapshot` remain.
+pub(super) struct Packing {
+    pub(super) packer: Packer,
+    pub(super) snapshot: Snapshot,
+}
+
+impl Packing {
+    /// Packs the next messages starting at `from`, on a blocking thread since it reads from disk. Returns the sequence
+    /// to continue at, if any.
+    async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>), JoinError> {
+        let packed = tokio::task::spawn_blocking(move || {
+            let Self { mut packer, snapshot } = self;
+            let next = pack_messages(&snapshot, &mut packer, from);
+            (Self { packer, snapshot }, next)
+        });
+        packed.await
+    }
+}
+
+/// Sends the snapshot, followed by an end marker or an error status.
+pub(super) async fn send_snapshot(
+    name: &str,
+    account: &JsAccount,
+    options: &SnapshotOptions,
+    packing: Packing,
+) {
+    let mut outbox = account.outbox();
+    let id = natterjack_subject::names::nuid(&mut rand::random);
+    let ack_prefix = format!("$JS.SNAPSHOT.ACK.{name}.{id}");
+    let window = Arc::new(Window::default());
+    let sub = Sub::service(
+        format!("{ack_prefix}.>").as_bytes(),
+        Arc::clone(&window) as Arc<dyn Service>,
+    );
+    account.account.subscribe(&sub);
+    let watch_key = rand::random();
+    let watcher = Arc::clone(&window) as Arc<dyn Watcher>;
+    account
+        .account
+        .watch(options.deliver_subject.as_bytes(), watch_key, watcher);
+    wait_for_interest(&account.account, &window, options).await;
+    let mut sender = ChunkSender {
+        outbox: &mut outbox,
+        window: &window,
+        options,
+        ack_prefix,
+        index: 0,
+        buffer: Vec::new(),
+    };
+    match sender.send_archive(packing).await {
+        Ok(()) => sender.finish(),
+        Err(status) => {
+            let block = format!("NATS/1.0 {status}\r\n\r\n");
+            outbox.send(options.deliver_subject.as_bytes(), None, block.as_bytes(), &[]);
+        }
+    }
+    outbox.dispatcher.flush();
+    account
+        .account
+        .unwatch(options.deliver_subject.as_bytes(), watch_key);
+    account.account.unsubscribe_all(&[sub]);
+}
+
+/// Waits up to [`INTEREST_TIMEOUT`] for a subscription to exactly the deliver subject. A client with a wildcard inbox
+/// may create that subscription only after the response.
+async fn wait_for_interest(account: &Account, window: &Window, options: &SnapshotOptions) {
+    let subscribed = async {
+        while !account.is_subscribed(options.deliver_subject.as_bytes(), None) {
+            window.changed.notified().await;
+        }
+    };
+    let _timed_out = timeout(INTEREST_TIMEOUT, subscribed).await;
+}
+
+struct ChunkSender<'a> {
+    outbox: &'a mut Outbox,
+    window: &'a Window,
+    options: &'a SnapshotOptions,
+    ack_prefix: String,
+    index: u64,
+    buffer: Vec<u8>,
+}
+
+impl ChunkSender<'_> {
+    fn has_interest(&self) -> bool {
+        self.outbox
+            .has_interest(self.options.deliver_subject.as_bytes(), None)
+    }
+
+    /// Packs and sends the archive in full chunks. The remainder stays in `buffer`.
+    async fn send_archive(&mut self, mut packing: Packing) -> Result<(), &'static str> {
+        let mut from = Some(packing.snapshot.state().first_seq);
+        while let Some(seq) = from {
+            let packed = packing.pack(seq).await;
+            (packing, from) = packed.map_err(|_| "500 Server Is Shutting Down")?;
+            self.buffer.extend(packing.packer.take());
+            self.send_full_chunks().await?;
+        }
+        self.buffer.extend(packing.packer.finish());
+        self.send_full_chunks().await
+    }
+
+    async fn send_full_chunks(&mut self) -> Result<(), &'static str> {
+        let size = self.options.chunk_bytes;
+        let buffer = std::mem::take(&mut self.buffer);
+        let mut chunks = buffer.chunks_exact(size);
+        for chunk in &mut chunks {
+            while self.has_interest()
+                && self.window.in_flight.load(Ordering::Relaxed) + size > self.options.window_bytes
+            {
+                if timeout(ACK_TIMEOUT, self.window.changed.notified())
+                    .await
+                    .is_err()
+                {
+                    return Err("408 No Flow Response");
+                }
+            }
+            if !self.has_interest() {
+                return Err("408 No Interest");
+            }
+            self.window.in_flight.fetch_add(size, Ordering::Relaxed);
+            self.index += 1;
+            let reply = format!("{}.{size}.{}", self.ack_prefix, self.index);
+            let to = self.options.deliver_subject.as_bytes();
+            self.outbox.send(to, Some(reply.as_bytes()), &[], chunk);
+            self.outbox.dispatcher.flush();
+        }
+        self.buffer = chunks.remainder().to_vec();
+        Ok(())
+    }
+
+    fn finish(&mut self) {
+        let to = self.options.deliver_subject.as_bytes();
+        if !self.buffer.is_empty() {
+            self.outbox.send(to, None, &[], &self.buffer);
+        }
+        // As in nats-server, a single-chunk snapshot ends with an empty message that has no status.
+        let status: &[u8] = if self.index == 0 {
+            b""
+        } else {
+            b"NATS/1.0 204\r\n\r\n"
+        };
+        self.outbox.send(to, None, status, &[]);
+    }
+}

@@ -1,0 +1,263 @@
+//! Restores a stream from an archive: receives the client's chunks into a staging file, and unpacks that file into the
+//! stream once it is complete. `natterjack-jetstream` defines the archive format.
+
+use std::fs::File;
+use std::io::{BufReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_broker::router::dispatcher::Dispatcher;
+use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::sub::{Service, Sub};
+use natterjack_jetstream::Effects as _;
+use natterjack_jetstream::archive::{CONSUMERS, Entry, STATE, Unpacker};
+use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::{ApiError, errors, json};
+use natterjack_net::clock;
+use natterjack_net::mailbox::{Mailbox, MailboxQueue};
+use tokio::time::timeout;
+
+use crate::account::JsAccount;
+use crate::backup::legacy_backup;
+use crate::stream::Stream;
+use crate::time;
+
+/// Timeout for the next chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of unwritten chunks above which the sender is throttled.
+const CHUNKS_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Name prefix of staging files.
+const STAGING_PREFIX: &str = "restore-";
+/// Maximum number of archive entries that are read at a time.
+const BATCH_MESSAGES: usize = 256;
+/// Size at which such a batch ends.
+const BATCH_BYTES: usize = 4 * 1024 * 1024;
+
+/// Received chunks: reply subject and data.
+#[derive(Debug, Default)]
+pub(crate) struct Chunks(Vec<(Vec<u8>, Vec<u8>)>);
+
+impl MailboxQueue for Chunks {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[derive(Debug)]
+struct ChunkService(Arc<Mailbox<Chunks>>);
+
+impl Service for ChunkService {
+    fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
+        let reply = message.reply.unwrap_or_default().to_vec();
+        let chunk = (reply, message.payload().to_vec());
+        let is_full = self
+            .0
+            .push(message.body.len() + 64, |chunks| chunks.0.push(chunk));
+        if is_full {
+            dispatcher.set_backpressure(&self.0.backpressure);
+        }
+        true
+    }
+}
+
+/// Receives the chunks of a restore.
+pub(crate) struct ArchiveReceiver {
+    /// The subject that the client sends chunks to.
+    pub(crate) subject: String,
+    mailbox: Arc<Mailbox<Chunks>>,
+    sub: Arc<Sub>,
+    path: PathBuf,
+}
+
+/// Subscribes to the chunks for a restore of stream `name`.
+pub(crate) fn subscribe(account: &JsAccount, name: &str) -> ArchiveReceiver {
+    let id = natterjack_subject::names::nuid(&mut rand::random);
+    let subject = format!("$JS.SNAPSHOT.RESTORE.{name}.{id}");
+    let mailbox = Arc::new(Mailbox::new(CHUNKS_BYTES_MAX));
+    let sub = Sub::service(subject.as_bytes(), Arc::new(ChunkService(Arc::clone(&mailbox))));
+    account.account.subscribe(&sub);
+    ArchiveReceiver {
+        subject,
+        mailbox,
+        sub,
+        path: account.jetstream.folder.join(format!("{STAGING_PREFIX}{id}")),
+    }
+}
+
+/// A completely received archive.
+pub(crate) struct ReceivedArchive {
+    /// The staging file.
+    pub(crate) path: PathBuf,
+    pub(crate) bytes: u64,
+    /// Reply subject of the final chunk, which gets the result.
+    pub(crate) reply: Vec<u8>,
+}
+
+impl ArchiveReceiver {
+    /// Writes chunks to the staging file until the empty final chunk. Returns `None` on a timeout or an I/O error.
+    pub(crate) async fn receive(&self, account: &JsAccount) -> Option<ReceivedArchive> {
+        let mut bytes = 0;
+        let mut outbox = account.outbox();
+        let mut chunks = Chunks::default();
+        let mut file = File::create(&self.path).ok()?;
+        loop {
+            timeout(CHUNK_TIMEOUT, self.mailbox.wait_for_items()).await.ok()?;
+            self.mailbox.take(&mut chunks);
+            for (reply, chunk) in chunks.0.drain(..) {
+                self.mailbox.release(chunk.len() + 64);
+                if chunk.is_empty() {
+                    file.sync_data().ok()?;
+                    let path = self.path.clone();
+                    return Some(ReceivedArchive { path, bytes, reply });
+                }
+                bytes += chunk.len() as u64;
+                file.write_all(&chunk).ok()?;
+                if !reply.is_empty() {
+                    outbox.send(&reply, None, &[], &[]);
+                }
+            }
+            outbox.dispatcher.flush();
+        }
+    }
+
+    /// Unsubscribes and removes the staging file.
+    pub(crate) fn close(&self, account: &JsAccount) {
+        account.account.unsubscribe_all(&[Arc::clone(&self.sub)]);
+        self.mailbox.close();
+        let _ignored = std::fs::remove_file(&self.path);
+    }
+}
+
+/// Removes the staging files of interrupted restores from the store's folder.
+pub(crate) fn remove_staging_files(folder: &Path) {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_staging_file =
+        |name: &std::ffi::OsStr| name.to_str().is_some_and(|name| name.starts_with(STAGING_PREFIX));
+    for entry in entries.filter(|entry| is_staging_file(&entry.file_name())) {
+        // If this fails, the file only wastes space.
+        let _ignored = std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path()));
+    }
+}
+
+/// Reads the next batch of archive entries.
+fn read_batch(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, ApiError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    while entries.len() < BATCH_MESSAGES
+        && bytes < BATCH_BYTES
+        && let Some(entry) = unpacker.next_entry().map_err(errors::stream_restore)?
+    {
+        bytes += entry.headers.len() + entry.payload.len();
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
+/// The stream that an archive is restored into, on this server or on another.
+pub(crate) trait RestoreTarget: Sync {
+    /// Stores messages, in order.
+    fn store_messages(&self, messages: Vec<Entry>) -> impl Future<Output = Result<(), ApiError>> + Send;
+
+    /// Sets the stream's last sequence, stores the consumers, and waits until everything is durable.
+    fn finish(
+        &self,
+        last_seq: u64,
+        consumers: Vec<(String, Vec<u8>)>,
+    ) -> impl Future<Output = Result<(), ApiError>> + Send;
+}
+
+/// Restores the archive in `path` into a new stream.
+pub(crate) async fn restore_archive(target: &impl RestoreTarget, path: PathBuf) -> Result<(), ApiError> {
+    let opened = tokio::task::spawn_blocking(move || {
+        legacy_backup::convert(&path).map_err(errors::stream_restore)?;
+        File::open(path).map_err(errors::stream_restore)
+    });
+    let file = opened.await.map_err(errors::stream_restore)??;
+    let mut unpacker = Unpacker::new(BufReader::new(file));
+    let mut state = StreamState::default();
+    let mut consumers = Vec::new();
+    loop {
+        let read = tokio::task::spawn_blocking(move || {
+            let entries = read_batch(&mut unpacker);
+            (unpacker, entries)
+        });
+        let (returned, entries) = read.await.map_err(errors::stream_restore)?;
+        unpacker = returned;
+        let mut messages = Vec::new();
+        let entries = entries?;
+        if entries.is_empty() {
+            break;
+        }
+        for entry in entries {
+            let name = String::from_utf8_lossy(&entry.name).into_owned();
+            if entry.seq > 0 {
+                messages.push(entry);
+            } else if name == STATE {
+                state = json::from_slice(&entry.payload).map_err(errors::stream_restore)?;
+            } else if let Some(name) = name.strip_prefix(CONSUMERS) {
+                consumers.push((name.to_owned(), entry.payload));
+            }
+        }
+        target.store_messages(messages).await?;
+    }
+    target.finish(state.last_seq, consumers).await
+}
+
+impl RestoreTarget for Arc<Stream> {
+    async fn store_messages(&self, messages: Vec<Entry>) -> Result<(), ApiError> {
+        append_messages(self, messages).await
+    }
+
+    async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
+        wait_until_durable(self).await?;
+        try_execute(self, move |task| {
+            task.group.unpack_end(last_seq, &consumers, time::now())
+        })
+        .await?;
+        wait_until_durable(self).await
+    }
+}
+
+/// Waits until the stream has no entries in flight, so that all its messages are durable.
+pub(crate) async fn wait_until_durable(stream: &Stream) -> Result<(), ApiError> {
+    loop {
+        match stream.execute(|task| task.group.is_settled()).await {
+            Some(true) => return Ok(()),
+            Some(false) => {
+                clock::pause(Duration::from_millis(2)).await;
+            }
+            None => return Err(errors::STREAM_NOT_FOUND),
+        }
+    }
+}
+
+pub(crate) async fn append_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>) -> Result<(), ApiError> {
+    while !messages.is_empty() {
+        // Each sequence gap closes the current batch, so a full batch alone does not indicate a backlog.
+        stream.backlog.wait().await;
+        let rest = try_execute(stream, move |task| {
+            let mut appended = 0;
+            while appended < messages.len() && !task.group.batch_is_full() {
+                task.group.unpack_message(&messages[appended])?;
+                appended += 1;
+            }
+            messages.drain(..appended);
+            Ok(messages)
+        });
+        messages = rest.await?;
+        if !messages.is_empty() {
+            clock::pause(Duration::from_millis(1)).await;
+        }
+    }
+    Ok(())
+}
+
+async fn try_execute<T: Send + 'static>(
+    stream: &Arc<Stream>,
+    call: impl FnOnce(&mut crate::stream_task::StreamTask) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    stream
+        .execute(call)
+        .await
+        .unwrap_or(Err(errors::STREAM_NOT_FOUND))
+}

@@ -1,0 +1,84 @@
+//! Answers the broker's calls into JetStream.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use natterjack_broker::account::Account;
+use natterjack_broker::hooks::{JetStreamHooks, ReplicatedStream};
+use natterjack_jetstream::meta::{Assigned, Registry};
+use natterjack_subject::is_subset;
+
+use super::JetStream;
+
+fn can_fail_over(registry: &Registry, stream: &Assigned) -> bool {
+    stream.members.len() > 1 || registry.origin(stream.group).is_some()
+}
+
+fn replicated(registry: &Registry, stream: &Assigned) -> Option<Arc<ReplicatedStream>> {
+    let config = &stream.config;
+    can_fail_over(registry, stream).then(|| {
+        Arc::new(ReplicatedStream {
+            group: stream.group,
+            name: config.name.clone(),
+            subjects: if config.no_ack {
+                Vec::new()
+            } else {
+                config.subjects.clone()
+            },
+        })
+    })
+}
+
+impl JetStreamHooks for JetStream {
+    fn shares_meta_group(&self, cluster: &str) -> bool {
+        self.meta_group()
+            .is_some_and(|meta| meta.includes_cluster(cluster))
+    }
+
+    fn is_meta_voter(&self) -> Option<bool> {
+        let meta = self.meta_group()?;
+        let status = meta.status();
+        let is_loaded = status.doubts || !status.members.all().is_empty();
+        is_loaded.then(|| status.members.is_voter(meta.peers.me()))
+    }
+
+    fn on_account_fetched<'a>(&'a self, name: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(self.prefetch_account_on_peers(name))
+    }
+
+    fn on_config_changed(self: Arc<Self>, added: Vec<Arc<Account>>) {
+        for account in added {
+            self.adopt_account(account);
+        }
+        self.reconfigure();
+    }
+
+    fn replicated_stream(&self, account: &str, name: &str) -> Option<Arc<ReplicatedStream>> {
+        self.meta_group()?
+            .read(|registry| replicated(registry, registry.stream(account, name)?))
+    }
+
+    fn replicated_stream_for(&self, account: &str, subject: &[u8]) -> Option<Arc<ReplicatedStream>> {
+        let matches = |filter: &String| is_subset(subject, filter.as_bytes());
+        self.meta_group()?.read(|registry| {
+            let mut streams = registry.of_account(account);
+            replicated(registry, streams.find(|s| s.config.subjects.iter().any(matches))?)
+        })
+    }
+
+    fn expects_leader(&self, group: u64) -> bool {
+        let Some(meta) = self.meta_group() else {
+            return false;
+        };
+        let stream = meta.read(|registry| {
+            let stream = registry.group(group)?;
+            can_fail_over(registry, stream).then(|| Arc::clone(stream))
+        });
+        stream.is_some_and(|stream| {
+            let online = stream.members.iter().filter(|id| meta.peers.is_online(**id));
+            self.account(&stream.account)
+                .is_some_and(|account| account.is_enabled())
+                && online.count() * 2 > stream.members.len()
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! JetStream's place in a server. The host outlives the JetStream instances that reloads start and stop, and connects
+//! each to the broker and the peer transport. Stopping an instance keeps its data on disk.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use arc_swap::ArcSwapOption;
+use natterjack_broker::broker::Broker;
+use natterjack_broker::system;
+use natterjack_config::Options;
+use natterjack_peers::Peers;
+use tokio::task::spawn_blocking;
+
+use super::timings::Timings;
+use super::{JetStream, banner};
+
+#[derive(Debug)]
+pub struct Host {
+    pub broker: Arc<Broker>,
+    /// Histograms for JetStream metrics.
+    pub timings: Timings,
+    peers: OnceLock<Arc<Peers>>,
+    jetstream: ArcSwapOption<JetStream>,
+    /// Whether JetStream has been shut down permanently; locked during that shutdown.
+    is_shut_down: tokio::sync::Mutex<bool>,
+}
+
+impl Host {
+    pub fn new(broker: Arc<Broker>) -> Arc<Self> {
+        Arc::new(Self {
+            broker,
+            timings: Timings::default(),
+            peers: OnceLock::new(),
+            jetstream: ArcSwapOption::empty(),
+            is_shut_down: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// JetStream, if it is enabled.
+    pub fn jetstream(&self) -> Option<Arc<JetStream>> {
+        self.jetstream.load_full()
+    }
+
+    /// The transport to the other JetStream servers, if there are any.
+    pub fn peers(&self) -> Option<&Arc<Peers>> {
+        self.peers.get()
+    }
+
+    pub fn name(&self) -> &str {
+        &self.broker.name
+    }
+
+    /// The options at start-up.
+    pub fn options(&self) -> &Options {
+        &self.broker.options
+    }
+
+    /// Names of all clusters that can share streams, including this one. Empty without gateways.
+    pub(super) fn clusters(&self) -> BTreeSet<String> {
+        let gateways = self.broker.gateways.get();
+        gateways
+            .map(|gateways| gateways.meta_clusters())
+            .unwrap_or_default()
+    }
+
+    /// Whether a gateway leads to a cluster with a separate meta group, such as a nats-server cluster.
+    pub(super) fn has_foreign_clusters(&self) -> bool {
+        let gateways = self.broker.gateways.get();
+        gateways.is_some_and(|gateways| gateways.has_separate_jetstream())
+    }
+
+    /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].
+    pub fn start_peers(&self) -> Result<(), String> {
+        if let Some(peers) = natterjack_peers::start(&self.broker)? {
+            let _already_set = self.peers.set(peers);
+        }
+        Ok(())
+    }
+
+    /// Starts JetStream with the current configuration. Blocks while streams are recovered from disk.
+    pub fn start(self: &Arc<Self>) -> Result<(), String> {
+        tracing::info!("Starting JetStream");
+        let started_at = Instant::now();
+        if self.broker.config.load().options.storage().is_none() {
+            tracing::warn!("Temporary storage directory used, data could be lost on system reboot");
+        }
+        let jetstream = JetStream::open(Arc::clone(self))?;
+        banner::log_jetstream(&jetstream);
+        // Registered before it starts, so that a shutdown also finds a partly started instance.
+        self.jetstream.store(Some(Arc::clone(&jetstream)));
+        self.broker.set_jetstream(Some(Arc::clone(&jetstream) as _));
+        jetstream.start()?;
+        tracing::info!("Took {:?} to start JetStream", started_at.elapsed());
+        Ok(())
+    }
+
+    /// Starts or stops JetStream to match the current configuration. A failed start leaves it disabled, as in
+    /// nats-server.
+    pub async fn restart(self: &Arc<Self>) {
+        let config = &self.broker.config;
+        if config.load().options.jetstream.enabled {
+            tracing::info!("Restarting JetStream");
+            let host = Arc::clone(self);
+            let result = spawn_blocking(move || host.start()).await;
+            let Err(error) = result.unwrap_or_else(|e| Err(e.to_string())) else {
+                return;
+            };
+            tracing::warn!("Can't start JetStream: {error}");
+            // Record JetStream as disabled, so that the next reload tries again.
+            let previous = config.load_full();
+            let mut options = previous.options.clone();
+            options.jetstream.enabled = false;
+            config.store(Arc::new(previous.with_options(options)));
+        }
+        self.disable().await;
+    }
+
+    /// Disables JetStream until the next start. Does not wait for the shutdown, which also ends the caller's task.
+    pub(super) fn disable_in_background(self: Arc<Self>) {
+        tokio::spawn(async move { self.disable().await });
+    }
+
+    async fn disable(&self) {
+        self.broker.set_jetstream(None);
+        if let Some(jetstream) = self.jetstream.swap(None) {
+            tracing::info!("Initiating JetStream Shutdown...");
+            jetstream.shut_down().await;
+            tracing::info!("JetStream Shutdown");
+        }
+    }
+
+    /// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
+    pub async fn shut_down(&self) {
+        let mut stopped = self.is_shut_down.lock().await;
+        let Some(jetstream) = self.jetstream().filter(|_| !*stopped) else {
+            return;
+        };
+        tracing::info!("Initiating JetStream Shutdown...");
+        if let Some(group) = jetstream.meta_group() {
+            group.prepare_shutdown().await;
+        }
+        jetstream.stop().await;
+        *stopped = true;
+        tracing::info!("JetStream Shutdown");
+    }
+}
+
+/// Publishes an advisory in the system account. Calls `json` only if `subject` has interest.
+pub(super) fn publish_advisory(host: &Host, subject: &str, json: impl FnOnce() -> Vec<u8>) {
+    if system::has_interest(&host.broker, subject.as_bytes()) {
+        system::publish(&host.broker, subject.as_bytes(), &json());
+    }
+}

@@ -1,0 +1,239 @@
+//! Logs and publishes cluster advisories: elected leaders, lost quorums, lost data, server removal and rescue.
+
+use std::sync::Arc;
+
+use natterjack_jetstream::Effects as _;
+use natterjack_jetstream::meta::Assigned;
+use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
+use natterjack_jsapi::cluster::PeerInfo;
+use natterjack_jsapi::json::write::ObjectWriter;
+use natterjack_net::clock;
+use natterjack_raft::member::{Members, server_key};
+use natterjack_subject::names::nuid;
+
+use super::super::JetStream;
+use super::super::host::publish_advisory;
+use super::super::stream::Stream;
+use super::cluster_info::{consumer_replica_count, peer_infos};
+use super::group::MetaGroup;
+use super::local_replicas::OpenReplica;
+use crate::stream::outbox::Outbox;
+
+/// Subject of the advisory about a new meta leader, in the system account.
+const DOMAIN_LEADER_SUBJECT: &str = "$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
+
+fn event(kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Vec<u8> {
+    advisory::event(kind, &nuid(&mut rand::random), clock::wall(), fields)
+}
+
+/// Announces that a stream has lost all or part of its only copy, in its account and in the system account.
+pub(super) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
+    let subject = format!("{ADVISORY_PREFIX}STREAM.DATA_LOST.{}", stream.config.name);
+    let body = event("stream_data_lost", |o| {
+        o.text("account", &stream.account);
+        o.text("stream", &stream.config.name);
+        o.text("reason", reason);
+        o.omit("domain", &meta.host.options().jetstream.domain);
+    });
+    if let Some(account) = meta.host.broker.accounts.get(&stream.account) {
+        let mut outbox = Outbox::new(&meta.host, &account);
+        outbox.advisory(subject.as_bytes(), &body);
+        outbox.dispatcher.flush();
+    }
+    publish_advisory(&meta.host, &subject, || body);
+}
+
+/// An event of a stream's or consumer's raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum AdvisoryKind {
+    /// This server became the leader.
+    Elected,
+    /// A majority of the peers is offline.
+    QuorumLost,
+}
+
+/// A stream or one of its consumers, with its peers.
+struct Asset<'a> {
+    stream: &'a Stream,
+    consumer: Option<&'a str>,
+    replicas: &'a [PeerInfo],
+}
+
+impl Asset<'_> {
+    /// Publishes an advisory in the stream's account, and a copy with the account's name in the system account.
+    fn announce(&self, meta: &MetaGroup, outbox: &mut Outbox, advisory_kind: AdvisoryKind) {
+        let (account, host) = (Arc::clone(&outbox.dispatcher.account), &meta.host);
+        let (asset_type, name) = match self.consumer {
+            Some(consumer) => ("CONSUMER", format!("{}.{consumer}", self.stream.name)),
+            None => ("STREAM", self.stream.name.clone()),
+        };
+        let event_name = match advisory_kind {
+            AdvisoryKind::Elected => "LEADER_ELECTED",
+            AdvisoryKind::QuorumLost => "QUORUM_LOST",
+        };
+        let body = |with_account: bool| {
+            event(&format!("{asset_type}_{event_name}").to_ascii_lowercase(), |o| {
+                if with_account {
+                    o.text("account", &account.name);
+                }
+                o.text("stream", &self.stream.name);
+                if let Some(consumer) = self.consumer {
+                    o.text("consumer", consumer);
+                }
+                if advisory_kind == AdvisoryKind::Elected {
+                    o.text("leader", host.name());
+                }
+                o.list("replicas", self.replicas);
+                o.omit("domain", &host.options().jetstream.domain);
+            })
+        };
+        let subject = format!("{ADVISORY_PREFIX}{asset_type}.{event_name}.{name}");
+        if outbox.wants_advisory(subject.as_bytes()) {
+            outbox.advisory(subject.as_bytes(), &body(false));
+        }
+        publish_advisory(host, &subject, || body(true));
+    }
+}
+
+fn replicas_of(meta: &MetaGroup, stream: &Stream) -> Vec<PeerInfo> {
+    let status = stream.raft_status();
+    peer_infos(status.members.all(), None, &status, &meta.peers.all())
+}
+
+/// Publishes a consumer advisory. It lists the peers of the consumer's own raft group, or else those of the stream.
+fn announce_consumer(
+    meta: &MetaGroup,
+    outbox: &mut Outbox,
+    stream: &Stream,
+    name: &str,
+    advisory_kind: AdvisoryKind,
+) {
+    let servers = match stream.consumer_group(name) {
+        Some(own_group) => {
+            let status = stream.consumer_raft_status(Some(&own_group));
+            peer_infos(own_group.servers, None, &status, &meta.peers.all())
+        }
+        None => replicas_of(meta, stream),
+    };
+    let asset = Asset {
+        stream,
+        consumer: Some(name),
+        replicas: &servers,
+    };
+    asset.announce(meta, outbox, advisory_kind);
+}
+
+/// Announces that this server became the leader of a replicated stream.
+pub(super) fn stream_elected(meta: &MetaGroup, replica: &OpenReplica) {
+    let asset = Asset {
+        stream: &replica.stream,
+        consumer: None,
+        replicas: &replicas_of(meta, &replica.stream),
+    };
+    if asset.replicas.len() > 1 {
+        let mut outbox = replica.account.outbox();
+        asset.announce(meta, &mut outbox, AdvisoryKind::Elected);
+        outbox.dispatcher.flush();
+    }
+}
+
+/// Announces that this server now serves a consumer of `stream`.
+pub(crate) fn consumer_elected(meta: &MetaGroup, outbox: &mut Outbox, stream: &Stream, name: &str) {
+    let (account, stream_name) = (&outbox.dispatcher.account.name, &stream.name);
+    tracing::info!("JetStream cluster new consumer leader for '{account} > {stream_name} > {name}'");
+    announce_consumer(meta, outbox, stream, name, AdvisoryKind::Elected);
+}
+
+/// Announces that a consumer of `stream` has lost its quorum.
+pub(crate) fn consumer_quorum_lost(meta: &MetaGroup, outbox: &mut Outbox, stream: &Stream, name: &str) {
+    let (account, stream_name) = (&outbox.dispatcher.account.name, &stream.name);
+    tracing::warn!("JetStream cluster consumer '{account} > {stream_name} > {name}' has NO quorum, stalled.");
+    announce_consumer(meta, outbox, stream, name, AdvisoryKind::QuorumLost);
+}
+
+/// Announces the lost quorum of a stream, and of its replicated consumers unless their own group still has one.
+pub(super) async fn quorum_lost(meta: &MetaGroup, replica: &OpenReplica) {
+    let stream = &replica.stream;
+    let consumers = stream.known_consumers().await;
+    let (account, name) = (&replica.account.account.name, &stream.name);
+    let mut outbox = replica.account.outbox();
+    let asset = Asset {
+        stream,
+        consumer: None,
+        replicas: &replicas_of(meta, stream),
+    };
+    tracing::warn!("JetStream cluster stream '{account} > {name}' has NO quorum, stalled");
+    asset.announce(meta, &mut outbox, AdvisoryKind::QuorumLost);
+    let retention = stream.config().retention;
+    let online = meta.peers.online_servers();
+    for consumer in &consumers {
+        let own_group = stream
+            .consumer_group(&consumer.info.name)
+            .map(|own_group| Members::voting(own_group.servers));
+        let has_quorum = own_group.is_some_and(|own_group| own_group.has_quorum(|id| online.contains(&id)));
+        if consumer_replica_count(&consumer.info.config, retention, asset.replicas.len()) > 1 && !has_quorum {
+            consumer_quorum_lost(meta, &mut outbox, stream, &consumer.info.name);
+        }
+    }
+    outbox.dispatcher.flush();
+}
+
+/// Publishes an advisory about this server in the system account.
+fn announce_server_event(
+    meta: &MetaGroup,
+    subject: &str,
+    kind: &str,
+    extra_fields: impl FnOnce(&mut ObjectWriter<'_>),
+) {
+    let host = &meta.host;
+    publish_advisory(host, &format!("{ADVISORY_PREFIX}SERVER.{subject}"), || {
+        event(kind, |o| {
+            o.text("server", host.name());
+            o.text("server_id", &host.broker.id);
+            extra_fields(o);
+            o.text("cluster", &meta.cluster_name());
+            o.omit("domain", &host.options().jetstream.domain);
+        })
+    });
+}
+
+/// Announces that this server was removed from the cluster.
+pub(super) fn removed(meta: &MetaGroup) {
+    announce_server_event(meta, "REMOVED", "server_removed", |_| {});
+}
+
+/// Announces that a rescue has lowered this server's quorum from `before` to `after`.
+pub(crate) fn rescued(meta: &MetaGroup, before: u64, after: u64) {
+    announce_server_event(meta, "META_RESCUE", "meta_rescue", |o| {
+        o.field("prev_quorum", &before);
+        o.field("new_quorum", &after);
+    });
+}
+
+/// Logs a change of the meta leader. The new leader also publishes the advisory.
+pub(super) fn meta_elected(meta: &MetaGroup, jetstream: &Arc<JetStream>) {
+    let Some(leader) = meta.take_new_leader() else {
+        return;
+    };
+    let peers = meta.peers.all();
+    if leader != meta.peers.me() {
+        let known = peers.iter().find(|peer| peer.id == leader);
+        let (name, cluster) = known.map_or_else(
+            || (server_key(leader), meta.cluster_name()),
+            |peer| (peer.name.clone(), peer.cluster.clone()),
+        );
+        tracing::info!("JetStream cluster new metadata leader: {name}/{cluster}");
+        return;
+    }
+    tracing::info!("Self is new JetStream cluster metadata leader");
+    let status = meta.status();
+    publish_advisory(&jetstream.host, DOMAIN_LEADER_SUBJECT, || {
+        let members = peer_infos(status.members.all(), None, &status, &peers);
+        event("domain_leader_elected", |o| {
+            o.text("leader", &server_key(leader));
+            o.list("replicas", &members);
+            o.text("cluster", &meta.cluster_name());
+            o.omit("domain", &jetstream.host.options().jetstream.domain);
+        })
+    });
+}

@@ -1,0 +1,206 @@
+//! Backs up the durable consumers of R1 streams in the meta state, and recreates them if the only replica loses them.
+//! Only their configs are recorded, shortly after each change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use natterjack_cluster::rpc::{EFFECT_TIMEOUT, ask_meta_leader};
+use natterjack_jetstream::Outcome;
+use natterjack_jetstream::meta::Registry;
+use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::json;
+use natterjack_net::clock;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::group::MetaGroup;
+use super::local_replicas::OpenReplica;
+use super::requests::RecordDurables;
+use crate::stream_task::StreamTask;
+use crate::time;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of changed names that are tracked individually. Beyond it, all consumers count as changed.
+const NAMES_MAX: usize = 1024;
+/// Maximum number of consumers in one meta log entry.
+const CONSUMERS_PER_ENTRY: usize = 32;
+/// Maximum number of streams that are recorded concurrently.
+const CONCURRENT_STREAMS_MAX: usize = 32;
+
+/// The consumers of a stream whose recorded config may be out of date.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ChangedConsumers {
+    names: BTreeSet<String>,
+    pub(crate) all_changed: bool,
+    /// Whether the replica has lost its consumers, so that they must be recreated from the record.
+    pub(crate) are_lost: bool,
+}
+
+impl ChangedConsumers {
+    pub(crate) fn add(&mut self, name: &str) {
+        self.all_changed |= self.names.len() >= NAMES_MAX;
+        if !self.all_changed {
+            self.names.insert(name.to_owned());
+        }
+    }
+}
+
+pub(super) async fn run(meta: Weak<MetaGroup>) {
+    loop {
+        clock::pause(INTERVAL).await;
+        let Some(meta) = meta.upgrade() else { return };
+        meta.record_durables().await;
+    }
+}
+
+/// Whether a stream was recreated, and its leader has not recreated the recorded consumers yet.
+pub(super) fn are_missing(registry: &Registry, group: u64) -> bool {
+    registry
+        .durables(group)
+        .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
+}
+
+/// Returns a consumer's config as JSON if it is a durable consumer of an R1 stream.
+fn durable_config(task: &mut StreamTask, name: &str) -> Option<String> {
+    let has_one_replica = task.group.stream().config().num_replicas <= 1;
+    let consumers = task.group.consumers();
+    let config = consumers
+        .config(consumers.lookup(name)?)
+        .filter(|config| has_one_replica && !config.durable_name.is_empty())?;
+    String::from_utf8(json::to_vec(config)).ok()
+}
+
+/// Creates a consumer unless it exists. Returns whether it exists afterwards.
+async fn recreate_consumer(replica: &OpenReplica, name: String, config: ConsumerConfig) -> bool {
+    let (sender, outcome) = oneshot::channel();
+    let create = move |task: &mut StreamTask| match task.group.consumers().lookup(&name) {
+        _ if task.is_follower => {}
+        Some(_) => drop(sender.send(Outcome::Done)),
+        None => {
+            let (account, stream) = (&task.outbox.dispatcher.account.name, &task.stream.name);
+            tracing::warn!(
+                "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
+            );
+            let command = task.group.prepare_consumer(name, config, time::now());
+            task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));
+        }
+    };
+    replica
+        .stream
+        .submit(|task| task.enqueue_creation(Box::new(create)));
+    outcome
+        .await
+        .is_ok_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
+}
+
+impl MetaGroup {
+    /// Updates the records of the streams that this server leads.
+    pub(super) async fn record_durables(&self) {
+        let _guard = self.durables_lock.lock().await;
+        if !self.has_caught_up() || !self.is_current() {
+            return;
+        }
+        let mut led = self.local_replicas.all();
+        led.retain(|(_, replica)| {
+            replica.leads() && *replica.stream.changed_consumers.lock() != ChangedConsumers::default()
+        });
+        let record = |(group, replica): (u64, OpenReplica)| async move {
+            let (names, all_changed, are_lost) = {
+                let mut changed = replica.stream.changed_consumers.lock();
+                (
+                    std::mem::take(&mut changed.names),
+                    std::mem::take(&mut changed.all_changed),
+                    changed.are_lost,
+                )
+            };
+            let is_done = self
+                .record_stream_durables(
+                    group,
+                    &replica,
+                    ChangedConsumers {
+                        names,
+                        all_changed,
+                        are_lost,
+                    },
+                )
+                .await
+                .is_some();
+            let mut changed = replica.stream.changed_consumers.lock();
+            changed.all_changed |= !is_done;
+            changed.are_lost &= !is_done;
+        };
+        futures_util::stream::iter(led)
+            .for_each_concurrent(CONCURRENT_STREAMS_MAX, record)
+            .await;
+    }
+
+    async fn record_stream_durables(
+        &self,
+        group: u64,
+        replica: &OpenReplica,
+        changed: ChangedConsumers,
+    ) -> Option<()> {
+        let ChangedConsumers {
+            mut names,
+            all_changed,
+            are_lost,
+        } = changed;
+        let recorded: BTreeMap<String, (u64, String)> = self.read(|registry| {
+            let all = registry.durables(group).into_iter().flatten();
+            all.filter(|(name, _)| all_changed || are_lost || names.contains(*name))
+                .map(|(name, record)| (name.clone(), record.clone()))
+                .collect()
+        });
+        if recorded.is_empty() && replica.stream.config().num_replicas > 1 {
+            return Some(());
+        }
+        let lost = recorded
+            .iter()
+            .filter(|(name, (index, _))| (are_lost || *index < group) && !self.has_tombstone(group, name));
+        let restoring: Vec<_> = lost
+            .filter_map(|(name, (_, config))| {
+                Some(recreate_consumer(
+                    replica,
+                    name.clone(),
+                    json::from_slice(config.as_bytes()).ok()?,
+                ))
+            })
+            .collect();
+        if join_all(restoring).await.contains(&false) {
+            return None;
+        }
+        names.extend(recorded.keys().cloned());
+        let configs = replica.stream.execute(move |task| {
+            if all_changed {
+                names.extend(task.group.consumers().list().map(|(name, _)| name.to_owned()));
+            }
+            (!task.is_follower).then(|| {
+                Vec::from_iter(
+                    names
+                        .iter()
+                        .map(|name| (name.clone(), durable_config(task, name))),
+                )
+            })
+        });
+        let mut changes = configs.await??;
+        changes.retain(|(name, config)| match recorded.get(name) {
+            Some((index, previous)) => *index < group || config.as_ref() != Some(previous),
+            None => config.is_some(),
+        });
+        for changes in changes.chunks(CONSUMERS_PER_ENTRY) {
+            let index = ask_meta_leader(
+                self,
+                &RecordDurables {
+                    group,
+                    changes: changes.to_vec(),
+                },
+            )
+            .await?;
+            timeout(EFFECT_TIMEOUT, self.wait_applied(index)).await.ok()?;
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,370 @@
+//! Graceful handover of streams and consumers, which loses no request and repeats no delivery.
+//!
+//! A stream's leader hands over in these steps:
+//!
+//! 1. The successor commits the deliveries of the consumers that it serves.
+//! 2. The leader pauses deliveries and withdraws its interest from the routes, so that the clients' servers defer new
+//!    messages.
+//! 3. It handles the messages that are still in transit, unsubscribes, and waits until all its proposals are committed.
+//! 4. It sends its open fast batches to the followers, and transfers the raft leadership.
+//!
+//! When a consumer moves, its old server drains first. The stream's leader collects the pulls and acks that arrive
+//! during the move, and replays them on the new server.
+//!
+//! Every wait has a timeout. A crash at any step is handled as an ordinary loss of the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::join_all;
+use natterjack_cluster::assignment::servers_of;
+use natterjack_cluster::leadership::successors;
+use natterjack_cluster::rpc::{MetaMembers, Voters, await_leader};
+use natterjack_jetstream::consumer::WaitingPulls;
+use natterjack_jsapi::ApiError;
+use natterjack_jsapi::stream::Placement;
+use natterjack_net::clock;
+use natterjack_peers::Peer;
+use natterjack_raft::member::ServerId;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::group::MetaGroup;
+use super::requests;
+use crate::stream::{Stream, subscriptions};
+use crate::stream_task::{ServedBy, StreamTask};
+use crate::time;
+
+/// Time for an interest change to take effect on other servers, in addition to a round trip.
+const INTEREST_DELAY: Duration = Duration::from_millis(30);
+/// Timeout for one step of a handover.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a successor to adopt waiting pulls, including its election.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Deliveries resume after this time even if the handover never completes.
+const PAUSE_TIMEOUT_NS: u64 = 3_000_000_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Bytes in a JSON request, encoded as Base64.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Base64Bytes(String);
+
+impl Base64Bytes {
+    pub(crate) fn new(bytes: &[u8]) -> Self {
+        Self(STANDARD.encode(bytes))
+    }
+
+    /// Decodes the bytes. Malformed Base64 yields no bytes.
+    pub(crate) fn bytes(&self) -> Vec<u8> {
+        STANDARD.decode(&self.0).unwrap_or_default()
+    }
+}
+
+/// A pull or an ack that arrived while its consumer was moving.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct MissedRequest {
+    /// `None` for a pull.
+    pub(crate) ack_subject: Option<Base64Bytes>,
+    pub(crate) reply: Option<Base64Bytes>,
+    pub(crate) body: Base64Bytes,
+}
+
+/// A handover request to another peer of a stream. The reply is `Some(true)` if the peer carried it out. Earlier
+/// versions reject these requests, and the sender then continues without them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum HandoverRequest {
+    /// Store these copies of waiting pulls, by consumer.
+    Copies(Vec<(u32, Base64Bytes)>),
+    /// Adopt these pulls if you serve the consumer.
+    Offer { consumer: u32, pulls: Base64Bytes },
+    /// Pause the consumer's deliveries, and wait until its changes are committed.
+    Drain { consumer: u32 },
+    /// Handle these requests if you serve the consumer.
+    Replay {
+        consumer: u32,
+        missed: Vec<MissedRequest>,
+    },
+    /// Continue these fast batches if you become the leader.
+    FastBatches(Base64Bytes),
+    /// To the stream's leader: take back the consumers of the sender, which is stopping.
+    Recall,
+}
+
+/// Polls `is_done` for at most [`STEP_TIMEOUT`]. Returns `false` on timeout.
+async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) -> bool {
+    let polling = async {
+        while !is_done().await {
+            clock::pause(POLL_INTERVAL).await;
+        }
+    };
+    timeout(STEP_TIMEOUT, polling).await.is_ok()
+}
+
+/// Ids of the consumers that the follower `server` serves, for a stream that this server leads.
+async fn consumers_at(stream: &Stream, server: ServerId) -> Vec<u32> {
+    let ids = stream.execute(move |task| {
+        let remote = task.group.consumers().served_remotely();
+        remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect()
+    });
+    ids.await.unwrap_or_default()
+}
+
+/// Pauses the deliveries of a stream's locally served consumers until it is dropped.
+struct DeliveryPause {
+    stream: Arc<Stream>,
+    until_ns: u64,
+}
+
+impl DeliveryPause {
+    fn begin(stream: &Arc<Stream>) -> Self {
+        let (stream, until_ns) = (Arc::clone(stream), clock::mono() + PAUSE_TIMEOUT_NS);
+        stream.submit(move |task| Self::apply(task, until_ns));
+        Self { stream, until_ns }
+    }
+
+    fn apply(task: &mut StreamTask, until_ns: u64) {
+        let (consumers, now) = (task.group.consumers(), time::now());
+        for id in consumers.ids().collect::<Vec<_>>() {
+            consumers.pause_deliveries(id, until_ns, now);
+        }
+    }
+
+    /// Waits until all of this server's proposals for the stream are committed.
+    async fn drain(&self) {
+        let until_ns = self.until_ns;
+        let is_drained = move |task: &mut StreamTask| {
+            Self::apply(task, until_ns);
+            task.group.is_drained()
+        };
+        wait_until(|| async { self.stream.execute(is_drained).await != Some(false) }).await;
+    }
+}
+
+impl Drop for DeliveryPause {
+    fn drop(&mut self) {
+        let until_ns = self.until_ns;
+        self.stream.submit(move |task| {
+            let (consumers, now) = (task.group.consumers(), time::now());
+            for id in consumers.ids().collect::<Vec<_>>() {
+                consumers.resume_deliveries(id, until_ns, now);
+            }
+        });
+    }
+}
+
+/// Restores the subscriptions for this server's role when a handover ends, successfully or not.
+struct ResubscribeGuard<'a>(&'a Stream);
+
+impl Drop for ResubscribeGuard<'_> {
+    fn drop(&mut self) {
+        self.0.is_draining.store(false, Ordering::Release);
+        self.0.submit(|task| task.update_subscriptions());
+    }
+}
+
+impl MetaGroup {
+    /// Drains `stream` and transfers its leadership to one of `peers`.
+    ///
+    /// # Errors
+    /// As for [`Self::hand_over`]. This server then remains the leader.
+    pub(crate) async fn hand_over_stream(
+        &self,
+        stream: &Arc<Stream>,
+        peers: &[Peer],
+        placement: Option<&Placement>,
+    ) -> Result<(), ApiError> {
+        let _guard = stream.handover.lock().await;
+        let Some(member) = stream.member().filter(|_| stream.is_leader()) else {
+            return Ok(());
+        };
+        let voters = member.status().members.all();
+        let Some(&successor) = successors(peers, self.peers.me(), &voters, placement)?.first() else {
+            return self.hand_over_to(&member, peers, placement).await;
+        };
+        self.drain_successor(stream, successor).await;
+        let (pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
+        stream
+            .execute(|task| subscriptions::withdraw(&task.stream, &task.outbox.dispatcher.account))
+            .await;
+        let round_trip = self.send_request(successor, &MetaMembers);
+        let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
+        clock::pause(INTEREST_DELAY).await;
+        stream.is_draining.store(true, Ordering::Release);
+        stream.execute(|task| task.update_subscriptions()).await;
+        pause.drain().await;
+        self.share_fast_batches(stream).await;
+        self.hand_over_to(&member, peers, placement).await?;
+        wait_until(|| async { !stream.is_leader() }).await;
+        Ok(())
+    }
+
+    /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
+    async fn share_fast_batches(&self, stream: &Stream) {
+        let batches = stream.execute(|task| task.group.fast_batches()).await.flatten();
+        if let Some((batches, group)) = batches.zip(self.local_replicas.group_of(stream)) {
+            self.broadcast_handover(group, HandoverRequest::FastBatches(Base64Bytes::new(&batches)))
+                .await;
+        }
+    }
+
+    /// Asks `successor` to commit the deliveries of the consumers that it serves. Once elected, it restores them from
+    /// the log.
+    async fn drain_successor(&self, stream: &Stream, successor: ServerId) {
+        let Some(group) = self.local_replicas.group_of(stream) else {
+            return;
+        };
+        let served = consumers_at(stream, successor).await.into_iter();
+        join_all(
+            served.map(|consumer| self.send_handover(successor, group, HandoverRequest::Drain { consumer })),
+        )
+        .await;
+    }
+
+    /// Waits up to `limit` until `stream` has a leader.
+    pub(crate) async fn await_stream_leader(&self, stream: &Stream, limit: Duration) {
+        let group = self.local_replicas.group_of(stream);
+        let assigned = group.and_then(|group| self.read(|registry| registry.group(group).cloned()));
+        if let Some(assigned) = assigned {
+            let group = assigned.group;
+            await_leader(self, &assigned, &Voters { group }, limit).await;
+        }
+    }
+
+    /// Moves consumer `id` of a stream that this server leads to `successor`, and waits until that server serves it.
+    pub(crate) async fn move_consumer(&self, stream: &Arc<Stream>, id: u32, successor: ServerId) {
+        let Some(group) = self.local_replicas.group_of(stream) else {
+            return;
+        };
+        let current = stream.execute(move |task| {
+            task.collect_missed(id);
+            task.served_by(id)
+        });
+        let current = match current.await {
+            Some(ServedBy::Remote(server)) => Some(server),
+            _ => None,
+        };
+        if let Some(server) = current {
+            self.send_handover(server, group, HandoverRequest::Drain { consumer: id })
+                .await;
+        }
+        let has_started = stream.execute(move |task| {
+            task.collect_missed(id);
+            task.hand_over_consumer(id, successor)
+        });
+        if let (Some(false), Some(server)) = (has_started.await, current) {
+            let message = requests::YieldConsumer {
+                group,
+                consumer: id,
+                to: successor,
+            };
+            // As in nats-server, a successful step-down does not guarantee a different leader.
+            let _no_reply = self.send_request(server, &message).await;
+        }
+        let replay =
+            |missed| self.send_handover(successor, group, HandoverRequest::Replay { consumer: id, missed });
+        wait_until(|| replay(Vec::new())).await;
+        clock::pause(INTEREST_DELAY).await;
+        if let Some(missed) = stream.execute(move |task| task.take_missed(id)).await {
+            replay(missed).await;
+        }
+    }
+
+    /// Asks the leader of `stream` to take back the consumers that this follower serves.
+    pub(super) async fn return_consumers(&self, group: u64, stream: &Stream) {
+        if stream.execute(|task| task.group.serves_as_follower()).await == Some(true)
+            && let Some(leader) = stream.raft_status().leader
+        {
+            self.send_handover(leader, group, HandoverRequest::Recall).await;
+        }
+    }
+
+    /// Waits until the pulls that waited on this server have been adopted by successors, or ended.
+    pub(super) async fn await_pull_offers(stream: &Stream) {
+        stream.execute(StreamTask::offer_pulls).await;
+        while stream.pull_offers.load(Ordering::Acquire) > 0 {
+            clock::pause(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends copies of waiting pulls to the other peers of a stream.
+    pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Base64Bytes)>) {
+        self.broadcast_handover(group, HandoverRequest::Copies(copies))
+            .await;
+    }
+
+    /// Offers `pulls` to all peers until one of them serves their consumer. Returns whether a peer adopted them in
+    /// time.
+    pub(crate) async fn offer_pulls(&self, group: u64, consumer: u32, pulls: &WaitingPulls) -> bool {
+        let Some(assigned) = self.read(|registry| registry.group(group).cloned()) else {
+            return false;
+        };
+        let pulls = Base64Bytes::new(&pulls.encode(time::now()));
+        let request = HandoverRequest::Offer { consumer, pulls };
+        let message = requests::Handover { group, request };
+        let adopted = await_leader(self, &assigned, &message, OFFER_TIMEOUT);
+        adopted.await.is_some()
+    }
+
+    /// Sends `request` to all other peers of a stream.
+    async fn broadcast_handover(&self, group: u64, request: HandoverRequest) {
+        let assigned = self.read(|registry| registry.group(group).cloned());
+        let servers = assigned.map(|a| servers_of(self, &a)).into_iter().flatten();
+        let others = servers.filter(|id| *id != self.peers.me());
+        join_all(others.map(|id| self.send_handover(id, group, request.clone()))).await;
+    }
+
+    /// Sends `request` to `server`, and returns whether it was carried out in time.
+    async fn send_handover(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
+        let message = requests::Handover { group, request };
+        let reply = timeout(STEP_TIMEOUT, self.send_request(server, &message)).await;
+        reply.is_ok_and(|reply| reply == Some(Some(true)))
+    }
+
+    /// Handles a handover request from server `from` about stream `group`.
+    pub(super) async fn on_handover(
+        &self,
+        from: ServerId,
+        group: u64,
+        request: HandoverRequest,
+    ) -> Option<bool> {
+        let stream = self.local_replicas.get(group)?.stream;
+        match request {
+            HandoverRequest::Copies(copies) => {
+                stream.submit(move |task| task.store_pull_copies(from, &copies))
+            }
+            HandoverRequest::Offer { consumer, pulls } => {
+                return stream
+                    .execute(move |task| task.adopt_pulls(from, consumer, &pulls))
+                    .await?;
+            }
+            HandoverRequest::Replay { consumer, missed } => {
+                return stream
+                    .execute(move |task| task.replay_missed(consumer, &missed))
+                    .await?;
+            }
+            HandoverRequest::Drain { consumer } => {
+                // A report covers all consumers served here, so all of them pause until the last report is committed.
+                let pause = DeliveryPause::begin(&stream);
+                pause.drain().await;
+                let until_ns = pause.until_ns + 1;
+                stream.submit(move |task| {
+                    let consumers = task.group.consumers();
+                    consumers.pause_deliveries(consumer, until_ns, time::now());
+                });
+            }
+            HandoverRequest::FastBatches(batches) => {
+                stream
+                    .execute(move |task| task.fast_batches = batches.bytes())
+                    .await?;
+            }
+            HandoverRequest::Recall => {
+                let recalled = consumers_at(&stream, from).await.into_iter();
+                join_all(recalled.map(|id| self.move_consumer(&stream, id, self.peers.me()))).await;
+            }
+        }
+        Some(true)
+    }
+}

@@ -1,0 +1,278 @@
+//! Restores a stream from an archive in clustered mode.
+//!
+//! The meta leader receives the archive. It creates the stream without subjects, mirror or sources, so that no other
+//! message gets in, and sends the content in chunks to the stream's leader. Then it commits the real config. If a step
+//! fails, or the stream's leader changes, the stream is deleted. A crash of the meta leader leaves the partly filled
+//! stream with its placeholder config.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use natterjack_cluster::assignment::{by_preference, placement};
+use natterjack_jetstream::archive;
+use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};
+use natterjack_jsapi::{ApiError, errors, json};
+use natterjack_net::clock;
+use natterjack_peers::{PeerRequest, Topic};
+use natterjack_raft::member::ServerId;
+use parking_lot::Mutex;
+use prost::Message;
+
+use super::super::account::JsAccount;
+use super::group::MetaGroup;
+use super::local_replicas::OpenReplica;
+use super::requests::{self, StreamChange};
+use crate::backup::restore::{RestoreTarget, restore_archive};
+
+/// Timeout for the new stream to have a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between attempts to reach that leader.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Bytes of messages after which a chunk is sent.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// An archive entry on the wire.
+#[derive(Clone, PartialEq, Eq, Message)]
+struct ArchiveEntry {
+    #[prost(bytes = "vec", tag = "1")]
+    name: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    ts_ns: i64,
+    #[prost(uint64, tag = "3")]
+    seq: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    headers: Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    payload: Vec<u8>,
+}
+
+/// A chunk of an archive, sent to the stream's leader.
+#[derive(Clone, PartialEq, Eq, Message)]
+struct ArchiveChunk {
+    #[prost(uint64, tag = "1")]
+    group: u64,
+    /// Messages, or consumers if `is_end` is set.
+    #[prost(message, repeated, tag = "2")]
+    items: Vec<ArchiveEntry>,
+    #[prost(bool, tag = "3")]
+    is_end: bool,
+    /// With `is_end`: the stream's last sequence.
+    #[prost(uint64, tag = "4")]
+    last: u64,
+}
+
+/// The reply to an [`ArchiveChunk`].
+#[derive(Clone, PartialEq, Eq, Message)]
+struct ChunkReply {
+    /// The API error as JSON; empty on success.
+    #[prost(string, tag = "1")]
+    error: String,
+}
+
+/// The stream being restored, on whichever server leads it.
+struct RemoteTarget<'a> {
+    meta: &'a MetaGroup,
+    assigned: Arc<Assigned>,
+    leader: Mutex<Option<ServerId>>,
+}
+
+impl RemoteTarget<'_> {
+    /// Sends a chunk to the stream's leader. Fails if the leader has changed, since the new one may lack earlier
+    /// chunks.
+    async fn send_chunk(&self, chunk: ArchiveChunk) -> Result<(), ApiError> {
+        let body = Bytes::from(chunk.encode_to_vec());
+        let started_at = Instant::now();
+        loop {
+            let known_leader = *self.leader.lock();
+            let servers: Vec<ServerId> = match known_leader {
+                Some(leader) => vec![leader],
+                None => by_preference(self.meta, &self.assigned, self.assigned.preferred),
+            };
+            for server in servers {
+                let request = PeerRequest {
+                    topic: Topic::Restore,
+                    body: body.clone(),
+                };
+                let Ok(encoded_reply) = self.meta.peers.request(server, request).await else {
+                    continue;
+                };
+                *self.leader.lock() = Some(server);
+                let reply = ChunkReply::decode(encoded_reply).map_err(errors::stream_restore)?;
+                if reply.error.is_empty() {
+                    return Ok(());
+                }
+                let error: Result<ApiErrorJson, _> = json::from_slice(reply.error.as_bytes());
+                return Err(error.map_or(errors::BAD_REQUEST, ApiError::from));
+            }
+            if known_leader.is_some() || started_at.elapsed() > LEADER_TIMEOUT {
+                return Err(errors::stream_restore("the stream has lost its leader"));
+            }
+            clock::pause(RETRY_DELAY).await;
+        }
+    }
+}
+
+impl RestoreTarget for RemoteTarget<'_> {
+    async fn store_messages(&self, messages: Vec<archive::Entry>) -> Result<(), ApiError> {
+        let mut items = messages.into_iter().peekable();
+        while items.peek().is_some() {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while let Some(entry) = items.next_if(|_| bytes < CHUNK_BYTES) {
+                bytes += entry.headers.len() + entry.payload.len();
+                batch.push(ArchiveEntry {
+                    name: entry.name,
+                    ts_ns: entry.ts_ns,
+                    seq: entry.seq,
+                    headers: entry.headers,
+                    payload: entry.payload,
+                });
+            }
+            let chunk = ArchiveChunk {
+                group: self.assigned.group,
+                items: batch,
+                ..ArchiveChunk::default()
+            };
+            self.send_chunk(chunk).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
+        let items = consumers.into_iter().map(|(name, payload)| ArchiveEntry {
+            name: name.into_bytes(),
+            payload,
+            ..ArchiveEntry::default()
+        });
+        let chunk = ArchiveChunk {
+            group: self.assigned.group,
+            items: items.collect(),
+            is_end: true,
+            last: last_seq,
+        };
+        self.send_chunk(chunk).await
+    }
+}
+
+impl ArchiveChunk {
+    async fn apply_to(self, replica: &OpenReplica) -> Result<(), ApiError> {
+        if self.is_end {
+            let consumers = self.items.into_iter();
+            let consumers =
+                consumers.map(|item| (String::from_utf8_lossy(&item.name).into_owned(), item.payload));
+            return replica.stream.finish(self.last, consumers.collect()).await;
+        }
+        let entries = self.items.into_iter().map(|item| archive::Entry {
+            name: item.name,
+            ts_ns: item.ts_ns,
+            seq: item.seq,
+            headers: item.headers,
+            payload: item.payload,
+        });
+        replica.stream.store_messages(entries.collect()).await
+    }
+}
+
+impl MetaGroup {
+    /// Registers the handler that stores archive chunks in the streams that this server leads.
+    pub(super) fn register_restore_handler(self: &Arc<Self>) {
+        let meta = Arc::downgrade(self);
+        let handler = move |_from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
+            let meta = Weak::clone(&meta);
+            Box::pin(async move {
+                let chunk = ArchiveChunk::decode(body).map_err(io::Error::other)?;
+                let meta = meta.upgrade();
+                let replica =
+                    meta.and_then(|meta| meta.local_replicas.get(chunk.group).filter(OpenReplica::leads));
+                let replica =
+                    replica.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
+                let mut error = Vec::new();
+                if let Err(why) = chunk.apply_to(&replica).await {
+                    why.encode(&mut error);
+                }
+                let error = String::from_utf8_lossy(&error).into_owned();
+                Ok(ChunkReply { error }.encode_to_vec().into())
+            })
+        };
+        self.peers.register_handler(Topic::Restore, Box::new(handler));
+    }
+
+    /// Restores a stream from the archive in `path`. Returns the API response.
+    ///
+    /// # Errors
+    /// Why the restore failed. The partly restored stream is deleted.
+    pub(crate) async fn restore_stream(
+        &self,
+        account: &JsAccount,
+        config: StreamConfig,
+        path: PathBuf,
+    ) -> Result<Vec<u8>, ApiError> {
+        let members = placement::choose_near(self, None, None, &config).await?;
+        let inactive = StreamConfig {
+            subjects: Vec::new(),
+            mirror: None,
+            sources: Vec::new(),
+            sealed: false,
+            ..config.clone()
+        };
+        let assigned = Assigned::new(&account.account.name, clock::wall(), inactive, &members);
+        let create = Entry::Create(Box::new(assigned));
+        let group = self
+            .commit(&create, errors::STREAM_NAME_EXIST_RESTORE_FAILED)
+            .await?;
+        let result = self.fill_and_activate(account, group, config, path).await;
+        if result.is_err() {
+            let _ignored = self
+                .commit(&Entry::Delete { group }, errors::STREAM_NOT_FOUND)
+                .await;
+        }
+        result
+    }
+
+    async fn fill_and_activate(
+        &self,
+        account: &JsAccount,
+        group_id: u64,
+        config: StreamConfig,
+        path: PathBuf,
+    ) -> Result<Vec<u8>, ApiError> {
+        let assigned = self.read(|registry| registry.group(group_id).cloned());
+        let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
+        let target = RemoteTarget {
+            meta: self,
+            assigned: Arc::clone(&assigned),
+            leader: Mutex::default(),
+        };
+        restore_archive(&target, path).await?;
+        if account
+            .configs()
+            .streams()
+            .overlaps(&config.subjects, &config.name)
+        {
+            return Err(errors::STREAM_SUBJECT_OVERLAP);
+        }
+        let configure = Entry::Configure {
+            group: group_id,
+            seen: assigned.version,
+            config: Box::new(config),
+        };
+        let index = self.commit(&configure, errors::CLUSTER_NOT_AVAIL).await?;
+        let request = requests::SendInfo {
+            account: account.account.name.to_string(),
+            reply: String::new(),
+            group: group_id,
+            index,
+            change: StreamChange::Existing,
+        };
+        let leader = *target.leader.lock();
+        let reply = match leader {
+            Some(leader) => self.send_request(leader, &request).await.flatten(),
+            None => None,
+        };
+        reply.map(String::into_bytes).ok_or(errors::CLUSTER_NOT_AVAIL)
+    }
+}

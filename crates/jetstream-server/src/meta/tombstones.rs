@@ -1,0 +1,102 @@
+//! Deletes consumers of leaderless streams through tombstones in the meta state.
+//!
+//! The meta leader commits a tombstone, and from then on the API treats the consumer as deleted. The stream's next
+//! leader deletes the consumer, and then asks the meta leader to drop the tombstone. A crash between those two steps
+//! leaves the tombstone, and applying it again is harmless.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use natterjack_cluster::LEVEL_CONSUMERS;
+use natterjack_cluster::rpc::ask_meta_leader;
+use natterjack_jetstream::meta::{Applied, Entry};
+use natterjack_jetstream::{Command, Outcome};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_net::clock;
+use tokio::sync::oneshot;
+
+use super::group::MetaGroup;
+use super::local_replicas::OpenReplica;
+use super::requests;
+
+/// Delay before the tombstones are checked again, while the local meta state catches up with the meta leader's.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+impl MetaGroup {
+    /// Whether the consumer `name` of stream `group` counts as deleted, although the stream may still have it.
+    pub(crate) fn has_tombstone(&self, group: u64, name: &str) -> bool {
+        self.read(|registry| {
+            registry
+                .tombstones(group)
+                .is_some_and(|tombstones| tombstones.contains_key(name))
+        })
+    }
+
+    /// Deletes the consumer `name` of the leaderless stream `group` by adding a tombstone.
+    ///
+    /// # Errors
+    /// 10014 if the tombstone exists already, and 10008 if no meta leader commits it.
+    pub(crate) async fn add_tombstone(&self, group: u64, name: String) -> Result<(), ApiError> {
+        let request = requests::AddTombstone {
+            group,
+            consumer: name,
+        };
+        match ask_meta_leader(self, &request).await {
+            Some(true) => Ok(()),
+            Some(false) => Err(errors::CONSUMER_NOT_FOUND),
+            None => Err(errors::CLUSTER_NOT_AVAIL),
+        }
+    }
+
+    /// Commits an entry that adds or drops tombstones, on the meta leader. Returns whether the entry took effect.
+    pub(super) async fn commit_tombstone_entry(&self, entry: &Entry) -> Option<bool> {
+        // A server of an earlier version would stop applying the meta log at this entry.
+        if self
+            .peers
+            .all()
+            .iter()
+            .any(|peer| peer.is_before(LEVEL_CONSUMERS))
+        {
+            return None;
+        }
+        let (_, applied) = self.propose(entry).await?;
+        Some(applied == Applied::Done)
+    }
+
+    /// Handles [`requests::Tombstones`]. Returns `None` unless this server is the meta leader.
+    pub(super) fn tombstones(&self, group: u64) -> Option<BTreeMap<String, u64>> {
+        let tombstones = self.read(|registry| registry.tombstones(group).cloned());
+        self.is_leader().then(|| tombstones.unwrap_or_default())
+    }
+
+    /// Deletes the tombstoned consumers of stream `group`, which `replica` leads, and then drops their tombstones.
+    pub(super) async fn apply_tombstones(&self, group: u64, replica: &OpenReplica) -> Result<(), String> {
+        // Ask the meta leader: after a restart, the local meta state may have a stale tombstone for a name that was
+        // reused.
+        let tombstones: Option<BTreeMap<String, u64>> =
+            ask_meta_leader(self, &requests::Tombstones { group }).await;
+        let tombstones = tombstones.unwrap_or_default();
+        let upto = tombstones.values().max().copied();
+        for name in tombstones.into_keys() {
+            let (sender, outcome) = oneshot::channel();
+            replica
+                .stream
+                .submit(move |task| match task.group.consumers().lookup(&name) {
+                    _ if task.is_follower => {}
+                    Some(id) => task.propose(Command::ConsumerDelete { id }, |_, result| {
+                        drop(sender.send(result))
+                    }),
+                    None => drop(sender.send(Outcome::Done)),
+                });
+            if let Outcome::Failed(why) = outcome.await.map_err(|_| "its leader has changed")? {
+                return Err(why);
+            }
+        }
+        if let Some(upto) = upto {
+            let _retried_later: Option<bool> =
+                ask_meta_leader(self, &requests::DropTombstones { group, upto }).await;
+        }
+        clock::pause(RETRY_DELAY).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,176 @@
+//! JetStream's side of the `import` and `export` commands: fills and reads streams while all of them are suspended. The
+//! commands read and write nats-server's files.
+
+pub mod messages;
+pub mod nats_store;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use natterjack_jetstream::Environment;
+use natterjack_jetstream::archive::Entry;
+use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
+use natterjack_jetstream::stream::{Context, check_restore};
+use natterjack_jsapi::stream::{StreamConfig, StreamState};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_net::clock;
+use natterjack_store::Snapshot;
+use tokio::sync::mpsc;
+
+use super::account::JsAccount;
+use super::stream::Stream;
+use crate::backup::restore::{append_messages, wait_until_durable};
+use crate::time;
+
+/// Messages that are passed to the stream's task at a time.
+const BATCH_MESSAGES: usize = 256;
+/// Interval of the checks whether a checkpoint is durable.
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum number of those checks, which take five minutes in total.
+const CHECKPOINT_POLLS_MAX: u32 = 30_000;
+
+/// The items that a stream is imported from, in order.
+pub enum ImportItem {
+    Messages(Vec<Entry>),
+    /// The remaining state, which follows the last message.
+    End {
+        /// The stream's last sequence.
+        last_seq: u64,
+        /// Timestamp of the last message, nanoseconds since 1970.
+        last_ts_ns: i64,
+        consumers: Vec<(ConsumerMeta, ConsumerState)>,
+        /// Positions in the stream's sources.
+        sources: SourcesState,
+    },
+}
+
+/// A snapshot of a stored stream, for export.
+pub struct StoredStream {
+    pub meta: StreamMeta,
+    pub state: StreamState,
+    pub snapshot: Snapshot,
+    pub consumers: Vec<(ConsumerMeta, ConsumerState)>,
+    /// Positions in the stream's sources, if it has any.
+    pub sources: Option<SourcesState>,
+}
+
+/// Whether the stream's limits may have removed messages during the import.
+fn has_limits(config: &StreamConfig) -> bool {
+    let limits = [config.max_msgs, config.max_bytes, config.max_msgs_per_subject];
+    limits.iter().any(|limit| *limit > 0) || config.max_age.as_u64() > 0 || config.allow_msg_ttl
+}
+
+/// Imports a stream's positions in its sources, and waits for a checkpoint. The checkpoint makes them durable, and lets
+/// a cluster read this copy's last sequence.
+async fn import_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
+    let imported = stream.execute(move |task| task.group.take_sources_state(sources));
+    imported.await.ok_or(errors::STREAM_NOT_FOUND)?;
+    wait_until_durable(stream).await?;
+    let applied_index = stream.execute(|task| task.group.applied()).await;
+    let applied_index = applied_index.ok_or(errors::STREAM_NOT_FOUND)?;
+    for _ in 0..CHECKPOINT_POLLS_MAX {
+        let is_saved = stream.execute(move |task| {
+            // Collect a finished checkpoint.
+            let _busy = task.group.store().upkeep(time::now().wall_ns);
+            let is_saved = task.group.store().checkpointed() >= applied_index;
+            if !is_saved && task.group.is_settled() {
+                let (state, applied) = (task.group.checkpoint(), task.group.applied());
+                task.group.store().checkpoint(applied, state.into());
+            }
+            is_saved
+        });
+        if is_saved.await.ok_or(errors::STREAM_NOT_FOUND)? {
+            return Ok(());
+        }
+        clock::pause(CHECKPOINT_POLL_INTERVAL).await;
+    }
+    Err(errors::stream_restore("its checkpoint cannot be written"))
+}
+
+async fn import_items(stream: Arc<Stream>, mut items: mpsc::Receiver<ImportItem>) -> Result<(), ApiError> {
+    let mut count = 0;
+    while let Some(item) = items.recv().await {
+        match item {
+            ImportItem::Messages(mut messages) => {
+                count += messages.len() as u64;
+                while !messages.is_empty() {
+                    let rest = messages.split_off(BATCH_MESSAGES.min(messages.len()));
+                    append_messages(&stream, messages).await?;
+                    messages = rest;
+                }
+            }
+            ImportItem::End {
+                last_seq,
+                last_ts_ns,
+                consumers,
+                sources,
+            } => {
+                let imported =
+                    stream.execute(move |task| task.group.take_files(last_seq, last_ts_ns, consumers));
+                imported.await.ok_or(errors::STREAM_NOT_FOUND)?;
+                wait_until_durable(&stream).await?;
+                let state = stream.execute(|task| task.group.state()).await;
+                let state = state.ok_or(errors::STREAM_NOT_FOUND)?;
+                let is_incomplete = state.messages < count && !has_limits(&stream.config());
+                if state.last_seq != last_seq || is_incomplete {
+                    return Err(errors::stream_restore(
+                        "the store did not accept all messages: is its disk full?",
+                    ));
+                }
+                return import_sources(&stream, sources).await;
+            }
+        }
+    }
+    Err(errors::stream_restore("its files cannot be read"))
+}
+
+impl JsAccount {
+    /// Validates the config of a stream to import.
+    pub fn check_import(&self, config: &StreamConfig) -> Result<StreamConfig, ApiError> {
+        let configs = self.configs();
+        // JetStream is disabled for the account, so its own context would hide the existing streams and allow no new
+        // ones.
+        let context = Context {
+            environment: &Environment::new(&self.account.name),
+            streams: &*configs.index,
+            pedantic: false,
+        };
+        check_restore(&config.name, config, &context, |_| Ok(()))
+    }
+
+    /// Creates a stream from `items`, and returns its state.
+    pub async fn import_stream(
+        &self,
+        meta: StreamMeta,
+        items: mpsc::Receiver<ImportItem>,
+    ) -> Result<StreamState, ApiError> {
+        let fill = Box::new(|stream| import_items(stream, items).boxed());
+        let stream = self.create_filled_stream(meta.config, meta.created, fill).await?;
+        self.add_stream(Arc::clone(&stream));
+        let state = stream.execute(|task| task.group.info(time::now()).state).await;
+        state.ok_or(errors::STREAM_NOT_FOUND)
+    }
+
+    /// Takes a snapshot of each of the account's streams, sorted by name.
+    pub async fn export_streams(&self) -> Vec<StoredStream> {
+        let mut all = Vec::new();
+        for stream in self.all_streams() {
+            let created = stream.created;
+            let stored = stream.execute(move |task| {
+                let now = time::now();
+                let (state, snapshot) = task.group.pin();
+                let config = task.group.stream().config().clone();
+                StoredStream {
+                    meta: StreamMeta { created, config },
+                    state,
+                    snapshot,
+                    consumers: task.group.consumers().to_files(now),
+                    sources: task.group.sources_state(),
+                }
+            });
+            all.extend(stored.await);
+        }
+        all
+    }
+}

@@ -1,0 +1,210 @@
+//! Reads the streams and consumers in a nats-server store directory, without changing it.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use natterjack_config::options::{Options, Secret};
+use natterjack_jetstream::filestore::{
+    Checksums, ConsumerMeta, ConsumerState, FileKey, Keys, SourcesState, StreamMeta,
+};
+
+/// A stream's directory in the store.
+#[derive(Debug)]
+pub struct StreamDir {
+    pub account: String,
+    pub folder: PathBuf,
+    /// The account's keys, in case the files are encrypted.
+    pub keys: Keys,
+    /// The stream's config, or why it cannot be read.
+    pub meta: Result<StreamMeta, String>,
+}
+
+impl StreamDir {
+    /// The stream's name.
+    pub fn name(&self) -> String {
+        name(&self.folder)
+    }
+}
+
+/// The encryption keys of `account`, from the configuration.
+fn keys(options: &Options, account: &str) -> Keys {
+    let js = &options.jetstream;
+    let secrets = js.key.iter().chain(&js.previous_key).map(Secret::expose);
+    let secrets: Vec<&str> = secrets.filter(|key| !key.is_empty()).collect();
+    Keys::new(account, &secrets)
+}
+
+/// The subdirectories of `dir`, sorted by name.
+fn subfolders(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut folders: Vec<PathBuf> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.is_dir())
+        .collect();
+    folders.sort_unstable();
+    folders
+}
+
+fn name(path: &Path) -> String {
+    let name = path.file_name().map(OsStr::to_string_lossy);
+    name.unwrap_or_default().into_owned()
+}
+
+/// Decrypts the key `file` of the stream, consumer or block `name`. Returns `None` if there is no such file, and so no
+/// encryption.
+pub(super) fn file_key(keys: &Keys, file: &Path, name: &str) -> Result<Option<FileKey>, String> {
+    let file = match fs::read(file) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error.to_string()),
+    };
+    let key = keys.open(name, &file);
+    let why = "it is encrypted, and no key fits: name nats-server's configuration with -c";
+    key.map(Some).ok_or_else(|| why.into())
+}
+
+/// The content of a `meta.inf`, and the key for the files next to it.
+type MetaFile = (Vec<u8>, Option<FileKey>);
+
+/// Reads, verifies and decrypts the `meta.inf` in `folder`. `key_name` is the name that its key was derived for.
+fn read_meta(folder: &Path, sums: &Checksums, keys: &Keys, key_name: &str) -> Result<MetaFile, String> {
+    let read = |name: &str| fs::read(folder.join(name)).map_err(|error| format!("{name}: {error}"));
+    let (file, sum) = (read("meta.inf")?, read("meta.sum")?);
+    if sums.written(&file).as_bytes() != sum {
+        return Err("meta.inf is damaged".into());
+    }
+    match file_key(keys, &folder.join("meta.key"), key_name)? {
+        Some(key) => {
+            let file = key.open(&file).ok_or("meta.inf cannot be decrypted")?;
+            Ok((file, Some(key)))
+        }
+        None => Ok((file, None)),
+    }
+}
+
+/// The directory that holds the accounts: `dir` itself, or its `jetstream` subdirectory.
+pub fn root(dir: &str) -> PathBuf {
+    let nested = Path::new(dir).join("jetstream");
+    if nested.is_dir() { nested } else { dir.into() }
+}
+
+/// Whether `root` has the raft logs of a clustered server.
+pub fn is_clustered(root: &Path) -> bool {
+    subfolders(root)
+        .iter()
+        .any(|account| account.join("_js_").is_dir())
+}
+
+/// Finds all streams under `root`, and decrypts them with the keys in `options` where necessary.
+pub fn streams(root: &Path, options: &Options) -> Vec<StreamDir> {
+    let mut found = Vec::new();
+    for account in subfolders(root) {
+        let keys = keys(options, &name(&account));
+        for folder in subfolders(&account.join("streams")) {
+            let stream = name(&folder);
+            let meta = read_meta(&folder, &Checksums::of_stream(&stream), &keys, &stream);
+            let meta = meta.and_then(|(file, _)| StreamMeta::read(&file));
+            let meta = meta.and_then(|meta| match meta.config.name == stream {
+                true => Ok(meta),
+                false => Err(format!("it is named {:?} in meta.inf", meta.config.name)),
+            });
+            found.push(StreamDir {
+                account: name(&account),
+                folder,
+                keys: keys.clone(),
+                meta,
+            });
+        }
+    }
+    found
+}
+
+/// Returns the consumers of `stream` in `folder`, and the errors of the unreadable ones by name.
+pub fn consumers(
+    folder: &Path,
+    stream: &str,
+    keys: &Keys,
+) -> (Vec<(ConsumerMeta, ConsumerState)>, BTreeMap<String, String>) {
+    let (mut consumers, mut damage) = (Vec::new(), BTreeMap::new());
+    for folder in subfolders(&folder.join("obs")) {
+        let consumer = name(&folder);
+        let sums = Checksums::of_consumer(stream, &consumer);
+        let meta = read_meta(&folder, &sums, keys, &format!("{stream}.{consumer}"));
+        let (meta, key) = match meta.and_then(|(file, key)| Ok((ConsumerMeta::read(&file)?, key))) {
+            Ok(read) => read,
+            Err(why) => {
+                damage.insert(consumer, why);
+                continue;
+            }
+        };
+        // An unused consumer may have no state file.
+        let state = match fs::read(folder.join("o.dat")) {
+            Ok(file) if !file.is_empty() => match key {
+                Some(key) => key.open(&file).and_then(|file| ConsumerState::read(&file)),
+                None => ConsumerState::read(&file),
+            },
+            Err(error) if error.kind() != io::ErrorKind::NotFound => None,
+            _ => Some(ConsumerState::default()),
+        };
+        match state {
+            Some(state) => consumers.push((meta, state)),
+            None => drop(damage.insert(consumer, "o.dat is damaged".into())),
+        }
+    }
+    (consumers, damage)
+}
+
+/// Reads a stream's positions in its sources. The file exists only for a stream with sources, and may be missing after
+/// a crash.
+pub fn sources(folder: &Path) -> Result<SourcesState, String> {
+    match fs::read(folder.join("sources.db")) {
+        Ok(file) => SourcesState::read(&file).ok_or_else(|| "sources.db is damaged".to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SourcesState::default()),
+        Err(error) => Err(format!("sources.db: {error}")),
+    }
+}
+
+/// The numbers of the message blocks in `folder`, in ascending order.
+pub(super) fn blocks(folder: &Path) -> io::Result<Vec<u32>> {
+    let mut blocks = Vec::new();
+    for entry in fs::read_dir(folder.join("msgs"))? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_suffix(".blk"));
+        blocks.extend(number.and_then(|number| number.parse::<u32>().ok()));
+    }
+    blocks.sort_unstable();
+    Ok(blocks)
+}
+
+/// Sizes and modification times of all files under `dir`, to detect that a server has written there.
+pub fn fingerprint(dir: &Path) -> Vec<(PathBuf, u64, Option<SystemTime>)> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => files.extend(fingerprint(&entry.path())),
+            Ok(metadata) => files.push((entry.path(), metadata.len(), metadata.modified().ok())),
+            Err(_) => {}
+        }
+    }
+    files.sort_unstable();
+    files
+}
+
+/// The id of another process that has a file under `dir` open, as far as `/proc` shows.
+pub fn process_using(dir: &Path) -> Option<u32> {
+    let dir = dir.canonicalize().ok()?;
+    let processes = fs::read_dir("/proc").ok()?.flatten();
+    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    pids.find(|pid| {
+        let open = fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut files = open.filter_map(|entry| fs::read_link(entry.path()).ok());
+        *pid != std::process::id() && files.any(|file| file.starts_with(&dir) && file != dir)
+    })
+}

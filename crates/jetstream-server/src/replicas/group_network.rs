@@ -1,0 +1,120 @@
+//! The network of a stream's or consumer's raft group. Production uses [`Peers`]; tests connect members in memory.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use natterjack_cluster::driver::{MemberEvent, Network, Registration, Sink};
+use natterjack_peers::{Peers, Topic};
+use natterjack_raft::Member;
+use natterjack_raft::member::{AppliedState, Inbox, JournalLog, ServerId, Start};
+
+use crate::meta;
+use crate::stream::Stream;
+use crate::stream_task::StreamTask;
+
+/// What a stream's task needs from its raft group's network, in addition to [`Network`].
+pub(crate) trait GroupNetwork: Network {
+    fn me(&self) -> ServerId;
+
+    /// The group's id in the cluster.
+    fn group(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether this server's disk accepts writes.
+    fn can_write(&self) -> bool {
+        true
+    }
+
+    /// Sends the stream's leader a report on the consumers that this server serves.
+    fn report(&self, _member: &Member, _report: Vec<u8>) {}
+
+    /// Whether so many peers have a full disk that the group cannot commit messages.
+    fn lacks_space(&self, _member: &Member) -> bool {
+        false
+    }
+}
+
+/// The network of one raft group, over [`Peers`].
+pub(crate) struct PeerNetwork {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) group: u64,
+    /// The stream's peers when this replica was added.
+    pub(crate) servers: BTreeSet<ServerId>,
+    /// How long a new member waits before it may start an election.
+    pub(crate) election_delay: Duration,
+}
+
+impl PeerNetwork {
+    pub(crate) fn new(peers: &Arc<Peers>, group: u64) -> Self {
+        Self {
+            peers: Arc::clone(peers),
+            group,
+            servers: BTreeSet::new(),
+            election_delay: Duration::ZERO,
+        }
+    }
+}
+
+impl Network for PeerNetwork {
+    fn start(
+        &self,
+        applied_state: AppliedState,
+        log: Arc<JournalLog>,
+        inbox: Inbox,
+    ) -> BoxFuture<'_, io::Result<Member>> {
+        let start = Start {
+            me: self.peers.me(),
+            mark: applied_state,
+            servers: self.servers.clone(),
+        };
+        Box::pin(Member::start(start, log, self.peers.transport(self.group), inbox))
+    }
+
+    fn register(&self, member: &Arc<Member>) -> Registration {
+        Box::new(
+            self.peers
+                .register(self.group, Arc::clone(member), self.election_delay),
+        )
+    }
+}
+
+impl GroupNetwork for PeerNetwork {
+    fn me(&self) -> ServerId {
+        self.peers.me()
+    }
+
+    fn group(&self) -> Option<u64> {
+        Some(self.group)
+    }
+
+    fn can_write(&self) -> bool {
+        !self.peers.cannot_write()
+    }
+
+    fn report(&self, member: &Member, report: Vec<u8>) {
+        if let Some(leader) = member.status().leader {
+            meta::send_report(&self.peers, Topic::ConsumerReport, self.group, leader, &report);
+        }
+    }
+
+    fn lacks_space(&self, member: &Member) -> bool {
+        self.peers.lacks_space(|| member.status().members)
+    }
+}
+
+/// Returns a sink that passes a member's events to `on_event` in the task of `stream`.
+pub(crate) fn event_sink(
+    stream: &Arc<Stream>,
+    on_event: impl Fn(&mut StreamTask, MemberEvent) + Copy + Send + Sync + 'static,
+) -> Sink {
+    let stream = Arc::downgrade(stream);
+    Arc::new(move |event| {
+        if let Some(stream) = stream.upgrade() {
+            stream.submit(move |task| on_event(task, event));
+        }
+    })
+}

@@ -1,0 +1,4 @@
+//! Mirrors and sources: copying messages from other streams.
+
+mod source_task;
+pub(crate) mod upstream;

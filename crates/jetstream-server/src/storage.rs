@@ -1,0 +1,284 @@
+//! The storage directory and its lock, and the disk and memory limits that derive from the machine.
+
+pub mod inline_commit;
+pub(crate) mod maintenance;
+pub mod misplaced;
+mod standalone;
+pub(crate) mod strays;
+
+use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
+use natterjack_store::{Cipher, Encryption, Key};
+use rustix::io::Errno;
+
+/// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
+const RESERVE_DIVISOR: u64 = 32;
+const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
+const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
+
+/// The `jetstream` folder in the configured `store_dir`, or in the system's temporary directory.
+pub(super) fn folder(options: &Options) -> PathBuf {
+    let base = options.storage().map_or_else(
+        || std::env::temp_dir().join("nats"),
+        |folder| Path::new(folder).to_owned(),
+    );
+    base.join("jetstream")
+}
+
+/// Creates the folder if needed, and locks it for this process. Errors use nats-server's texts where it has them.
+pub(super) fn lock(folder: &Path) -> Result<File, String> {
+    match folder.metadata() {
+        Ok(found) if found.is_dir() => {}
+        Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
+        _ => return Err("storage directory is not a directory".into()),
+    }
+    let path = folder.join("LOCK");
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .open(&path)
+        .map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+                "storage directory is not writable".to_owned()
+            }
+            _ => format!("{}: {error}", path.display()),
+        })?;
+    let name = folder.display();
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            return Err(format!("storage directory {name} is in use by another server"));
+        }
+        Err(TryLockError::Error(error)) => tracing::warn!(
+            "Storage directory {name} is on a file system without locks ({error}): make sure that no other server uses it"
+        ),
+    }
+    sync_folder(folder)?;
+    Ok(file)
+}
+
+/// Syncs the directory itself. The store depends on that, but some file systems do not support it.
+fn sync_folder(folder: &Path) -> Result<(), String> {
+    let name = folder.display();
+    let synced = File::open(folder).and_then(|folder| folder.sync_all());
+    synced.map_err(|error| match error.kind() {
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => format!(
+            "storage directory {name} is on a file system that cannot sync folders ({error}): messages could be lost there"
+        ),
+        _ => format!("{name}: {error}"),
+    })
+}
+
+fn create_folder(folder: &Path) -> Result<(), String> {
+    std::fs::create_dir_all(folder).map_err(|error| {
+        let why = match error.kind() {
+            ErrorKind::NotFound => "no such file or directory".to_owned(),
+            _ if error.raw_os_error() == Some(Errno::PERM.raw_os_error()) => {
+                "operation not permitted".to_owned()
+            }
+            ErrorKind::PermissionDenied => "permission denied".to_owned(),
+            ErrorKind::ReadOnlyFilesystem => "read-only file system".to_owned(),
+            ErrorKind::NotADirectory => return "storage directory is not a directory".to_owned(),
+            _ => error.to_string(),
+        };
+        // Report the outermost missing folder, which is the one that could not be created.
+        let missing = folder.ancestors().take_while(|path| !path.exists()).last();
+        format!(
+            "could not create storage directory - mkdir {}: {why}",
+            missing.unwrap_or(folder).display()
+        )
+    })
+}
+
+/// The configured encryption at rest.
+pub fn encryption(options: &Options) -> Option<Encryption> {
+    let js = &options.jetstream;
+    let key = |secret: &Secret| Key::new(secret.expose());
+    js.key.as_ref().map(|current| Encryption {
+        key: key(current),
+        previous: js.previous_key.as_ref().map(key),
+        cipher: match js.cipher {
+            ConfigCipher::ChaCha => Cipher::ChaCha20Poly1305,
+            ConfigCipher::Aes => Cipher::Aes256Gcm,
+        },
+    })
+}
+
+/// Disk space used by all files under `folder`, bytes. Skips unreadable files.
+fn disk_usage(folder: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(folder) else {
+        return 0;
+    };
+    let sizes = entries.flatten().map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_usage(&entry.path()),
+        // `st_blocks` counts 512-byte units, regardless of the disk's block size.
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    });
+    sizes.sum()
+}
+
+/// Bytes to reserve for when the disk of `folder` is full. To free deleted messages, a busy stream must first copy up
+/// to 12 MiB from memory to segments. Small disks reserve less.
+pub(super) fn reserve_bytes(folder: &Path) -> u64 {
+    (disk_size(folder).unwrap_or(0) / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+}
+
+fn disk_size(folder: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(folder).ok()?;
+    Some(disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
+/// Number of full journal files above which streams must checkpoint. On a small disk they take up an eighth of it.
+pub(super) fn journal_files_max(folder: &Path) -> usize {
+    let default = natterjack_store::StoreOptions::default();
+    let files =
+        disk_size(folder).and_then(|size| usize::try_from(size / 8 / default.journal_file_bytes).ok());
+    files.unwrap_or(usize::MAX).clamp(2, default.journal_files_max)
+}
+
+/// Whether free space is so low that retaining the raft log for an offline peer could fill the disk.
+pub(super) fn is_short_of_space(folder: &Path) -> bool {
+    const FREE_BYTES_MIN: u64 = 2 << 30;
+    rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
+}
+
+/// The memory and file storage limits. They default to 75% of the machine's memory, and to 75% of the disk space that
+/// is free or already used by the store.
+pub(super) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
+    let configured = &options.jetstream;
+    let memory = configured
+        .max_memory_bytes
+        .unwrap_or_else(|| machine_memory() / 4 * 3);
+    let disk = configured.max_store_bytes.unwrap_or_else(|| {
+        rustix::fs::statvfs(folder).map_or(1 << 40, |s| {
+            let free = s.f_bavail.saturating_mul(s.f_frsize);
+            free.saturating_add(disk_usage(folder)) / 4 * 3
+        })
+    });
+    (memory, disk)
+}
+
+/// The machine's memory, or `GOMEMLIMIT` if that is less. Operators of nats-server set that variable in containers.
+fn machine_memory() -> u64 {
+    let machine = rustix::system::sysinfo().totalram;
+    let limit = std::env::var("GOMEMLIMIT").ok();
+    limit
+        .and_then(|text| parse_go_bytes(&text))
+        .map_or(machine, |limit| limit.min(machine))
+}
+
+/// Parses a size as the Go runtime parses `GOMEMLIMIT`: an integer with an optional suffix `B`, `KiB`, `MiB`, `GiB` or
+/// `TiB`. Returns `None` for `off` and for invalid text.
+fn parse_go_bytes(text: &str) -> Option<u64> {
+    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
+    let shift = match &text[digits.len()..] {
+        "" | "B" => 0,
+        "KiB" => 10,
+        "MiB" => 20,
+        "GiB" => 30,
+        "TiB" => 40,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(1 << shift)
+}
+
+/// The default memory budget is the available memory divided by this.
+const BUDGET_DIVISOR: u64 = 16;
+
+/// Memory budget for the indexes of all file streams, bytes.
+pub(super) fn memory_budget(options: &Options) -> usize {
+    let configured = options.jetstream.memory_budget_bytes;
+    let budget = configured.unwrap_or_else(|| {
+        let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let machine = machine_memory();
+        let limit = cgroup_limit_files(&cgroups)
+            .iter()
+            .filter_map(|path| parse_limit(&std::fs::read_to_string(path).ok()?))
+            .min();
+        machine.min(limit.unwrap_or(machine)) / BUDGET_DIVISOR
+    });
+    usize::try_from(budget).unwrap_or(usize::MAX)
+}
+
+/// Paths of the memory limit files of this process's cgroup and its ancestors, for cgroup v2 and v1.
+fn cgroup_limit_files(cgroups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in cgroups.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (root, name) = match fields.next() {
+            Some("") => ("/sys/fs/cgroup", "memory.max"),
+            Some("memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            _ => continue,
+        };
+        let group = fields.next().unwrap_or_default().trim_start_matches('/');
+        let inner = Path::new(root).join(group);
+        files.extend(
+            inner
+                .ancestors()
+                .take_while(|path| path.starts_with(root))
+                .map(|path| path.join(name)),
+        );
+    }
+    files
+}
+
+/// Parses a cgroup limit. Returns `None` for `max`.
+fn parse_limit(text: &str) -> Option<u64> {
+    text.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_system_without_folder_sync_is_reported() {
+        let error = sync_folder(Path::new("/proc/self")).unwrap_err();
+        assert!(error.contains("cannot sync folders"), "{error}");
+        assert_eq!(sync_folder(&std::env::temp_dir()), Ok(()));
+    }
+
+    #[test]
+    fn a_memory_limit_is_read_as_go_reads_it() {
+        for (text, bytes) in [
+            ("1000", Some(1000)),
+            ("10B", Some(10)),
+            ("512MiB", Some(512 << 20)),
+            ("3TiB", Some(3 << 40)),
+            ("off", None),
+            ("1GB", None),
+            ("", None),
+            ("99999999999TiB", None),
+        ] {
+            assert_eq!(parse_go_bytes(text), bytes, "{text}");
+        }
+    }
+
+    #[test]
+    fn limits_of_parent_cgroups_apply() {
+        let names = |cgroups: &str| -> Vec<String> {
+            let files = cgroup_limit_files(cgroups);
+            files.iter().map(|f| f.display().to_string()).collect()
+        };
+        assert_eq!(
+            names("0::/a/b\n"),
+            [
+                "/sys/fs/cgroup/a/b/memory.max",
+                "/sys/fs/cgroup/a/memory.max",
+                "/sys/fs/cgroup/memory.max"
+            ]
+        );
+        assert_eq!(
+            names("5:cpu:/x\n4:memory:/\n"),
+            ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
+        );
+        assert_eq!((parse_limit("1024\n"), parse_limit("max\n")), (Some(1024), None));
+    }
+}

@@ -1,0 +1,204 @@
+//! Stream labels, and stray streams: folders in the store that the catalog does not list, after a partly restored
+//! backup or damage to the catalog.
+//!
+//! Each folder has a label that identifies its stream. At start-up a stray is added back to the catalog unless it
+//! conflicts with another stream or cannot be identified. Otherwise it is quarantined.
+
+use std::sync::Arc;
+
+use natterjack_jetstream::StreamGroup;
+use natterjack_jetstream::meta::{Assignment, Change, LocalEntry};
+use natterjack_jsapi::stream::Storage;
+use natterjack_net::format::format_count;
+use natterjack_net::spawn::spawn_critical;
+use natterjack_store::{GroupId, Stray};
+use natterjack_subject::collides;
+use tokio::task::spawn_blocking;
+
+use crate::JetStream;
+use crate::account::JsAccount;
+
+/// Encodes the label of a standalone stream's folder.
+pub(crate) fn label(assignment: &Assignment) -> bytes::Bytes {
+    Change::Create(Box::new(assignment.clone())).encode()
+}
+
+/// Encodes the label of a replica's folder. It includes the raft group id, so that the folder is not mistaken for a
+/// standalone stream.
+pub(crate) fn replica_label(group: u64, assignment: &Assignment) -> bytes::Bytes {
+    let host = LocalEntry::Host(group, assignment.group).encode();
+    [host, label(assignment)].concat().into()
+}
+
+/// Parses a label. Returns the raft group id if it is a replica's, and the stream.
+pub(crate) fn read_label(label: &[u8]) -> Option<(Option<u64>, Assignment)> {
+    match LocalEntry::decode(label)? {
+        LocalEntry::Change(Change::Create(assignment)) => Some((None, *assignment)),
+        host @ LocalEntry::Host(group, _) => {
+            let rest = label.get(host.encode().len()..)?;
+            let (_, assignment) = read_label(rest)?;
+            Some((Some(group), assignment))
+        }
+        _ => None,
+    }
+}
+
+/// Whether two entries describe the same stream. A recreated stream has the same name but a different creation time.
+pub(crate) fn is_same_stream(one: &Assignment, other: &Assignment) -> bool {
+    (&one.account, &one.config.name, one.created) == (&other.account, &other.config.name, other.created)
+}
+
+/// Updates a standalone stream's label to its current config.
+pub(crate) fn relabel(group: &mut StreamGroup) {
+    if let Some(Change::Create(mut assignment)) = Change::decode(&group.label()) {
+        assignment.config = group.stream().config().clone();
+        group.store().set_label(label(&assignment));
+    }
+}
+
+impl JetStream {
+    /// Adopts or quarantines each stored stream that is not in `known`, and adds the adopted ones to `known`.
+    pub(crate) fn adopt_strays(self: &Arc<Self>, known: &mut Vec<GroupId>) -> Result<(), String> {
+        for stray in self.store.strays(known).map_err(|e| e.to_string())? {
+            match self.adopt_stray(&stray) {
+                Ok(name) => {
+                    known.push(stray.id);
+                    tracing::warn!("Stream {name} was in the store but not in the catalog: it is adopted");
+                }
+                Err(why) => self.quarantine(&stray, &why)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Quarantines a stray stream that cannot be adopted, and logs why.
+    pub(crate) fn quarantine(&self, stray: &Stray, why: &str) -> Result<(), String> {
+        let destination = self.store.quarantine(stray, why).map_err(|e| e.to_string())?;
+        if let Some(destination) = destination {
+            let name = self.identify_stray(stray).map_or_else(
+                |_| "without a name".to_owned(),
+                |known| format!("'{} > {}'", known.account, known.config.name),
+            );
+            tracing::error!(
+                "Stream {name} with {} messages is not adopted because {why}: it is quarantined in {}",
+                stray.messages,
+                destination.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Opens a stray stream and adds it to the catalog. Returns a description for the log.
+    fn adopt_stray(self: &Arc<Self>, stray: &Stray) -> Result<String, String> {
+        let assignment = self.identify_stray(stray)?;
+        let (account_name, name) = (&assignment.account, &assignment.config.name);
+        let account = self
+            .account(account_name)
+            .ok_or_else(|| format!("its account {account_name:?} is not loaded"))?;
+        if let Some(why) = find_conflict(&account, &assignment) {
+            return Err(why);
+        }
+        let opened = self
+            .store
+            .adopt_stream(stray, &crate::stream_options(Storage::File));
+        let (log, store) = opened.map_err(|e| e.to_string())?;
+        let (stream, task) = self.replay_stream(&account, &assignment, log, store);
+        let messages = format_count(stream.state.lock().messages);
+        let text = format!("'{account_name} > {name}' with {messages} messages");
+        if let Err(error) = self.catalog.change_blocking(Change::Create(Box::new(assignment))) {
+            // The stream works anyway, and the next start adopts it again.
+            tracing::warn!("Stream {text} could not be added to the catalog: {error}");
+        }
+        spawn_critical("A stream", task.run());
+        account.add_stream(stream);
+        Ok(text)
+    }
+
+    /// Identifies a stray stream from its label and checkpoint.
+    pub(super) fn identify_stray(&self, stray: &Stray) -> Result<Assignment, String> {
+        let saved = stray
+            .checkpoint
+            .as_ref()
+            .and_then(|(_, state)| StreamGroup::checkpoint_config(state));
+        if let Some((_, mut assignment)) = read_label(&stray.label) {
+            assignment.group = stray.id;
+            if let Some((config, _)) = saved {
+                assignment.config = config;
+            }
+            return Ok(assignment);
+        }
+        let (config, created) = saved.ok_or("its stream is unknown")?;
+        // Earlier versions wrote no label. With a single account, the stream must belong to it.
+        let accounts = self.accounts();
+        let mut enabled = accounts.iter().filter(|account| account.is_enabled());
+        let (Some(account), None) = (enabled.next(), enabled.next()) else {
+            return Err(format!("the account of stream {:?} is unknown", config.name));
+        };
+        Ok(Assignment {
+            account: account.account.name.to_string(),
+            group: stray.id,
+            created,
+            config,
+            template: String::new(),
+        })
+    }
+
+    /// Durably marks a stream as deleted or incomplete, so that the next start removes its files instead of adopting
+    /// them.
+    pub(crate) async fn disown(&self, group: GroupId) -> Result<(), String> {
+        let store = self.store.clone();
+        let result = spawn_blocking(move || store.disown(group)).await;
+        result.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    }
+}
+
+/// Describes the name or subject conflict that prevents adding a stream to the account, if there is one.
+fn find_conflict(account: &JsAccount, assignment: &Assignment) -> Option<String> {
+    let config = &assignment.config;
+    for other in account.all_streams() {
+        if other.name == config.name {
+            return Some(format!("another stream is named {:?}", config.name));
+        }
+        let other_config = other.config();
+        let subjects = config.subjects.iter();
+        let mut pairs = subjects.flat_map(|subject| {
+            other_config
+                .subjects
+                .iter()
+                .map(move |other_subject| (subject, other_subject))
+        });
+        if let Some((subject, _)) =
+            pairs.find(|(subject, other_subject)| collides(subject.as_bytes(), other_subject.as_bytes()))
+        {
+            return Some(format!(
+                "subject {subject:?} of stream {:?} is taken by stream {:?}",
+                config.name, other.name
+            ));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use natterjack_jsapi::GoTime;
+    use natterjack_jsapi::stream::StreamConfig;
+
+    use super::*;
+
+    #[test]
+    fn labels_distinguish_replicas_from_standalone_streams() {
+        let assignment = Assignment {
+            account: "A".into(),
+            group: GroupId(7),
+            created: GoTime(3),
+            config: StreamConfig::default(),
+            template: String::new(),
+        };
+        let standalone = read_label(&label(&assignment));
+        assert_eq!(standalone, Some((None, assignment.clone())));
+        let replica = read_label(&replica_label(u64::MAX, &assignment));
+        assert_eq!(replica, Some((Some(u64::MAX), assignment)));
+        assert_eq!(read_label(b""), None);
+    }
+}

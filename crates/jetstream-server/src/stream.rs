@@ -1,0 +1,326 @@
+//! The handle through which other tasks use a stream: the inbox of its task, and the state that the task last
+//! published.
+
+mod backlog;
+mod consumer_routing;
+pub(crate) mod inbox;
+mod message_trace;
+pub(crate) mod outbox;
+pub(crate) mod subscriptions;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use natterjack_broker::account::Watcher;
+use natterjack_broker::router::sub::Sub;
+use natterjack_jetstream::ConsumerView;
+use natterjack_jetstream::consumer::{Consumers, Reason};
+use natterjack_jetstream::meta::Assignment;
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::stream::{SourceInfo, StreamConfig, StreamState};
+use natterjack_net::mailbox::{Backpressure, Mailbox};
+use natterjack_raft::Member;
+use natterjack_raft::member::NeedsSnapshot;
+use natterjack_store::{GroupId, LogIndex};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, oneshot};
+
+use super::meta::ChangedConsumers;
+use super::stream_task::{ConsumerGroupInfo, StreamTask};
+use crate::time;
+use backlog::Backlog;
+use inbox::{Call, Inbox, Item, QueueLimits};
+
+/// Inbox size above which publishers are throttled.
+const INBOX_BYTES: usize = 4 * 1024 * 1024;
+
+/// What the stream's subscriptions need to know about a consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConsumerRoute {
+    pub(super) expects_acks: bool,
+    /// Whether this server serves the consumer.
+    pub(super) is_local: bool,
+}
+
+/// Shared handle of a stream. Its [`StreamTask`] owns the stream's state.
+#[derive(Debug)]
+pub struct Stream {
+    pub name: String,
+    /// The stream's id in the local store, which is not its raft group id.
+    pub(crate) group: GroupId,
+    pub created: GoTime,
+    /// The `<domain>.<account hash>` tokens of v2 ack and flow control subjects.
+    pub(super) ack_v2_prefix: String,
+    /// The config as it is stored.
+    pub(crate) config: RwLock<Arc<StreamConfig>>,
+    /// The consumers by name.
+    pub consumers: RwLock<HashMap<Box<[u8]>, ConsumerRoute>>,
+    /// Whether the consumer names have changed since they were last recorded for the other servers.
+    pub(super) consumer_names_changed: AtomicBool,
+    pub(super) changed_consumers: Mutex<ChangedConsumers>,
+    /// Whether other servers serve some of the consumers.
+    pub(super) has_remote_consumers: AtomicBool,
+    /// The raft groups of the consumers that have their own.
+    pub consumer_groups: Mutex<Vec<ConsumerGroupInfo>>,
+    pub(super) inbox: Mailbox<Inbox>,
+    pub(super) backlog: Backlog,
+    /// Wakes the task when a background job of the stream's store has ended.
+    pub(super) job_ended: Notify,
+    pub(super) queue_limits: QueueLimits,
+    pub(super) subs: Mutex<Vec<Arc<Sub>>>,
+    /// The state as of the task's last round.
+    pub state: Mutex<StreamState>,
+    /// Whether the store has verified its data, so that `state` reports all damaged messages.
+    pub(super) is_verified: AtomicBool,
+    /// Whether this is the stream's only replica and may have lost an unknown number of messages.
+    pub(super) has_gap: AtomicBool,
+    /// Whether messages were acknowledged since `state` was published.
+    pub(super) is_state_stale: AtomicBool,
+    /// Number of messages received so far.
+    pub(crate) published: AtomicU64,
+    /// Notifies local mirrors and sources of new messages.
+    pub(super) new_messages: Notify,
+    /// Keys of the origins that have a running copy task.
+    pub(super) active_origins: Mutex<HashSet<String>>,
+    /// For a mirror: whether it has caught up with its origin.
+    pub(super) is_caught_up: AtomicBool,
+    /// Whether this replica is too far behind its leader to answer direct gets.
+    pub(super) is_lagging: AtomicBool,
+    /// Whether the stream belongs to a raft group of the cluster.
+    pub(super) is_replica: bool,
+    /// The local member of that raft group.
+    pub(super) member: Mutex<Option<Arc<Member>>>,
+    /// The snapshot that this replica is installing from a peer.
+    pub(super) pending_snapshot: Mutex<Option<NeedsSnapshot>>,
+    /// The term in which this server leads; 0 on a follower and for a standalone stream.
+    pub(super) leader_term: AtomicU64,
+    /// Held during a leadership handover.
+    pub(super) handover: tokio::sync::Mutex<()>,
+    /// Whether this leader has stopped accepting messages for a handover.
+    pub(super) is_draining: AtomicBool,
+    /// Whether consumers are moving, so that the task also needs the pulls and acks for remotely served consumers.
+    pub(super) has_moving_consumers: AtomicBool,
+    /// Number of consumers whose waiting pulls are being offered to a successor.
+    pub(super) pull_offers: AtomicUsize,
+}
+
+impl Stream {
+    pub(super) fn new(
+        config: StreamConfig,
+        assignment: &Assignment,
+        is_replica: bool,
+        ack_v2_prefix: String,
+        queue_limits: QueueLimits,
+    ) -> Self {
+        Self {
+            name: config.name.clone(),
+            group: assignment.group,
+            created: assignment.created,
+            ack_v2_prefix,
+            config: RwLock::new(Arc::new(config)),
+            consumers: RwLock::default(),
+            changed_consumers: Mutex::default(),
+            consumer_names_changed: AtomicBool::new(false),
+            has_remote_consumers: AtomicBool::new(false),
+            consumer_groups: Mutex::default(),
+            inbox: Mailbox::with_backpressure(Backpressure::shedding(INBOX_BYTES)),
+            backlog: Backlog::default(),
+            job_ended: Notify::new(),
+            queue_limits,
+            subs: Mutex::default(),
+            state: Mutex::default(),
+            is_verified: AtomicBool::new(false),
+            has_gap: AtomicBool::new(false),
+            is_state_stale: AtomicBool::new(false),
+            published: AtomicU64::new(0),
+            new_messages: Notify::new(),
+            active_origins: Mutex::default(),
+            is_caught_up: AtomicBool::new(false),
+            is_lagging: AtomicBool::new(false),
+            is_replica,
+            member: Mutex::default(),
+            pending_snapshot: Mutex::default(),
+            leader_term: AtomicU64::new(0),
+            handover: tokio::sync::Mutex::default(),
+            is_draining: AtomicBool::new(false),
+            has_moving_consumers: AtomicBool::new(false),
+            pull_offers: AtomicUsize::new(0),
+        }
+    }
+
+    pub fn config(&self) -> Arc<StreamConfig> {
+        Arc::clone(&self.config.read())
+    }
+
+    /// Queues `call` to run in the stream's task, in order with all other events.
+    pub(super) fn submit(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
+        let call: Call = Box::new(call);
+        self.inbox.push(0, |inbox| inbox.items.push(Item::Call(call)));
+    }
+
+    /// Like [`Self::submit`], but `read` also waits for the in-flight messages that a client may expect to see.
+    pub(super) fn submit_read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
+        self.submit(move |task| task.read(read));
+    }
+
+    /// Runs `call` in the stream's task and waits for its result. Returns `None` if the task has ended.
+    pub(super) async fn execute<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
+    ) -> Option<T> {
+        self.submit_with_result(call).await.ok()
+    }
+
+    /// Queues `call` immediately, and returns a receiver for its result.
+    pub(super) fn submit_with_result<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.submit(move |task| {
+            let _receiver_dropped = sender.send(call(task));
+        });
+        receiver
+    }
+
+    /// Like [`Self::submit_read`], but waits for the result.
+    pub(super) async fn execute_read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.submit_read(move |task| {
+            let _receiver_dropped = sender.send(read(task));
+        });
+        receiver.await.ok()
+    }
+
+    /// Like [`Self::execute_read`], but a follower first waits until it has applied `entry`, up to the timeout of
+    /// direct gets.
+    pub(super) async fn execute_after<T: Send + 'static>(
+        &self,
+        entry: LogIndex,
+        read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.submit(move |task| {
+            task.read_after(Some(entry), move |task| {
+                let _receiver_dropped = sender.send(read(task));
+            });
+        });
+        receiver.await.ok()
+    }
+
+    /// Waits until `state` includes all acknowledged messages.
+    pub(crate) async fn wait_for_state(&self) {
+        if self.is_state_stale.load(Ordering::Acquire) {
+            self.execute(|task| task.publish_state()).await;
+        }
+    }
+
+    /// Whether other servers serve some of the consumers.
+    pub(super) fn has_remote_consumers(&self) -> bool {
+        self.has_remote_consumers.load(Ordering::Relaxed)
+    }
+
+    /// Number of items in the inbox.
+    pub fn queued_events(&self) -> usize {
+        self.inbox.peek(|inbox| inbox.items.len())
+    }
+
+    /// All consumers as this replica knows them, regardless of which server serves them.
+    pub async fn known_consumers(&self) -> Vec<ConsumerView> {
+        let known = self.execute(|task| task.group.consumer_views(time::now()));
+        known.await.unwrap_or_default()
+    }
+
+    /// The same, each with the time since which this server serves it, if it does.
+    pub async fn known_consumers_with_since(&self) -> Vec<(ConsumerView, Option<GoTime>)> {
+        let known = self.execute(|task| {
+            let known = task.group.consumer_views(time::now());
+            let consumers = task.group.consumers();
+            let with_since = |consumer: ConsumerView| {
+                let id = consumers.lookup(&consumer.info.name);
+                let local_id = id.filter(|id| consumers.served_by(*id).is_none());
+                (consumer, local_id.map(|id| consumers.served_since(id)))
+            };
+            known.into_iter().map(with_since).collect()
+        });
+        known.await.unwrap_or_default()
+    }
+
+    /// Infos of the consumers that this server serves.
+    pub async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
+        let infos = self.execute(|task| {
+            let ids = local_consumer_ids(task.group.consumers());
+            let now = time::now();
+            ids.iter()
+                .filter_map(|id| task.group.consumer_info(*id, now))
+                .collect()
+        });
+        infos.await.unwrap_or_default()
+    }
+}
+
+/// Ids of the consumers that this server serves. Only the serving server knows a consumer's clients and pending count.
+fn local_consumer_ids(consumers: &Consumers) -> Vec<u32> {
+    consumers
+        .ids()
+        .filter(|id| consumers.served_by(*id).is_none())
+        .collect()
+}
+
+/// A consumer with an undelivered message.
+#[derive(Debug)]
+pub struct BackloggedConsumer {
+    pub info: ConsumerInfo,
+    /// Timestamp of the next message to deliver, nanoseconds since 1970.
+    pub next_ns: i64,
+    /// Why the consumer is not delivering; empty if it is.
+    pub reasons: Vec<Reason>,
+}
+
+impl Stream {
+    /// Progress of the stream's mirror and sources.
+    pub async fn source_infos(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
+        let info = self.execute(|task| task.group.info(time::now())).await;
+        info.map_or_else(Default::default, |info| (info.mirror, info.sources))
+    }
+
+    /// The locally served consumers whose next message is at least `min_age_ns` old.
+    pub async fn backlogged_consumers(&self, min_age_ns: i64) -> Vec<BackloggedConsumer> {
+        let found = self.execute(move |task| {
+            let ids = local_consumer_ids(task.group.consumers());
+            let now = time::now();
+            let backlogged = |id: &u32| {
+                let next_ns = task.group.next_ts_ns(*id)?;
+                if now.wall_ns.saturating_sub(next_ns) < min_age_ns {
+                    return None;
+                }
+                Some(BackloggedConsumer {
+                    info: task.group.consumer_info(*id, now)?,
+                    next_ns,
+                    reasons: task.group.consumers().explain(*id, now),
+                })
+            };
+            ids.iter().filter_map(backlogged).collect()
+        });
+        found.await.unwrap_or_default()
+    }
+}
+
+/// Notifies a stream's task that the interest in a deliver subject may have changed.
+#[derive(Debug)]
+pub(super) struct InterestWatcher {
+    pub(super) stream: Arc<Stream>,
+    pub(super) consumer: u32,
+}
+
+impl Watcher for InterestWatcher {
+    fn on_change(&self) {
+        let item = Item::Interest(self.consumer);
+        self.stream.inbox.push(0, |inbox| inbox.items.push(item));
+    }
+}

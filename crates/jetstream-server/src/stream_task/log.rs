@@ -1,0 +1,22 @@
+//! The log to which a stream's task proposes entries.
+
+use natterjack_raft::Solo;
+
+use super::replication::Replication;
+
+pub(crate) enum Log {
+    /// The local log of a standalone stream.
+    Solo(Solo),
+    /// The raft log of a clustered stream.
+    Member(Box<Replication>),
+}
+
+impl Log {
+    /// Releases all log entries, because the stream was deleted.
+    pub(crate) fn release(&self) {
+        match self {
+            Self::Solo(log) => log.release(),
+            Self::Member(replication) => replication.driver.raft.log().log().release(),
+        }
+    }
+}

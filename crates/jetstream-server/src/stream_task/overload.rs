@@ -1,0 +1,32 @@
+//! Rejects messages when a stream's queue is full: sends the publishers an error, and logs it with a rate limit.
+
+use natterjack_jetstream::{Effects as _, Now};
+use natterjack_jsapi::{errors, pub_ack};
+
+use super::StreamTask;
+use crate::stream::inbox::{Inbox, Refused};
+
+/// Minimum interval between log lines for one stream.
+const LOG_INTERVAL_NS: u64 = 1_000_000_000;
+
+impl StreamTask {
+    /// Sends a 429 response to the publisher of a rejected message.
+    pub(super) fn reject_overflow(&mut self, inbox: &Inbox, refused: &Refused, now: Now) {
+        if now.mono_ns >= self.next_overload_log_at {
+            self.next_overload_log_at = now.mono_ns.saturating_add(LOG_INTERVAL_NS);
+            tracing::warn!(
+                "Dropping messages due to excessive stream ingest rate on '{}' > '{}': IPQ {} limit reached",
+                self.outbox.dispatcher.account.name,
+                self.stream.name,
+                refused.limit
+            );
+        }
+        let Some(reply) = inbox.message(&refused.message).reply else {
+            return;
+        };
+        let mut json = Vec::new();
+        pub_ack::refused(&mut json, &self.stream.name, &errors::STREAM_TOO_MANY_REQUESTS);
+        let status = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
+        self.outbox.send(reply, None, status, &json);
+    }
+}

@@ -1,0 +1,57 @@
+//! Clocks and delays. The only module of this crate that reads the wall clock.
+
+use std::future::pending;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
+use jiff::tz::TimeZone;
+use natterjack_jsapi::GoTime;
+use tokio::time::timeout;
+
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Monotonic nanoseconds since the first call, plus one second so that 0 is always in the past.
+pub fn mono() -> u64 {
+    u64::try_from(START.elapsed().as_nanos())
+        .unwrap_or(u64::MAX)
+        .saturating_add(1_000_000_000)
+}
+
+/// Waits for `time`.
+pub async fn pause(time: Duration) {
+    let _elapsed = timeout(time, pending::<()>()).await;
+}
+
+/// Wall clock.
+pub fn wall() -> GoTime {
+    let ns = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |d| d.as_nanos());
+    GoTime(i64::try_from(ns).unwrap_or(i64::MAX))
+}
+
+/// The current time as an HTTP date.
+pub fn http_date() -> String {
+    let now = Timestamp::from_second(unix_s()).unwrap_or_default();
+    DateTimePrinter::new()
+        .timestamp_to_rfc9110_string(&now)
+        .unwrap_or_default()
+}
+
+/// Seconds since 1970.
+pub fn unix_s() -> i64 {
+    wall().0 / 1_000_000_000
+}
+
+/// The second of the day in a time zone such as `Europe/Berlin`. An empty name means the system's time zone.
+pub fn second_of_day(zone: &str) -> Option<u32> {
+    let zone = match zone {
+        "" | "Local" => TimeZone::system(),
+        name => TimeZone::get(name).ok()?,
+    };
+    let time = Timestamp::from_second(unix_s()).ok()?.to_zoned(zone).time();
+    let seconds = i32::from(time.hour()) * 3600 + i32::from(time.minute()) * 60 + i32::from(time.second());
+    u32::try_from(seconds).ok()
+}

@@ -1,0 +1,128 @@
+//! HTTP client for URLs from the configuration or from certificates. Callers set the timeout and interpret the
+//! responses.
+
+mod proxy;
+
+use std::error::Error;
+use std::sync::{Arc, LazyLock};
+
+use natterjack_config::{HttpUrl, Tls};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::redirect::Policy;
+use reqwest::{Client, Method, Proxy, RequestBuilder, StatusCode};
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::{ClientConfig, RootCertStore};
+
+use self::proxy::Proxies;
+use crate::tls::Endpoint;
+
+const REDIRECTS_MAX: usize = 10;
+
+/// Default TLS settings, which verify the server against the system's root certificates.
+static SYSTEM_TLS: LazyLock<Result<Endpoint, String>> =
+    LazyLock::new(|| Endpoint::for_outbound(&Tls::default()));
+static PROXIES: LazyLock<Proxies> = LazyLock::new(|| Proxies::new(|name| std::env::var(name).ok()));
+
+/// Returns the content of `url` with `suffix` added to its path.
+///
+/// # Errors
+/// The request fails, the status is not 200, or the content is longer than `bytes_max`.
+pub async fn get(
+    url: &HttpUrl,
+    tls: Option<&Endpoint>,
+    suffix: &str,
+    bytes_max: usize,
+) -> Result<Vec<u8>, String> {
+    let request = request(Method::GET, url, &format!("{}{suffix}", url.path), tls)?;
+    send(request, bytes_max).await
+}
+
+/// Posts `body` to `url` and returns the response body.
+///
+/// # Errors
+/// As [`get`].
+pub async fn post(
+    url: &HttpUrl,
+    content_type: &str,
+    body: Vec<u8>,
+    bytes_max: usize,
+) -> Result<Vec<u8>, String> {
+    let request = request(Method::POST, url, url.path.trim_end_matches('/'), None)?;
+    send(request.header(CONTENT_TYPE, content_type).body(body), bytes_max).await
+}
+
+fn tls_config(url: &HttpUrl, tls: Option<&Endpoint>) -> Result<ClientConfig, String> {
+    match tls.map_or_else(|| SYSTEM_TLS.as_ref(), Ok) {
+        Ok(tls) if tls.options.ocsp_peer.verify => Err("unable to register OCSP verification".into()),
+        Ok(tls) => tls
+            .material()
+            .http
+            .clone()
+            .ok_or_else(|| "this tls block cannot be used for outbound connections".into()),
+        Err(reason) if url.tls => Err(reason.clone()),
+        // Plain HTTP must work on a system without root certificates.
+        Err(_) => {
+            let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+            let builder = builder
+                .with_safe_default_protocol_versions()
+                .map_err(|error| error.to_string())?;
+            Ok(builder
+                .with_root_certificates(RootCertStore::empty())
+                .with_no_client_auth())
+        }
+    }
+}
+
+/// Each request has its own client, so that no pooled connection outlives the certificates that it was made with.
+fn request(
+    method: Method,
+    url: &HttpUrl,
+    path: &str,
+    tls: Option<&Endpoint>,
+) -> Result<RequestBuilder, String> {
+    let client = Client::builder()
+        .tls_backend_preconfigured(tls_config(url, tls)?)
+        .proxy(Proxy::custom(|url| PROXIES.select(url)))
+        .redirect(Policy::limited(REDIRECTS_MAX))
+        .referer(false)
+        .user_agent("natterjack")
+        .build();
+    let scheme = if url.tls { "https" } else { "http" };
+    let target = format!("{scheme}://{}{path}", url.address());
+    let request = client.map_err(cause)?.request(method, target);
+    Ok(
+        match url
+            .login
+            .as_ref()
+            .and_then(|login| login.expose().split_once(':'))
+        {
+            Some((user, password)) => request.basic_auth(user, Some(password)),
+            None => request,
+        },
+    )
+}
+
+async fn send(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, String> {
+    let mut response = request.send().await.map_err(cause)?;
+    if response.status() != StatusCode::OK {
+        return Err(response.status().to_string());
+    }
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(cause)? {
+        if body.len() + chunk.len() > bytes_max {
+            return Err("response too long".into());
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
+}
+
+/// The innermost cause; reqwest's own text says only that the request failed.
+fn cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut cause: &dyn Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}

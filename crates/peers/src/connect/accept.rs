@@ -1,0 +1,156 @@
+//! The accepting side of a raft channel: a gRPC server for a single streaming call, which starts with the caller's
+//! `Hello`.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper::{Request as HttpRequest, Response as HttpResponse};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use natterjack_broker::link::raft_channel::{HANDSHAKE_TIMEOUT, Identity};
+use natterjack_broker::login::unauthenticated::Slot;
+use natterjack_raft::member::Channel;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::server::{Grpc, StreamingService};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::upgrade::bind_identity;
+use crate::Peers;
+use crate::channel::RaftChannel;
+use crate::frames::{self, Frame, FrameCodec, Item, MESSAGE_BYTES_MAX};
+use crate::session::{Role, Session};
+
+/// How the connecting server has authenticated.
+#[derive(Debug)]
+pub(crate) enum Caller {
+    /// It logged in as a route or gateway, or connected through a tunnel.
+    LoggedIn(Identity),
+    /// It used the [legacy](super::legacy) handshake, and counts as an unauthenticated connection until it is admitted.
+    Legacy(Slot),
+}
+
+/// Serves the channel on `stream` until it ends. `label` names the caller in the log.
+pub(crate) async fn serve<S>(peers: Arc<Peers>, stream: S, label: String, caller: Caller)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (identity, unauthenticated_slot) = match caller {
+        Caller::LoggedIn(identity) => (Some(identity), None),
+        Caller::Legacy(slot) => (None, Some(slot)),
+    };
+    let ping_timeout = frames::PING_TIMEOUT.max(peers.local.election_timeout);
+    let (opened, mut channels) = mpsc::channel(1);
+    let acceptor = Acceptor {
+        peers,
+        label: label.clone(),
+        identity,
+        opened,
+    };
+    let service = service_fn(move |request| acceptor.clone().handle_request(request));
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.timer(TokioTimer::new())
+        .initial_stream_window_size(frames::WINDOW_BYTES)
+        .initial_connection_window_size(frames::WINDOW_BYTES)
+        .max_concurrent_streams(1)
+        .max_frame_size(frames::HTTP_FRAME_BYTES)
+        .keep_alive_interval(frames::PING_INTERVAL)
+        .keep_alive_timeout(ping_timeout);
+    let connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let label = &label;
+    let channel = async move {
+        let opened = timeout(HANDSHAKE_TIMEOUT, channels.recv()).await;
+        drop((channels, unauthenticated_slot));
+        match opened {
+            Ok(Some(channel)) => RaftChannel::run(channel).await,
+            _ => tracing::debug!("{label} - No raft channel was opened"),
+        }
+    };
+    tokio::select! {
+        ended = connection => if let Err(error) = ended {
+            tracing::debug!("{label} - Raft channel closed: {error}");
+        },
+        () = channel => {}
+    }
+}
+
+type Frames = BoxStream<'static, Result<Frame, Status>>;
+
+/// Handles the gRPC call that opens the channel.
+#[derive(Clone)]
+struct Acceptor {
+    peers: Arc<Peers>,
+    label: String,
+    /// `None` for the legacy handshake.
+    identity: Option<Identity>,
+    opened: mpsc::Sender<RaftChannel>,
+}
+
+/// The gRPC service that opens one kind of channel.
+struct OpenChannel(Acceptor, Channel);
+
+impl Acceptor {
+    async fn handle_request(self, request: HttpRequest<Incoming>) -> Result<HttpResponse<Body>, Infallible> {
+        let mut kinds = [Channel::Quick, Channel::Bulk].into_iter();
+        let Some(kind) = kinds.find(|kind| frames::path(*kind) == request.uri().path()) else {
+            return Ok(Status::unimplemented("no such call").into_http());
+        };
+        let mut grpc = Grpc::new(FrameCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(grpc.streaming(OpenChannel(self, kind), request).await)
+    }
+
+    async fn handshake(
+        self,
+        kind: Channel,
+        request: Request<Streaming<Frame>>,
+    ) -> Result<Response<Frames>, Status> {
+        let unauthenticated = || Status::unauthenticated("Authorization Violation");
+        if self.identity.is_none() && !self.peers.passes_legacy_login(request.metadata()) {
+            return Err(unauthenticated());
+        }
+        let mut frames = request.into_inner();
+        let first = frames.message().await?.and_then(|frame| frame.item);
+        let Some(Item::Hello(hello)) = first else {
+            return Err(Status::invalid_argument("a caller must identify itself first"));
+        };
+        let (identity, role) = match self.identity {
+            Some(identity) => (identity, Role::Accepted),
+            None => (
+                self.peers.legacy_caller(&hello).ok_or_else(unauthenticated)?,
+                Role::LegacyAccepted,
+            ),
+        };
+        let permit = self.opened.try_reserve();
+        let permit = permit.map_err(|_| Status::already_exists("the connection has a channel"))?;
+        let (session, outgoing) = Session::new(role);
+        session.try_send(Item::Hello(self.peers.hello()));
+        let hello = bind_identity(&identity, hello).map_err(Status::permission_denied)?;
+        let channel = RaftChannel::register(&self.peers, &hello, kind, session, frames);
+        permit.send(channel.map_err(Status::permission_denied)?);
+        Ok(Response::new(outgoing.map(Ok).boxed()))
+    }
+}
+
+impl StreamingService<Frame> for OpenChannel {
+    type Response = Frame;
+    type ResponseStream = Frames;
+    type Future = BoxFuture<'static, Result<Response<Frames>, Status>>;
+
+    fn call(&mut self, request: Request<Streaming<Frame>>) -> Self::Future {
+        let Self(acceptor, kind) = self;
+        let label = acceptor.label.clone();
+        let log = move |status: &Status| {
+            tracing::debug!("{label} - Raft channel refused: {}", status.message());
+        };
+        let handshake = acceptor.clone().handshake(*kind, request);
+        handshake.map(move |handshake| handshake.inspect_err(log)).boxed()
+    }
+}

@@ -1,0 +1,8 @@
+//! Opens and accepts raft channels: over routes, gateways and the legacy handshake.
+
+pub(crate) mod accept;
+pub(crate) mod client;
+pub(crate) mod dial;
+pub(crate) mod legacy;
+pub(crate) mod paths;
+mod upgrade;

@@ -1,0 +1,242 @@
+//! The `import` and `export` commands, which migrate streams between a nats-server store and a Natterjack store while
+//! neither is in use. This file has their command line, and the embedded JetStream that they run without a listener and
+//! with all streams suspended.
+
+mod copies;
+mod export;
+mod import;
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use natterjack_broker::broker::Broker;
+use natterjack_config::Flags;
+use natterjack_config::options::{Account, Options, Sync};
+use natterjack_jetstream::meta::Meta;
+use natterjack_jetstream_server::{Host, storage};
+use natterjack_net::format::format_count;
+use natterjack_store::{Disk, OsDisk};
+use tokio::task::spawn_blocking;
+
+use crate::configuration::options;
+use crate::run::{print_stderr, print_stdout};
+use crate::server::GIT_COMMIT;
+use crate::tools::fsck;
+
+/// Exit status: everything was migrated.
+const CLEAN: u8 = 0;
+/// Exit status: something is missing, and the report names it.
+const DAMAGED: u8 = 1;
+/// Exit status: nothing was migrated.
+const FAILED: u8 = 2;
+
+const SYNC_INTERVAL_NS: u64 = 1_000_000_000;
+
+/// The parsed command line of either command.
+#[derive(Debug, PartialEq, Eq)]
+struct Args {
+    from: String,
+    /// For `import`: the stores of the cluster's other servers.
+    more_sources: Vec<String>,
+    to: String,
+    config: Option<String>,
+}
+
+/// The text that a command prints.
+#[derive(Debug, Default)]
+struct Report {
+    text: String,
+    is_damaged: bool,
+}
+
+impl Report {
+    fn line(&mut self, line: impl std::fmt::Display) {
+        let _infallible = writeln!(self.text, "{line}");
+    }
+
+    /// Adds a line about missing data, which sets the exit status to [`DAMAGED`].
+    fn damage(&mut self, line: impl std::fmt::Display) {
+        self.is_damaged = true;
+        self.line(format_args!("  {line}"));
+    }
+}
+
+fn parse(command: &str, args: &[String]) -> Result<Args, String> {
+    let (mut from, mut to, mut config) = (None, None, None);
+    let (mut args, mut more_sources) = (args.iter(), Vec::new());
+    while let Some(arg) = args.next() {
+        let flag = arg.strip_prefix('-').map(|flag| flag.trim_start_matches('-'));
+        let slot = match flag {
+            Some("to") => &mut to,
+            Some("c" | "config") => &mut config,
+            None if from.is_none() => {
+                from = Some(arg.clone());
+                continue;
+            }
+            None if command == "import" => {
+                more_sources.push(arg.clone());
+                continue;
+            }
+            _ => return Err(format!("{command}: unexpected argument {arg:?}")),
+        };
+        *slot = args.next().cloned();
+        if slot.is_none() {
+            return Err(format!("{command}: {arg} needs a value"));
+        }
+    }
+    match (from, to) {
+        (Some(from), Some(to)) => Ok(Args {
+            from,
+            more_sources,
+            to,
+            config,
+        }),
+        _ => Err(format!(
+            "{command}: needs a source directory, and a target directory after --to"
+        )),
+    }
+}
+
+/// Runs `import` or `export` if `args` start with one of them.
+pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
+    let (name, rest) = args.split_first()?;
+    let is_import = match name.as_str() {
+        "import" => true,
+        "export" => false,
+        _ => return None,
+    };
+    let result = parse(name, rest).and_then(|parsed| {
+        let options = options(&Flags::with_config(parsed.config.clone()), false)?;
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        runtime.block_on(async {
+            if is_import {
+                import::run(&parsed, options).await
+            } else {
+                export::run(&parsed, options).await
+            }
+        })
+    });
+    Some(match result {
+        Ok(report) => {
+            print_stdout(report.text.trim_end());
+            ExitCode::from(if report.is_damaged { DAMAGED } else { CLEAN })
+        }
+        Err(text) => {
+            print_stderr(&format!(
+                "{name}: {}",
+                text.trim_start_matches(&format!("{name}: "))
+            ));
+            ExitCode::from(FAILED)
+        }
+    })
+}
+
+/// The `store_dir` setting that corresponds to the store in `dir`.
+fn store_dir(dir: &str) -> PathBuf {
+    let dir = Path::new(dir);
+    match dir.parent() {
+        Some(parent) if dir.ends_with("jetstream") && dir.join("journal").is_dir() => parent.to_owned(),
+        _ => dir.to_owned(),
+    }
+}
+
+/// Reads the catalog of the store under `dir`. It is empty if the store does not exist yet.
+fn read_catalog(dir: &Path, options: &Options) -> Result<Meta, String> {
+    let root = dir.join("jetstream");
+    if !root.join("journal").is_dir() {
+        return Ok(Meta::default());
+    }
+    if fsck::is_in_use(&root) {
+        return Err(format!("{} is in use by a server: stop it first", root.display()));
+    }
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    let encryption = storage::encryption(options);
+    let (catalog, strays) =
+        fsck::read_catalog(&disk, &root, encryption.as_ref()).map_err(|error| error.to_string())?;
+    if let Some(line) = strays.first() {
+        return Err(format!("{line}: start natterjack-server on it once"));
+    }
+    Ok(catalog)
+}
+
+/// Creates a server with these accounts and with its store in `dir`, without starting it.
+fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc<Host>, String> {
+    options.jetstream.enabled = true;
+    options.jetstream.store_dir = Some(dir.display().to_string());
+    // No client waits for an ack, so sync only periodically and at the end.
+    options.jetstream.sync = Sync::Interval(SYNC_INTERVAL_NS);
+    options.accounts = accounts
+        .into_iter()
+        .map(|name| Account {
+            name,
+            ..Account::default()
+        })
+        .collect();
+    Broker::new(options, GIT_COMMIT).map(Host::new)
+}
+
+/// Starts JetStream in `dir`. It is disabled for all `accounts`, so that their streams stay suspended and lose no
+/// messages.
+async fn start_host(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Host>, String> {
+    let host = new_host(dir, options, accounts)?;
+    let starting = Arc::clone(&host);
+    let started = spawn_blocking(move || starting.start()).await;
+    started.map_err(|error| error.to_string())??;
+    Ok(host)
+}
+
+/// Formats a count with its noun in the singular or plural.
+fn plural(n: u64, noun: &str) -> String {
+    format!("{} {noun}{}", format_count(n), if n == 1 { "" } else { "s" })
+}
+
+/// The report line for a stream that had `before` replicas and now has one.
+fn replicas_notice(before: i64) -> String {
+    format!("  has 1 replica, {before} before: edit it once the cluster runs")
+}
+
+/// A stream's name for the report, with its account unless that is the global account.
+fn display_name(account: &str, stream: &str) -> String {
+    if account == natterjack_broker::account::GLOBAL_ACCOUNT {
+        stream.to_owned()
+    } else {
+        format!("{account} > {stream}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_lines_are_parsed() {
+        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let parsed = parse("import", &words("/old --to /new -c f.conf")).unwrap();
+        assert_eq!((parsed.from.as_str(), parsed.to.as_str()), ("/old", "/new"));
+        assert_eq!(parsed.config.as_deref(), Some("f.conf"));
+        assert_eq!(
+            parse("import", &words("/a /b /c --to /new"))
+                .unwrap()
+                .more_sources,
+            ["/b", "/c"]
+        );
+        assert!(parse("export", &words("/a /b --to /new")).is_err());
+        for (line, expected) in [
+            (
+                "/old",
+                "import: needs a source directory, and a target directory after --to",
+            ),
+            ("/old --to", "import: --to needs a value"),
+            (
+                "/old /new",
+                "import: needs a source directory, and a target directory after --to",
+            ),
+            ("/old --force", "import: unexpected argument \"--force\""),
+        ] {
+            assert_eq!(parse("import", &words(line)), Err(expected.to_owned()), "{line}");
+        }
+    }
+}

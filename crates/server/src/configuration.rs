@@ -1,12 +1,35 @@
-//! Reads the configuration file with its includes, and applies the command line flags on top. `natterjack-config`
-//! defines the keys.
+//! Reads the configuration with its includes, and applies the flags on top. `natterjack-config` defines the keys.
 
 use natterjack_broker::operator;
 use natterjack_conf::{Source, decode, include_path};
-use natterjack_config::{Flags, Options, Settings};
+use natterjack_config::{Flags, Settings};
 use natterjack_net::files::read_bytes;
+use natterjack_net::tls::LoadedTls;
 
-use crate::run::print_stderr;
+use crate::command_line::print_stderr;
+use crate::error::Cause;
+
+/// The file name that errors give for an embedded server's configuration text.
+const INLINE_NAME: &str = "<embedded>";
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    /// The configuration file, or a certificate or account file that it names, cannot be used.
+    #[error(transparent)]
+    File(Cause),
+    /// One line for each invalid key or flag.
+    #[error("{}", .0.join("\n"))]
+    Invalid(Vec<String>),
+    /// The settings are valid one by one, but not together.
+    #[error(transparent)]
+    Inconsistent(#[from] natterjack_config::StartError),
+}
+
+impl ConfigError {
+    fn file(cause: impl Into<Cause>) -> Self {
+        Self::File(cause.into())
+    }
+}
 
 /// Resolves includes and variables from the local file system and environment.
 struct LocalSource;
@@ -14,7 +37,7 @@ struct LocalSource;
 impl Source for LocalSource {
     fn include(&mut self, from: &str, path: &str) -> Result<(String, String), String> {
         let path = include_path(from, path);
-        let text = read(&path)?;
+        let text = read(&path).map_err(|error| error.to_string())?;
         Ok((path, text))
     }
 
@@ -23,53 +46,104 @@ impl Source for LocalSource {
     }
 }
 
-fn read(path: &str) -> Result<String, String> {
-    Ok(decode(&read_bytes(path)?))
+fn read(path: &str) -> Result<String, ConfigError> {
+    Ok(decode(&read_bytes(path).map_err(ConfigError::file)?))
 }
 
-/// Lists every option with its value and the source of that value.
-///
-/// # Errors
-/// The file cannot be read.
-pub(crate) fn explain(flags: &Flags) -> Result<String, String> {
-    let file = flags.config.as_deref().unwrap_or_default();
-    let text = if file.is_empty() {
-        String::new()
-    } else {
-        read(file)?
-    };
-    natterjack_config::explain(&text, file, &mut LocalSource, flags)
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Warnings, such as those about deprecated keys, go to standard error.
+    CommandLine,
+    /// Warnings are errors.
+    Strict,
+    /// Warnings are logged, and clients connect to a free loopback port unless another is configured.
+    Embedded,
 }
 
-/// Returns only the options of [`settings`].
-///
-/// # Errors
-/// All configuration errors, one per line.
-pub(crate) fn options(flags: &Flags, strict: bool) -> Result<Options, String> {
-    settings(flags, strict).map(|settings| settings.options)
+/// The origin of a server's settings, kept so that a reload reads the same again.
+#[derive(Debug)]
+pub(crate) struct ConfigSource {
+    flags: Flags,
+    /// The configuration, if there is no file.
+    text: Option<String>,
+    mode: Mode,
 }
 
-/// Loads all settings: flags override the file, which overrides the defaults. With `strict`, deprecated keys are
-/// errors; otherwise they are printed as warnings.
-///
-/// # Errors
-/// All configuration errors, one per line.
-pub(crate) fn settings(flags: &Flags, strict: bool) -> Result<Settings, String> {
-    let mut settings = Settings::default();
-    if let Some(file) = &flags.config {
-        let text = read(file)?;
-        let warnings = settings
-            .load(&text, file, &mut LocalSource)
-            .map_err(|lines| lines.join("\n"))?;
-        if strict && !warnings.is_empty() {
-            return Err(warnings.join("\n"));
-        }
-        for warning in &warnings {
-            print_stderr(warning);
+impl ConfigSource {
+    pub(crate) const fn command_line(flags: Flags) -> Self {
+        Self {
+            flags,
+            text: None,
+            mode: Mode::CommandLine,
         }
     }
-    flags.apply_to(&mut settings)?;
-    operator::load_accounts(&mut settings)?;
-    settings.check().map_err(|e| e.to_string())?;
-    Ok(settings)
+
+    pub(crate) const fn embedded(flags: Flags, text: Option<String>) -> Self {
+        Self {
+            flags,
+            text,
+            mode: Mode::Embedded,
+        }
+    }
+
+    pub(crate) fn strict(self) -> Self {
+        Self {
+            mode: Mode::Strict,
+            ..self
+        }
+    }
+
+    pub(crate) const fn has_file(&self) -> bool {
+        self.flags.config.is_some()
+    }
+
+    /// Lists every option with its value and the source of that value.
+    pub(crate) fn explain(&self) -> Result<String, ConfigError> {
+        let file = self.flags.config.as_deref().unwrap_or_default();
+        let text = if file.is_empty() {
+            String::new()
+        } else {
+            read(file)?
+        };
+        natterjack_config::explain(&text, file, &mut LocalSource, &self.flags)
+            .map_err(|line| ConfigError::Invalid(vec![line]))
+    }
+
+    /// Loads the settings and the certificates that they name.
+    pub(crate) fn load(&self) -> Result<(Settings, LoadedTls), ConfigError> {
+        let settings = self.settings()?;
+        let tls = LoadedTls::new(&settings).map_err(ConfigError::file)?;
+        Ok((settings, tls))
+    }
+
+    /// Loads the settings: flags override the file, which overrides the defaults.
+    pub(crate) fn settings(&self) -> Result<Settings, ConfigError> {
+        let mut settings = Settings::default();
+        if self.mode == Mode::Embedded {
+            (settings.options.host, settings.options.port) = ("127.0.0.1".into(), -1);
+        }
+        match (&self.flags.config, &self.text) {
+            (Some(file), _) => self.parse(&mut settings, &read(file)?, file)?,
+            (None, Some(text)) => self.parse(&mut settings, text, INLINE_NAME)?,
+            (None, None) => {}
+        }
+        self.flags
+            .apply_to(&mut settings)
+            .map_err(|line| ConfigError::Invalid(vec![line]))?;
+        operator::load_accounts(&mut settings).map_err(ConfigError::file)?;
+        settings.check()?;
+        Ok(settings)
+    }
+
+    fn parse(&self, settings: &mut Settings, text: &str, file: &str) -> Result<(), ConfigError> {
+        let warnings = settings
+            .load(text, file, &mut LocalSource)
+            .map_err(ConfigError::Invalid)?;
+        match self.mode {
+            Mode::Strict if !warnings.is_empty() => return Err(ConfigError::Invalid(warnings)),
+            Mode::Embedded => warnings.iter().for_each(|line| tracing::warn!("{line}")),
+            Mode::CommandLine | Mode::Strict => warnings.iter().for_each(|line| print_stderr(line)),
+        }
+        Ok(())
+    }
 }

@@ -20,52 +20,77 @@ use natterjack_frontend::mqtt;
 use natterjack_net::tls::{ClientTls, LoadedTls};
 use natterjack_net::{clock, log};
 
-use crate::configuration::settings;
+use crate::configuration::ConfigError;
+use crate::error::Cause;
 use crate::process::ports;
 use crate::server::Server;
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReloadError {
+    #[error("can only reload config when a file is provided using -c or --config")]
+    NoFile,
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("config reload not supported for {0}: a restart is required")]
+    BlockChanged(&'static str),
+    /// An option that needs a restart has changed.
+    #[error(transparent)]
+    Unsupported(Cause),
+    /// A certificate, its OCSP status or the log's destination cannot be used.
+    #[error(transparent)]
+    Resource(Cause),
+}
+
+fn unsupported(cause: impl Into<Cause>) -> ReloadError {
+    ReloadError::Unsupported(cause.into())
+}
+
+fn resource(cause: impl Into<Cause>) -> ReloadError {
+    ReloadError::Resource(cause.into())
+}
+
 /// Reloads the configuration from the flags and the file, and logs the outcome.
-///
-/// # Errors
-/// The reason that was logged.
-pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), ReloadError> {
     let _guard = server.broker.reload_lock.lock().await;
     match apply(server).await {
         Ok(digest) => {
             tracing::info!("Reloaded server configuration ({digest})");
             Ok(())
         }
-        Err(text) => {
-            tracing::error!("Failed to reload server configuration: {text}");
-            Err(text)
+        Err(error) => {
+            tracing::error!("Failed to reload server configuration: {error}");
+            Err(error)
         }
     }
 }
 
-async fn apply(server: &Arc<Server>) -> Result<String, String> {
+async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let broker = &server.broker;
-    let flags = &server.flags;
-    if flags.config.is_none() {
-        return Err("can only reload config when a file is provided using -c or --config".into());
+    if !server.config_source.has_file() {
+        return Err(ReloadError::NoFile);
     }
-    let mut updated = settings(flags, false)?;
+    let mut updated = server.config_source.settings()?;
     operator::retain_fetched_accounts(broker, &mut updated);
-    let tls = LoadedTls::new(&updated)?;
-    let staplers = ocsp::staple::enable(&updated.options, &tls).await?;
+    let tls = LoadedTls::new(&updated).map_err(resource)?;
+    let staplers = ocsp::staple::enable(&updated.options, &tls)
+        .await
+        .map_err(resource)?;
     let cluster = updated.cluster.clone();
     check_links(broker, &mut updated)?;
     let gateway_block = updated.gateways.take();
     let leafnodes = updated.leafnodes.take().unwrap_or_default();
     let leafs = broker.leafnodes.get();
-    let hubs = leafs.map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))?;
+    let hubs = leafs
+        .map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))
+        .map_err(unsupported)?;
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
     let resolver = updated.operators.resolver;
     let (mqtt, updated) = (updated.mqtt, updated.options);
     let previous = broker.config.load_full();
-    let mut lines = changes(&previous.options, &updated).map_err(|e| e.to_string())?;
-    operator::check_reload(broker, trust.as_deref(), resolver.as_ref())?;
-    lines.extend(previous.mqtt.changes(&mqtt).map_err(|e| e.to_string())?);
+    let mut lines = changes(&previous.options, &updated).map_err(unsupported)?;
+    operator::check_reload(broker, trust.as_deref(), resolver.as_ref()).map_err(unsupported)?;
+    lines.extend(previous.mqtt.changes(&mqtt).map_err(unsupported)?);
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
     lines.extend(previous.logins.changes(&logins));
     lines.extend(previous.presentation.changes(&presentation));
@@ -117,9 +142,9 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
 }
 
 /// Opens the log's new destination, which may block.
-async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(), String> {
+async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(), ReloadError> {
     let configured = tokio::task::spawn_blocking(move || log::configure(&logging, &presentation));
-    configured.await.map_err(|e| e.to_string())?
+    configured.await.map_err(resource)?.map_err(resource)
 }
 
 /// Logs the warnings of `tls`, installs its OCSP verifiers, and applies the resolver's TLS block. Must be called before
@@ -131,21 +156,25 @@ pub(crate) fn prepare_tls(broker: &Arc<Broker>, tls: &LoadedTls) {
 }
 
 /// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.
-fn check_links(broker: &Broker, updated: &mut Settings) -> Result<(), String> {
+fn check_links(broker: &Broker, updated: &mut Settings) -> Result<(), ReloadError> {
     if !is_same_cluster(broker, updated) {
-        return Err("config reload not supported for cluster: a restart is required".into());
+        return Err(ReloadError::BlockChanged("cluster"));
     }
     if !is_same_websocket(broker, updated) {
-        return Err("config reload not supported for websocket: a restart is required".into());
+        return Err(ReloadError::BlockChanged("websocket"));
     }
     let previous = broker.gateways.get().map(|gateways| &gateways.options);
-    Gateways::check_reload(previous, updated.gateways.as_ref()).map_err(|e| e.to_string())
+    Gateways::check_reload(previous, updated.gateways.as_ref()).map_err(unsupported)
 }
 
 /// Log lines for the TLS changes, which may also change the authentication timeout.
-fn tls_changes(previous: &ActiveConfig, options: &Options, tls: &ClientTls) -> Result<Vec<String>, String> {
+fn tls_changes(
+    previous: &ActiveConfig,
+    options: &Options,
+    tls: &ClientTls,
+) -> Result<Vec<String>, ReloadError> {
     let changes = previous.tls.encryption.changes(&tls.encryption);
-    let mut lines = changes.map_err(|e| e.to_string())?;
+    let mut lines = changes.map_err(unsupported)?;
     let timeout = auth_timeout_ns(options, tls);
     let is_configured = options.authorization.timeout_ns != previous.options.authorization.timeout_ns;
     if timeout != previous.auth_timeout_ns() && !is_configured {

@@ -6,13 +6,15 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use natterjack_broker::broker::Broker;
-use natterjack_config::{Flags, Options};
+use natterjack_config::Options;
 use natterjack_frontend::mqtt::Mqtt;
 use natterjack_jetstream_server::{Host, JetStream};
 use natterjack_jsapi::GoTime;
 use natterjack_net::clock;
 use parking_lot::Mutex;
 
+use crate::configuration::ConfigSource;
+use crate::error::StartError;
 use crate::monitor::cpu::Cpu;
 
 /// The commit that this server was built from, or `unknown`.
@@ -24,8 +26,7 @@ pub(crate) struct Server {
     pub(crate) jetstream_host: Arc<Host>,
     /// MQTT, if it is enabled.
     pub(crate) mqtt: OnceLock<Arc<Mqtt>>,
-    /// The command line flags, kept for reloads.
-    pub(crate) flags: Flags,
+    pub(crate) config_source: ConfigSource,
     /// When the configuration was last loaded.
     pub(crate) config_time: ArcSwap<GoTime>,
     /// Address of the monitoring listener.
@@ -37,19 +38,23 @@ pub(crate) struct Server {
 
 impl Server {
     /// Creates the server's state, without starting any task.
-    pub(crate) fn new(options: Options, flags: Flags) -> Result<Arc<Self>, String> {
-        let broker = Broker::new(options, GIT_COMMIT)?;
+    pub(crate) fn new(options: Options, config_source: ConfigSource) -> Result<Arc<Self>, StartError> {
+        let broker = Broker::new(options, GIT_COMMIT).map_err(StartError::config)?;
         Ok(Arc::new(Self {
             jetstream_host: Host::new(Arc::clone(&broker)),
             broker,
             mqtt: OnceLock::new(),
-            flags,
+            config_source,
             config_time: ArcSwap::from_pointee(clock::wall()),
             monitoring: OnceLock::new(),
             http_requests: Mutex::default(),
             cpu: Cpu::default(),
         }))
     }
+
+    /// Frees a server whose tasks have all ended, in a process that goes on. Its parts refer to each other, so
+    /// dropping it is not enough.
+    pub(crate) fn release(&self) {}
 
     /// JetStream, if it is enabled.
     pub(crate) fn jetstream(&self) -> Option<Arc<JetStream>> {

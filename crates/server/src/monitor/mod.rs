@@ -81,30 +81,29 @@ enum Page {
     Redirect(&'static str),
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("Can't start monitoring: TLS cert and key required for HTTPS")]
+    NoCertificate,
+    #[error("Can't start monitoring: can't specify both HTTP ({http}) and HTTPs ({https}) ports")]
+    BothPorts { http: i32, https: i32 },
+    #[error("Can't start monitoring: can't listen to the monitor port: {0}")]
+    Listen(crate::error::Cause),
+}
+
 /// Opens the monitoring port, if one is configured.
-///
-/// # Errors
-/// Returns the message to log.
-pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
+pub(crate) fn start(server: &Arc<Server>) -> Result<(), StartError> {
     let (http, config) = (server.broker.options.http_port, server.broker.config.load_full());
     let https = config.tls.encryption.https_port;
-    let refused = |reason: String| Err(format!("Can't start monitoring: {reason}"));
     let (scheme, port) = match (http, https) {
         (0, 0) => return Ok(()),
         (port, 0) => ("http", port),
-        (0, _) if config.client_tls().is_none() => {
-            return refused("TLS cert and key required for HTTPS".into());
-        }
+        (0, _) if config.client_tls().is_none() => return Err(StartError::NoCertificate),
         (0, port) => ("https", port),
-        _ => {
-            return refused(format!(
-                "can't specify both HTTP ({http}) and HTTPs ({https}) ports"
-            ));
-        }
+        _ => return Err(StartError::BothPorts { http, https }),
     };
     let host = host(&server.broker);
-    let listener = listen::bind("Monitor", host, port)
-        .map_err(|e| format!("Can't start monitoring: can't listen to the monitor port: {e}"))?;
+    let listener = listen::bind("Monitor", host, port).map_err(|error| StartError::Listen(error.into()))?;
     let _already_set = server.monitoring.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Starting {scheme} monitor on {address}");

@@ -2,6 +2,7 @@
 
 pub(crate) mod lame_duck;
 pub(crate) mod ports;
+pub(crate) mod run;
 pub(crate) mod service_manager;
 pub(crate) mod shutdown;
 pub(crate) mod signal;

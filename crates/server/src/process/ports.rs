@@ -1,18 +1,24 @@
 //! The PID file and the ports file.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use natterjack_net::files::file_error;
 
 use crate::server::Server;
 
+/// A file that cannot be written, worded as Go words it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    #[error("open {path}: {reason}", path = .0.display(), reason = file_error(.1))]
+    Pid(PathBuf, io::Error),
+    #[error("Error writing ports file ({path}): open {path}: {reason}", path = .0.display(), reason = file_error(.1))]
+    Ports(PathBuf, io::Error),
+}
+
 /// Writes the process id, without a newline, since some readers do not trim it.
-///
-/// # Errors
-/// The I/O error, formatted as Go does.
-pub(crate) fn write_pid(path: &str) -> Result<(), String> {
-    std::fs::write(path, std::process::id().to_string())
-        .map_err(|error| format!("open {path}: {}", file_error(&error)))
+pub(crate) fn write_pid(path: &str) -> Result<(), WriteError> {
+    std::fs::write(path, std::process::id().to_string()).map_err(|error| WriteError::Pid(path.into(), error))
 }
 
 fn path(folder: &str) -> PathBuf {
@@ -30,10 +36,7 @@ pub(crate) fn remove_ports(folder: &str) {
 }
 
 /// Writes the listener URLs to `<folder>/<program>_<pid>.ports`.
-///
-/// # Errors
-/// The I/O error, formatted as Go does.
-pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
+pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), WriteError> {
     let broker = &server.broker;
     let path = path(folder);
     let mut ports = serde_json::Map::new();
@@ -80,8 +83,5 @@ pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
     let temp_path = path.with_extension("ports.new");
     std::fs::write(&temp_path, serde_json::Value::Object(ports).to_string())
         .and_then(|()| std::fs::rename(&temp_path, &path))
-        .map_err(|error| {
-            let (path, reason) = (path.display(), file_error(&error));
-            format!("Error writing ports file ({path}): open {path}: {reason}")
-        })
+        .map_err(|error| WriteError::Ports(path, error))
 }

@@ -52,15 +52,20 @@ impl Signals {
     ///
     /// # Errors
     /// A handler cannot be installed.
-    pub(crate) fn new(shutdown_requested: Arc<Notify>) -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Ok(Self {
-            shutdown_requested,
+            shutdown_requested: Arc::default(),
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
             usr1: signal(SignalKind::user_defined1())?,
             usr2: signal(SignalKind::user_defined2())?,
         })
+    }
+
+    /// Treats a notification of `requested` as an interrupt.
+    pub(crate) fn stop_on(&mut self, requested: Arc<Notify>) {
+        self.shutdown_requested = requested;
     }
 
     /// Waits for the next signal and logs it.
@@ -78,12 +83,27 @@ impl Signals {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    #[error("unknown signal \"{0}\"")]
+    UnknownSignal(String),
+    #[error("invalid pid: {0}")]
+    InvalidPid(String),
+    #[error("{0}: {1}")]
+    PidFile(String, io::Error),
+    #[error("unable to resolve pid, try providing one")]
+    Unresolved,
+    #[error("no {0} processes running")]
+    NoProcess(String),
+    #[error("multiple {name} processes running:\n{}", pids.join("\n"))]
+    Ambiguous { name: String, pids: Vec<String> },
+    #[error(transparent)]
+    Kill(#[from] rustix::io::Errno),
+}
+
 /// Sends the signal `name` to `target`, a process id or a PID file. An empty target means the only other process with
 /// this program's name; `12*` means all such processes whose ids start with 12.
-///
-/// # Errors
-/// A message for standard error.
-pub(crate) fn send(name: &str, target: &str) -> Result<(), String> {
+pub(crate) fn send(name: &str, target: &str) -> Result<(), SendError> {
     let signal = match name {
         "stop" => rustix::process::Signal::KILL,
         "quit" => rustix::process::Signal::INT,
@@ -91,39 +111,37 @@ pub(crate) fn send(name: &str, target: &str) -> Result<(), String> {
         "reopen" => rustix::process::Signal::USR1,
         "reload" => rustix::process::Signal::HUP,
         "ldm" => rustix::process::Signal::USR2,
-        _ => return Err(format!("unknown signal \"{name}\"")),
+        _ => return Err(SendError::UnknownSignal(name.to_owned())),
     };
     let send_one = |pid: i32| {
-        let pid = Pid::from_raw(pid.max(0)).ok_or_else(|| format!("invalid pid: {pid}"))?;
-        kill_process(pid, signal).map_err(|e| e.to_string())
+        let pid = Pid::from_raw(pid.max(0)).ok_or_else(|| SendError::InvalidPid(pid.to_string()))?;
+        Ok(kill_process(pid, signal)?)
     };
     // Signal all processes, even if one fails.
     let outcomes: Vec<_> = resolve(target)?.into_iter().map(send_one).collect();
     outcomes.into_iter().collect()
 }
 
-fn resolve(target: &str) -> Result<Vec<i32>, String> {
+fn resolve(target: &str) -> Result<Vec<i32>, SendError> {
     let prefix = target.strip_suffix('*');
     if prefix.is_none() && !target.is_empty() {
         if let Ok(pid) = target.parse() {
             return Ok(vec![pid]);
         }
-        let text = std::fs::read_to_string(target).map_err(|e| format!("{target}: {e}"))?;
+        let text = std::fs::read_to_string(target).map_err(|e| SendError::PidFile(target.to_owned(), e))?;
         let pid = text.trim().parse();
-        return Ok(vec![pid.map_err(|_| format!("invalid pid: {}", text.trim()))?]);
+        return Ok(vec![
+            pid.map_err(|_| SendError::InvalidPid(text.trim().to_owned()))?,
+        ]);
     }
-    let (name, mut pids) =
-        processes_with_same_name().map_err(|_| "unable to resolve pid, try providing one")?;
+    let (name, mut pids) = processes_with_same_name().map_err(|_| SendError::Unresolved)?;
     pids.retain(|pid| pid.to_string().starts_with(prefix.unwrap_or_default()));
     match pids.len() {
-        0 => Err(format!("no {name} processes running")),
-        2.. if prefix.is_none() => {
-            let lines: Vec<String> = pids.iter().map(i32::to_string).collect();
-            Err(format!(
-                "multiple {name} processes running:\n{}",
-                lines.join("\n")
-            ))
-        }
+        0 => Err(SendError::NoProcess(name)),
+        2.. if prefix.is_none() => Err(SendError::Ambiguous {
+            name,
+            pids: pids.iter().map(i32::to_string).collect(),
+        }),
         _ => Ok(pids),
     }
 }

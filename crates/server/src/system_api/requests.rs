@@ -96,12 +96,12 @@ impl Requester<'_> {
     }
 
     /// Responds to an administrative request with its outcome.
-    fn send_outcome(&mut self, outcome: Result<(), String>) {
+    fn send_outcome(&mut self, outcome: Result<(), impl std::fmt::Display>) {
         let mut body = json!({"server": server_info(&self.dispatcher.broker)});
         match outcome {
             Ok(()) => self.send_compressed(&body),
-            Err(text) => {
-                body["error"] = json!({"code": 500, "description": text});
+            Err(error) => {
+                body["error"] = json!({"code": 500, "description": error.to_string()});
                 self.send(&body);
             }
         }

@@ -8,7 +8,7 @@ use natterjack_jetstream_server::migration::messages;
 use natterjack_jetstream_server::migration::nats_store::StreamDir;
 
 use super::{Report, display_name, plural};
-use crate::run::print_stderr;
+use crate::command_line::print_stderr;
 
 /// The copy of a stream to import.
 #[derive(Debug)]

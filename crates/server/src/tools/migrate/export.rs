@@ -16,14 +16,15 @@ use natterjack_jetstream_server::replicas::stored_replicas::StoredReplicas;
 use tokio::task::spawn_blocking;
 
 use super::{
-    Args, Report, display_name, new_host, plural, read_catalog, replicas_notice, start_host, store_dir,
+    Args, MigrateError, Report, display_name, new_host, plural, read_catalog, replicas_notice, start_host,
+    store_dir,
 };
 
 /// Bounds of the block size. nats-server frees disk space in whole blocks.
 const BLOCK_BYTES_MIN: usize = 32_000;
 const BLOCK_BYTES_MAX: usize = 8 << 20;
 
-pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String> {
+pub(super) async fn run(args: &Args, options: Options) -> Result<Report, MigrateError> {
     let from = store_dir(&args.from);
     let catalog = read_catalog(&from, &options)?;
     let accounts: BTreeSet<String> = catalog
@@ -32,14 +33,11 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
         .collect();
     let is_member = catalog.replicas().next().is_some();
     if accounts.is_empty() && !is_member {
-        return Err(format!("{} has no streams of Natterjack", from.display()));
+        return Err(MigrateError::NoStreams(from, "Natterjack"));
     }
     let to = Path::new(&args.to).join("jetstream");
     if let Some(pid) = nats_store::process_using(&to) {
-        return Err(format!(
-            "{} is in use by process {pid}: stop it first",
-            to.display()
-        ));
+        return Err(MigrateError::InUse(to, pid));
     }
     let streams = catalog.streams();
     check_no_conflict(
@@ -64,17 +62,12 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
 fn check_no_conflict<'a>(
     to: &Path,
     mut streams: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Result<(), String> {
+) -> Result<(), MigrateError> {
     let existing = streams.find_map(|(account, name)| {
         let folder = stream_path(to, account, name);
         folder.exists().then_some(folder)
     });
-    existing.map_or(Ok(()), |folder| {
-        Err(format!(
-            "{} exists already: nothing was exported",
-            folder.display()
-        ))
-    })
+    existing.map_or(Ok(()), |folder| Err(MigrateError::Exists(folder)))
 }
 
 /// An export in progress.
@@ -110,21 +103,23 @@ impl<'a> Export<'a> {
     }
 
     /// Writes the replicas in a cluster member's store, and reports what only other members may have.
-    async fn write_replicas(&mut self, from: &Path, options: Options) -> Result<(), String> {
+    async fn write_replicas(&mut self, from: &Path, options: Options) -> Result<(), MigrateError> {
         let host = new_host(from, options, Vec::new())?;
         let jetstream = spawn_blocking(move || JetStream::open(host)).await;
-        let jetstream = jetstream.map_err(|error| error.to_string())??;
+        let jetstream = jetstream
+            .map_err(MigrateError::jetstream)?
+            .map_err(MigrateError::jetstream)?;
         let reader = Arc::clone(&jetstream);
         let found = spawn_blocking(move || reader.read_replicas()).await;
         let result = match found.map_err(io::Error::other).flatten() {
             Ok(found) => self.write_found(found).await,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         jetstream.shut_down().await;
         result
     }
 
-    async fn write_found(&mut self, found: StoredReplicas) -> Result<(), String> {
+    async fn write_found(&mut self, found: StoredReplicas) -> Result<(), MigrateError> {
         let streams = found.local.iter();
         check_no_conflict(
             self.to,

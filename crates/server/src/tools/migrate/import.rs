@@ -15,12 +15,14 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use super::copies::{self, Chosen};
-use super::{Args, Report, display_name, plural, read_catalog, replicas_notice, start_host, store_dir};
-use crate::run::print_stderr;
+use super::{
+    Args, MigrateError, Report, display_name, plural, read_catalog, replicas_notice, start_host, store_dir,
+};
+use crate::command_line::print_stderr;
 
 const READ_AHEAD_BLOCKS: usize = 2;
 
-pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String> {
+pub(super) async fn run(args: &Args, options: Options) -> Result<Report, MigrateError> {
     let roots: Vec<PathBuf> = [&args.from]
         .into_iter()
         .chain(&args.more_sources)
@@ -31,17 +33,14 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
         let streams = nats_store::streams(root, &options);
         // A cluster member may have no replicas, but a mistyped path must not go unnoticed.
         if streams.is_empty() && (roots.len() == 1 || !nats_store::is_clustered(root)) {
-            return Err(format!("{} has no streams of nats-server", root.display()));
+            return Err(MigrateError::NoStreams(root.clone(), "nats-server"));
         }
         for stream in &streams {
             let folder = root.join(&stream.account);
             if folders.insert(folder.clone())
                 && let Some(pid) = nats_store::process_using(&folder)
             {
-                return Err(format!(
-                    "{} is in use by process {pid}: stop it first",
-                    root.display()
-                ));
+                return Err(MigrateError::InUse(root.clone(), pid));
             }
             accounts.insert(stream.account.clone());
         }
@@ -57,7 +56,7 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, String>
     let host = start_host(&to, options, accounts.into_iter().chain(existing).collect()).await?;
     let result = match host.jetstream() {
         Some(jetstream) => import_all(&jetstream, found, roots.len() > 1).await,
-        None => Err("JetStream is off".into()),
+        None => Err(MigrateError::jetstream("JetStream is off")),
     };
     host.shut_down().await;
     let mut report = result?;
@@ -123,7 +122,7 @@ async fn import_all(
     jetstream: &JetStream,
     found: Vec<StreamDir>,
     is_cluster: bool,
-) -> Result<Report, String> {
+) -> Result<Report, MigrateError> {
     let mut report = Report::default();
     let (mut plans, mut refused) = (Vec::new(), Vec::new());
     for chosen in copies::choose(found, &mut report) {
@@ -133,7 +132,7 @@ async fn import_all(
         }
     }
     if !refused.is_empty() {
-        return Err(format!("nothing was imported\n{}", refused.join("\n")));
+        return Err(MigrateError::Refused(refused));
     }
     let (mut streams, mut messages) = (0, 0);
     let count = plans.len();

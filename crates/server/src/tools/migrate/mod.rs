@@ -3,6 +3,7 @@
 //! with all streams suspended.
 
 mod copies;
+mod error;
 mod export;
 mod import;
 
@@ -20,10 +21,11 @@ use natterjack_net::format::format_count;
 use natterjack_store::{Disk, OsDisk};
 use tokio::task::spawn_blocking;
 
-use crate::configuration::options;
-use crate::run::{print_stderr, print_stdout};
+use crate::command_line::{print_stderr, print_stdout};
+use crate::configuration::ConfigSource;
 use crate::server::GIT_COMMIT;
 use crate::tools::fsck;
+use error::MigrateError;
 
 /// Exit status: everything was migrated.
 const CLEAN: u8 = 0;
@@ -63,7 +65,7 @@ impl Report {
     }
 }
 
-fn parse(command: &str, args: &[String]) -> Result<Args, String> {
+fn parse(command: &str, args: &[String]) -> Result<Args, MigrateError> {
     let (mut from, mut to, mut config) = (None, None, None);
     let (mut args, mut more_sources) = (args.iter(), Vec::new());
     while let Some(arg) = args.next() {
@@ -79,11 +81,11 @@ fn parse(command: &str, args: &[String]) -> Result<Args, String> {
                 more_sources.push(arg.clone());
                 continue;
             }
-            _ => return Err(format!("{command}: unexpected argument {arg:?}")),
+            _ => return Err(MigrateError::UnexpectedArgument(arg.clone())),
         };
         *slot = args.next().cloned();
         if slot.is_none() {
-            return Err(format!("{command}: {arg} needs a value"));
+            return Err(MigrateError::MissingValue(arg.clone()));
         }
     }
     match (from, to) {
@@ -93,9 +95,7 @@ fn parse(command: &str, args: &[String]) -> Result<Args, String> {
             to,
             config,
         }),
-        _ => Err(format!(
-            "{command}: needs a source directory, and a target directory after --to"
-        )),
+        _ => Err(MigrateError::MissingDirectory),
     }
 }
 
@@ -108,9 +108,10 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
         _ => return None,
     };
     let result = parse(name, rest).and_then(|parsed| {
-        let options = options(&Flags::with_config(parsed.config.clone()), false)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
+        let options = ConfigSource::command_line(Flags::with_config(parsed.config.clone()))
+            .settings()?
+            .options;
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
             if is_import {
                 import::run(&parsed, options).await
@@ -124,11 +125,8 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
             print_stdout(report.text.trim_end());
             ExitCode::from(if report.is_damaged { DAMAGED } else { CLEAN })
         }
-        Err(text) => {
-            print_stderr(&format!(
-                "{name}: {}",
-                text.trim_start_matches(&format!("{name}: "))
-            ));
+        Err(error) => {
+            print_stderr(&format!("{name}: {error}"));
             ExitCode::from(FAILED)
         }
     })
@@ -144,26 +142,25 @@ fn store_dir(dir: &str) -> PathBuf {
 }
 
 /// Reads the catalog of the store under `dir`. It is empty if the store does not exist yet.
-fn read_catalog(dir: &Path, options: &Options) -> Result<Meta, String> {
+fn read_catalog(dir: &Path, options: &Options) -> Result<Meta, MigrateError> {
     let root = dir.join("jetstream");
     if !root.join("journal").is_dir() {
         return Ok(Meta::default());
     }
     if fsck::is_in_use(&root) {
-        return Err(format!("{} is in use by a server: stop it first", root.display()));
+        return Err(MigrateError::Locked(root));
     }
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let encryption = storage::encryption(options);
-    let (catalog, strays) =
-        fsck::read_catalog(&disk, &root, encryption.as_ref()).map_err(|error| error.to_string())?;
+    let (catalog, strays) = fsck::read_catalog(&disk, &root, encryption.as_ref())?;
     if let Some(line) = strays.first() {
-        return Err(format!("{line}: start natterjack-server on it once"));
+        return Err(MigrateError::StrayStream(line.clone()));
     }
     Ok(catalog)
 }
 
 /// Creates a server with these accounts and with its store in `dir`, without starting it.
-fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc<Host>, String> {
+fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc<Host>, MigrateError> {
     options.jetstream.enabled = true;
     options.jetstream.store_dir = Some(dir.display().to_string());
     // No client waits for an ack, so sync only periodically and at the end.
@@ -175,16 +172,20 @@ fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<A
             ..Account::default()
         })
         .collect();
-    Broker::new(options, GIT_COMMIT).map(Host::new)
+    Broker::new(options, GIT_COMMIT)
+        .map(Host::new)
+        .map_err(MigrateError::jetstream)
 }
 
 /// Starts JetStream in `dir`. It is disabled for all `accounts`, so that their streams stay suspended and lose no
 /// messages.
-async fn start_host(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Host>, String> {
+async fn start_host(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Host>, MigrateError> {
     let host = new_host(dir, options, accounts)?;
     let starting = Arc::clone(&host);
     let started = spawn_blocking(move || starting.start()).await;
-    started.map_err(|error| error.to_string())??;
+    started
+        .map_err(MigrateError::jetstream)?
+        .map_err(MigrateError::jetstream)?;
     Ok(host)
 }
 
@@ -236,7 +237,8 @@ mod tests {
             ),
             ("/old --force", "import: unexpected argument \"--force\""),
         ] {
-            assert_eq!(parse("import", &words(line)), Err(expected.to_owned()), "{line}");
+            let error = parse("import", &words(line)).unwrap_err();
+            assert_eq!(format!("import: {error}"), expected, "{line}");
         }
     }
 }

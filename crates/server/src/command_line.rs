@@ -1,0 +1,97 @@
+//! The server's command line: runs the server, or one of the commands that only print or send a signal.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use natterjack_config::{Command, Flags, USAGE, flags};
+use natterjack_jetstream_server::storage;
+use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
+use natterjack_net::log;
+
+use crate::configuration::ConfigSource;
+use crate::process::{run, signal};
+use crate::tools::{fsck, migrate};
+
+pub(crate) fn print_stdout(text: &str) {
+    let _ignored = writeln!(std::io::stdout().lock(), "{text}");
+}
+
+pub(crate) fn print_stderr(text: &str) {
+    let _ignored = writeln!(std::io::stderr().lock(), "{text}");
+}
+
+/// Prints `error` as nats-server prints errors before its log is open.
+pub(crate) fn fail(error: impl std::fmt::Display) -> ExitCode {
+    print_stderr(&format!("nats-server: {error}"));
+    ExitCode::FAILURE
+}
+
+fn print_ok(text: &str) -> ExitCode {
+    print_stdout(text);
+    ExitCode::SUCCESS
+}
+
+/// Runs the server as the whole process, as the binary does. The first element of `args` is the program name.
+///
+/// This installs a logger and signal handlers. To run a server within a program, use [`EmbeddedServer`](crate::EmbeddedServer).
+#[must_use]
+pub fn main(args: &[String]) -> ExitCode {
+    if let Some(status) = migrate::command(args.get(1..).unwrap_or_default()) {
+        return status;
+    }
+    match flags::parse(args.get(1..).unwrap_or_default()) {
+        Command::Run(flags) => {
+            let status = run::run(ConfigSource::command_line(*flags));
+            log::flush();
+            status
+        }
+        Command::Check(flags) if flags.explains() => {
+            let text = ConfigSource::command_line(*flags).explain();
+            text.map_or_else(fail, |text| print_ok(&text))
+        }
+        Command::Check(flags) => check_file(*flags),
+        Command::Version => print_ok(&format!("nats-server: v{NATS_SERVER_VERSION}")),
+        Command::Help => print_ok(USAGE),
+        Command::Signal { signal, target } => {
+            signal::send(&signal, &target).map_or_else(fail, |()| ExitCode::SUCCESS)
+        }
+        Command::Fsck {
+            dir,
+            repair,
+            json,
+            export,
+            config,
+        } => {
+            let (text, status) = match ConfigSource::command_line(Flags::with_config(config)).settings() {
+                Ok(settings) => {
+                    let encryption = storage::encryption(&settings.options);
+                    fsck::run(&dir, export.as_deref(), repair, json, encryption.as_ref())
+                }
+                Err(error) => (error.to_string(), ExitCode::FAILURE),
+            };
+            print_stdout(&text);
+            status
+        }
+        Command::Refused { text, usage, status } => {
+            print_stderr(&text);
+            if usage {
+                print_stdout(USAGE);
+            }
+            ExitCode::from(status)
+        }
+    }
+}
+
+fn check_file(flags: Flags) -> ExitCode {
+    let file = flags.config.clone().unwrap_or_default();
+    match ConfigSource::command_line(flags).strict().load() {
+        Ok((settings, _)) => {
+            let digest = &settings.options.config_digest;
+            print_stderr(&format!(
+                "nats-server: configuration file {file} is valid ({digest})"
+            ));
+            ExitCode::SUCCESS
+        }
+        Err(error) => fail(error),
+    }
+}

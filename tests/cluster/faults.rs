@@ -6,8 +6,8 @@ use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
 
 use crate::damage::{Files, Harm};
+use crate::environment::network::Way;
 use crate::load::Load;
-use crate::network::Way;
 use crate::servers::Cluster;
 
 /// Publishing goes on within this time after a fault, or the scenario fails.

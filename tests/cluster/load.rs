@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::production::{answer_timeout, slowdown};
+use crate::environment::production::{answer_timeout, slowdown};
 use crate::servers::{Cluster, context};
 
 /// Clients that publish one message after the other, each until it is acknowledged.

@@ -2,25 +2,15 @@
 //! told against what every replica has. Any server with the flags of nats-server can be tried.
 
 mod check;
-mod clocks;
-mod congestion;
-mod consumer_group;
 mod damage;
-mod disks;
+mod environment;
 mod faults;
 mod load;
-mod many;
-mod network;
 mod operator;
-mod pauses;
-mod preload;
 mod probes;
-mod production;
-mod random;
 mod registers;
 mod scenarios;
 mod servers;
-mod upgrade;
 mod workloads;
 
 use std::io::Write as _;
@@ -31,7 +21,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use natterjack_tests::{Outcome, server_binary};
 
-use crate::production::{DELAYS, Delays, Production};
+use crate::environment::production::{DELAYS, Delays, Production};
 use crate::scenarios::{ALL, IN_PRODUCTION, Scenario};
 use crate::servers::{Cluster, Given};
 
@@ -80,7 +70,7 @@ pub(crate) fn say(line: &str) {
 }
 
 fn main() -> ExitCode {
-    if let Some(status) = network::enter() {
+    if let Some(status) = environment::network::enter() {
         return status;
     }
     let arguments = Arguments::parse();

@@ -16,7 +16,7 @@ use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
 use crate::check::{HEALS, api};
-use crate::production::slowdown;
+use crate::environment::production::slowdown;
 use crate::servers::Cluster;
 
 /// Languages with a probe.

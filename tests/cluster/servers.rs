@@ -12,10 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::clocks::Clocks;
-use crate::disks::Disks;
-use crate::network::{Place, Way, can_cut};
-use crate::production::{self, HASH, PASSWORD, Production, answer_timeout, slowdown};
+use crate::environment::clocks::Clocks;
+use crate::environment::disks::Disks;
+use crate::environment::network::{Place, Way, can_cut};
+use crate::environment::production::{self, HASH, PASSWORD, Production, answer_timeout, slowdown};
 
 /// A start may take this long.
 const START: Duration = Duration::from_secs(30);

@@ -3,17 +3,13 @@
 #![expect(clippy::unwrap_used, reason = "what prepares a test fails it by panicking")]
 
 mod audits;
-mod backups;
-mod buckets;
 mod checks;
-mod consumers;
 mod contexts;
+mod jetstream;
 mod messages;
-mod moving;
 mod notes;
 mod operators;
 mod proxies;
-mod streams;
 mod support;
 mod tool;
 mod tools;

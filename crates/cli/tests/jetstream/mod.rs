@@ -1,0 +1,7 @@
+//! Commands for streams, consumers and buckets.
+
+mod backups;
+mod buckets;
+mod consumers;
+mod moving;
+mod streams;

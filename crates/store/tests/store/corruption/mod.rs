@@ -1,0 +1,9 @@
+//! Damaged, missing and outdated files.
+
+mod damage;
+mod flips;
+mod fsck;
+mod missing;
+mod newest;
+mod reindex;
+mod rollback;

@@ -1,0 +1,7 @@
+//! Full disks, I/O errors and power cuts.
+
+mod faults;
+mod full;
+mod mappings;
+mod passing;
+mod power;

@@ -1,0 +1,13 @@
+//! The store through its public interface, on real files and on simulated disks.
+
+mod commit;
+mod corruption;
+mod disk;
+mod erase;
+mod purged;
+mod relaxed;
+mod replicas;
+mod resources;
+mod reused;
+mod sealed;
+mod snapshot;

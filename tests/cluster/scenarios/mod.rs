@@ -1,0 +1,595 @@
+//! The named scenarios. Each starts a cluster of its own, has something happen to it under load, and reads all replicas at the end.
+
+mod congestion;
+mod consumer_group;
+mod many;
+mod pauses;
+mod random;
+mod upgrade;
+
+use std::pin::Pin;
+use std::time::Instant;
+
+use natterjack_tests::patient::retry;
+use natterjack_tests::{Outcome, eventually};
+use rustix::process::Signal;
+use serde_json::json;
+
+use self::pauses::{Change, Pauses};
+use crate::check::{HEALS, api, check, leader, placement, settled};
+use crate::damage as harm;
+use crate::environment::network::can_cut;
+use crate::faults::{Fault, RESUMES, suffer};
+use crate::load::{Load, STREAM, create};
+use crate::registers::Registers;
+use crate::servers::{Cluster, timed};
+
+type Run = for<'a> fn(&'a mut Cluster) -> Pin<Box<dyn Future<Output = Outcome<String>> + 'a>>;
+
+/// Something that happens to clusters.
+pub(crate) struct Scenario {
+    pub(crate) name: &'static str,
+    pub(crate) about: &'static str,
+    /// Whether it runs when no scenario is named.
+    pub(crate) is_selected: bool,
+    pub(crate) run: Run,
+}
+
+/// Scenarios; those that are selected take a few minutes together.
+pub(crate) const ALL: &[Scenario] = &[
+    Scenario {
+        name: "form",
+        about: "three servers start and have a first replicated stream",
+        is_selected: true,
+        run: |c| Box::pin(form(c)),
+    },
+    Scenario {
+        name: "leader-kill",
+        about: "the stream's leader is killed and comes back",
+        is_selected: true,
+        run: |c| Box::pin(leader_suffers(c, Fault::Kill)),
+    },
+    Scenario {
+        name: "leader-pause",
+        about: "the leader's process stands still, then goes on",
+        is_selected: true,
+        run: |c| Box::pin(leader_suffers(c, Fault::Pause)),
+    },
+    Scenario {
+        name: "leader-cut",
+        about: "the leader reaches no other server, but its clients",
+        is_selected: true,
+        run: |c| Box::pin(leader_suffers(c, Fault::Cut)),
+    },
+    Scenario {
+        name: "leader-deaf",
+        about: "the leader does not hear the others, which hear it",
+        is_selected: false,
+        run: |c| Box::pin(leader_suffers(c, Fault::Deaf)),
+    },
+    Scenario {
+        name: "leader-mute",
+        about: "the others do not hear the leader, which hears them",
+        is_selected: false,
+        run: |c| Box::pin(leader_suffers(c, Fault::Mute)),
+    },
+    Scenario {
+        name: "leader-slow",
+        about: "all the leader says and hears comes late",
+        is_selected: false,
+        run: |c| Box::pin(leader_suffers(c, Fault::Slow)),
+    },
+    Scenario {
+        name: "leader-congested",
+        about: "other traffic fills the leader's slow link",
+        is_selected: false,
+        run: |c| Box::pin(congestion::run(c)),
+    },
+    Scenario {
+        name: "leader-power",
+        about: "the leader loses its power, and what was not forced to its disk",
+        is_selected: false,
+        run: |c| Box::pin(leader_suffers(c, Fault::Power)),
+    },
+    Scenario {
+        name: "leader-clock",
+        about: "the leader's clock jumps forward by an hour, and back",
+        is_selected: false,
+        run: |c| Box::pin(leader_suffers(c, Fault::Clock(3600))),
+    },
+    Scenario {
+        name: "all-power",
+        about: "all servers lose their power at one moment",
+        is_selected: true,
+        run: |c| Box::pin(all_power(c)),
+    },
+    Scenario {
+        name: "pause-power",
+        about: "one server stands still, then another loses its power: Jepsen's finding",
+        is_selected: true,
+        run: |c| Box::pin(pause_power(c)),
+    },
+    Scenario {
+        name: "damage",
+        about: "one server after the other finds files flipped, cut short, missing or old",
+        is_selected: false,
+        run: |c| Box::pin(damage(c, usize::MAX)),
+    },
+    Scenario {
+        name: "damage-some",
+        about: "the same for the three likeliest kinds",
+        is_selected: true,
+        run: |c| Box::pin(damage(c, 3)),
+    },
+    Scenario {
+        name: "silent-damage",
+        about: "disks of running servers lose a bit that nobody reads, and a day passes",
+        is_selected: true,
+        run: |c| Box::pin(silent_damage(c)),
+    },
+    Scenario {
+        name: "registers",
+        about: "keys of a bucket behave as one copy while its leader suffers",
+        is_selected: true,
+        run: |c| Box::pin(registers(c)),
+    },
+    Scenario {
+        name: "rolling-restart",
+        about: "one server after the other is stopped and started",
+        is_selected: true,
+        run: |c| Box::pin(rolling_restart(c)),
+    },
+    Scenario {
+        name: "all-killed",
+        about: "all servers are killed at once and started again",
+        is_selected: true,
+        run: |c| Box::pin(all_killed(c)),
+    },
+    Scenario {
+        name: "disk-full",
+        about: "the leader's disk is full, then there is space again",
+        is_selected: true,
+        run: |c| Box::pin(disk_full(c)),
+    },
+    Scenario {
+        name: "scale",
+        about: "a stream goes from one replica to three and back",
+        is_selected: true,
+        run: |c| Box::pin(scale(c)),
+    },
+    Scenario {
+        name: "move",
+        about: "a stream is moved off its leader's server, then that of the next leader is evacuated",
+        is_selected: true,
+        run: |c| Box::pin(moving(c)),
+    },
+    Scenario {
+        name: "replace",
+        about: "a server is lost for good, and a new one takes its place",
+        is_selected: true,
+        run: |c| Box::pin(replace(c)),
+    },
+    Scenario {
+        name: "consumer-group",
+        about: "a consumer gets a raft group of its own, whose leader suffers, and gives it up again",
+        is_selected: true,
+        run: |c| Box::pin(consumer_group::run(c)),
+    },
+    Scenario {
+        name: "pauses-step-down",
+        about: "pauses of official clients when leaders step down",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::StepDown)),
+    },
+    Scenario {
+        name: "pauses-restart",
+        about: "pauses of official clients when the other servers restart in turn",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::Restart(Signal::TERM))),
+    },
+    Scenario {
+        name: "pauses-lame-duck",
+        about: "pauses of official clients when the other servers restart through lame duck mode",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::Restart(Signal::USR2))),
+    },
+    Scenario {
+        name: "pauses-kill",
+        about: "pauses of official clients when the leaders' server is killed",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::Restart(Signal::KILL))),
+    },
+    Scenario {
+        name: "upgrade",
+        about: "from the build that `--from` names to this one, back, and again",
+        is_selected: false,
+        run: |c| Box::pin(upgrade::upgrade(c)),
+    },
+    Scenario {
+        name: "many-streams",
+        about: "cost of idle streams, and the time until all are served again",
+        is_selected: false,
+        run: |c| Box::pin(many::streams(c)),
+    },
+    Scenario {
+        name: "many-writers",
+        about: "many streams are written to at once",
+        is_selected: false,
+        run: |c| Box::pin(many::writers(c)),
+    },
+];
+
+/// Scenarios that run in the production set-up too when none is named.
+pub(crate) const IN_PRODUCTION: [&str; 2] = ["leader-kill", "rolling-restart"];
+
+/// Random faults for `--minutes`.
+pub(crate) const RANDOM: Scenario = Scenario {
+    name: "random",
+    about: "random faults and operator actions, one after the other",
+    is_selected: false,
+    run: |c| Box::pin(random::run(c)),
+};
+
+/// Large messages, and their size.
+const BULK: usize = 200;
+const BULK_BYTES: usize = 64 << 10;
+/// Words by which a server reports damage.
+const REPORTS: &[&str] = &[
+    "damage",
+    "Damage",
+    "not whole",
+    "everything again",
+    "lacks",
+    "lost",
+    "corrupt",
+];
+
+const REPORTS_SHOWN: usize = 8;
+
+/// Verdict on a scenario that this user cannot run.
+pub(crate) const ROOT: &str = "left out: it takes root";
+
+pub(crate) async fn finish(cluster: &Cluster, load: Load, replicas: usize) -> Outcome<String> {
+    let told = load.end(HEALS).await?;
+    check(cluster, &told, replicas).await
+}
+
+async fn form(cluster: &mut Cluster) -> Outcome<String> {
+    let begin = Instant::now();
+    for n in 0..cluster.nodes.len() {
+        cluster.start(n)?;
+    }
+    let js = cluster.jetstream().await?;
+    create(&js, 3).await?;
+    let ready = begin.elapsed().as_secs_f64();
+    let load = Load::begin(cluster, 3).await?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("first stream after {ready:.1} s; {told}"))
+}
+
+async fn leader_suffers(cluster: &mut Cluster, fault: Fault) -> Outcome<String> {
+    let needs_root = matches!(
+        fault,
+        Fault::Cut | Fault::Deaf | Fault::Mute | Fault::Slow | Fault::Power
+    );
+    if needs_root && !can_cut() {
+        return Ok(ROOT.into());
+    }
+    match fault {
+        Fault::Power => cluster.power_disks()?,
+        Fault::Clock(_) => cluster.own_clocks()?,
+        _ => {}
+    }
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    let mut pauses = Pauses::default();
+    for _ in 0..2 {
+        settled(cluster, 3).await?;
+        let n = leader(cluster).await?;
+        pauses.suffer(cluster, &load, fault, n).await?;
+    }
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("{pauses}; {told}"))
+}
+
+async fn rolling_restart(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    let mut pauses = Pauses::default();
+    for n in 0..cluster.nodes.len() {
+        settled(cluster, 3).await?;
+        pauses.suffer(cluster, &load, Fault::Stop, n).await?;
+    }
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("{pauses}; {told}"))
+}
+
+async fn all_killed(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    for n in 0..cluster.nodes.len() {
+        cluster.signal(n, Signal::KILL)?;
+    }
+    let (_, back) = timed(async {
+        cluster.start_all().await?;
+        load.goes_on(HEALS).await
+    })
+    .await?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("publishing again {back:.1} s after the start; {told}"))
+}
+
+async fn all_power(cluster: &mut Cluster) -> Outcome<String> {
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.power_disks()?;
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    let all: Vec<usize> = (0..cluster.nodes.len()).collect();
+    let mut times = Vec::new();
+    for _ in 0..2 {
+        cluster.cut_power(&all)?;
+        let (_, back) = timed(async {
+            cluster.start_all().await?;
+            load.goes_on(HEALS).await
+        })
+        .await?;
+        times.push(format!("{back:.1}"));
+    }
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!(
+        "publishing again {} s after the start; {told}",
+        times.join(" and ")
+    ))
+}
+
+/// Jepsen's finding (jepsen.io/analyses/nats-2.12.1): a majority lacks messages that the paused server never got and the other lost.
+async fn pause_power(cluster: &mut Cluster) -> Outcome<String> {
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.power_disks()?;
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    settled(cluster, 3).await?;
+    let first = leader(cluster).await?;
+    let (paused, dark) = ((first + 1) % 3, (first + 2) % 3);
+    cluster.signal(paused, Signal::STOP)?;
+    load.goes_on(RESUMES).await?;
+    cluster.cut_power(&[dark])?;
+    cluster.signal(first, Signal::STOP)?;
+    cluster.signal(paused, Signal::CONT)?;
+    cluster.start(dark)?;
+    load.goes_on(HEALS).await?;
+    cluster.signal(first, Signal::CONT)?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("the others went on; {told}"))
+}
+
+/// Puts messages into the stream that fill files.
+pub(crate) async fn fill(cluster: &Cluster) -> Outcome {
+    let js = cluster.jetstream().await?;
+    for n in 0..BULK {
+        let mut body = format!("bulk-{n}-").into_bytes();
+        // Noise, so that every place in a file matters.
+        body.extend((0..BULK_BYTES).map(|at| (at * 31 + n * 7 + at / 251).to_le_bytes()[0] | 1));
+        eventually("a large message is stored", RESUMES, || async {
+            let id = format!("bulk-{n}");
+            let message = async_nats::jetstream::message::PublishMessage::build()
+                .message_id(id)
+                .payload(body.clone().into());
+            let Ok(ack) = js.send_publish("s.bulk", message).await else {
+                return Ok(None);
+            };
+            Ok(ack.await.ok().map(|_| ()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
+    cluster.start_all().await?;
+    create(&cluster.jetstream().await?, 3).await?;
+    fill(cluster).await?;
+    let load = Load::begin(cluster, 3).await?;
+    settled(cluster, 3).await?;
+    cluster.keep_old().await?;
+    load.goes_on(RESUMES).await?;
+    finish(cluster, load, 3).await?;
+    let (mut done, mut failed) = (0, Vec::new());
+    for (n, (how, files)) in harm::ALL.iter().take(kinds).enumerate() {
+        let load = Load::begin(cluster, 3).await?;
+        settled(cluster, 3).await?;
+        let n = (leader(cluster).await? + n) % cluster.nodes.len();
+        let since = cluster.log_len(n)?;
+        let outcome = match suffer(cluster, &load, Fault::Damage(*how, *files), n).await {
+            Ok(_) => finish(cluster, load, 3).await,
+            // The server may be down, so that later kinds would only hide this error.
+            Err(error) => return Err(format!("{how:?} of {files:?}: {error}").into()),
+        };
+        let said = cluster.said_since(n, since)?;
+        let told = said
+            .lines()
+            .filter(|line| !line.contains("Healthcheck") && REPORTS.iter().any(|r| line.contains(r)));
+        // Each damaged message has a line.
+        let told: Vec<&str> = told.take(REPORTS_SHOWN).collect();
+        crate::say(&format!("  {}", told.join("\n  ")));
+        match outcome {
+            Ok(_) => done += 1,
+            Err(error) => failed.push(format!("{how:?} of {files:?}: {error}")),
+        }
+    }
+    if failed.is_empty() {
+        return Ok(format!(
+            "{done} kinds of damage healed, all replicas alike each time"
+        ));
+    }
+    Err(failed.join("; ").into())
+}
+
+/// Servers look through all messages once a day.
+async fn silent_damage(cluster: &mut Cluster) -> Outcome<String> {
+    const DAY: i64 = 25 * 3600;
+    cluster.own_clocks()?;
+    cluster.start_all().await?;
+    create(&cluster.jetstream().await?, 3).await?;
+    fill(cluster).await?;
+    let load = Load::begin(cluster, 3).await?;
+    settled(cluster, 3).await?;
+    let first = leader(cluster).await?;
+    let mut times = Vec::new();
+    for n in [first + 1, first] {
+        let n = n % cluster.nodes.len();
+        let since = cluster.log_len(n)?;
+        cluster.flip_under(n)?;
+        cluster.set_clock(n, DAY)?;
+        let (_, found) = timed(eventually("the damage is found", HEALS, || async {
+            Ok(cluster
+                .said_since(n, since)?
+                .contains("found damage")
+                .then_some(()))
+        }))
+        .await?;
+        let (_, healed) = timed(eventually("the damage is healed", HEALS, || async {
+            let said = cluster.said_since(n, since)?;
+            Ok(said.contains("JetStream is whole again").then_some(()))
+        }))
+        .await?;
+        times.push(format!("{found:.1} s, healed {healed:.1} s later"));
+        cluster.set_clock(n, 0)?;
+    }
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("found within {}; {told}", times.join(" and ")))
+}
+
+async fn registers(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    let registers = Registers::begin(cluster).await?;
+    let mut faults = vec![Fault::Pause, Fault::Kill];
+    if can_cut() {
+        faults.push(Fault::Cut);
+    }
+    for fault in faults {
+        settled(cluster, 3).await?;
+        let n = leader(cluster).await?;
+        suffer(cluster, &load, fault, n).await?;
+    }
+    let seen = registers.end().await?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("{seen}; {told}"))
+}
+
+async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
+    if !can_cut() {
+        return Ok(ROOT.into());
+    }
+    cluster.limit_disks("160m")?;
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    settled(cluster, 3).await?;
+    let n = leader(cluster).await?;
+    let js = cluster.jetstream().await?;
+    let config = async_nats::jetstream::stream::Config {
+        name: "BULK".into(),
+        num_replicas: 3,
+        max_bytes: 8 << 20,
+        ..Default::default()
+    };
+    retry("the stream", || js.create_stream(config.clone())).await?;
+    let begin = Instant::now();
+    cluster.fill_disk(n, true)?;
+    // Space laid out for the journal already has to be used up.
+    eventually("the disk is full", HEALS, || async {
+        let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
+        // nats-server passes the system's text on.
+        let is_full = cluster.has_said(n, "storage is full")? || cluster.has_said(n, "no space left")?;
+        Ok(is_full.then_some(()))
+    })
+    .await?;
+    load.goes_on(RESUMES).await?;
+    let gap = load.longest_gap(begin);
+    cluster.fill_disk(n, false)?;
+    cluster.await_health(n).await?;
+    load.goes_on(RESUMES).await?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("longest pause {gap:.1} s; {told}"))
+}
+
+/// Gives the stream so many replicas, and waits until all have everything.
+pub(crate) async fn want_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
+    let js = cluster.jetstream().await?;
+    eventually(&format!("{replicas} replicas are asked for"), HEALS, || async {
+        let info = api(&js, &format!("STREAM.INFO.{STREAM}"), &json!({}))
+            .await
+            .unwrap_or_default();
+        let mut config = info["config"].clone();
+        if config["num_replicas"] == replicas {
+            return Ok(Some(()));
+        }
+        config["num_replicas"] = replicas.into();
+        let _asked_again = api(&js, &format!("STREAM.UPDATE.{STREAM}"), &config).await;
+        Ok(None)
+    })
+    .await?;
+    settled(cluster, replicas).await?;
+    Ok(())
+}
+
+async fn scale(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 1).await?;
+    for replicas in [3, 1] {
+        want_replicas(cluster, replicas).await?;
+        load.goes_on(RESUMES).await?;
+    }
+    finish(cluster, load, 1).await
+}
+
+async fn replace(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    settled(cluster, 3).await?;
+    let n = leader(cluster).await?;
+    let name = cluster.nodes[n].name.clone();
+    cluster.signal(n, Signal::KILL)?;
+    load.goes_on(RESUMES).await?;
+    let new = cluster.add()?;
+    cluster.start(new)?;
+    cluster.await_health(new).await?;
+    take_off(cluster, &name, "SERVER.REMOVE", "peer").await?;
+    load.goes_on(RESUMES).await?;
+    finish(cluster, load, 3).await
+}
+
+/// Repeats `call` of the system account, with `name` in its `field`, until that server has no replica of the stream.
+async fn take_off(cluster: &Cluster, name: &str, call: &str, field: &str) -> Outcome {
+    let system = crate::servers::context(cluster.system().await?);
+    let js = cluster.jetstream().await?;
+    eventually(&format!("{call} takes the stream off {name}"), HEALS, || async {
+        let _asked_again = api(&system, call, &json!({ field: name })).await;
+        let section = placement(&js).await.unwrap_or_default();
+        let is_there = section.to_string().contains(&format!("\"{name}\""));
+        Ok((!section.is_null() && !is_there).then_some(()))
+    })
+    .await
+}
+
+async fn moving(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.add()?;
+    cluster.start_all().await?;
+    let load = Load::begin(cluster, 3).await?;
+    let begin = Instant::now();
+    let one_stream = format!("ACCOUNT.STREAM.MOVE.$G.{STREAM}");
+    for (call, field) in [(one_stream.as_str(), "server"), ("SERVER.EVACUATE", "peer")] {
+        settled(cluster, 3).await?;
+        let n = leader(cluster).await?;
+        take_off(cluster, &cluster.nodes[n].name, call, field).await?;
+        load.goes_on(RESUMES).await?;
+    }
+    let gap = load.longest_gap(begin);
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!("longest pause {gap:.1} s; {told}"))
+}

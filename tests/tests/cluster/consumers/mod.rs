@@ -1,0 +1,6 @@
+//! Replicated consumers.
+
+mod groups;
+mod leaders;
+mod offline;
+mod replicas;

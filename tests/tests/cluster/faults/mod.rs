@@ -1,0 +1,9 @@
+//! Leader changes, outages and restarts.
+
+mod failover;
+mod leader_changes;
+pub(crate) mod outages;
+mod restart_health;
+mod restarts;
+#[cfg(target_os = "linux")]
+mod stalled_disk;

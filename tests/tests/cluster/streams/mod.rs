@@ -1,0 +1,7 @@
+//! Replicated streams.
+
+mod accounts;
+mod bursts;
+mod placement;
+mod replicas;
+mod requests;

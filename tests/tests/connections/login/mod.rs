@@ -1,0 +1,9 @@
+//! Authentication without an operator.
+
+pub(crate) mod advisories;
+mod auth;
+mod before_login;
+mod callout;
+pub(crate) mod leafnodes;
+mod proxies;
+mod slow;

@@ -1,0 +1,10 @@
+//! Stores after crashes, damage, upgrades and migrations.
+
+mod archives;
+mod at_rest;
+mod compat;
+pub(crate) mod damage;
+mod durability;
+mod many_streams;
+mod moving;
+mod recovery;

@@ -165,7 +165,7 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
         if arguments.keep {
             say(&format!("kept in {}", cluster.folder().display()));
         }
-        cluster.end().await;
+        drop(cluster);
         lines.push(line);
         count += 1;
     }

@@ -2,13 +2,12 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use async_nats::jetstream::{self, Context};
 use async_nats::{Client, ConnectOptions};
+use natterjack_launcher::{Process, Signal};
 use natterjack_tests::{Outcome, eventually, free_ports};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -30,7 +29,7 @@ pub(crate) struct Node {
     monitor: u16,
     cluster: u16,
     pub(crate) folder: PathBuf,
-    pub(crate) process: Option<Child>,
+    pub(crate) process: Option<Process>,
     pub(crate) is_stopped: bool,
     /// Another build than the cluster's.
     pub(crate) build: Option<PathBuf>,
@@ -205,8 +204,8 @@ impl Cluster {
         if let Some(production) = &self.production {
             production.delay_syncs(&mut command);
         }
-        command.arg("-c").arg(&file).stdin(Stdio::null());
-        node.process = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
+        command.arg("-c").arg(&file).stdout(log.try_clone()?).stderr(log);
+        node.process = Some(Process::spawn(&mut command)?);
         Ok(())
     }
 
@@ -244,8 +243,7 @@ impl Cluster {
     pub(crate) fn signal(&mut self, n: usize, signal: Signal) -> Outcome {
         let node = &mut self.nodes[n];
         let process = node.process.as_mut().ok_or("the server does not run")?;
-        let pid = Pid::from_raw(i32::try_from(process.id())?).ok_or("no process id")?;
-        kill_process(pid, signal)?;
+        process.signal(signal)?;
         match signal {
             Signal::STOP => node.is_stopped = true,
             Signal::CONT => node.is_stopped = false,
@@ -333,24 +331,13 @@ impl Cluster {
         }
     }
 
-    /// Ends what still runs.
-    pub(crate) async fn end(mut self) {
-        for node in &mut self.nodes {
-            if let Some(mut process) = node.process.take() {
-                let _gone = process.kill();
-                let _gone = process.wait();
-            }
-        }
-    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // Kill the servers first: their disks cannot be unmounted while they run.
         for node in &mut self.nodes {
-            if let Some(process) = &mut node.process {
-                let _gone = process.kill();
-                let _gone = process.wait();
-            }
+            node.process = None;
         }
         self.release_disks();
     }

@@ -26,25 +26,7 @@ pub struct Finished {
 /// # Errors
 /// There is none; the text says how to build it.
 pub fn server_binary() -> Outcome<PathBuf> {
-    if let Some(named) = std::env::var_os("NATTERJACK_SERVER") {
-        let named = PathBuf::from(named);
-        return if named.is_file() {
-            Ok(named)
-        } else {
-            Err(format!("NATTERJACK_SERVER names {}, which is no file", named.display()).into())
-        };
-    }
-    // The program of a test lies in `deps`, beside which cargo puts the server, wherever the target folder is.
-    let program = std::env::current_exe()?;
-    let folder = program.parent().and_then(Path::parent);
-    let built = folder
-        .ok_or("the test program lies in no target folder")?
-        .join("natterjack-server");
-    if built.is_file() {
-        return Ok(built);
-    }
-    let hint = "build it with `cargo build --bin natterjack-server` or name another in NATTERJACK_SERVER";
-    Err(format!("no server at {}: {hint}", built.display()).into())
+    Ok(natterjack_launcher::server_program()?)
 }
 
 /// Output of `-v`, line by line.

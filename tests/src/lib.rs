@@ -10,7 +10,6 @@ mod certificates;
 mod cluster;
 mod jetstream;
 pub mod patient;
-mod ports;
 mod raw;
 mod responder;
 mod server;
@@ -25,10 +24,10 @@ pub use cluster::{cluster, cluster_of, cluster_with, healthy, joined, led, newco
 pub use jetstream::{
     Refusal, api, collect, fill, memory_and_file, nothing_waits, one, refusal_of, sequences, take,
 };
-pub use ports::free_ports;
+pub use natterjack_launcher::{nats_server, optional_nats_server};
 pub use raw::{Noise, RawConnection, still_served};
 pub use responder::{Certified, Responder};
-pub use server::{Options, Server, get};
+pub use server::{Options, Server, free_ports, get};
 pub use stall::{Flood, StallingDisk, padded_publish};
 pub use stream::{consumer, durable, nine, on_both, waits};
 pub use wait::{eventually, run, run_within, settled, within};

@@ -1,23 +1,19 @@
-//! The server as a child process: start, find its port, signal, kill, start again on the same store.
-//! Never reads or writes the store folder itself and never outlives its value: dropping it ends the child.
+//! An asynchronous interface to the launcher's server: start, signals, reload, restart and monitoring pages.
 
-use crate::{Outcome, eventually, server_binary, wait, within};
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
-use tempfile::TempDir;
+
+use natterjack_launcher::{Launcher, Log, Signal};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
 
-/// Longest time of a start until the port is open, on a busy machine and with a store to recover.
+use crate::{Outcome, eventually, server_binary, wait, within};
+
+/// Time allowed until the client port is open, on a busy machine and with a store to recover.
 const START_LIMIT: Duration = Duration::from_secs(20);
-/// The configuration file in the folder of a server.
-const CONFIG_FILE: &str = "server.conf";
-/// Longest time of an ordered end.
+/// Time allowed for a clean shutdown.
 const END_LIMIT: Duration = Duration::from_secs(15);
 
 /// How to start a server; the default is the binary under test, JetStream on, no configuration file.
@@ -41,13 +37,7 @@ pub struct Options {
 
 /// A running server with its own store folder and log.
 #[derive(Debug)]
-pub struct Server {
-    child: Child,
-    url: String,
-    executable: PathBuf,
-    options: Options,
-    dir: TempDir,
-}
+pub struct Server(natterjack_launcher::Server);
 
 impl Server {
     /// Starts the binary under test with JetStream.
@@ -77,16 +67,18 @@ impl Server {
     pub async fn launch(options: Options) -> Outcome<Self> {
         // The workspace enables two providers, so rustls cannot choose one for async-nats. Only the first call counts.
         drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
-        let executable = options.executable.clone().map_or_else(server_binary, Ok)?;
-        let dir = TempDir::with_prefix("natterjack-tests-")?;
-        let child = spawn(&executable, &options, dir.path())?;
-        let mut server = Self {
-            child,
-            url: String::new(),
-            executable,
-            options,
-            dir,
+        let one_thread = ("TOKIO_WORKER_THREADS".to_owned(), "1".to_owned());
+        let launcher = Launcher {
+            args: options.args,
+            config: options.config,
+            jetstream: !options.bare,
+            runs_in_dir: options.bare,
+            log: if options.logs_to_stderr { Log::Stderr } else { Log::File },
+            env: options.one_thread.then_some(one_thread).into_iter().collect(),
+            prelude: options.prelude,
+            ..Launcher::new(options.executable.map_or_else(server_binary, Ok)?)
         };
+        let mut server = Self(launcher.spawn()?);
         server.await_port().await?;
         Ok(server)
     }
@@ -94,21 +86,19 @@ impl Server {
     /// Where clients connect, as a URL.
     #[must_use]
     pub fn url(&self) -> &str {
-        &self.url
+        self.0.url()
     }
 
     /// Where clients connect, as host and port.
     #[must_use]
     pub fn address(&self) -> &str {
-        self.url
-            .split_once("//")
-            .map_or(self.url.as_str(), |(_, address)| address)
+        self.url().split_once("//").map_or("", |(_, address)| address)
     }
 
     /// The folder with store, log and ports file.
     #[must_use]
     pub fn dir(&self) -> &Path {
-        self.dir.path()
+        self.0.dir()
     }
 
     /// A client connected to this server.
@@ -132,12 +122,7 @@ impl Server {
     /// # Errors
     /// There is no log file.
     pub fn log(&self) -> Outcome<String> {
-        let name = if self.options.logs_to_stderr {
-            "stderr"
-        } else {
-            "server.log"
-        };
-        Ok(String::from_utf8_lossy(&std::fs::read(self.dir.path().join(name))?).into_owned())
+        Ok(self.0.log()?)
     }
 
     /// The name of the ports file of the running process.
@@ -145,14 +130,8 @@ impl Server {
     /// # Errors
     /// The process has ended or wrote no such file.
     pub fn ports_file_name(&self) -> Outcome<String> {
-        let path = ports_file(self.dir.path(), self.child.id().ok_or("the server has ended")?)?;
-        let name = path
-            .ok_or("no ports file")?
-            .file_name()
-            .ok_or("no file name")?
-            .to_string_lossy()
-            .into_owned();
-        Ok(name)
+        let path = self.0.ports_file().ok_or("no ports file")?;
+        Ok(path.file_name().ok_or("no file name")?.to_string_lossy().into_owned())
     }
 
     /// A page of the monitoring port, which the configuration must have opened (`http_port: -1`), with its head.
@@ -168,10 +147,7 @@ impl Server {
     /// # Errors
     /// As [`Server::page`].
     pub async fn page_for(&self, agent: &str, path: &str) -> Outcome<String> {
-        let pid = self.child.id().ok_or("the server has ended")?;
-        let file = ports_file(self.dir.path(), pid)?.ok_or("no ports file")?;
-        let ports: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-        let url = ports.pointer("/monitoring/0").and_then(Value::as_str);
+        let url = self.0.url_of("monitoring");
         let address = url.and_then(|url| url.strip_prefix("http://"));
         let address = address.ok_or("no monitoring port")?.parse()?;
         get_for(address, agent, path, START_LIMIT).await
@@ -182,7 +158,7 @@ impl Server {
     /// # Errors
     /// Its state cannot be asked.
     pub fn is_running(&mut self) -> Outcome<bool> {
-        Ok(self.child.try_wait()?.is_none())
+        Ok(self.0.try_wait()?.is_none())
     }
 
     /// Sends a signal and leaves the process to it.
@@ -190,8 +166,7 @@ impl Server {
     /// # Errors
     /// The process has already ended.
     pub fn signal(&self, signal: Signal) -> Outcome {
-        let pid = i32::try_from(self.child.id().ok_or("the server has ended")?)?;
-        Ok(kill_process(Pid::from_raw(pid).ok_or("no process id")?, signal)?)
+        Ok(self.0.process().signal(signal)?)
     }
 
     /// Waits for the process to end.
@@ -199,10 +174,7 @@ impl Server {
     /// # Errors
     /// It still runs at the deadline.
     pub async fn ended(&mut self, limit: Duration) -> Outcome<ExitStatus> {
-        within("the end of the server", limit, async {
-            Ok(self.child.wait().await?)
-        })
-        .await
+        eventually("the end of the server", limit, || async { Ok(self.0.try_wait()?) }).await
     }
 
     /// Kills the process as `kill -9` does and waits until it is gone.
@@ -235,7 +207,7 @@ impl Server {
 
     /// The configuration file of the next start.
     pub fn reconfigure(&mut self, config: &str) {
-        self.options.config = Some(config.to_owned());
+        self.0.launcher.config = Some(config.to_owned());
     }
 
     /// Puts another configuration in force while the process runs, and waits for it to say so. The next start has it too.
@@ -248,9 +220,7 @@ impl Server {
                 .count()
         };
         let before = said(&self.log()?);
-        self.reconfigure(config);
-        std::fs::write(self.dir().join(CONFIG_FILE), config)?;
-        self.signal(Signal::HUP)?;
+        self.0.reload(config)?;
         eventually("the reload", START_LIMIT, || async {
             Ok((said(&self.log()?) > before).then_some(()))
         })
@@ -262,124 +232,34 @@ impl Server {
     /// # Errors
     /// As [`Server::start`].
     pub async fn restart(&mut self) -> Outcome {
-        if self.is_running()? {
-            self.kill().await?;
-        }
-        self.child = spawn(&self.executable, &self.options, self.dir.path())?;
+        self.0 = self.0.respawn()?;
         self.await_port().await
     }
 
-    /// Waits for the ports file, which is written once clients are welcome.
+    /// Waits until the server accepts clients, without blocking the test's other tasks.
     async fn await_port(&mut self) -> Outcome {
-        let pid = self.child.id().ok_or("the server ended at once")?;
-        let dir = self.dir.path().to_path_buf();
-        let child = &mut self.child;
-        let found = eventually("the ports file of the server", START_LIMIT, || {
-            let probe = read_url(&dir, pid);
-            let ended = child.try_wait();
-            async move {
-                match (probe?, ended?) {
-                    (Some(url), _) => Ok(Some(url)),
-                    (None, Some(status)) => Err(format!("the server ended with {status}").into()),
-                    (None, None) => Ok(None),
-                }
-            }
-        });
-        let found = found.await;
-        match found {
-            Ok(url) => self.url = url,
-            Err(error) => return Err(format!("{error}\n{}", self.last_words()).into()),
-        }
-        Ok(())
-    }
-
-    /// The log and standard error so far, for the report of a failure.
-    fn last_words(&self) -> String {
-        let stderr = std::fs::read_to_string(self.dir.path().join("stderr")).unwrap_or_default();
-        format!("stderr:\n{stderr}\nlog:\n{}", self.log().unwrap_or_default())
+        let ready = eventually("the ports file of the server", START_LIMIT, || {
+            let ready = self.0.poll_ready();
+            async move { Ok(ready?.then_some(())) }
+        })
+        .await;
+        ready.map_err(|error| format!("{error}\n{}", self.0.diagnostics()).into())
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The folder goes with the value, so a test that fails could not show the log later.
-        wait::keep_log(self.last_words());
-        // A child that has ended already has nothing to kill; the store folder goes with the value either way.
-        drop(self.child.start_kill());
-        for _ in 0..200 {
-            if !matches!(self.child.try_wait(), Ok(None)) {
-                return;
-            }
-            std::thread::park_timeout(Duration::from_millis(5));
-        }
+        // The directory is about to be removed, so save the log in case the test fails.
+        wait::keep_log(self.0.diagnostics());
     }
 }
 
-/// Starts the process with the flags every server of the tests has.
-fn spawn(executable: &Path, options: &Options, dir: &Path) -> Outcome<Child> {
-    let mut command = match &options.prelude {
-        None => Command::new(executable),
-        Some(prelude) => {
-            let mut shell = Command::new("sh");
-            let script = format!("{prelude} && exec \"$0\" \"$@\"");
-            shell.arg("-c").arg(script).arg(executable);
-            shell
-        }
-    };
-    command
-        .args(["-a", "127.0.0.1", "-p", "-1"])
-        .arg("--ports_file_dir")
-        .arg(dir);
-    if !options.logs_to_stderr {
-        command.arg("-l").arg(dir.join("server.log"));
-    }
-    if options.bare {
-        command.current_dir(dir);
-    } else {
-        command.args(["-js", "-sd"]).arg(dir.join("store"));
-    }
-    if let Some(text) = &options.config {
-        let path = dir.join(CONFIG_FILE);
-        std::fs::write(&path, text)?;
-        command.arg("-c").arg(path);
-    }
-    if options.one_thread {
-        command.env("TOKIO_WORKER_THREADS", "1");
-    }
-    command
-        .args(&options.args)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null());
-    command
-        .stderr(std::fs::File::create(dir.join("stderr"))?)
-        .kill_on_drop(true);
-    Ok(command.spawn()?)
-}
-
-/// The ports file of this process, whatever the name of its executable.
-fn ports_file(dir: &Path, pid: u32) -> Outcome<Option<PathBuf>> {
-    let suffix = format!("_{pid}.ports");
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().ends_with(&suffix) {
-            return Ok(Some(entry.path()));
-        }
-    }
-    Ok(None)
-}
-
-/// The client URL of the ports file; none while the file is missing or only half written.
-fn read_url(dir: &Path, pid: u32) -> Outcome<Option<String>> {
-    let Some(path) = ports_file(dir, pid)? else {
-        return Ok(None);
-    };
-    let Ok(ports) = serde_json::from_slice::<Value>(&std::fs::read(path)?) else {
-        return Ok(None);
-    };
-    Ok(ports
-        .pointer("/nats/0")
-        .and_then(Value::as_str)
-        .map(ToOwned::to_owned))
+/// Returns `count` ports that no other test uses.
+///
+/// # Errors
+/// Too few ports are free.
+pub fn free_ports(count: usize) -> Outcome<Vec<u16>> {
+    Ok(natterjack_launcher::free_ports(count)?)
 }
 
 /// A monitoring page of the server that listens there, with its head.

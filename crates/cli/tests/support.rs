@@ -1,15 +1,20 @@
 //! Servers for tests. `NATTERJACK_SERVER` names another program, such as nats-server.
 
-/// A running server, gone with its files when it is dropped.
-#[derive(Debug)]
-pub(crate) struct Server(natterjack_client::Server);
+use std::io;
+use std::path::PathBuf;
 
-/// Shows the end of the log if the test fails, since the files go with the server.
+use natterjack_launcher::{Launcher, nats_server, server_program};
+
+/// A running server. Dropping it kills the process and removes its files.
+#[derive(Debug)]
+pub(crate) struct Server(natterjack_launcher::Server);
+
+/// Prints the end of the log if the test fails.
 impl Drop for Server {
     #[expect(clippy::print_stderr, reason = "the test harness shows it with the failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("---- a server of this test\n{}", self.0.log());
+            eprintln!("---- a server of this test\n{}", self.0.log_tail());
         }
     }
 }
@@ -22,42 +27,31 @@ impl Server {
 
     /// Starts a server with JetStream and further flags.
     pub(crate) fn start_with(flags: &[&str]) -> Self {
-        let mut builder = natterjack_client::Server::builder();
-        for flag in flags {
-            builder = builder.arg(flag);
-        }
-        Self(builder.start().unwrap_or_else(|error| panic!("{error}")))
+        Self::launch(server_program(), flags, None)
     }
 
     /// Starts a server with JetStream and a configuration.
     pub(crate) fn configured(config: &str) -> Self {
-        let started = natterjack_client::Server::builder().config(config).start();
+        Self::launch(server_program(), &[], Some(config))
+    }
+
+    /// Starts nats-server with a configuration. Fails the test unless `NATS_PEER` is set.
+    pub(crate) fn nats_server(config: &str) -> Self {
+        Self::launch(nats_server(), &[], Some(config))
+    }
+
+    fn launch(program: io::Result<PathBuf>, flags: &[&str], config: Option<&str>) -> Self {
+        let started = program.and_then(|program| {
+            let mut launcher = Launcher::new(program);
+            launcher.args = flags.iter().map(|&flag| flag.to_owned()).collect();
+            launcher.config = config.map(str::to_owned);
+            launcher.start()
+        });
         Self(started.unwrap_or_else(|error| panic!("{error}")))
     }
 
-    /// Starts nats-server with a configuration: the program `NATS_PEER` names, or that of `cargo xtask clients`. `None`
-    /// where there is neither.
-    pub(crate) fn peer(config: &str) -> Option<Self> {
-        let installed = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../target/clients/venv/bin/nats-server"
-        );
-        let program =
-            std::env::var_os("NATS_PEER").map_or_else(|| installed.into(), std::path::PathBuf::from);
-        if !program.is_file() {
-            let note = format!("left out: no nats-server at {}\n", program.display());
-            std::io::Write::write_all(&mut std::io::stderr(), note.as_bytes()).unwrap();
-            return None;
-        }
-        let started = natterjack_client::Server::builder()
-            .program(program)
-            .config(config)
-            .start();
-        Some(Self(started.unwrap_or_else(|error| panic!("{error}"))))
-    }
-
-    /// Where clients connect.
+    /// The client URL.
     pub(crate) fn url(&self) -> String {
-        self.0.url()
+        self.0.url().to_owned()
     }
 }

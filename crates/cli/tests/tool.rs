@@ -135,8 +135,9 @@ impl Running {
 
     /// Asks it to end, and waits until it has.
     pub(crate) fn terminate(mut self) {
-        let asked = Command::new("kill")
-            .arg(self.child.id().to_string())
+        // The shell's builtin, since `kill` is not installed everywhere.
+        let asked = Command::new("sh")
+            .args(["-c", &format!("kill {}", self.child.id())])
             .status()
             .unwrap();
         assert!(asked.success() && self.child.wait().is_ok());

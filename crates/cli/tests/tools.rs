@@ -125,6 +125,7 @@ fn shells_and_manuals_know_the_commands() {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn users_of_an_operator_log_in() {
     let dir = tempfile::tempdir().unwrap();
     let plain = Server::start();
@@ -161,9 +162,7 @@ fn users_of_an_operator_log_in() {
         operator.display(),
         preload.join("\n")
     );
-    let Some(server) = Server::peer(&config) else {
-        return;
-    };
+    let server = Server::nats_server(&config);
     assert!(fails(&server, "pub a b").contains("Authorization Violation"));
     run(&server, &format!("pub a b --creds {}", creds.display()));
     let refused = fails(&server, &format!("pub secret b --creds {}", creds.display()));

@@ -7,6 +7,7 @@ mod jetstream;
 mod names;
 mod pull;
 mod secure;
+mod server;
 mod services;
 mod stores;
 mod support;

@@ -78,12 +78,11 @@ fn tls_block(dir: &Path, more: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs nats-server"]
 async fn tls_with_certificates_of_both_sides() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path());
-    let Some(server) = Server::peer(&tls_block(dir.path(), "verify: true")) else {
-        return;
-    };
+    let server = Server::nats_server(&tls_block(dir.path(), "verify: true"));
     let file = |name: &str| dir.path().join(name);
     let url = server.url().replace("tls://", "nats://");
     let trusting = ConnectOptions::new().add_root_certificates(file("ca.pem"));
@@ -104,12 +103,11 @@ async fn tls_with_certificates_of_both_sides() {
 }
 
 #[tokio::test]
+#[ignore = "needs nats-server"]
 async fn tls_before_the_first_word() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path());
-    let Some(server) = Server::peer(&tls_block(dir.path(), "handshake_first: true")) else {
-        return;
-    };
+    let server = Server::nats_server(&tls_block(dir.path(), "handshake_first: true"));
     let options = ConnectOptions::new().add_root_certificates(dir.path().join("ca.pem"));
     echoes(&options.tls_first().connect(server.url()).await.unwrap()).await;
 }

@@ -80,8 +80,13 @@ fn package(workspace: &Workspace) -> Result<PathBuf> {
 
 fn assemble(workspace: &Workspace, tests: &Path, target: &Path, names: &[String]) -> Result<()> {
     let own = folder(workspace, "rust");
-    copy(&own, target)?;
     copy(&own.join("src"), &target.join("src"))?;
+    copy_file(&own.join("Cargo.lock"), &target.join("Cargo.lock"))?;
+    // The relative path to the launcher does not resolve from the copy.
+    let launcher = toml::Value::from(workspace.root.join("tests/launcher").to_string_lossy().as_ref());
+    let manifest = std::fs::read_to_string(own.join("Cargo.toml"))?;
+    let manifest = manifest.replace("\"../../launcher\"", &launcher.to_string());
+    std::fs::write(target.join("Cargo.toml"), manifest)?;
     let copies = target.join("tests");
     copy(&tests.join("configs"), &copies.join("configs"))?;
     copy(&tests.join("configs/digests"), &copies.join("configs/digests"))?;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -11,8 +10,6 @@ use anyhow::{Context, Result};
 use super::server::Server;
 use super::transcript::Header;
 
-/// Below Linux's ephemeral ports, so that no outgoing connection takes one before its server listens.
-const PORTS: std::ops::Range<u32> = 10_000..20_000;
 const POLL_EVERY: Duration = Duration::from_millis(50);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Elections and reconnects of nats-server take several seconds.
@@ -107,7 +104,7 @@ impl<'a> Topology<'a> {
         if let Some(port) = self.ports.get(name) {
             return Ok(*port);
         }
-        let port = free_port()?;
+        let port = natterjack_launcher::free_ports(1)?[0];
         self.ports.insert(name.to_owned(), port);
         Ok(port)
     }
@@ -123,17 +120,4 @@ pub(super) fn eventually(mut holds: impl FnMut() -> Result<bool>) -> Result<bool
         std::thread::park_timeout(POLL_EVERY);
     }
     Ok(false)
-}
-
-fn free_port() -> Result<u16> {
-    static HANDED_OUT: AtomicU32 = AtomicU32::new(0);
-    // Runs side by side start at different ports.
-    let first = std::process::id() % 10 * 1000;
-    PORTS
-        .map(|_| {
-            PORTS.start + (first + HANDED_OUT.fetch_add(1, Ordering::Relaxed)) % (PORTS.end - PORTS.start)
-        })
-        .filter_map(|port| u16::try_from(port).ok())
-        .find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok())
-        .context("no free port")
 }

@@ -3,19 +3,22 @@
 
 pub(crate) mod orders;
 
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// A running server.
-#[derive(Debug)]
-pub(crate) struct Server(natterjack_client::Server);
+use natterjack_launcher::{Launcher, nats_server, server_program};
 
-/// Shows the end of the log if the test fails, since the files go with the server.
+/// A running server. Dropping it kills the process and removes its files.
+#[derive(Debug)]
+pub(crate) struct Server(natterjack_launcher::Server);
+
+/// Prints the end of the log if the test fails.
 impl Drop for Server {
     #[expect(clippy::print_stderr, reason = "the test harness shows it with the failure")]
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("---- a server of this test\n{}", self.0.log());
+            eprintln!("---- a server of this test\n{}", self.0.log_tail());
         }
     }
 }
@@ -28,52 +31,42 @@ impl Server {
 
     /// Starts a server with JetStream and further flags.
     pub(crate) fn start_with(flags: &[&str]) -> Self {
-        let mut builder = natterjack_client::Server::builder();
-        for flag in flags {
-            builder = builder.arg(flag);
-        }
-        Self(builder.start().unwrap_or_else(|error| panic!("{error}")))
+        Self::launch(server_program(), flags, None)
     }
 
-    /// Starts a server with a configuration.
+    /// Starts a server with JetStream and a configuration.
     pub(crate) fn configured(config: &str) -> Self {
-        let builder = natterjack_client::Server::builder().config(config);
-        Self(builder.start().unwrap_or_else(|error| panic!("{error}")))
+        Self::launch(server_program(), &[], Some(config))
     }
 
-    /// Starts nats-server with a configuration: the program `NATS_PEER` names, or that of `cargo xtask clients`. `None`
-    /// where there is neither.
-    #[expect(
-        clippy::print_stdout,
-        reason = "who runs the tests should know what was left out"
-    )]
-    pub(crate) fn peer(config: &str) -> Option<Self> {
-        let installed =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/venv/bin/nats-server");
-        let program = std::env::var_os("NATS_PEER").map_or(installed, PathBuf::from);
-        if !program.is_file() {
-            println!("left out: no nats-server at {}", program.display());
-            return None;
-        }
-        let builder = natterjack_client::Server::builder()
-            .program(program)
-            .config(config);
-        Some(Self(builder.start().unwrap_or_else(|error| panic!("{error}"))))
+    /// Starts nats-server with a configuration. Fails the test unless `NATS_PEER` is set.
+    pub(crate) fn nats_server(config: &str) -> Self {
+        Self::launch(nats_server(), &[], Some(config))
     }
 
-    /// Where clients connect.
+    fn launch(program: io::Result<PathBuf>, flags: &[&str], config: Option<&str>) -> Self {
+        let started = program.and_then(|program| {
+            let mut launcher = Launcher::new(program);
+            launcher.args = flags.iter().map(|&flag| flag.to_owned()).collect();
+            launcher.config = config.map(str::to_owned);
+            launcher.start()
+        });
+        Self(started.unwrap_or_else(|error| panic!("{error}")))
+    }
+
+    /// The client URL.
     pub(crate) fn url(&self) -> String {
-        self.0.url()
+        self.0.url().to_owned()
     }
 
     /// Where another listener is.
     pub(crate) fn url_of(&self, listener: &str) -> String {
-        self.0.url_of(listener).unwrap()
+        self.0.url_of(listener).unwrap().to_owned()
     }
 
     /// Ends the server at once.
-    pub(crate) fn stop(&mut self) {
-        self.0.stop();
+    pub(crate) fn stop(&self) {
+        self.0.process().kill();
     }
 
     /// Starts it again on the same port with the same files.

@@ -25,7 +25,10 @@ use crate::environment::production::{DELAYS, Delays, Production};
 use crate::scenarios::{ALL, IN_PRODUCTION, Scenario};
 use crate::servers::{Cluster, Given};
 
-/// Tries clusters of real servers.
+/// Prefix of the summary of a scenario that cannot run on this machine.
+const LEFT_OUT: &str = "left out";
+
+/// Tests clusters of real servers.
 #[derive(Debug, Parser)]
 #[command(name = "cluster-test", bin_name = "cargo xtask cluster-test")]
 struct Arguments {
@@ -122,6 +125,11 @@ fn runs(arguments: &Arguments) -> Outcome<Vec<(&'static Scenario, bool)>> {
     Ok(runs)
 }
 
+/// In CI every scenario must run, so one that lacks a tool or a privilege fails.
+fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| value == "true")
+}
+
 async fn all(arguments: &Arguments) -> Outcome<bool> {
     let server = arguments.server.clone().map_or_else(server_binary, Ok)?;
     let server = std::path::absolute(server)?;
@@ -136,7 +144,7 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
     ));
     let mut failed = 0;
     let mut lines = Vec::new();
-    let mut count = 0;
+    let (mut count, mut ignored) = (0, 0);
     for (scenario, is_production) in runs(arguments)? {
         let begin = Instant::now();
         let name = scenario.name.to_owned() + if is_production { " (production)" } else { "" };
@@ -151,9 +159,16 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
         if is_production {
             cluster.production = Some(Production::new(cluster.folder())?);
         }
-        let outcome = (scenario.run)(&mut cluster).await;
+        let outcome = match (scenario.run)(&mut cluster).await {
+            Ok(summary) if summary.starts_with(LEFT_OUT) && is_ci() => Err(summary.into()),
+            outcome => outcome,
+        };
         let verdict = match &outcome {
-            Ok(told) => format!("ok      {name:<16} {told}"),
+            Ok(summary) if summary.starts_with(LEFT_OUT) => {
+                ignored += 1;
+                format!("ignored {name:<16} {summary}")
+            }
+            Ok(summary) => format!("ok      {name:<16} {summary}"),
             Err(error) => format!("FAILED  {name:<16} {error}"),
         };
         let line = format!("{verdict} ({:.0} s)", begin.elapsed().as_secs_f64());
@@ -172,8 +187,8 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
     say("====");
     lines.iter().for_each(|line| say(line));
     say(&format!(
-        "test result: {} passed; {failed} failed",
-        count - failed
+        "test result: {} passed; {failed} failed; {ignored} ignored",
+        count - failed - ignored
     ));
     Ok(failed == 0)
 }

@@ -43,8 +43,13 @@ pub async fn version_lines() -> Outcome<Vec<String>> {
 /// # Errors
 /// As [`version_lines`].
 pub async fn is_original() -> Outcome<bool> {
-    let done = finish(&server_binary()?, &["-h"]).await?;
-    Ok(!done.stdout.contains("natterjack"))
+    let binary = server_binary()?;
+    let is_ours = finish(&binary, &["-h"]).await?.stdout.contains("natterjack");
+    // Tests of our own features return early for nats-server, so a broken `-h` must not pass for it.
+    if !is_ours && binary.ends_with("natterjack-server") {
+        return Err("the usage text of natterjack-server does not name it".into());
+    }
+    Ok(!is_ours)
 }
 
 /// Runs a server binary that ends by itself, such as with `-v` or `-t`.

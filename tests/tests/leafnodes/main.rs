@@ -41,7 +41,7 @@ type Pair = (Option<PathBuf>, Option<PathBuf>);
 
 /// Every way to combine the servers there are: `None` is the one under test.
 fn pairs() -> Vec<Pair> {
-    let peer = std::env::var_os("NATS_PEER").map(PathBuf::from);
+    let peer = natterjack_tests::optional_nats_server();
     let mut pairs = vec![(None, None)];
     if peer.is_some() {
         pairs.push((peer.clone(), None));

@@ -41,10 +41,9 @@ fn a_stream_is_restored_from_its_backup() {
 }
 
 #[test]
+#[ignore = "needs the nats CLI"]
 fn backups_are_exchanged_with_the_official_tool() {
-    let Some(official) = std::env::var_os("NATS_CLI") else {
-        return;
-    };
+    let official = natterjack_launcher::nats_cli().unwrap();
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let run = |line: &[&str]| {
@@ -151,9 +150,20 @@ fn names_in_a_backup_are_hidden_and_found_again() {
         json(&server, &format!("str info {name} -j"))["state"]["messages"],
         50
     );
-    let Some(official) = std::env::var_os("NATS_CLI") else {
-        return;
-    };
+}
+
+#[test]
+#[ignore = "needs the nats CLI"]
+fn the_official_tool_reads_an_obfuscated_backup() {
+    let official = natterjack_launcher::nats_cli().unwrap();
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    let at = dir.path().display();
+    fill(&server);
+    ok(&server, &format!("backup stream S {at}/full"));
+    ok(&server, &format!("backup edit {at}/full {at}/shared --obfuscate"));
+    let info = json(&server, &format!("backup info {at}/shared -j"));
+    let name = info["config"]["name"].as_str().unwrap().to_owned();
     let folder = dir.path().join("shared");
     for line in [
         vec!["backup", "validate", folder.to_str().unwrap(), "--no-progress"],

@@ -22,7 +22,7 @@ pub(super) type Program = Option<PathBuf>;
 
 /// The server under test, and nats-server if `NATS_PEER` names it.
 pub(super) fn programs() -> Vec<Program> {
-    let peer = std::env::var_os("NATS_PEER").map(|peer| Some(PathBuf::from(peer)));
+    let peer = natterjack_tests::optional_nats_server().map(Some);
     std::iter::once(None).chain(peer).collect()
 }
 

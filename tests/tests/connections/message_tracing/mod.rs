@@ -66,7 +66,7 @@ impl Link {
 /// The programs of two servers; `None` is the one under test.
 fn pairs() -> Vec<[Option<PathBuf>; 2]> {
     let mut pairs = vec![[None, None]];
-    if let Some(peer) = std::env::var_os("NATS_PEER").map(PathBuf::from) {
+    if let Some(peer) = natterjack_tests::optional_nats_server() {
         pairs.extend([[Some(peer.clone()), None], [None, Some(peer)]]);
     }
     pairs

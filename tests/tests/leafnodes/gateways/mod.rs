@@ -297,10 +297,9 @@ fn clusters_keep_streams_together() -> Outcome {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn streams_are_copied_from_clusters_of_nats_server() -> Outcome {
-    let Some(peer) = std::env::var_os("NATS_PEER").map(PathBuf::from) else {
-        return Ok(());
-    };
+    let peer = natterjack_tests::nats_server()?;
     run_within(Duration::from_secs(90), async {
         let members = [
             (Some(peer.clone()), "a1", "A"),

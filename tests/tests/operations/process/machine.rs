@@ -25,11 +25,10 @@ async fn info(host: &str, port: &str) -> Outcome<Value> {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn an_unspecified_host_is_both_families() -> Outcome {
     run(async {
-        if TcpListener::bind("[::1]:0").await.is_err() {
-            return Ok(());
-        }
+        TcpListener::bind("[::1]:0").await?;
         for host in ["0.0.0.0", "::"] {
             let server = Server::launch(Options {
                 args: ["-a", host, "-m", "-1"].map(ToOwned::to_owned).to_vec(),

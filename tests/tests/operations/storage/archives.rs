@@ -22,11 +22,6 @@ fn config(lines: &str) -> String {
     format!("jetstream {{ {lines} }}\n")
 }
 
-/// The program that others are compared with, where there is one.
-fn peer() -> Option<PathBuf> {
-    std::env::var_os("NATS_PEER").map(PathBuf::from)
-}
-
 async fn launch(executable: Option<PathBuf>, lines: &str) -> Outcome<Server> {
     let config = Some(config(lines));
     Server::launch(Options {
@@ -146,8 +141,9 @@ fn an_archive_is_independent_of_the_files() -> Outcome {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn archives_move_to_nats_server_and_back() -> Outcome {
-    let Some(peer) = peer() else { return Ok(()) };
+    let peer = natterjack_tests::nats_server()?;
     run_within(LIMIT, async {
         for (ours, theirs, compression) in [
             (ENCRYPTED, IN_THE_CLEAR, "s2"),

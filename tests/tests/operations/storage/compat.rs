@@ -147,6 +147,7 @@ async fn check_all(server: &Server, expected: &Path) -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
     if is_original().await? {
         return Ok(());
@@ -169,6 +170,7 @@ async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_groups_and_deletions_of_consumers_hold() -> Outcome {
     if is_original().await? {
         return Ok(());
@@ -200,6 +202,7 @@ async fn stored_groups_and_deletions_of_consumers_hold() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_promotions_and_recreated_streams_hold() -> Outcome {
     if is_original().await? {
         return Ok(());
@@ -224,6 +227,7 @@ async fn stored_promotions_and_recreated_streams_hold() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stores_of_released_versions_open_whole() -> Outcome {
     if is_original().await? {
         return Ok(());
@@ -245,6 +249,7 @@ async fn stores_of_released_versions_open_whole() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_delays_of_naks_hold() -> Outcome {
     if is_original().await? {
         return Ok(());

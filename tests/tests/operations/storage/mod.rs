@@ -7,4 +7,5 @@ pub(crate) mod damage;
 mod durability;
 mod many_streams;
 mod moving;
+mod out_of_space;
 mod recovery;

@@ -16,7 +16,7 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_secs(240);
 
 fn peer() -> Option<PathBuf> {
-    std::env::var_os("NATS_PEER").map(PathBuf::from)
+    natterjack_tests::optional_nats_server()
 }
 
 async fn launch(executable: Option<PathBuf>, store: &Path) -> Outcome<Server> {
@@ -274,8 +274,9 @@ fn sources_copy_nothing_twice_after_a_move() -> Outcome {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn encrypted_files_of_nats_server_are_read_with_its_key() -> Outcome {
-    let Some(peer) = peer() else { return Ok(()) };
+    let peer = natterjack_tests::nats_server()?;
     run_within(LIMIT, async {
         for cipher in ["chachapoly", "aes"] {
             let dir = tempfile::tempdir()?;
@@ -534,8 +535,9 @@ fn killed_members_keep_the_messages_of_their_logs() -> Outcome {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn an_unused_stream_is_exported_without_a_last_time() -> Outcome {
-    let Some(peer) = peer() else { return Ok(()) };
+    let peer = natterjack_tests::nats_server()?;
     run_within(LIMIT, async {
         let dir = tempfile::tempdir()?;
         let place = |name: &str| dir.path().join(name);
@@ -554,17 +556,11 @@ fn an_unused_stream_is_exported_without_a_last_time() -> Outcome {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn one_command_moves_a_cluster_whose_first_server_was_behind() -> Outcome {
     run_within(LIMIT, async {
         let (old, new) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let Some(peer) = peer() else {
-            assert!(
-                std::env::var_os("CI").is_none(),
-                "NATS_PEER has to name a nats-server"
-            );
-            eprintln!("skipped: NATS_PEER names no nats-server");
-            return Ok(());
-        };
+        let peer = natterjack_tests::nats_server()?;
         let mut servers = three(Some(&peer), old.path()).await?;
         joined(&servers).await?;
         let client = servers[1].client().await?;

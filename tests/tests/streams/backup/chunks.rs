@@ -16,7 +16,7 @@ const COMPLETE: &str = "$JS.EVENT.ADVISORY.STREAM.SNAPSHOT_COMPLETE.S";
 
 /// Both servers, or ours alone.
 fn executables() -> Vec<Option<PathBuf>> {
-    let peer = std::env::var_os("NATS_PEER").map(PathBuf::from);
+    let peer = natterjack_tests::optional_nats_server();
     let mut all = vec![None];
     all.extend(peer.map(Some));
     all

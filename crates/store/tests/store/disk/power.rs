@@ -278,15 +278,9 @@ impl Promises {
 }
 
 #[test]
-#[ignore = "needs root and loop devices, and takes a minute"]
+#[ignore = "manual: needs root and loop devices, and takes a minute"]
 fn acknowledged_messages_survive_power_cuts() {
-    let mut image = match Image::new() {
-        Ok(image) => image,
-        Err(why) => {
-            println!("SKIPPED, nothing was tested: no file system on a loop device can be had: {why}");
-            return;
-        }
-    };
+    let mut image = Image::new().expect("a file system on a loop device");
     let mount = image.path("mount");
     let root = PathBuf::from(&mount).join("store");
     let mut promises = Promises::default();

@@ -1,11 +1,11 @@
 //! A server whose disk is full: nothing acknowledged is lost, administrators hear of it, and it goes on when there is space.
-//! It needs a file system of its own, which not every machine lets a test mount: then it counts as ignored, and says so.
+//! The test mounts a small tmpfs in a user namespace.
 //! nats-server stops the one stream and its health instead, and tells nobody.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
@@ -16,7 +16,6 @@ use natterjack_tests::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-const NAME: &str = "a_full_disk_is_told_of_and_nothing_is_lost";
 /// Sizes of the file systems: several segments with the journal, and hardly more than a file of the journal.
 const SIZES: [&str; 2] = ["96m", "24m"];
 /// Messages that take about half of a file system of 160 MiB.
@@ -217,58 +216,17 @@ async fn half_full(dir: &Path, folder: &Path) -> Outcome {
     Ok(())
 }
 
-fn say(line: &str) {
-    let _nobody_reads = writeln!(std::io::stdout().lock(), "{line}");
-}
-
-/// Passed, failed and ignored, as for the tests of other files.
-fn report([passed, failed, ignored]: [u8; 3]) -> ExitCode {
-    let verdict = if failed == 0 { "ok" } else { "FAILED" };
-    say(&format!(
-        "\ntest result: {verdict}. {passed} passed; {failed} failed; {ignored} ignored; 0 measured; 0 filtered out; finished in 0.00s\n"
-    ));
-    ExitCode::from(failed)
-}
-
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let filter = arguments.iter().find(|a| !a.starts_with('-'));
-    let only_ignored = arguments.iter().any(|a| a == "--ignored" || a == "--list");
-    if only_ignored || filter.is_some_and(|filter| !NAME.contains(filter.as_str())) {
-        return report([0; 3]);
-    }
-    let prepared = TempDir::with_prefix("natterjack-tests-").and_then(|dir| {
-        let folder = dir.path().join("disk");
-        std::fs::create_dir(&folder)?;
-        Ok((dir, folder))
-    });
-    let (dir, folder) = match prepared {
-        Ok(prepared) => prepared,
-        Err(error) => {
-            say(&format!("test {NAME} ... FAILED\n{error}"));
-            return report([0, 1, 0]);
-        }
-    };
-    if !may_mount(&folder) {
-        say(&format!(
-            "test {NAME} ... ignored, no file system may be mounted here"
-        ));
-        return report([0, 0, 1]);
-    }
-    let all = async {
+#[test]
+#[ignore = "needs user namespaces"]
+fn a_full_disk_is_told_of_and_nothing_is_lost() -> Outcome {
+    let dir = TempDir::with_prefix("natterjack-tests-")?;
+    let folder = dir.path().join("disk");
+    std::fs::create_dir(&folder)?;
+    assert!(may_mount(&folder), "`unshare -Urm` cannot mount a tmpfs here");
+    run_within(6 * LIMIT, async {
         for size in SIZES {
             test(dir.path(), size, &folder).await?;
         }
         half_full(dir.path(), &folder).await
-    };
-    match run_within(6 * LIMIT, all) {
-        Ok(()) => {
-            say(&format!("test {NAME} ... ok"));
-            report([1, 0, 0])
-        }
-        Err(error) => {
-            say(&format!("test {NAME} ... FAILED\n{error}"));
-            report([0, 1, 0])
-        }
-    }
+    })
 }

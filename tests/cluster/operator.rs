@@ -1,7 +1,7 @@
 //! An operator's actions under load. Each ends with all streams back at three replicas.
 
 use async_nats::jetstream::Context;
-use natterjack_tests::patient::retry;
+use natterjack_tests::patient::until_accepted;
 use natterjack_tests::{Noise, Outcome, eventually};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ pub(crate) const ALL: [Action; 6] = [
 
 /// Repeats a request until it succeeds, or fails with an error of `done`: an earlier attempt may have taken effect.
 async fn request(js: &Context, call: &str, body: &Value, done: &[u64]) -> Outcome<Value> {
-    retry(call, || async {
+    until_accepted(call, || async {
         let answer = api(js, call, body).await?;
         match answer["error"]["err_code"].as_u64() {
             Some(code) if !done.contains(&code) => Outcome::Err(answer.to_string().into()),

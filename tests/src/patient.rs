@@ -1,8 +1,8 @@
-//! Requests to a cluster that outlast an election.
+//! Requests to a cluster that are retried during an election.
 //!
-//! A leader that stands still for a second steps down, as it does on a busy machine at any moment. Requests then get no answer
-//! or no responders. These functions repeat them, as clients do, until a deadline. A test that is about the first answer uses
-//! the functions of the same names at the crate's root.
+//! A leader that stalls for a second steps down, which can happen at any time on a busy machine. Until the next leader is
+//! elected, requests time out, find no responders or are answered with error 10008. These functions retry on those errors,
+//! as clients do, and fail at once on any other. Tests of the first reply use the functions at the crate's root instead.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -30,11 +30,59 @@ const UNAVAILABLE: u64 = 10008;
 /// Error code of an unknown stream.
 const NOT_FOUND: u64 = 10059;
 
-/// Repeats `attempt` until it succeeds.
+/// The errors of an election. They are matched as lowercase text, because async-nats has an error type for each call.
+const ELECTION_ERRORS: &[&str] = &[
+    // No responders, as a request, an API call, a stream creation and a publish report it.
+    "no responders",
+    "requested jetstream resource does not exist",
+    "jetstream unavailable",
+    "no stream found for given subject",
+    // Timeouts of a request, of `within`, and of a pull consumer.
+    "timed out",
+    "not done after",
+    "missed idle heartbeat",
+    // Error 10008, as JSON and as async-nats prints it.
+    "\"err_code\":10008",
+    "error code 10008",
+    // The status that ends a pull request when the leader steps down.
+    "leadership change",
+    // A stalled server is also left out of placement until it responds again.
+    "peer offline",
+];
+
+fn is_election_error(error: &str) -> bool {
+    let error = error.to_lowercase();
+    ELECTION_ERRORS.iter().any(|text| error.contains(text))
+}
+
+/// Repeats `attempt` while it fails because of an election.
 ///
 /// # Errors
-/// The deadline passes; the text has the last error.
-pub async fn retry<T, E, F, A>(what: &str, mut attempt: A) -> Outcome<T>
+/// Any other error, or the deadline passes; the message then includes the last error.
+pub async fn retry<T, E, F, A>(what: &str, attempt: A) -> Outcome<T>
+where
+    A: FnMut() -> F,
+    F: Future<Output = Result<T, E>>,
+    E: Display,
+{
+    repeat_while(what, is_election_error, attempt).await
+}
+
+/// Repeats an operator's request, such as a step-down or a move, until the cluster accepts it. The API refuses these while
+/// a peer catches up or an earlier change is in progress. `attempt` returns a refusal as an error with the JSON reply.
+///
+/// # Errors
+/// An error that is neither a refusal nor caused by an election, or the deadline passes.
+pub async fn until_accepted<T, F, A>(what: &str, attempt: A) -> Outcome<T>
+where
+    A: FnMut() -> F,
+    F: Future<Output = Outcome<T>>,
+{
+    let is_temporary = |error: &str| is_election_error(error) || error.contains("\"err_code\":");
+    repeat_while(what, is_temporary, attempt).await
+}
+
+async fn repeat_while<T, E, F, A>(what: &str, is_temporary: fn(&str) -> bool, mut attempt: A) -> Outcome<T>
 where
     A: FnMut() -> F,
     F: Future<Output = Result<T, E>>,
@@ -42,14 +90,23 @@ where
 {
     let last = &RefCell::new("none".to_owned());
     let found = eventually(what, LIMIT, || {
-        let tried = attempt();
+        let result = attempt();
         async move {
-            let noted = tried.await.map_err(|error| last.replace(error.to_string()));
-            Ok(noted.ok())
+            match result.await {
+                Ok(value) => Ok(Some(value)),
+                Err(error) => {
+                    last.replace(error.to_string());
+                    if is_temporary(&last.borrow()) {
+                        Ok(None)
+                    } else {
+                        Err(format!("{what} failed").into())
+                    }
+                }
+            }
         }
     })
     .await;
-    found.map_err(|late| format!("{late}; last error: {}", last.take()).into())
+    found.map_err(|error| format!("{error}; last error: {}", last.take()).into())
 }
 
 /// Sends one request of the API. An answer that leaves its outcome open is an error.
@@ -79,7 +136,8 @@ pub async fn delete(client: &Client, stream: &str) -> Outcome {
     let is_repeated = first.is_err();
     let answer = match first {
         Ok(answer) => answer,
-        Err(_) => api(client, &call, "").await?,
+        Err(error) if is_election_error(&error.to_string()) => api(client, &call, "").await?,
+        Err(error) => return Err(error),
     };
     let was_gone = is_repeated && answer["error"]["err_code"] == NOT_FOUND;
     if answer["success"] == true || was_gone {
@@ -146,7 +204,8 @@ pub async fn store(jetstream: &Context, subject: &str, payloads: Vec<Bytes>) -> 
         };
         let ack = match ack {
             Ok(ack) => ack,
-            Err(_) => retry("an acknowledgement", again).await?,
+            Err(error) if is_election_error(&error.to_string()) => retry("an acknowledgement", again).await?,
+            Err(error) => return Err(error.into()),
         };
         sequences.push(ack.sequence);
     }
@@ -182,7 +241,7 @@ pub async fn take(consumer: &Consumer<pull::Config>, count: usize) -> Outcome<Ve
         }
         let came = taken.borrow().len();
         if came < count {
-            return Outcome::Err(format!("{came} of {count} came").into());
+            return Outcome::Err(format!("timed out with {came} of {count} messages").into());
         }
         Ok(())
     })
@@ -198,4 +257,24 @@ pub async fn acknowledge(client: &Client, message: &Message, kind: &'static str)
     let reply = message.reply.clone().ok_or("no ack subject")?;
     let confirmed = retry("a confirmation", || client.request(reply.clone(), kind.into()));
     confirmed.await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs `retry` on a call that fails once with `error` and then succeeds.
+    fn fails_once(error: &str) -> Outcome {
+        let mut error = Some(error);
+        crate::run(retry("the call", || std::future::ready(error.take().map_or(Ok(()), Err))))
+    }
+
+    #[test]
+    fn only_errors_of_an_election_are_retried() {
+        fails_once(&RequestErrorKind::NoResponders.to_string()).unwrap();
+        fails_once(&RequestErrorKind::TimedOut.to_string()).unwrap();
+        fails_once(r#"{"error":{"code":503,"err_code":10008}}"#).unwrap();
+        let error = fails_once("stream not found (code 404, error code 10059)").unwrap_err();
+        assert!(error.to_string().contains("10059"), "{error}");
+    }
 }

@@ -1,6 +1,6 @@
 //! Faults of the leader of a consumer's own raft group, under load.
 
-use natterjack_tests::patient::retry;
+use natterjack_tests::patient::until_accepted;
 use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ async fn set_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
         cluster.jetstream().await?,
         json!({"stream_name": STREAM, "config": config}),
     );
-    retry("the update of the consumer", || async {
+    until_accepted("the update of the consumer", || async {
         let answer = api(&js, &format!("CONSUMER.CREATE.{STREAM}.{CONSUMER}"), &request).await?;
         match answer.get("error") {
             Some(error) => Outcome::Err(error.to_string().into()),

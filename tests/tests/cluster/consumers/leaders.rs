@@ -6,7 +6,7 @@ use async_nats::Client;
 use async_nats::jetstream::consumer::{AckPolicy, Consumer, pull, push};
 use async_nats::jetstream::stream::{Config, RetentionPolicy, Stream};
 use futures_util::StreamExt as _;
-use natterjack_tests::patient::{acknowledge, api, fill, retry, take};
+use natterjack_tests::patient::{acknowledge, api, fill, retry, take, until_accepted};
 use natterjack_tests::{
     Outcome, Server, cluster, collect, eventually, run_within, sequences, settled, within,
 };
@@ -35,7 +35,7 @@ async fn hand_over(client: &Client, name: &str, to: &str) -> Outcome {
         format!("CONSUMER.INFO.S.{name}"),
     );
     // A server that stalls counts as offline and is refused, and an election may have chosen `to` already.
-    retry(&call, || async {
+    until_accepted(&call, || async {
         let done = api(client, &call, &request).await?;
         if done["success"] != true && leader(client, &info).await? != to {
             return Outcome::Err(done.to_string().into());
@@ -467,7 +467,7 @@ fn nak_delays_survive_a_step_down_of_the_stream_leader() -> Outcome {
         nak_with_delays(&servers[0], &limits).await?;
         let before = leader(&client, "STREAM.INFO.S").await?;
         // A leader may be elected again after it stepped down.
-        retry("the step-down", || async {
+        until_accepted("the step-down", || async {
             let done = api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
             if done["success"] != true {
                 return Outcome::Err(done.to_string().into());

@@ -8,7 +8,7 @@ use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::publish::PublishAck;
 use async_nats::jetstream::stream::Config;
 use futures_util::future::try_join_all;
-use natterjack_tests::patient::{acknowledge, api, delete, fill, retry, store, take};
+use natterjack_tests::patient::{acknowledge, api, delete, fill, retry, store, take, until_accepted};
 use natterjack_tests::{
     Outcome, Server, cluster, durable, eventually, led, newcomer, newcomer_config, run_within, within,
 };
@@ -50,7 +50,7 @@ async fn configure(server: &Server, verb: &str, config: Value) -> Outcome<Value>
 /// Pauses `server`, and has a request that places a stream on it accepted. The request is refused if it comes so late that the
 /// server counts as offline; then the server resumes, and both steps are repeated.
 async fn place_on_paused(server: &Server, client: &Client, call: &str, body: &Value) -> Outcome<Value> {
-    retry(call, || async {
+    until_accepted(call, || async {
         server.signal(Signal::STOP)?;
         let answer = api(client, call, &body.to_string()).await?;
         if answer.get("error").is_none() {

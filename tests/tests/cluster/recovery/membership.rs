@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_nats::Client;
 use futures_util::StreamExt as _;
-use natterjack_tests::patient::{self, fill, retry};
+use natterjack_tests::patient::{self, fill, until_accepted};
 use natterjack_tests::{
     Options, Outcome, Server, api, cluster, cluster_with, eventually, free_ports, healthy, joined, newcomer,
     run_within, within,
@@ -21,7 +21,7 @@ const MESSAGES: u64 = 20;
 
 /// Repeats a request until it succeeds.
 async fn succeed(client: &Client, call: &str, body: Value) -> Outcome<Value> {
-    retry(call, || async {
+    until_accepted(call, || async {
         let answer = within(call, Duration::from_secs(5), api(client, call, &body.to_string())).await?;
         match answer.get("error").map(Value::to_string) {
             Some(error) if !error.contains("is already leader") => Outcome::Err(error.into()),

@@ -163,19 +163,26 @@ fn leaf_nodes_come_through_an_http_proxy() -> Outcome {
         let at = folder.path().display();
         for (of_hub, of_leaf) in pairs() {
             let ports = free_ports(2)?;
+            // The test counts connections, so no handshake may time out on a busy machine and be repeated.
             let hub = format!(
-                "server_name: hub, http_port: -1\n{}\nleafnodes {{ listen: \"127.0.0.1:{}\" }}\n\
-                 websocket {{ listen: \"127.0.0.1:{}\", tls {{ cert_file: \"{at}/server.pem\", key_file: \"{at}/server.key\" }} }}",
+                "server_name: hub, http_port: -1\n{}\nleafnodes {{ listen: \"127.0.0.1:{}\", authorization {{ timeout: 20 }} }}\n\
+                 websocket {{ listen: \"127.0.0.1:{}\", handshake_timeout: \"20s\"\n\
+                 tls {{ cert_file: \"{at}/server.pem\", key_file: \"{at}/server.key\", timeout: 20 }} }}",
                 accounts(),
                 ports[0],
                 ports[1],
             );
             let hub = start(of_hub, hub).await?;
+            eventually("the WebSocket port", KNOWN, || async {
+                Ok(TcpStream::connect(("127.0.0.1", ports[1])).await.ok().map(drop))
+            })
+            .await?;
             let (proxy, counts) = proxy(ports[1], None).await?;
             let remote = |user: &str, password: &str| {
                 let (port, account) = (ports[1], user.to_uppercase());
                 format!(
-                    "{{ url: \"wss://{user}:{user}@localhost:{port}\", account: {account}, tls {{ ca_file: \"{at}/ca.pem\" }},
+                    "{{ url: \"wss://{user}:{user}@localhost:{port}\", account: {account}, tls {{ ca_file: \"{at}/ca.pem\", timeout: 20 }},
+                        first_info_timeout: \"20s\",
                         proxy {{ url: \"http://127.0.0.1:{proxy}\", username: a, password: {password} }} }}\n"
                 )
             };

@@ -47,7 +47,10 @@ impl Server {
     pub fn start_three(program: &Path, config: &str) -> Result<Self> {
         // Leave a gap after each route port: older builds listen for raft on the next one.
         let ports: Vec<u16> = free_ports(6)?.into_iter().step_by(2).collect();
-        let routes: Vec<String> = ports.iter().map(|port| format!("\"nats://127.0.0.1:{port}\"")).collect();
+        let routes: Vec<String> = ports
+            .iter()
+            .map(|port| format!("\"nats://127.0.0.1:{port}\""))
+            .collect();
         let routes = routes.join(", ");
         let mut all = Vec::new();
         for (n, port) in ports.iter().enumerate() {
@@ -66,7 +69,7 @@ impl Server {
             if Instant::now() > deadline {
                 bail!("the cluster has no leader\n{}", all[0].log());
             }
-            park_timeout(POLL_INTERVAL * 10);
+            sleep(POLL_INTERVAL * 10);
         }
         let mut first = all.remove(0);
         first.others = all;
@@ -116,7 +119,7 @@ impl Server {
             if let Some(address) = found.and_then(|(_, address)| address.trim().parse().ok()) {
                 return Ok(address);
             }
-            park_timeout(POLL_INTERVAL);
+            sleep(POLL_INTERVAL);
         }
         bail!("nobody listens for {kind}\n{}", self.log())
     }

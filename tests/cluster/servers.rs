@@ -330,7 +330,6 @@ impl Cluster {
             ));
         }
     }
-
 }
 
 impl Drop for Cluster {

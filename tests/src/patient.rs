@@ -266,7 +266,9 @@ mod tests {
     /// Runs `retry` on a call that fails once with `error` and then succeeds.
     fn fails_once(error: &str) -> Outcome {
         let mut error = Some(error);
-        crate::run(retry("the call", || std::future::ready(error.take().map_or(Ok(()), Err))))
+        crate::run(retry("the call", || {
+            std::future::ready(error.take().map_or(Ok(()), Err))
+        }))
     }
 
     #[test]

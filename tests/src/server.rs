@@ -73,7 +73,11 @@ impl Server {
             config: options.config,
             jetstream: !options.bare,
             runs_in_dir: options.bare,
-            log: if options.logs_to_stderr { Log::Stderr } else { Log::File },
+            log: if options.logs_to_stderr {
+                Log::Stderr
+            } else {
+                Log::File
+            },
             env: options.one_thread.then_some(one_thread).into_iter().collect(),
             prelude: options.prelude,
             ..Launcher::new(options.executable.map_or_else(server_binary, Ok)?)
@@ -131,7 +135,11 @@ impl Server {
     /// The process has ended or wrote no such file.
     pub fn ports_file_name(&self) -> Outcome<String> {
         let path = self.0.ports_file().ok_or("no ports file")?;
-        Ok(path.file_name().ok_or("no file name")?.to_string_lossy().into_owned())
+        Ok(path
+            .file_name()
+            .ok_or("no file name")?
+            .to_string_lossy()
+            .into_owned())
     }
 
     /// A page of the monitoring port, which the configuration must have opened (`http_port: -1`), with its head.
@@ -174,7 +182,10 @@ impl Server {
     /// # Errors
     /// It still runs at the deadline.
     pub async fn ended(&mut self, limit: Duration) -> Outcome<ExitStatus> {
-        eventually("the end of the server", limit, || async { Ok(self.0.try_wait()?) }).await
+        eventually("the end of the server", limit, || async {
+            Ok(self.0.try_wait()?)
+        })
+        .await
     }
 
     /// Kills the process as `kill -9` does and waits until it is gone.

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
-use std::thread::park_timeout;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -55,7 +55,7 @@ fn watch(server: &Server, others: impl FnOnce() -> Result<()> + Send + 'static) 
         let since = Instant::now();
         wire.sync()?;
         waits.push(since.elapsed());
-        park_timeout(PAUSE);
+        sleep(PAUSE);
     }
     join(others)?;
     Ok(meter.stop(waits.len() as u64).with_waits(waits))
@@ -65,7 +65,7 @@ fn watch(server: &Server, others: impl FnOnce() -> Result<()> + Send + 'static) 
 pub(super) fn quiet(server: &Server, load: &Load) -> Result<Sample> {
     let span = load.span;
     watch(server, move || {
-        park_timeout(span);
+        sleep(span);
         Ok(())
     })
 }

@@ -106,7 +106,7 @@ pub(super) fn idle(server: &Server, count: usize) -> Result<Sample> {
     }
     let rate = made.stop(count as u64).rate;
     let watched = Meter::start(server);
-    std::thread::park_timeout(IDLE);
+    std::thread::sleep(IDLE);
     wire.sync()?;
     Ok(Sample {
         rate,

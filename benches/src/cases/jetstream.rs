@@ -45,7 +45,7 @@ pub(super) fn with_stream(server: &Server, more: &str) -> Result<Wire> {
         match api(&mut wire, "STREAM.CREATE.BENCH", &config) {
             // Servers of a new cluster may not know all others yet.
             Err(_) if server.is_clustered() && since.elapsed() < PEERS_WITHIN => {
-                std::thread::park_timeout(Duration::from_millis(100));
+                std::thread::sleep(Duration::from_millis(100));
             }
             made => return made.map(|()| wire),
         }

@@ -77,7 +77,8 @@ async fn all_serve(cluster: &Cluster, streams: usize) -> Outcome<f64> {
                 {
                     return Ok(Some(()));
                 }
-                let _passed = tokio::time::timeout(RETRY, std::future::pending::<()>()).await;
+                // Back off, so that the retries do not add to the load.
+                tokio::time::sleep(RETRY).await;
                 Ok(None)
             })
             .await
@@ -107,11 +108,12 @@ fn used(cluster: &Cluster, n: usize) -> Outcome<(f64, u64)> {
 }
 
 async fn idle(cluster: &Cluster) -> Outcome<String> {
-    let _passed = tokio::time::timeout(LINGER, std::future::pending::<()>()).await;
+    // Let the work that follows the last request finish before measuring.
+    tokio::time::sleep(LINGER).await;
     let all = 0..cluster.nodes.len();
     let before: Vec<_> = all.clone().map(|n| used(cluster, n)).collect::<Outcome<_>>()?;
-    // Nothing is waited for: this long the servers have nothing to do.
-    let _passed = tokio::time::timeout(WATCH, std::future::pending::<()>()).await;
+    // Measure the idle servers over a fixed period.
+    tokio::time::sleep(WATCH).await;
     let after: Vec<_> = all.map(|n| used(cluster, n)).collect::<Outcome<_>>()?;
     let share = |n: usize| (after[n].0 - before[n].0) / WATCH.as_secs_f64() * 100.0;
     let told = (0..after.len()).map(|n| format!("{:.1} % and {} MiB", share(n), after[n].1));

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 /// Printed by a test that also runs against nats-server when there is one. `cargo xtask test` looks for this line, to check
 /// that `cargo xtask verify` repeats the test.
-pub const WITHOUT_NATS_SERVER: &str = "note: NATS_PEER is not set, so the cases with nats-server are left out";
+pub const WITHOUT_NATS_SERVER: &str =
+    "note: NATS_PEER is not set, so the cases with nats-server are left out";
 
 /// The server under test: `NATTERJACK_SERVER`, or `natterjack-server` in the target directory of the running test.
 ///

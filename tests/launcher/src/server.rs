@@ -173,7 +173,10 @@ impl Server {
     /// # Errors
     /// The server is not ready, or its URL has a host name.
     pub fn address(&self) -> io::Result<SocketAddr> {
-        let address = self.url().split_once("://").and_then(|(_, rest)| rest.parse().ok());
+        let address = self
+            .url()
+            .split_once("://")
+            .and_then(|(_, rest)| rest.parse().ok());
         address.ok_or_else(|| io::Error::other(format!("no address in {:?}", self.url())))
     }
 
@@ -221,7 +224,9 @@ impl Server {
     /// # Errors
     /// The server has exited.
     pub fn poll_ready(&mut self) -> io::Result<bool> {
-        let text = self.ports_file().and_then(|path| std::fs::read_to_string(path).ok());
+        let text = self
+            .ports_file()
+            .and_then(|path| std::fs::read_to_string(path).ok());
         // The file may be only partly written.
         if let Some(text) = text.filter(|text| text.trim_end().ends_with('}')) {
             self.ports = text;
@@ -242,13 +247,17 @@ impl Server {
         let reason = loop {
             match self.poll_ready() {
                 Ok(true) => return Ok(()),
+                // Poll: the ports file is the only sign of readiness.
                 Ok(false) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
                 Ok(false) => break format!("not ready after {:?}", self.launcher.start_timeout),
                 Err(error) => break error.to_string(),
             }
         };
         let program = self.launcher.program.display();
-        Err(io::Error::other(format!("{program}: {reason}\n{}", self.log_tail())))
+        Err(io::Error::other(format!(
+            "{program}: {reason}\n{}",
+            self.log_tail()
+        )))
     }
 
     /// Returns the exit status, or `None` while the server runs.
@@ -307,7 +316,11 @@ fn write_config(dir: &Path, config: &str) -> io::Result<PathBuf> {
 /// The first URL of `listener` in a ports file, which is a JSON object of lists of URLs.
 fn first_url<'a>(ports: &'a str, listener: &str) -> Option<&'a str> {
     let (_, rest) = ports.split_once(&format!("\"{listener}\""))?;
-    let list = rest.trim_start().strip_prefix(':')?.trim_start().strip_prefix('[')?;
+    let list = rest
+        .trim_start()
+        .strip_prefix(':')?
+        .trim_start()
+        .strip_prefix('[')?;
     Some(list.trim_start().strip_prefix('"')?.split_once('"')?.0)
 }
 
@@ -317,7 +330,8 @@ mod tests {
 
     #[test]
     fn urls_are_read_from_a_ports_file() {
-        let ports = r#"{"nats":["nats://[::1]:1","nats://b:2"],"cluster":[], "monitoring": [ "http://a:3" ]}"#;
+        let ports =
+            r#"{"nats":["nats://[::1]:1","nats://b:2"],"cluster":[], "monitoring": [ "http://a:3" ]}"#;
         assert_eq!(first_url(ports, "nats"), Some("nats://[::1]:1"));
         assert_eq!(first_url(ports, "monitoring"), Some("http://a:3"));
         assert_eq!(first_url(ports, "cluster"), None);
@@ -331,6 +345,9 @@ mod tests {
             ..Launcher::new("unused")
         };
         let error = launcher.start().unwrap_err().to_string();
-        assert!(error.contains("exit status: 3") && error.contains("no such flag"), "{error}");
+        assert!(
+            error.contains("exit status: 3") && error.contains("no such flag"),
+            "{error}"
+        );
     }
 }

@@ -117,7 +117,7 @@ pub(super) fn eventually(mut holds: impl FnMut() -> Result<bool>) -> Result<bool
         if holds()? {
             return Ok(true);
         }
-        std::thread::park_timeout(POLL_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
     Ok(false)
 }

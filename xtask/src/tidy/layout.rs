@@ -1,6 +1,7 @@
 //! Files that must be there and files that must not. Never reads more of them than their names, but for the
 //! architecture page, whose every named file must exist.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Result;
@@ -20,6 +21,25 @@ const TOP_LEVEL: &[&str] = &[
 ];
 const OF_A_CRATE: &[&str] = &["README.md", "LICENSE"];
 const PAGE: &str = "crates/README.md";
+const MAX_FILES_PER_FOLDER: usize = 17;
+
+/// Reports the folders that directly contain too many `.rs` files.
+pub(super) fn folders(paths: &[String]) -> Vec<Finding> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let sources = paths.iter().filter(|path| path.ends_with(".rs"));
+    for (folder, _) in sources.filter_map(|path| path.rsplit_once('/')) {
+        *counts.entry(folder).or_default() += 1;
+    }
+    counts
+        .into_iter()
+        .filter(|(_, count)| *count > MAX_FILES_PER_FOLDER)
+        .map(|(folder, count)| {
+            let text =
+                format!("{count} source files, {MAX_FILES_PER_FOLDER} at most: group them in subfolders");
+            Finding::new("folder", folder, 1, text)
+        })
+        .collect()
+}
 
 /// Checks the files of a published crate.
 pub(super) fn package(root: &Path, path: &str) -> Vec<Finding> {

@@ -41,8 +41,9 @@ impl Finding {
 
 /// Checks everything and prints the findings with their count.
 pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
-    let mut findings = Vec::new();
-    for path in files(&workspace.root)? {
+    let paths = files(&workspace.root)?;
+    let mut findings = layout::folders(&paths);
+    for path in paths {
         // A file that is not text holds no words to ban.
         if let Ok(text) = std::fs::read_to_string(workspace.root.join(&path)) {
             findings.extend(source::check(&path, &text));

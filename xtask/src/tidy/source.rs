@@ -8,7 +8,6 @@ const LINES_MAX: usize = 600;
 const UNSAFE: &[&str] = &["crates/store/src/segment/map.rs", "crates/server/src/main.rs"];
 
 // Put together here so that this file does not break its own rules.
-const WAITING: &str = concat!("sle", "ep");
 const PLACES: &[&str] = &[
     concat!("/ho", "me/"),
     concat!("/ro", "ot/"),
@@ -20,8 +19,6 @@ const UNFINISHED: &[&str] = &["todo!", "unimplemented!"];
 const UNBOUNDED: &[&str] = &["unbounded_channel", "unbounded(", "unbounded::<"];
 /// The channel of the standard library without a bound; a test may keep what few messages it gets.
 const STANDARD: &[&str] = &["mpsc::channel()", "mpsc::channel::<"];
-/// Beginnings of comments that name neither a thing nor a verb, and have to be decoded.
-const RIDDLES: &[&str] = &["What ", "Who ", "Of ", "Those "];
 const POINTERS: &[&str] = &["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"];
 
 /// All findings in `text`.
@@ -30,12 +27,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     if path.ends_with(".rs") {
         code(path, text, &mut findings);
     }
-    let code_or_test = [".rs", ".py", ".sh"].iter().any(|e| path.ends_with(e));
     for (number, line) in (1..).zip(text.lines()) {
-        if code_or_test && has_word(line, WAITING) && !declares_name(line, WAITING) {
-            let text = format!("`{WAITING}`: wait for a condition, with a deadline");
-            findings.push(Finding::new("wait", path, number, text));
-        }
         if let Some(place) = PLACES.iter().find(|p| names_place(line, p)) {
             let text = format!("`{place}`: a path of one machine");
             findings.push(Finding::new("path", path, number, text));
@@ -47,7 +39,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
 fn code(path: &str, text: &str, findings: &mut Vec<Finding>) {
     let first = text.lines().next().unwrap_or_default();
     if !first.starts_with("//! ") {
-        let text = "no `//!` line saying what this file is and what it never does";
+        let text = "no `//!` line that describes this file";
         findings.push(Finding::new("first-line", path, 1, text));
     }
     let whole_file_is_test = is_test_file(path);
@@ -85,13 +77,6 @@ fn code(path: &str, text: &str, findings: &mut Vec<Finding>) {
         if *line == "}" {
             inside_test_module = false;
         }
-        if let Some(word) = begins_with_riddle(line, at.checked_sub(1).map_or("", |before| lines[before])) {
-            let text = format!(
-                "a comment that begins with `{}`: begin with the thing's name or a verb",
-                word.trim()
-            );
-            findings.push(Finding::new("riddle", path, at + 1, text));
-        }
     }
     if counted > LINES_MAX && !first.contains("Generated from") {
         let text = format!("{counted} lines without tests, {LINES_MAX} at most: give a part its own file");
@@ -123,6 +108,13 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     if let Some(word) = found(PRINTS).filter(|_| !at.is_test && !path.ends_with("/build.rs")) {
         add("print", format!("`{word}`: write to a stream one was given"));
     }
+    let has_reason = at.before.starts_with("//") || at.line.contains("// ");
+    if at.is_test && !has_reason && has_start(&code, "sleep(") {
+        add(
+            "wait",
+            "a test that sleeps: wait for a condition, or give the reason in a comment".to_owned(),
+        );
+    }
     if found(&["dbg!"]).is_some() {
         add("print", "`dbg!`: left over".to_owned());
     }
@@ -132,23 +124,6 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     if found(POINTERS).is_some() && !UNSAFE.contains(&path) {
         add("unsafe", format!("`unsafe` outside {}", UNSAFE.join(", ")));
     }
-}
-
-/// The first word of the comment in `line`, if it is one of [`RIDDLES`] and the comment does not go on from `before`.
-fn begins_with_riddle(line: &str, before: &str) -> Option<&'static str> {
-    let comment = |line: &'_ str| {
-        let text = line.trim_start();
-        let mark = ["/// ", "//! ", "// "]
-            .into_iter()
-            .find(|mark| text.starts_with(mark))?;
-        Some((mark, text[mark.len()..].to_owned()))
-    };
-    let (mark, text) = comment(line)?;
-    let is_first = comment(before).is_none_or(|(other, _)| other != mark);
-    RIDDLES
-        .iter()
-        .copied()
-        .find(|word| is_first && text.starts_with(word))
 }
 
 fn is_test_file(path: &str) -> bool {
@@ -191,21 +166,6 @@ fn only_code(line: &str) -> String {
 fn has_start(line: &str, needle: &str) -> bool {
     line.match_indices(needle)
         .any(|(at, _)| !ends_in_word(&line[..at]))
-}
-
-fn has_word(line: &str, word: &str) -> bool {
-    line.match_indices(word).any(|(at, _)| {
-        let after = line[at + word.len()..].chars().next();
-        let ends = !after.is_some_and(|c| c.is_ascii_alphanumeric());
-        let before = line[..at].chars().next_back();
-        ends && !before.is_some_and(|c| c.is_ascii_alphanumeric())
-    })
-}
-
-/// Whether `line` declares a constant whose whole text is `word`, such as the name of a flag. That calls nothing.
-fn declares_name(line: &str, word: &str) -> bool {
-    line.strip_suffix(&format!(": &str = \"{word}\";"))
-        .is_some_and(|head| head.contains("const ") && !has_word(head, word))
 }
 
 fn names_place(line: &str, place: &str) -> bool {

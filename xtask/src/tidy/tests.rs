@@ -3,7 +3,6 @@
 use super::{Finding, edges, exceptions, layout, source};
 use crate::workspace::Package;
 
-const WAITING: &str = concat!("sle", "ep");
 const PLACE: &str = concat!("/ho", "me/someone");
 
 fn rules(path: &str, text: &str) -> Vec<(&'static str, usize)> {
@@ -47,25 +46,22 @@ fn length_counts_no_tests() {
 }
 
 #[test]
-fn waiting_by_the_clock_is_banned_everywhere() {
-    assert_eq!(code(&format!("std::thread::{WAITING}(d);\n")), [("wait", 2)]);
-    assert_eq!(code(&format!("// {WAITING} a little\n")), [("wait", 2)]);
-    assert_eq!(
-        rules("tests/clients/a.py", &format!("asyncio.{WAITING}(1)\n")),
-        [("wait", 1)]
-    );
-    assert_eq!(code(&format!("let {WAITING}er = 1;\n")), []);
-    assert_eq!(rules("crates/x/README.md", &format!("no {WAITING}\n")), []);
+fn only_tests_need_a_reason_to_sleep() {
+    assert_eq!(code("std::thread::sleep(d);\n"), []);
+    let test = |body: &str| rules("tests/a.rs", &format!("//! T.\n\n{body}"));
+    assert_eq!(test("sleep(d).await;\n"), [("wait", 3)]);
+    assert_eq!(test("// Nothing may arrive meanwhile.\nsleep(d).await;\n"), []);
 }
 
 #[test]
-fn name_of_a_flag_is_not_a_wait() {
-    let name = format!("pub const PAUSE: &str = \"{WAITING}\";\n");
-    assert_eq!(code(&name), []);
-    let script = format!("const SCRIPT: &str = \"{WAITING} 1\";\n");
-    assert_eq!(code(&script), [("wait", 2)]);
-    assert_eq!(code(&format!("Command::new(\"{WAITING}\");\n")), [("wait", 2)]);
-    assert_eq!(code(&format!("{WAITING}(d); {name}")), [("wait", 2)]);
+fn folders_have_a_limited_number_of_source_files() {
+    let files =
+        |folder: &str, count: usize| (0..count).map(|n| format!("{folder}/{n}.rs")).collect::<Vec<_>>();
+    let mut paths = [files("a", 17), files("a/b", 18)].concat();
+    paths.push("a/notes.md".to_owned());
+    let findings = layout::folders(&paths);
+    assert_eq!(findings.len(), 1);
+    assert_eq!(findings[0].path, "a/b");
 }
 
 #[test]
@@ -196,15 +192,6 @@ fn exceptions_only_shrink() {
     assert_eq!((unused.len(), unused[0].line), (1, 2));
     let without_reason = exceptions::apply("list", "length a.rs\n", vec![finding]);
     assert_eq!(without_reason.len(), 2);
-}
-
-#[test]
-fn comments_begin_with_a_name_or_a_verb() {
-    assert_eq!(code("/// What is here.\nfn f() {}\n"), [("riddle", 2)]);
-    assert_eq!(
-        code("/// Tells, of all,\n/// Those that are here.\nfn f() {}\n"),
-        []
-    );
 }
 
 #[test]

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
-use std::thread::park_timeout;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
@@ -44,7 +44,8 @@ fn relaxed_entries_are_synced_soon() {
         let began = Instant::now();
         while left(&disk) < n {
             assert!(began.elapsed() < LIMIT, "{n} entries");
-            park_timeout(Duration::from_millis(50));
+            // Poll: the simulated disk does not announce writes.
+            sleep(Duration::from_millis(50));
         }
     }
     assert!(store.journal_stats().syncs > 0);

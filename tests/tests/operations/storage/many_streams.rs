@@ -63,8 +63,8 @@ fn idle_streams_use_no_processor_and_delay_no_stop() -> Outcome {
         drop(client);
         eventually("a server that rests", LIMIT, || async {
             let before = naps(&server)?;
-            // Nothing is to come of this wait.
-            let _passed = tokio::time::timeout(WATCHED, std::future::pending::<()>()).await;
+            // Count the wake-ups of the idle server over a fixed period.
+            tokio::time::sleep(WATCHED).await;
             Ok((naps(&server)? - before < STREAMS as u64 / 4).then_some(()))
         })
         .await?;

@@ -9,7 +9,7 @@
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::park_timeout;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -156,11 +156,12 @@ fn a_running_store_writes_the_witness_once_and_rests() {
         .is_none_or(|content| content.is_empty())
     {
         assert!(began.elapsed() < LIMIT, "no witness");
-        park_timeout(Duration::from_millis(50));
+        // Poll: the simulated disk does not announce writes.
+        sleep(Duration::from_millis(50));
     }
     let before = disk.operations();
     // Longer than the delay of another write.
-    park_timeout(Duration::from_millis(1500));
+    sleep(Duration::from_millis(1500));
     assert_eq!(disk.operations(), before);
     store.shutdown();
 }

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Result, ensure};
 
 use crate::child;
 use crate::failures::Failures;
 use crate::outcome::Outcome;
 use crate::report::say;
-use crate::venv;
 use crate::workspace::Workspace;
 
 /// The package that is no member of the workspace.
@@ -89,7 +89,13 @@ pub(crate) fn server(workspace: &Workspace) -> Result<PathBuf> {
 
 /// Builds a program from the libraries that `cargo test --workspace` uses, so that none is compiled twice. Cargo turns
 /// the features of dev-dependencies on only if it builds a test or an example, hence the small example.
-pub(crate) fn build(workspace: &Workspace, program: &str) -> Result<()> {
+pub(crate) fn build(workspace: &Workspace, program: &'static str) -> Result<()> {
+    // Build each program once per run: another call of cargo would wait for clippy's lock on the target directory.
+    static BUILT: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    if built.contains(&program) {
+        return Ok(());
+    }
     let arguments = [
         "build",
         "-q",
@@ -103,48 +109,17 @@ pub(crate) fn build(workspace: &Workspace, program: &str) -> Result<()> {
         cargo(workspace, &arguments)?.is_success(),
         "{program} does not build"
     );
+    built.push(program);
     Ok(())
 }
 
-/// Every test of the workspace. The server is built first: tests start it as a process.
-pub(crate) fn unit(workspace: &Workspace) -> Result<Outcome> {
-    counted(&mut unit_command(workspace)?)
-}
-
-/// Runs the tests, and clippy on the processor time that they leave while they wait for servers and disks.
-pub(crate) fn unit_and_clippy(workspace: &Workspace) -> Result<Outcome> {
-    let mut lints = None;
-    // Clippy starts once the tests are built: until then cargo holds the lock of the target folder.
-    let mut sum = counted_watched(&mut unit_command(workspace)?, |line| {
-        if lints.is_none() && line.starts_with("running ") {
-            let workspace = workspace.clone();
-            lints = Some(child::in_background(move || clippy(&workspace)));
-        }
-    })?;
-    let Some(lints) = lints else {
-        bail!("the tests do not build");
-    };
-    let mut lints = lints
-        .join()
-        .map_err(|_| anyhow!("the thread of clippy panicked"))??;
-    if !lints.is_success() {
-        lints.note("FAILED clippy: `cargo xtask clippy` shows why");
-    }
-    sum.add(&lints);
-    Ok(sum)
-}
-
-fn unit_command(workspace: &Workspace) -> Result<Command> {
-    let server = server(workspace)?;
-    let mut command = child::command(workspace, "cargo", &["test", "--workspace", "--no-fail-fast"]);
-    match venv::nats_server(workspace)? {
-        Ok(peer) => {
-            command.env("NATS_PEER", peer);
-        }
-        Err(why) => say(format_args!("tests run without nats-server: {why}")),
-    }
-    command.env("NATTERJACK_SERVER", server);
-    Ok(command)
+/// Runs the examples in doc comments, and builds those in `examples`.
+pub(crate) fn doc_tests(workspace: &Workspace) -> Result<Outcome> {
+    // `--doc` would also build the libraries that have `doctest = false`. Only the names of doc tests contain `(line`.
+    let arguments = ["test", "-q", "--workspace", "--no-fail-fast", "--", "(line"];
+    let outcome = counted(&mut child::command(workspace, "cargo", &arguments))?;
+    ensure!(outcome.passed + outcome.failed > 0, "no doc test ran");
+    Ok(outcome)
 }
 
 fn cargo(workspace: &Workspace, arguments: &[&str]) -> Result<Outcome> {
@@ -157,7 +132,8 @@ pub(crate) fn counted(command: &mut Command) -> Result<Outcome> {
     counted_watched(command, |_| {})
 }
 
-fn counted_watched(command: &mut Command, mut watch: impl FnMut(&str)) -> Result<Outcome> {
+/// Like [`counted`], and passes each line of output to `watch`.
+pub(crate) fn counted_watched(command: &mut Command, mut watch: impl FnMut(&str)) -> Result<Outcome> {
     let mut sum = Outcome::default();
     let mut failures = Failures::default();
     let success = child::run_watched(command, |line| {

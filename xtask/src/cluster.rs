@@ -1,8 +1,11 @@
 //! `cargo xtask cluster-test`: builds the server and the driver, then lets the driver try clusters of real servers.
 
+use std::process::Command;
+use std::time::Instant;
+
 use anyhow::Result;
 
-use crate::cargo::{build, counted, server};
+use crate::cargo::{build, counted_watched, server};
 use crate::child::command;
 use crate::clients::probes;
 use crate::outcome::Outcome;
@@ -17,18 +20,46 @@ pub(crate) struct Arguments {
     given: Vec<String>,
 }
 
-/// Builds both programs and runs the scenarios.
+/// The scenarios of `cargo xtask test`, which need neither root nor other tools.
+const SMOKE_SCENARIOS: &str = "form,leader-kill";
+
+/// Builds the server, the driver and the probes, and runs the scenarios.
 pub(crate) fn test(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
+    let mut driver = driver(workspace)?;
+    let needs_all = |word: &String| word.contains("pauses-") || word == "all" || word == "--scenario=all";
+    probes::prepare(workspace, &mut driver, arguments.given.iter().any(needs_all))?;
+    run(driver.args(&arguments.given))
+}
+
+/// Runs the few scenarios of `cargo xtask test`.
+pub(crate) fn smoke_test(workspace: &Workspace) -> Result<Outcome> {
+    run(driver(workspace)?.args(["--scenario", SMOKE_SCENARIOS]))
+}
+
+fn driver(workspace: &Workspace) -> Result<Command> {
     let server = server(workspace)?;
     build(workspace, "cluster-test")?;
     let driver = std::path::absolute(workspace.server().with_file_name("cluster-test"))?;
     let mut driver = command(workspace, driver, &[]);
     driver
-        .args(&arguments.given)
         .env("NATTERJACK_SERVER", std::path::absolute(server)?)
-        // Paths mean what they mean where this was called.
+        // Paths in the arguments are relative to the caller's directory.
         .current_dir(std::env::current_dir()?);
-    let needs_all = |word: &String| word.contains("pauses-") || word == "all" || word == "--scenario=all";
-    probes::prepare(workspace, &mut driver, arguments.given.iter().any(needs_all))?;
-    counted(&mut driver)
+    Ok(driver)
+}
+
+/// Runs the driver, and times each scenario from its `====` heading to the next.
+fn run(driver: &mut Command) -> Result<Outcome> {
+    let mut times = Vec::new();
+    let mut current: Option<(Instant, String)> = None;
+    let mut outcome = counted_watched(driver, |line| {
+        if let Some(heading) = line.strip_prefix("====") {
+            times.extend(current.take().map(|(begin, name)| (begin.elapsed(), name)));
+            current = heading
+                .split_once(':')
+                .map(|(name, _)| (Instant::now(), format!("cluster-test{name}")));
+        }
+    })?;
+    outcome.times = times;
+    Ok(outcome)
 }

@@ -2,6 +2,7 @@
 
 mod bench;
 mod cargo;
+mod checks;
 mod child;
 mod clients;
 mod cluster;
@@ -9,11 +10,11 @@ mod codegen;
 mod conformance;
 mod deny;
 mod dist;
-mod everything;
 mod failures;
 mod outcome;
 mod report;
 mod sim;
+mod suite;
 mod tidy;
 mod venv;
 mod workspace;
@@ -47,8 +48,8 @@ enum Chore {
     },
     /// Dependencies: bans, licences and sources
     Deny,
-    /// Build the server, then every test of the workspace
-    Unit,
+    /// The `#[test]` functions of the workspace, or some of them
+    Unit(suite::Arguments),
     /// The programs in tests/clients against our server
     Clients(clients::Arguments),
     /// The transcripts in tests/conformance against our server and nats-server
@@ -67,8 +68,10 @@ enum Chore {
     Sim(sim::Arguments),
     /// Tarball, Debian package and container folder, below `target/dist`
     Dist,
-    /// All checks in order, stopping at the first that fails
+    /// The tests that need only Rust
     Test,
+    /// Everything else: lints, slow tests, outside clients and tools, conformance, cluster scenarios
+    Verify,
 }
 
 fn main() -> ExitCode {
@@ -84,13 +87,13 @@ fn main() -> ExitCode {
 
 fn run(chore: &Chore) -> anyhow::Result<Outcome> {
     let workspace = Workspace::find()?;
-    let outcome = match chore {
+    let mut outcome = match chore {
         Chore::Tidy => tidy::run(&workspace)?,
         Chore::Fmt => cargo::fmt(&workspace)?,
         Chore::Clippy { alone: false } => cargo::clippy(&workspace)?,
         Chore::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
         Chore::Deny => deny::run(&workspace)?,
-        Chore::Unit => cargo::unit(&workspace)?,
+        Chore::Unit(arguments) => suite::run(&workspace, arguments)?,
         Chore::Clients(arguments) => clients::run(&workspace, arguments)?,
         Chore::Conformance(arguments) => conformance::run(&workspace, arguments)?,
         Chore::Bench(arguments) => bench::bench(&workspace, arguments)?,
@@ -98,8 +101,10 @@ fn run(chore: &Chore) -> anyhow::Result<Outcome> {
         Chore::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Chore::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
         Chore::Dist => dist::run_all(&workspace)?,
-        Chore::Test => return everything::run(&workspace),
+        Chore::Test => return Ok(checks::test(&workspace)),
+        Chore::Verify => return Ok(checks::verify(&workspace)),
     };
+    outcome.limit_second_attempts();
     if let Some(why) = &outcome.skipped {
         report::say(format_args!("SKIPPED: {why}"));
     }

@@ -59,7 +59,9 @@ impl Workspace {
 
     /// All packages, by path.
     pub(crate) fn packages(&self) -> Result<Vec<Package>> {
-        let mut paths: Vec<String> = ["benches", "tests", "tests/launcher", "xtask"].map(String::from).to_vec();
+        let mut paths: Vec<String> = ["benches", "tests", "tests/launcher", "xtask"]
+            .map(String::from)
+            .to_vec();
         let crates = self.root.join("crates");
         for entry in std::fs::read_dir(&crates).with_context(|| crates.display().to_string())? {
             let name = entry?.file_name().to_string_lossy().into_owned();

@@ -4,14 +4,22 @@ use natterjack_client::{Server, StartError};
 
 #[tokio::test]
 async fn a_server_restarts_on_its_port_and_removes_its_files() {
-    let mut server = Server::builder().config("http: \"127.0.0.1:-1\"").start().unwrap();
+    let mut server = Server::builder()
+        .config("http: \"127.0.0.1:-1\"")
+        .start()
+        .unwrap();
     let (url, dir) = (server.url(), server.dir().to_owned());
     assert!(server.url_of("monitoring").unwrap().starts_with("http://"));
     server.stop();
     assert_eq!(server.pid(), None);
     server.restart().unwrap();
     assert_eq!(server.url(), url);
-    natterjack_client::connect(url).await.unwrap().flush().await.unwrap();
+    natterjack_client::connect(url)
+        .await
+        .unwrap()
+        .flush()
+        .await
+        .unwrap();
     drop(server);
     assert!(!dir.exists());
 }
@@ -19,5 +27,8 @@ async fn a_server_restarts_on_its_port_and_removes_its_files() {
 #[test]
 fn a_server_that_exits_is_reported_with_its_log() {
     let error = Server::builder().arg("--no-such-flag").start().unwrap_err();
-    assert!(matches!(&error, StartError::Ended { log, .. } if log.contains("no-such-flag")), "{error}");
+    assert!(
+        matches!(&error, StartError::Ended { log, .. } if log.contains("no-such-flag")),
+        "{error}"
+    );
 }

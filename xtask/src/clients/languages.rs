@@ -26,12 +26,14 @@ struct Tool {
     version: &'static str,
 }
 
+const NATS_CLI: Tool = Tool {
+    variable: "NATS_CLI",
+    module: "github.com/nats-io/natscli/nats",
+    version: "v0.5.1",
+};
+
 const TOOLS: [Tool; 3] = [
-    Tool {
-        variable: "NATS_CLI",
-        module: "github.com/nats-io/natscli/nats",
-        version: "v0.5.1",
-    },
+    NATS_CLI,
     Tool {
         variable: "NATS_EXPORTER",
         module: "github.com/nats-io/prometheus-nats-exporter",
@@ -188,6 +190,16 @@ fn go(workspace: &Workspace) -> Result<Prepared> {
         command.envs(tools.iter().map(|(variable, path)| (variable, path)));
         command
     })
+}
+
+/// Returns the official `nats` command, building it if necessary, or the reason why it is unavailable.
+pub(crate) fn nats_cli(workspace: &Workspace) -> Result<Result<PathBuf, String>> {
+    if std::env::var_os(NATS_CLI.variable).is_none()
+        && let Some(missing) = first_missing(workspace, &[("go", "version")])
+    {
+        return Ok(Err(missing));
+    }
+    NATS_CLI.built(workspace).map(Ok)
 }
 
 impl Tool {

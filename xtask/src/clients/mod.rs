@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
+pub(crate) use self::languages::nats_cli;
 use crate::cargo;
 use crate::child;
 use crate::failures::Failures;
@@ -153,8 +154,12 @@ fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome
         second.note(&format!("FAILED at first: clients {}", program.name));
         outcome.failures.append(&mut second.failures);
         second.failures = outcome.failures;
+        second.second_attempts = u64::from(second.is_success());
         outcome = second;
     }
+    outcome
+        .times
+        .push((begin.elapsed(), format!("clients {}", program.name)));
     let seconds = begin.elapsed().as_secs_f64();
     say(format_args!("clients {} took {seconds:.1} s", program.name));
     Ok(outcome)

@@ -90,7 +90,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     for (transcript, pair) in transcripts.iter().zip(&pairs) {
         let mut verdicts = judge.file(transcript, pair);
         let second = second_playing(transcript, programs, &judge, &verdicts);
-        for number in second.keys() {
+        for (number, complaints) in &second {
+            judge.outcome.second_attempts += u64::from(complaints.is_empty());
             let case = &transcript.cases[*number].name;
             judge
                 .outcome

@@ -29,7 +29,9 @@ impl Server {
 
     /// Starts the same program with `config`. Returns its output and exit code, or `<started>`.
     pub(super) fn start_another(&self, config: &[u8]) -> Result<Vec<String>> {
-        let mut other = self.same_program(format!("{}\n", String::from_utf8_lossy(config))).spawn()?;
+        let mut other = self
+            .same_program(format!("{}\n", String::from_utf8_lossy(config)))
+            .spawn()?;
         let ready = other.wait_until_ready();
         let Some(code) = other.try_wait()?.and_then(|status| status.code()) else {
             ready?;

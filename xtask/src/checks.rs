@@ -1,0 +1,171 @@
+//! `cargo xtask test` and `cargo xtask verify`. Both continue after a failed step and end with a summary.
+//!
+//! `test` needs only Rust. `verify` has the remaining checks and installs the tools for them; CI runs both.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow};
+
+use crate::outcome::Outcome;
+use crate::report::say;
+use crate::suite::{Selection, Suite};
+use crate::workspace::Workspace;
+use crate::{cargo, child, clients, cluster, codegen, conformance, deny, sim, tidy};
+
+/// Number of tests in the list of the slowest.
+const SLOWEST: usize = 20;
+
+/// Runs the tests that need only Rust.
+pub(crate) fn test(workspace: &Workspace) -> Outcome {
+    let mut steps = Steps::default();
+    if let Some(suite) = steps.build(workspace) {
+        steps.run("tests", || suite.run(Selection::Default));
+        steps.run("cluster-test", || cluster::smoke_test(workspace));
+    }
+    steps.finish()
+}
+
+/// Runs everything that [`test`] leaves out.
+pub(crate) fn verify(workspace: &Workspace) -> Outcome {
+    let mut steps = Steps::default();
+    steps.run("fmt", || cargo::fmt(workspace));
+    steps.run("tidy", || tidy::run(workspace));
+    steps.run("deny", || deny::run(workspace));
+    steps.run("codegen --check", || codegen::run(workspace, true));
+    steps.run("doc tests", || cargo::doc_tests(workspace));
+    let suite = steps.build(workspace);
+    // Clippy uses the CPU time that the next steps leave while they wait for servers. It holds the lock on the target
+    // directory, so it starts after the build.
+    let copy = workspace.clone();
+    let clippy = child::in_background(move || cargo::clippy(&copy));
+    if let Some(suite) = &suite {
+        steps.run("slow tests and tests with tools", || suite.run(Selection::Verify));
+        steps.run("cluster-test", || {
+            cluster::test(workspace, &cluster::Arguments::default())
+        });
+        with_clients(workspace, &mut steps);
+        // Last, because the Go clients have built the nats CLI in the background by now.
+        steps.run("tests with the nats CLI", || suite.run(Selection::NatsCli));
+    }
+    steps.run("clippy", || {
+        clippy.join().map_err(|_| anyhow!("the clippy thread panicked"))?
+    });
+    steps.finish()
+}
+
+/// Runs conformance and the clients. They mostly wait, so the clients are built and the simulation runs meanwhile.
+fn with_clients(workspace: &Workspace, steps: &mut Steps) {
+    let seeds = sim::in_background(workspace);
+    let seeds = std::thread::spawn(move || cargo::counted(&mut seeds?));
+    let clients = clients::Preparation::start(workspace, &clients::Arguments::default());
+    steps.run("conformance", || {
+        conformance::run(workspace, &conformance::Arguments::default())
+    });
+    steps.run("clients", || clients?.run());
+    steps.run("sim", || {
+        seeds
+            .join()
+            .map_err(|_| anyhow!("the simulation thread panicked"))?
+    });
+}
+
+/// The results of the steps so far.
+#[derive(Default)]
+struct Steps {
+    total: Outcome,
+    /// One line for each step.
+    summary: Vec<String>,
+}
+
+impl Steps {
+    /// Runs a step. An error counts as one failure.
+    fn run(&mut self, name: &str, step: impl FnOnce() -> Result<Outcome>) {
+        say(format_args!("==== {name}"));
+        let begin = Instant::now();
+        let outcome = step().unwrap_or_else(|error| {
+            let line = format!("error: {error:#}");
+            say(&line);
+            let mut failed = Outcome::of_step(false);
+            failed.note(&line);
+            failed
+        });
+        let line = describe(name, &outcome, begin.elapsed());
+        say(&line);
+        self.summary.push(line);
+        self.total.add(&outcome);
+    }
+
+    /// Builds the tests and the programs that later steps start. Returns `None` if the build fails.
+    fn build(&mut self, workspace: &Workspace) -> Option<Suite> {
+        let mut suite = None;
+        self.run("build", || {
+            let built = Suite::build(workspace)?;
+            cargo::build(workspace, "cluster-test")?;
+            cargo::build(workspace, "natterjack-sim")?;
+            suite = Some(built);
+            Ok(Outcome::default())
+        });
+        suite
+    }
+
+    /// Prints the summary, whose last line is the total.
+    fn finish(self) -> Outcome {
+        let Self { mut total, summary } = self;
+        total.limit_second_attempts();
+        say(format_args!("==== the {SLOWEST} slowest tests"));
+        total.times.sort_by(|a, b| b.cmp(a));
+        for (time, name) in total.times.iter().take(SLOWEST) {
+            say(format_args!("{:6.1} s  {name}", time.as_secs_f64()));
+        }
+        if !total.failures.is_empty() {
+            say("==== failures, including first attempts");
+            total.failures.iter().for_each(say);
+        }
+        say("====");
+        summary.iter().for_each(say);
+        let (ignored, retried) = (total.ignored, total.second_attempts);
+        say(format_args!(
+            "ignored: {ignored}; passed at the second attempt: {retried}"
+        ));
+        say(format_args!(
+            "total: {} passed, {} failed",
+            total.passed, total.failed
+        ));
+        total
+    }
+}
+
+fn describe(name: &str, outcome: &Outcome, time: Duration) -> String {
+    let seconds = time.as_secs_f64();
+    let verdict = match (&outcome.skipped, outcome.is_success()) {
+        (Some(why), true) => format!("SKIPPED: {why}"),
+        (Some(why), false) => format!("FAILED: could not run: {why}"),
+        (None, true) => "ok".to_owned(),
+        (None, false) => "FAILED".to_owned(),
+    };
+    let counts = if outcome.passed + outcome.failed > 0 {
+        format!(" ({} passed, {} failed)", outcome.passed, outcome.failed)
+    } else {
+        String::new()
+    };
+    format!("{name}: {verdict}{counts} in {seconds:.1} s")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_continue_after_a_failure() {
+        let mut steps = Steps::default();
+        steps.run("first", || Err(anyhow!("broken")));
+        steps.run("second", || {
+            Ok(Outcome {
+                passed: 2,
+                ..Outcome::default()
+            })
+        });
+        assert_eq!((steps.total.passed, steps.total.failed), (2, 1));
+        assert_eq!(steps.total.failures, ["error: broken"]);
+    }
+}

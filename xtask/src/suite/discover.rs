@@ -1,0 +1,116 @@
+//! Builds the test programs and lists their tests.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::child;
+use crate::workspace::Workspace;
+
+/// Packages whose integration tests start servers.
+const START_SERVERS: &[&str] = &["tests", "crates/cli", "crates/client"];
+
+/// A test executable.
+#[derive(Debug, Clone)]
+pub(super) struct Program {
+    path: PathBuf,
+    /// The directory of its package.
+    package: PathBuf,
+}
+
+impl Program {
+    /// A command with the working directory and variables that `cargo test` would set.
+    pub(super) fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.current_dir(&self.package);
+        command
+            .env("CARGO_MANIFEST_DIR", &self.package)
+            .env("RUST_BACKTRACE", "0");
+        command
+    }
+
+    fn list(&self, options: &[&str]) -> Result<Vec<String>> {
+        let output = child::output(self.command().arg("--list").args(options))?;
+        let names = output.lines().filter_map(|line| line.strip_suffix(": test"));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// The harness prints the reason for an `#[ignore]` only when it is asked to run the test.
+    fn ignore_reason(&self, name: &str) -> Result<String> {
+        let output = child::output(self.command().args(["--exact", name]))?;
+        let reason = output.lines().find_map(|line| line.split_once(" ... ignored"));
+        let (_, reason) = reason.with_context(|| format!("{name} was not ignored:\n{output}"))?;
+        Ok(reason.trim_start_matches(", ").to_owned())
+    }
+}
+
+/// One `#[test]` function.
+#[derive(Debug)]
+pub(super) struct Test {
+    pub(super) program: Program,
+    /// Its path within the program.
+    pub(super) name: String,
+    /// The program's target name and `name`, separated by a space.
+    pub(super) label: String,
+    /// The reason in its `#[ignore]`.
+    pub(super) ignored: Option<String>,
+    pub(super) starts_servers: bool,
+}
+
+/// Builds all test programs and returns their tests, sorted by label.
+pub(super) fn tests(workspace: &Workspace) -> Result<Vec<Test>> {
+    let format = "--message-format=json-render-diagnostics";
+    let mut build = child::command(
+        workspace,
+        "cargo",
+        &["test", "--workspace", "--tests", "--no-run", format],
+    );
+    let output = build
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot run cargo")?;
+    ensure!(output.status.success(), "the tests do not build");
+    let mut tests = Vec::new();
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        let artifact: Value = serde_json::from_str(line).unwrap_or_default();
+        if artifact["profile"]["test"] == true {
+            tests.extend(tests_of(workspace, &artifact)?);
+        }
+    }
+    ensure!(!tests.is_empty(), "cargo reported no test programs");
+    tests.sort_by(|a, b| a.label.cmp(&b.label));
+    Ok(tests)
+}
+
+/// Lists the tests of the program in one of cargo's `compiler-artifact` messages.
+fn tests_of(workspace: &Workspace, artifact: &Value) -> Result<Vec<Test>> {
+    let text = |pointer: &str| {
+        let text = artifact.pointer(pointer).and_then(Value::as_str);
+        text.with_context(|| format!("no {pointer} in {artifact}"))
+    };
+    let package = Path::new(text("/manifest_path")?).with_file_name("");
+    let starts_servers = text("/target/kind/0")? == "test"
+        && START_SERVERS
+            .iter()
+            .any(|path| workspace.root.join(path) == package);
+    let program = Program {
+        path: text("/executable")?.into(),
+        package,
+    };
+    let ignored = program.list(&["--ignored"])?;
+    let describe = |name: String| {
+        Ok(Test {
+            program: program.clone(),
+            label: format!("{} {name}", text("/target/name")?),
+            ignored: ignored
+                .contains(&name)
+                .then(|| program.ignore_reason(&name))
+                .transpose()?,
+            starts_servers,
+            name,
+        })
+    };
+    program.list(&[])?.into_iter().map(describe).collect()
+}

@@ -1,0 +1,259 @@
+//! Runs the workspace's `#[test]` functions, each in a process of its own.
+//!
+//! Unlike `cargo test`, this shares one pool of workers among all test programs, runs more tests at once while they mostly
+//! wait for servers, and measures each test. The reason in a test's `#[ignore]` decides which command runs it:
+//!
+//! | attribute | run by |
+//! | --- | --- |
+//! | none | `cargo xtask test` |
+//! | `#[ignore = "needs …"]`, `#[ignore = "slow…"]` | `cargo xtask verify` |
+//! | any other `#[ignore]` | nothing; see the test for its command |
+
+mod discover;
+
+use std::io::{Read as _, Seek as _};
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
+
+use anyhow::Result;
+use natterjack_launcher::WITHOUT_NATS_SERVER;
+
+use self::discover::Test;
+use crate::outcome::Outcome;
+use crate::report::say;
+use crate::workspace::Workspace;
+use crate::{cargo, clients, venv};
+
+/// Tests that start servers mostly wait, so this many run on each core.
+const SERVER_TESTS_PER_CORE: usize = 2;
+
+/// Prefixes of the tests that have additional cases with nats-server. `test` runs them without it, and `verify` again with
+/// it. A test that asks for nats-server and is missing here fails.
+const WITH_NATS_SERVER: &[&str] = &[
+    "connections access::",
+    "connections message_tracing::",
+    "leafnodes ",
+    "operations storage::moving::",
+    "streams backup::chunks::",
+];
+
+/// Options of `cargo xtask unit`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Run the tests of `verify` instead of those of `test`
+    #[arg(long)]
+    verify: bool,
+    /// Only tests whose `program module::name` contains one of these
+    filters: Vec<String>,
+}
+
+/// Builds the tests and runs those that `arguments` select.
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
+    let mut suite = Suite::build(workspace)?;
+    let filters = &arguments.filters;
+    suite
+        .tests
+        .retain(|test| filters.is_empty() || filters.iter().any(|f| test.label.contains(f)));
+    anyhow::ensure!(!suite.tests.is_empty(), "no test matches {filters:?}");
+    let mut total = Outcome::default();
+    let selections: &[Selection] = if arguments.verify {
+        &[Selection::Verify, Selection::NatsCli]
+    } else {
+        &[Selection::Default]
+    };
+    for selection in selections {
+        let outcome = suite.run(*selection)?;
+        total.add(&outcome);
+        total.skipped = total.skipped.or(outcome.skipped);
+    }
+    say(format_args!(
+        "total: {} passed, {} failed",
+        total.passed, total.failed
+    ));
+    Ok(total)
+}
+
+/// A part of the tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    /// Tests that need only Rust.
+    Default,
+    /// Slow tests, and tests that need nats-server or something else from the machine.
+    Verify,
+    /// Tests that need the official `nats` command, which takes minutes to build.
+    NatsCli,
+}
+
+impl Selection {
+    fn includes(self, label: &str, ignored: Option<&str>) -> bool {
+        match ignored {
+            None => self == Self::Default || (self == Self::Verify && repeats_with_nats_server(label)),
+            Some("needs the nats CLI") => self == Self::NatsCli,
+            Some(reason) => {
+                self == Self::Verify && (reason.starts_with("needs ") || reason.starts_with("slow"))
+            }
+        }
+    }
+}
+
+fn repeats_with_nats_server(label: &str) -> bool {
+    WITH_NATS_SERVER.iter().any(|prefix| label.starts_with(prefix))
+}
+
+/// The built tests of the workspace.
+#[derive(Debug)]
+pub(crate) struct Suite {
+    workspace: Workspace,
+    server: PathBuf,
+    tests: Vec<Test>,
+}
+
+impl Suite {
+    /// Builds the test programs and the server, and lists the tests.
+    pub(crate) fn build(workspace: &Workspace) -> Result<Self> {
+        let tests = discover::tests(workspace)?;
+        // Build the server last: `cargo test` may put an unoptimised one at the same path.
+        let server = std::path::absolute(cargo::server(workspace)?)?;
+        let workspace = workspace.clone();
+        Ok(Self {
+            workspace,
+            server,
+            tests,
+        })
+    }
+
+    /// Installs the tool that `selection` needs, and runs its tests.
+    pub(crate) fn run(&self, selection: Selection) -> Result<Outcome> {
+        let is_selected = |test: &&Test| selection.includes(&test.label, test.ignored.as_deref());
+        let tests: Vec<&Test> = self.tests.iter().filter(is_selected).collect();
+        if tests.is_empty() {
+            return Ok(Outcome::default());
+        }
+        let tool = match selection {
+            Selection::Default => Ok(None),
+            Selection::Verify => venv::nats_server(&self.workspace)?.map(|path| Some(("NATS_PEER", path))),
+            Selection::NatsCli => clients::nats_cli(&self.workspace)?.map(|path| Some(("NATS_CLI", path))),
+        };
+        let mut env = vec![("NATTERJACK_SERVER", self.server.clone())];
+        match tool {
+            Ok(tool) => env.extend(tool),
+            Err(why) => return Ok(Outcome::skipped(why)),
+        }
+        let mut outcome = run_all(&tests, &env);
+        if selection == Selection::Default {
+            outcome.ignored += (self.tests.len() - tests.len()) as u64;
+        }
+        Ok(outcome)
+    }
+}
+
+/// Runs the tests that start servers, then the others with one worker per core. `RUST_TEST_THREADS` sets both numbers.
+fn run_all(tests: &[&Test], env: &[(&str, PathBuf)]) -> Outcome {
+    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    let given = std::env::var("RUST_TEST_THREADS")
+        .ok()
+        .and_then(|n| n.parse().ok());
+    let given = given.map(NonZeroUsize::get);
+    let queue = |servers: bool| Mutex::new(tests.iter().filter(move |test| test.starts_servers == servers));
+    let (with_servers, others) = (queue(true), queue(false));
+    let total = Mutex::new(Outcome::default());
+    let work = |worker: usize| {
+        let takes_others = worker < given.unwrap_or(cores);
+        while let Some(test) = next(&with_servers).or_else(|| takes_others.then(|| next(&others))?) {
+            let outcome = run_one(test, env);
+            total.lock().unwrap_or_else(PoisonError::into_inner).add(&outcome);
+        }
+    };
+    std::thread::scope(|scope| {
+        for worker in 0..given.unwrap_or(cores * SERVER_TESTS_PER_CORE) {
+            scope.spawn(move || work(worker));
+        }
+    });
+    total.into_inner().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn next<I: Iterator>(queue: &Mutex<I>) -> Option<I::Item> {
+    queue.lock().unwrap_or_else(PoisonError::into_inner).next()
+}
+
+fn run_one(test: &Test, env: &[(&str, PathBuf)]) -> Outcome {
+    let begin = Instant::now();
+    let result = execute(test, env);
+    let (label, time) = (&test.label, begin.elapsed());
+    let mut outcome = Outcome::of_step(result.is_ok());
+    outcome.times.push((time, label.clone()));
+    let seconds = time.as_secs_f64();
+    match result {
+        Ok(()) => {
+            outcome.passed = 1;
+            say(format_args!("test {label} ... ok ({seconds:.1} s)"));
+        }
+        Err(error) => {
+            let report = format!("test {label} ... FAILED ({seconds:.1} s)\n{error:#}");
+            say(&report);
+            // The summary repeats the panic or error, but not the servers' logs.
+            let mut lines = report.lines();
+            outcome.note(lines.next().unwrap_or_default());
+            let reason =
+                lines.skip_while(|line| !line.contains("panicked at") && !line.starts_with("Error: "));
+            reason.take(4).for_each(|line| outcome.note(line));
+        }
+    }
+    outcome
+}
+
+/// Runs one test. The error of a failed test has its output.
+fn execute(test: &Test, env: &[(&str, PathBuf)]) -> Result<()> {
+    // Use a file: a pipe would stay open as long as any process that the test leaves behind.
+    let mut file = tempfile::tempfile()?;
+    let mut command = test.program.command();
+    command.args(["--exact", "--include-ignored", &test.name]);
+    command
+        .env_remove("NATS_PEER")
+        .env_remove("NATS_CLI")
+        .envs(env.iter().cloned());
+    command
+        .stdin(Stdio::null())
+        .stdout(file.try_clone()?)
+        .stderr(file.try_clone()?);
+    let status = command.status()?;
+    let mut output = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut output)?;
+    let output = String::from_utf8_lossy(&output);
+    anyhow::ensure!(
+        status.success() && output.contains("test result: ok. 1 passed"),
+        "{}\n{status}",
+        output.trim()
+    );
+    anyhow::ensure!(
+        !output.contains(WITHOUT_NATS_SERVER) || repeats_with_nats_server(&test.label),
+        "Error: the test has cases for nats-server, so add it to WITH_NATS_SERVER in {}",
+        file!()
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Selection::{self, Default, NatsCli, Verify};
+
+    fn selections(label: &str, ignored: Option<&str>) -> Vec<Selection> {
+        let all = [Default, Verify, NatsCli].into_iter();
+        all.filter(|selection| selection.includes(label, ignored))
+            .collect()
+    }
+
+    #[test]
+    fn the_reason_for_ignoring_selects_the_command() {
+        assert_eq!(selections("streams a", None), [Default]);
+        assert_eq!(selections("leafnodes a", None), [Default, Verify]);
+        assert_eq!(selections("streams a", Some("needs nats-server")), [Verify]);
+        assert_eq!(selections("streams a", Some("slow")), [Verify]);
+        assert_eq!(selections("cli a", Some("needs the nats CLI")), [NatsCli]);
+        assert_eq!(selections("store a", Some("manual: needs root")), []);
+    }
+}

@@ -29,7 +29,7 @@ struct Arguments {
     /// Write the figures here as well.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Beginnings of names of cases; all without.
+    /// Prefixes of the cases to run; all if none is given.
     cases: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Time, processor time and memory of one run.
+//! Elapsed time, CPU time and memory of one run.
 
 use std::time::{Duration, Instant};
 
@@ -7,21 +7,21 @@ use crate::server::Server;
 /// Result of one run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sample {
-    /// Messages a second.
+    /// Messages per second.
     pub rate: f64,
-    /// Processor time of the server a message, microseconds.
+    /// Server CPU time per message, in microseconds.
     pub cpu_us: f64,
-    /// The most memory of the server, MiB.
+    /// Peak server memory, in MiB.
     pub peak_mib: f64,
-    /// Half of the requests were answered sooner, microseconds; 0 where nothing waits for answers.
+    /// Median latency in microseconds; 0 for cases without replies.
     pub p50_us: f64,
-    /// All but a hundredth were.
+    /// 99th percentile of the latency.
     pub p99_us: f64,
-    /// The longest wait.
+    /// Maximum latency.
     pub longest_us: f64,
 }
 
-/// A run under way.
+/// A measurement in progress.
 #[derive(Debug)]
 pub struct Meter<'a> {
     server: &'a Server,
@@ -30,7 +30,7 @@ pub struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    /// Begins now.
+    /// Starts measuring now.
     #[must_use]
     pub fn start(server: &'a Server) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl<'a> Meter<'a> {
         }
     }
 
-    /// Began when the server was started, at `since`.
+    /// Measures from `since`, when the server was started.
     #[must_use]
     pub const fn of_whole_life(server: &'a Server, since: Instant) -> Self {
         Self {
@@ -69,7 +69,7 @@ impl<'a> Meter<'a> {
 }
 
 impl Sample {
-    /// Adds what each request waited.
+    /// Adds the latency of each request.
     #[must_use]
     pub fn with_waits(mut self, mut waits: Vec<Duration>) -> Self {
         waits.sort_unstable();

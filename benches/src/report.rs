@@ -1,4 +1,4 @@
-//! Samples to a table and to JSON. Shows medians.
+//! Formats the medians of samples as a table or as JSON.
 
 use std::fmt::Write as _;
 
@@ -23,7 +23,7 @@ fn median(samples: &[Sample], of: impl Fn(&Sample) -> f64) -> f64 {
     all.get(all.len() / 2).copied().unwrap_or(0.0)
 }
 
-/// A figure, with as many places as it needs.
+/// Formats a number with the decimal places that its size needs.
 fn figure(value: f64) -> String {
     match value {
         v if v >= 10_000.0 => format!("{:.0}k", v / 1_000.0),
@@ -101,7 +101,7 @@ pub fn table(rows: &[Row]) -> String {
     out
 }
 
-/// All rows for machines.
+/// All rows as JSON.
 #[must_use]
 pub fn json(rows: &[Row]) -> Value {
     rows.iter().map(Row::json).collect()

@@ -40,7 +40,7 @@ impl Server {
         Self::when_ready(launcher.spawn()?)
     }
 
-    /// Starts a cluster of three with JetStream, and waits until somebody leads it. Clients connect to the first.
+    /// Starts a JetStream cluster of three, and waits for a meta leader. Clients connect to the first server.
     ///
     /// # Errors
     /// They do not start, or find no leader.
@@ -107,10 +107,10 @@ impl Server {
         Self::start(&self.inner.launcher.program, false, config)
     }
 
-    /// Where it listens for `kind`, in the words of its log.
+    /// The address that follows `kind` in the log.
     ///
     /// # Errors
-    /// It does not.
+    /// No such line appears in time.
     pub fn listening(&self, kind: &str) -> Result<SocketAddr> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while Instant::now() < deadline {
@@ -124,7 +124,7 @@ impl Server {
         bail!("nobody listens for {kind}\n{}", self.log())
     }
 
-    /// Kills it without a word, and starts another on what it leaves behind.
+    /// Kills the server, and starts another on the same store.
     ///
     /// # Errors
     /// It does not start again.
@@ -132,7 +132,7 @@ impl Server {
         Self::when_ready(self.inner.respawn()?)
     }
 
-    /// Asks it to stop, and waits for its exit.
+    /// Sends `SIGTERM` and waits for the exit.
     ///
     /// # Errors
     /// It does not run.
@@ -153,7 +153,7 @@ impl Server {
         std::fs::read_to_string(format!("/proc/{}/{name}", self.inner.process().id())).unwrap_or_default()
     }
 
-    /// Processor time it has used, and the others of its cluster, microseconds.
+    /// CPU time used by the server and the rest of its cluster, in microseconds.
     #[must_use]
     pub fn cpu_us(&self) -> f64 {
         self.own_cpu_us() + self.others.iter().map(Self::own_cpu_us).sum::<f64>()
@@ -168,7 +168,7 @@ impl Server {
             .take(2)
             .filter_map(|f| f.parse::<f64>().ok())
             .sum();
-        // A tick has been ten milliseconds on every Linux there is.
+        // A clock tick is ten milliseconds on Linux.
         ticks * 10_000.0
     }
 
@@ -179,7 +179,7 @@ impl Server {
         kib.unwrap_or(0.0) / 1024.0
     }
 
-    /// The most memory it held, MiB.
+    /// Peak resident memory, in MiB.
     #[must_use]
     pub fn peak_mib(&self) -> f64 {
         self.memory_mib("VmHWM:")

@@ -13,20 +13,20 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use anyhow::{Context, Result, bail};
 
 const READ_BYTES: usize = 512 * 1024;
-/// A server that says nothing for this long has lost something.
+/// Read timeout. A server that is silent for this long has lost a message.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Blanks in the line of a message with headers and a reply.
+/// Number of spaces in an HMSG line with a reply subject.
 const BLANKS_MAX: usize = 5;
-/// How long a receiver that may have everything waits for more.
+/// Read timeout of a receiver that may already have all messages.
 const MOMENT: Duration = Duration::from_millis(5);
 
 /// Login of connections that need none.
 pub(crate) const ANYBODY: &str =
     "{\"verbose\":false,\"pedantic\":false,\"headers\":true,\"no_responders\":true}";
-/// Has issued the certificate of servers with TLS.
+/// The CA of the servers' certificates.
 const AUTHORITY: &[u8] = include_bytes!("../tls/ca.pem");
 
-/// A socket, encrypted where the server wants it.
+/// A socket, with TLS if the server requires it.
 #[derive(Debug)]
 enum Stream {
     Plain(TcpStream),
@@ -95,8 +95,8 @@ impl Wire {
         Self::log_in(address, READ_BYTES, |_| Ok(ANYBODY.to_owned()))
     }
 
-    /// Connects with the options that `login` makes of the server's greeting, and waits until the server has answered. Reads
-    /// `room` bytes at a time.
+    /// Connects with the options that `login` derives from the server's INFO, and waits for the server's reply. Reads `room`
+    /// bytes at a time.
     pub(crate) fn log_in(
         address: SocketAddr,
         room: usize,
@@ -125,7 +125,7 @@ impl Wire {
         self.stream.write_all(bytes).context("sending")
     }
 
-    /// Waits until the server has dealt with everything that was sent.
+    /// Waits until the server has processed everything sent so far.
     pub(crate) fn sync(&mut self) -> Result<()> {
         self.send(b"PING\r\n")?;
         self.answered()
@@ -161,7 +161,7 @@ impl Wire {
         Ok(n)
     }
 
-    /// Reads to `at` of the buffer. A process that was stopped for a while goes on.
+    /// Reads into the buffer at `at`, and retries an interrupted read.
     fn read(&mut self, at: usize) -> std::io::Result<usize> {
         loop {
             match self.stream.read(&mut self.buffer[at..]) {
@@ -171,17 +171,17 @@ impl Wire {
         }
     }
 
-    /// From now on [`Self::take`] gives up after a moment.
+    /// Gives [`Self::take`] a short timeout.
     pub(crate) fn hurry(&self) -> Result<()> {
         Ok(self.stream.socket().set_read_timeout(Some(MOMENT))?)
     }
 
-    /// Waits for answers that take minutes.
+    /// Raises the read timeout, for replies that take minutes.
     pub(crate) fn be_patient(&self) -> Result<()> {
         Ok(self.stream.socket().set_read_timeout(Some(SILENCE_MAX * 10))?)
     }
 
-    /// Receives bytes without parsing them, and gives their number; 0 when none came for a moment.
+    /// Receives bytes without parsing them. Returns their number, or 0 after a timeout.
     pub(crate) fn take(&mut self) -> Result<u64> {
         (self.start, self.end) = (0, 0);
         match self.read(0) {
@@ -192,13 +192,12 @@ impl Wire {
         }
     }
 
-    /// Whether a further message has begun to arrive. A PING is none: a caller that holds its requests back for it would
-    /// wait for ever.
+    /// Whether another message has started to arrive. A PING does not count, or a caller that waits for the message would hang.
     pub(crate) fn has_unread(&self) -> bool {
         !b"PING\r\n".starts_with(&self.buffer[self.start..self.end])
     }
 
-    /// Length of the next line with its end, which stays unread.
+    /// Length of the next line including CRLF, without consuming it.
     fn line_len(&mut self) -> Result<usize> {
         let mut seen = 0;
         loop {
@@ -211,14 +210,14 @@ impl Wire {
         }
     }
 
-    /// The next line, without its end.
+    /// The next line, without CRLF.
     fn line(&mut self) -> Result<&[u8]> {
         let len = self.line_len()?;
         self.start += len;
         Ok(self.buffer[self.start - len..self.start].trim_ascii_end())
     }
 
-    /// Lets `look` see reply subject and body of the next message; answers pings on the way.
+    /// Calls `look` with the reply subject and payload of the next message. Answers PINGs.
     pub(crate) fn message<T>(&mut self, look: impl FnOnce(&[u8], &[u8]) -> T) -> Result<T> {
         loop {
             let len = self.line_len()?;

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use crate::load::{STREAM, Told};
 use crate::servers::Cluster;
 
-/// Replicas are equal again within this time after a fault is over.
+/// Time allowed for replicas to converge after a fault.
 pub(crate) const HEALS: Duration = Duration::from_secs(60);
 
-/// Calls the JetStream API and gives its answer, errors in it included.
+/// Calls the JetStream API and returns the reply, which may be an error reply.
 pub(crate) async fn api(js: &Context, call: &str, body: &Value) -> Outcome<Value> {
     Ok(js.request(call.to_owned(), body).await?)
 }
@@ -41,7 +41,7 @@ pub(crate) async fn leader(cluster: &Cluster) -> Outcome<usize> {
     cluster.find(&name)
 }
 
-/// Waits until the stream has `replicas` members and all have everything; gives their names.
+/// Waits until the stream has `replicas` current replicas, and returns their names.
 pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<String>> {
     let js = cluster.jetstream().await?;
     let found = eventually("all replicas are up to date", HEALS, || async {
@@ -60,7 +60,7 @@ pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<S
     });
     let found = found.await;
     if found.is_err() {
-        // Whoever looks for the cause wants to know which one, and how far it is.
+        // Show which replica lags, and by how much.
         crate::say(&format!("{}", placement(&js).await.unwrap_or_default()));
         for node in &cluster.nodes {
             let page = node.page("/raftz?acc=$G").await.unwrap_or_default();
@@ -83,7 +83,7 @@ async fn lead(js: &Context, name: &str) -> Outcome {
     .await
 }
 
-/// All messages, read from whoever leads.
+/// Reads all messages from the current leader.
 async fn messages(js: &Context) -> Outcome<BTreeMap<u64, String>> {
     let stream = js.get_stream(STREAM).await?;
     let state = stream.cached_info().state.clone();
@@ -117,7 +117,7 @@ fn out_of_order(messages: &BTreeMap<u64, String>) -> Option<u64> {
 /// Reads every replica.
 ///
 /// # Errors
-/// The first thing that does not hold.
+/// The first check that fails.
 pub(crate) async fn check(cluster: &Cluster, told: &Told, replicas: usize) -> Outcome<String> {
     if let Some(clash) = told.clashes.first() {
         let count = told.clashes.len();
@@ -127,7 +127,7 @@ pub(crate) async fn check(cluster: &Cluster, told: &Told, replicas: usize) -> Ou
     let js = cluster.jetstream().await?;
     let mut first: Option<BTreeMap<u64, String>> = None;
     for name in &names {
-        // A request has a second, and an election may give the stream another leader.
+        // Requests time out after a second, and an election may change the stream's leader.
         let read = || async {
             if replicas > 1 {
                 lead(&js, name).await?;

@@ -1,4 +1,4 @@
-//! Damage to the files of a server that does not run.
+//! Damages the files of a stopped server.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -11,24 +11,24 @@ use crate::servers::Cluster;
 /// Damage to a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Harm {
-    /// One bit in the middle is another.
+    /// A bit in the middle is flipped.
     Flip,
-    /// A sector in the middle is noise.
+    /// A sector in the middle is overwritten with random bytes.
     Smear,
     /// The second half is missing.
     Truncate,
-    /// It is gone.
+    /// The file is deleted.
     Remove,
-    /// It is as it was a while ago.
+    /// The file is replaced by an earlier copy.
     Old,
 }
 
 /// Files by their purpose, in stores of this server and of nats-server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Files {
-    /// The log that servers agree by, with their votes.
+    /// The raft log and votes.
     Log,
-    /// The same log as a whole: putting it back also removes its later files.
+    /// The whole raft log: restoring it also removes its later files.
     WholeLog,
     /// Messages.
     Messages,
@@ -36,7 +36,7 @@ pub(crate) enum Files {
     State,
 }
 
-/// Everything that can happen to a store, the likely things first.
+/// All kinds of damage, the most likely first.
 pub(crate) const ALL: &[(Harm, Files)] = &[
     (Harm::Flip, Files::Messages),
     (Harm::Smear, Files::Log),
@@ -70,7 +70,7 @@ impl std::error::Error for Unharmed {}
 impl Files {
     fn has(self, path: &Path) -> bool {
         let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
-        // nats-server keeps its logs in folders of the system account, in the form of messages.
+        // nats-server stores its raft logs as messages, in the system account's folders.
         let is_log = path.components().any(|part| part.as_os_str() == "_js_");
         match self {
             Self::Log => name.ends_with(".jnl") || name.ends_with(".blk") && is_log,
@@ -103,12 +103,12 @@ impl Files {
     }
 }
 
-/// Place of the last byte that is not zero: files are made long before they are full.
+/// Offset of the last byte that is not zero, since files are preallocated.
 fn used(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
-/// Puts an old file back, where one is missing or has changed. Gives whether that makes a difference.
+/// Restores an old file that is missing or has changed. Returns whether anything changed.
 fn put_back(old: &Path, path: &Path) -> Outcome<bool> {
     let bytes = std::fs::read(old)?;
     let is_new = std::fs::read(path).ok().as_ref() != Some(&bytes);
@@ -154,15 +154,15 @@ impl Cluster {
         Ok(file.write_all_at(&[bytes[middle] ^ 0x10], middle as u64)?)
     }
 
-    /// Damages files of a server that does not run: all that tell of its state, or one of the others.
+    /// Damages the files of a stopped server: all state files, or one file of another kind.
     ///
     /// # Errors
-    /// [`Unharmed`] when nothing is different then.
+    /// [`Unharmed`] if nothing changed.
     pub(crate) fn damage(&self, n: usize, how: Harm, files: Files) -> Outcome<String> {
         let store = self.nodes[n].folder.join("store");
         let old = self.nodes[n].folder.join("old");
         let mut harmed = Vec::new();
-        // One file, but all that tell of the state, and all that are old: they come from one backup.
+        // Usually one file. State files and old copies are damaged together, as if restored from one backup.
         let is_one = files != Files::State && how != Harm::Old;
         let from = if how == Harm::Old { &old } else { &store };
         if files == Files::WholeLog {
@@ -193,8 +193,8 @@ impl Cluster {
         Ok(harmed.join(", "))
     }
 
-    /// Keeps a copy of each server's store, to put old files back from later. Stops the server for that, so that it writes
-    /// checkpoints and changes no file meanwhile.
+    /// Copies each server's store, to restore old files from later. Stops the server meanwhile, so that it writes checkpoints
+    /// and changes no file.
     pub(crate) async fn keep_old(&mut self) -> Outcome {
         for n in 0..self.nodes.len() {
             self.signal(n, Signal::TERM)?;

@@ -1,4 +1,4 @@
-//! Faults of servers. One that was not really there is an error.
+//! Injects faults into servers. A fault that had no effect is an error.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::environment::network::Way;
 use crate::load::Load;
 use crate::servers::Cluster;
 
-/// Publishing goes on within this time after a fault, or the scenario fails.
+/// Publishing must resume within this time after a fault.
 pub(crate) const RESUMES: Duration = Duration::from_secs(30);
 
 /// A fault of one server.
@@ -18,23 +18,23 @@ pub(crate) const RESUMES: Duration = Duration::from_secs(30);
 pub(crate) enum Fault {
     /// Its process is killed.
     Kill,
-    /// Its process is asked to end.
+    /// Its process gets `SIGTERM`.
     Stop,
-    /// Its process stands still.
+    /// Its process is stopped with `SIGSTOP`.
     Pause,
-    /// It reaches no other server.
+    /// It is partitioned from the other servers.
     Cut,
-    /// It does not hear the others, which hear it.
+    /// Packets from its peers are dropped.
     Deaf,
-    /// The others do not hear it, and it hears them.
+    /// Packets to its peers are dropped.
     Mute,
-    /// All it says and hears comes late.
+    /// Its link is slow in both directions.
     Slow,
-    /// It loses its power, and what was not forced to its disk.
+    /// It loses power, and with it all unsynced writes.
     Power,
     /// Its clock jumps by so many seconds, and back.
     Clock(i64),
-    /// It ends, and finds its files damaged.
+    /// It stops, and its files are damaged.
     Damage(Harm, Files),
 }
 
@@ -51,7 +51,7 @@ impl Fault {
             Self::Power => cluster.cut_power(&[n]),
             Self::Clock(seconds) => cluster.set_clock(n, seconds),
             Self::Damage(how, files) => {
-                // A server that is asked to end writes its state down.
+                // On a clean shutdown the server writes its state.
                 let is_killed = files == Files::Log;
                 cluster.signal(n, if is_killed { Signal::KILL } else { Signal::TERM })?;
                 let harmed = cluster.damage(n, how, files)?;
@@ -61,7 +61,7 @@ impl Fault {
         }
     }
 
-    /// Looks whether the fault is there.
+    /// Checks whether the fault is in effect.
     async fn is_there(self, cluster: &Cluster, n: usize) -> Outcome<bool> {
         let node = &cluster.nodes[n];
         let other = &cluster.nodes[(n + 1) % cluster.nodes.len()].place;
@@ -77,7 +77,7 @@ impl Fault {
         })
     }
 
-    /// Waits until the fault is there.
+    /// Waits until the fault is in effect.
     pub(crate) async fn confirm(self, cluster: &Cluster, n: usize) -> Outcome {
         let name = &cluster.nodes[n].name;
         eventually(&format!("{self:?} of {name} is there"), RESUMES * 2, || async {
@@ -100,7 +100,7 @@ impl Fault {
     }
 }
 
-/// Has `fault` happen to a server under load, and gives how long nothing was acknowledged, in seconds.
+/// Injects `fault` into a server under load. Returns the longest time without an ack, in seconds.
 pub(crate) async fn suffer(cluster: &mut Cluster, load: &Load, fault: Fault, n: usize) -> Outcome<f64> {
     let begin = Instant::now();
     fault.begin(cluster, n).await?;

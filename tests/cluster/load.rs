@@ -27,19 +27,19 @@ pub(crate) const STREAM: &str = "S";
 /// Name of the consumer.
 pub(crate) const CONSUMER: &str = "worker";
 
-/// Answers that the clients got.
+/// The replies that the clients received.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
     /// Payloads of acknowledged messages, by sequence.
     pub(crate) acknowledged: BTreeMap<u64, String>,
     /// Acknowledgements of messages that were published again.
     pub(crate) duplicates: u64,
-    /// Publishes that found no answer, and were made again.
+    /// Publishes that got no reply and were repeated.
     pub(crate) retries: u64,
     begin: Option<Instant>,
     /// Times of acknowledgements since the beginning.
     last: Option<Instant>,
-    /// Longest time without any, and when it ended.
+    /// The longest time without an ack, and when it ended.
     gaps: Vec<(Instant, Duration)>,
     /// How often each message was delivered.
     pub(crate) delivered: HashMap<u64, u32>,
@@ -47,17 +47,17 @@ pub(crate) struct Told {
     pub(crate) confirmed: BTreeSet<u64>,
     /// Messages delivered again after that.
     pub(crate) redelivered: Vec<u64>,
-    /// Events of each message on its way to the consumer.
+    /// The delivery history of each message.
     history: HashMap<u64, Vec<String>>,
-    /// Two messages that were said to have one sequence.
+    /// Pairs of messages that were acknowledged with the same sequence.
     pub(crate) clashes: Vec<String>,
     /// Report on acknowledged messages that never reached the consumer.
     pub(crate) undelivered: Option<String>,
 }
 
-/// Between a refused message and the next try.
+/// Delay before a rejected message is published again.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Gaps shorter than this are the disk's.
+/// Shorter gaps are attributed to the disk.
 const GAP: Duration = Duration::from_millis(100);
 
 impl Told {
@@ -67,7 +67,7 @@ impl Told {
         self.history.entry(seq).or_default().push(line);
     }
 
-    /// All that happened to message `seq`, for whoever looks for the cause.
+    /// The history of message `seq`, for a failure report.
     pub(crate) fn history(&self, seq: u64) -> String {
         self.history
             .get(&seq)
@@ -103,7 +103,7 @@ pub(crate) struct Load {
     consumed: watch::Sender<bool>,
 }
 
-/// Ends the clients of a failed scenario, which would connect to the next cluster and take its messages.
+/// Stops the clients of a failed scenario, which would otherwise connect to the next cluster and consume its messages.
 impl Drop for Load {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
@@ -135,7 +135,7 @@ async fn publish(
                 break;
             }
             lock(&told).retries += 1;
-            // Refusals come at once: asking again without a pause would be a load of its own.
+            // Rejections are immediate, so retrying without a delay would add load.
             if timeout(PAUSE, ends.wait_for(|ends| *ends)).await.is_ok() {
                 // Whether this message is stored is not known.
                 return;
@@ -183,9 +183,9 @@ async fn consume_some(client: &Client, told: &Mutex<Told>, ends: &watch::Receive
             }
             replies.push((seq, message.reply.clone().ok_or("no reply subject")?));
         }
-        // Together: one behind the other they would not keep up with the publishers.
+        // Acknowledge concurrently, to keep up with the publishers.
         let acks = replies.into_iter().map(|(seq, reply)| async move {
-            // `double_ack` takes the word that nobody is there for a confirmation.
+            // `double_ack` mistakes "no responders" for a confirmation.
             let confirmed = timeout(answer_timeout(), client.request(reply, "+ACK".into())).await;
             let is_confirmed = matches!(confirmed, Ok(Ok(_)));
             let mut told = lock(told);
@@ -212,7 +212,7 @@ impl Load {
         let js = cluster.jetstream().await?;
         create(&js, replicas).await?;
         let told = Arc::default();
-        // Ids are of one load: a cluster may have several, one behind the other.
+        // Message ids are unique per load, since a cluster may see several loads in turn.
         let load = LOADS.fetch_add(1, Ordering::Relaxed);
         let (ends, consumed) = (watch::Sender::new(false), watch::Sender::new(false));
         let mut tasks = Vec::new();
@@ -244,8 +244,8 @@ impl Load {
         lock(&self.told).acknowledged.len()
     }
 
-    /// Adds a publisher for each server that never goes to another. Restarts gather the others on the server that has run
-    /// longest, and a fault that cuts that one off stops them all.
+    /// Adds one publisher per server that never reconnects to another. After restarts the other publishers end up on the server
+    /// with the longest uptime, and partitioning that one would stop them all.
     pub(crate) async fn add_residents(&mut self, cluster: &Cluster) -> Outcome {
         for n in 0..cluster.nodes.len() {
             let js = context(cluster.client_of(n).await?);
@@ -284,7 +284,7 @@ impl Load {
         longest.max(still).as_secs_f64()
     }
 
-    /// Ends the publishers, has the consumer finish, and gives what all were told.
+    /// Stops the publishers, lets the consumer finish, and returns the recorded replies.
     pub(crate) async fn end(mut self, limit: Duration) -> Outcome<Told> {
         self.ends.send_replace(true);
         for task in &mut self.tasks {
@@ -296,7 +296,7 @@ impl Load {
             let missing = all.filter(|seq| !told.delivered.contains_key(seq));
             missing.copied().collect::<Vec<u64>>()
         };
-        // A look at all messages for each probe would keep the consumer from the lock.
+        // Scanning all messages on every poll would starve the consumer of the lock.
         let awaited = RefCell::new(VecDeque::from(missing()));
         let finished = natterjack_tests::eventually("the consumer has all messages", limit, || async {
             let (told, mut awaited) = (lock(&self.told), awaited.borrow_mut());
@@ -318,7 +318,7 @@ impl Load {
     }
 }
 
-/// Makes the stream and its consumer; asks again until a cluster that is just forming has done it.
+/// Creates the stream and its consumer, retrying while the cluster forms.
 pub(crate) async fn create(js: &Context, replicas: usize) -> Outcome {
     let config = async_nats::jetstream::stream::Config {
         name: STREAM.into(),

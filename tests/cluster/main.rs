@@ -1,5 +1,5 @@
-//! `cargo xtask cluster-test`: starts real servers as a cluster, does to them what happens to clusters, and holds what clients were
-//! told against what every replica has. Any server with the flags of nats-server can be tried.
+//! `cargo xtask cluster-test`: starts a cluster of real servers, injects faults under load, and compares the acks that clients
+//! received with the contents of every replica. Works with any server that takes nats-server's flags.
 
 mod check;
 mod damage;
@@ -35,19 +35,19 @@ struct Arguments {
     /// Servers in the cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Scenarios, by commas, or `all`; `--list` tells their names and which run without this
+    /// Comma-separated scenarios, or `all`; `--list` shows their names and the defaults
     #[arg(long, value_delimiter = ',')]
     scenario: Vec<String>,
     /// Lists the scenarios
     #[arg(long)]
     list: bool,
-    /// Repeats what is random
+    /// Seed for the random choices
     #[arg(long)]
     seed: Option<u64>,
-    /// Goes on with random faults for so long after the scenarios
+    /// Minutes of random faults after the scenarios
     #[arg(long, default_value_t = 0.0)]
     minutes: f64,
-    /// Keeps stores and logs, and says where
+    /// Keeps stores and logs, and prints their location
     #[arg(long)]
     keep: bool,
     /// Another server, such as nats-server
@@ -66,9 +66,9 @@ struct Arguments {
     delays: Delays,
 }
 
-/// Writes a line for whoever watches.
+/// Prints a line.
 pub(crate) fn say(line: &str) {
-    // Nobody watches any more when this fails.
+    // Ignore a closed pipe.
     let _closed = writeln!(std::io::stdout(), "{line}");
 }
 

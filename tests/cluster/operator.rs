@@ -104,7 +104,7 @@ impl Action {
             Self::Evacuate => {
                 succeed(&system, "SERVER.EVACUATE", &peer).await?;
                 await_all(cluster, others, &name).await?;
-                // It takes replicas again after a restart.
+                // After a restart it accepts replicas again.
                 cluster.signal(n, Signal::TERM)?;
             }
             Self::Wipe | Self::Replace => {
@@ -115,7 +115,7 @@ impl Action {
         if self == Self::Replace {
             request(&system, "SERVER.REMOVE", &peer, &[10044]).await?;
             await_all(cluster, others, &name).await?;
-            // The leader that removed a server keeps its name out for five minutes.
+            // The leader that removed a server rejects its name for five minutes.
             succeed(&system, "META.LEADER.STEPDOWN", &json!({})).await?;
         }
         cluster.start_all().await?;

@@ -1,5 +1,5 @@
-//! Keys of a bucket as registers: clients put, update and get while things happen to the servers, and each key must have behaved as if there
-//! were one copy of it. The bucket's revisions give the order of writes, so that every operation is looked at once.
+//! A linearizability check: clients put, update and get keys of a bucket during faults, and each key must behave like a single
+//! register. The bucket's revisions give the order of writes, so the check is a single pass.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,7 +20,7 @@ use crate::servers::{Cluster, context};
 const BUCKET: &str = "R";
 const KEYS: usize = 4;
 const CLIENTS: usize = 8;
-/// A client that was refused asks again after this long.
+/// Delay before a rejected request is repeated.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// An answered operation on one key.
@@ -39,7 +39,7 @@ struct Done {
 enum Kind {
     Get,
     Put,
-    /// Only if this was the last revision.
+    /// A conditional write that expects this revision.
     Update(u64),
 }
 
@@ -65,7 +65,7 @@ fn lock(history: &Mutex<History>) -> std::sync::MutexGuard<'_, History> {
 
 async fn get(js: &Context, key: usize) -> Outcome<(u64, String)> {
     let body = json!({ "last_by_subj": format!("$KV.{BUCKET}.{key}") });
-    // Any replica may answer a direct get: the leader answers this.
+    // Avoid a direct get, which any replica may answer. Only the leader answers this request.
     let answer = api(js, &format!("STREAM.MSG.GET.KV_{BUCKET}"), &body).await?;
     let message = &answer["message"];
     let revision = message["seq"].as_u64().ok_or("no message")?;
@@ -99,7 +99,7 @@ async fn client(js: Context, me: usize, history: Arc<Mutex<History>>, mut ends: 
             _ => (Kind::Put, write(&js, key, &value, None).await.map(|r| (r, value))),
         };
         let Ok((revision, value)) = done else {
-            // Whether it was done is not known.
+            // The outcome is unknown.
             let _ends = tokio::time::timeout(PAUSE, ends.wait_for(|ends| *ends)).await;
             continue;
         };
@@ -145,10 +145,10 @@ impl Registers {
         })
     }
 
-    /// Ends the clients and looks at what they saw.
+    /// Stops the clients and checks their histories.
     ///
     /// # Errors
-    /// The first key that did not behave as one copy.
+    /// The first key whose history is not linearizable.
     pub(crate) async fn end(mut self) -> Outcome<String> {
         self.ends.send_replace(true);
         for client in &mut self.clients {
@@ -176,7 +176,7 @@ impl Registers {
     }
 }
 
-/// Looks at all answered operations of one key.
+/// Checks all completed operations on one key.
 fn check(done: &[Done]) -> Result<(), String> {
     let mut values: BTreeMap<u64, &str> = BTreeMap::new();
     for one in done {
@@ -196,7 +196,7 @@ fn check(done: &[Done]) -> Result<(), String> {
             ));
         }
     }
-    // Whatever begins after something has ended sees that or something later; a write comes behind it.
+    // An operation that starts after another has ended sees that revision or a later one; a write creates a later one.
     let mut ended: Vec<&Done> = done.iter().collect();
     ended.sort_by_key(|one| one.end);
     let mut begun: Vec<&Done> = done.iter().collect();

@@ -1,4 +1,4 @@
-//! The servers of one cluster as processes, each with its store, its log and its place in the network.
+//! The server processes of one cluster, each with its store, log and network namespace.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ pub(crate) struct Node {
     pub(crate) is_stopped: bool,
     /// Another build than the cluster's.
     pub(crate) build: Option<PathBuf>,
-    /// Whether it knows no other servers.
+    /// Whether it runs standalone.
     pub(crate) is_alone: bool,
 }
 
@@ -86,7 +86,7 @@ impl Cluster {
         &self.kept
     }
 
-    /// A further server, which does not run yet.
+    /// Adds a server without starting it.
     pub(crate) fn add(&mut self) -> Outcome<usize> {
         let n = self.nodes.len() + 1;
         let place = Place::new(n)?;
@@ -187,7 +187,7 @@ impl Cluster {
         Ok(String::from_utf8_lossy(log.get(from..).unwrap_or_default()).into_owned())
     }
 
-    /// Starts a server on what it has, without waiting for it.
+    /// Starts a server on its existing store, without waiting for it.
     pub(crate) fn start(&mut self, n: usize) -> Outcome {
         let text = self.configuration(n)?;
         let node = &mut self.nodes[n];
@@ -229,7 +229,7 @@ impl Cluster {
             &format!("{} is healthy", node.name),
             START * 2 * slowdown(),
             || async {
-                // A process that has ended has no program any more.
+                // The link disappears when the process exits.
                 if std::fs::read_link(format!("/proc/{pid}/exe")).is_err() {
                     return Err(format!("{} ended by itself", node.name).into());
                 }
@@ -239,7 +239,7 @@ impl Cluster {
         .await
     }
 
-    /// Sends a signal to a server; ending ones are waited for.
+    /// Sends a signal to a server, and waits for the exit unless it is `SIGSTOP` or `SIGCONT`.
     pub(crate) fn signal(&mut self, n: usize, signal: Signal) -> Outcome {
         let node = &mut self.nodes[n];
         let process = node.process.as_mut().ok_or("the server does not run")?;
@@ -255,7 +255,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Drops all that goes one way or both between a server and the others, or connects it again; clients reach it either way.
+    /// Partitions a server from its peers in one or both directions, or heals the partition. Clients still reach it.
     pub(crate) fn cut(&self, n: usize, way: Way, is_cut: bool) -> Outcome {
         let here = &self.nodes[n].place;
         for (other, node) in self.nodes.iter().enumerate() {
@@ -307,7 +307,7 @@ impl Cluster {
         Ok(context(self.client().await?))
     }
 
-    /// The place in the list of the server with this name.
+    /// The index of the server with this name.
     pub(crate) fn find(&self, name: &str) -> Outcome<usize> {
         let found = self.nodes.iter().position(|node| node.name == name);
         found.ok_or_else(|| format!("no server is called {name:?}").into())
@@ -317,7 +317,7 @@ impl Cluster {
         for node in &self.nodes {
             let log = std::fs::read(node.folder.join("log")).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            // Each question for its health is a line of its own.
+            // Every failed health check logs a line.
             let lines: Vec<&str> = log
                 .lines()
                 .filter(|l| !l.contains("Healthcheck failed"))
@@ -350,7 +350,7 @@ fn options() -> ConnectOptions {
         .reconnect_delay_callback(|_| Duration::from_millis(50))
 }
 
-/// JetStream as the driver uses it: an answer comes in time or is asked for again.
+/// A JetStream context with the driver's short timeout.
 pub(crate) fn context(client: Client) -> Context {
     jetstream::ContextBuilder::new()
         .timeout(answer_timeout())

@@ -1,5 +1,4 @@
-//! A backup of stream `S` over the API, and its way back.
-//! Never looks into the archive.
+//! Backs up and restores stream `S` through the API.
 
 use crate::{Outcome, api, within};
 use async_nats::{Client, Subscriber};
@@ -9,17 +8,17 @@ use std::time::Duration;
 
 /// Longest time for an archive on a busy machine.
 const ARCHIVE_LIMIT: Duration = Duration::from_secs(60);
-/// Bytes on their way at a time: no bound for what tests take.
+/// The window size in bytes, larger than any archive in the tests.
 const WINDOW_BYTES: usize = 8 * 1024 * 1024;
-/// The status of an archive that is whole.
+/// The status that ends a complete archive.
 const DONE: u16 = 204;
 /// Bytes of a chunk.
 const CHUNK_BYTES: usize = 4096;
 
-/// A snapshot under way.
+/// A snapshot in progress.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// The stream in the answer, as a restore wants it.
+    /// The stream's description from the reply, in the form that a restore needs.
     pub asked: Value,
     chunks: Subscriber,
 }
@@ -42,7 +41,7 @@ impl Snapshot {
         Ok(Self { asked, chunks })
     }
 
-    /// Takes all of it.
+    /// Receives the whole archive.
     ///
     /// # Errors
     /// It does not come in time, or ends with anything but success.
@@ -68,7 +67,7 @@ impl Snapshot {
     }
 }
 
-/// Takes a snapshot: gives the stream's description in the answer, and the archive.
+/// Takes a snapshot, and returns the stream's description and the archive.
 ///
 /// # Errors
 /// It is refused, or does not come in time.

@@ -1,5 +1,4 @@
-//! Which binary is under test, and runs of it that end by themselves.
-//! Never starts a server that stays.
+//! Finds the binary under test, and runs commands of it that exit on their own.
 
 use crate::{Outcome, within};
 use std::path::{Path, PathBuf};
@@ -24,7 +23,7 @@ pub struct Finished {
 /// The binary under test.
 ///
 /// # Errors
-/// There is none; the text says how to build it.
+/// It does not exist; the message says how to build it.
 pub fn server_binary() -> Outcome<PathBuf> {
     Ok(natterjack_launcher::server_program()?)
 }
@@ -38,7 +37,7 @@ pub async fn version_lines() -> Outcome<Vec<String>> {
     Ok(done.stdout.lines().map(ToOwned::to_owned).collect())
 }
 
-/// Whether the binary under test is the original server: its usage does not name ours.
+/// Whether the binary under test is nats-server, judging by its usage text.
 ///
 /// # Errors
 /// As [`version_lines`].

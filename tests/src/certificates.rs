@@ -1,4 +1,4 @@
-//! Certificates for tests: an authority of their own, and what it issues. Nothing outside the tests trusts them.
+//! A certificate authority for tests.
 
 use crate::Outcome;
 use rcgen::{
@@ -16,10 +16,10 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new one.
+    /// Creates a root authority.
     ///
     /// # Errors
-    /// The machine gives no random numbers.
+    /// Key generation fails.
     pub fn new(name: &str) -> Outcome<Self> {
         Self::below(None, name)
     }
@@ -65,11 +65,11 @@ impl Authority {
         Ok(KeyPair::from_pem(&self.issuer.key().serialize_pem())?)
     }
 
-    /// The number of a certificate that is called `name`: eight bytes.
+    /// The serial number of the certificate called `name`: eight bytes.
     #[must_use]
     pub fn number(name: &str) -> Vec<u8> {
         let mut number = Sha256::digest(name)[..8].to_vec();
-        // Neither negative nor with a zero to leave out.
+        // Keep the DER integer positive and without a leading zero.
         number[0] = number[0] & 0x3f | 0x40;
         number
     }
@@ -82,8 +82,8 @@ impl Authority {
         self.issue_with(folder, name, names, Vec::new())
     }
 
-    /// The same for a server on this machine or a client of it, whose status the responder at `url` knows. With `must_staple`, a server
-    /// must show it.
+    /// Issues a certificate for a local server or client, with the OCSP responder at `url`. With `must_staple`, a server must
+    /// staple its status.
     ///
     /// # Errors
     /// As [`Self::issue`].

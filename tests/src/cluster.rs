@@ -17,7 +17,7 @@ const ROUTES_EACH: usize = 4;
 /// [`joined`]. `more` is added to the configuration of each.
 ///
 /// # Errors
-/// One does not start, or nobody leads in time.
+/// A server does not start, or no leader is elected in time.
 pub async fn cluster(count: usize, more: &str) -> Outcome<Vec<Server>> {
     cluster_with(count, more, "").await
 }
@@ -83,10 +83,10 @@ pub async fn joined(servers: &[Server]) -> Outcome {
     Ok(())
 }
 
-/// Waits until `/healthz` of `server` has no complaint.
+/// Waits until `/healthz` of `server` reports it healthy.
 ///
 /// # Errors
-/// It has no monitoring port, or stays ill.
+/// It has no monitoring port, or stays unhealthy.
 pub async fn healthy(server: &Server) -> Outcome {
     eventually("a healthy server", LEADER_LIMIT, || async {
         let page = server.page("/healthz").await?;
@@ -105,7 +105,7 @@ async fn json(server: &Server, path: &str) -> Outcome<Value> {
 /// Starts one more server for the cluster of `servers`, called `n` and `number`. `more` is added to its configuration.
 ///
 /// # Errors
-/// It does not start, or no server says where its routes go.
+/// It does not start, or no server reports its route address.
 pub async fn newcomer(servers: &[Server], number: usize, more: &str) -> Outcome<Server> {
     let options = Options {
         config: Some(newcomer_config(servers, number, more).await?),
@@ -117,7 +117,7 @@ pub async fn newcomer(servers: &[Server], number: usize, more: &str) -> Outcome<
 /// The configuration of one more server for the cluster of `servers`.
 ///
 /// # Errors
-/// No server says where its routes go.
+/// No server reports its route address.
 pub async fn newcomer_config(servers: &[Server], number: usize, more: &str) -> Outcome<String> {
     let first = servers.first().ok_or("no cluster")?;
     let page = json(first, "/varz").await?;
@@ -131,11 +131,11 @@ pub async fn newcomer_config(servers: &[Server], number: usize, more: &str) -> O
 /// Waits until the cluster that `server` belongs to answers requests.
 ///
 /// # Errors
-/// Nobody leads in time.
+/// No leader is elected in time.
 pub async fn led(server: &Server) -> Outcome {
     let client = server.client().await?;
     eventually("a leader", LEADER_LIMIT, || async {
-        // Until then nobody answers, or somebody says that there is no leader.
+        // Until then requests get no reply, or an error.
         let answer: Outcome<Value> = within("an answer", ANSWER_LIMIT, api(&client, "INFO", "")).await;
         Ok(answer
             .ok()

@@ -1,5 +1,4 @@
-//! Short forms of what most JetStream tests do: fill a stream, take from a consumer, read a refusal.
-//! Never checks anything a test is about; it only fails when it cannot do its own work.
+//! Helpers for JetStream tests: fill a stream, fetch from a consumer, parse an error reply.
 
 use crate::{Outcome, within};
 use async_nats::jetstream::consumer::{Consumer, pull};
@@ -22,11 +21,11 @@ pub const fn memory_and_file() -> [StorageType; 2] {
 /// Why the server refused a publish or a request of its API.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The number in the style of HTTP.
+    /// The HTTP-style status code.
     pub code: u64,
-    /// The number of this very error.
+    /// The JetStream error code.
     pub err_code: u64,
-    /// The text.
+    /// The description.
     pub description: String,
 }
 
@@ -69,7 +68,7 @@ pub async fn take(consumer: &Consumer<pull::Config>, count: usize) -> Outcome<Ve
     Ok(taken)
 }
 
-/// Whether a pull consumer has nothing to give at this moment.
+/// Whether a pull consumer has no message to deliver right now.
 ///
 /// # Errors
 /// The request failed.
@@ -154,7 +153,7 @@ pub async fn one(consumer: &Consumer<pull::Config>) -> Outcome<(Message, u64, i6
 }
 
 impl Refusal {
-    /// The refusal within an answer of the server, if it is one.
+    /// The error in an API reply, if there is one.
     #[must_use]
     pub fn read(answer: &Value) -> Option<Self> {
         let error = answer.get("error")?;

@@ -1,8 +1,7 @@
-//! Tools of every workspace test: a server child process, deadlines, and seeded bytes. Never speaks the protocol on behalf
-//! of a test and never knows the server's insides.
+//! Helpers for the tests that drive a server process: servers, clusters, deadlines and seeded random bytes.
 //!
-//! The server under test is the one of `NATTERJACK_SERVER`, else `natterjack-server` of the target folder that the
-//! test itself lies in. Any binary with the flags of nats-server will do, which is how the tests themselves are tested.
+//! The server under test is `NATTERJACK_SERVER`, or `natterjack-server` in the test's target directory. Any binary that takes
+//! nats-server's flags works, so the tests can be checked against nats-server.
 
 mod archive;
 mod binary;

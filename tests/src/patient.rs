@@ -109,7 +109,7 @@ where
     found.map_err(|error| format!("{error}; last error: {}", last.take()).into())
 }
 
-/// Sends one request of the API. An answer that leaves its outcome open is an error.
+/// Sends one API request. Error 10008 leaves the outcome unknown, and is returned as an error.
 async fn decided(client: &Client, subject: &str, request: &str) -> Outcome<Value> {
     let answer = crate::api(client, subject, request).await?;
     if answer["error"]["err_code"] == UNAVAILABLE {
@@ -118,7 +118,7 @@ async fn decided(client: &Client, subject: &str, request: &str) -> Outcome<Value
     Ok(answer)
 }
 
-/// Repeats a request of the API until a leader answers it, be it with a refusal.
+/// Repeats an API request until a leader replies. The reply may be an error reply.
 ///
 /// # Errors
 /// No leader answers in time.
@@ -146,7 +146,7 @@ pub async fn delete(client: &Client, stream: &str) -> Outcome {
     Err(format!("{call}: {answer}").into())
 }
 
-/// Publishes a message with exactly these headers, and gives the answer. Repeats it only after "no responders", since a
+/// Publishes a message with exactly these headers, and returns the answer. Repeats it only after "no responders", since a
 /// message without an id could be stored twice.
 ///
 /// # Errors
@@ -177,7 +177,7 @@ pub async fn publish(
     .await
 }
 
-/// Stores each payload once, under a message id of its own, and gives their sequences. A repeated message may get a later
+/// Stores each payload once, under a message id of its own, and returns their sequences. A repeated message may get a later
 /// sequence than those behind it.
 ///
 /// # Errors

@@ -19,7 +19,7 @@ pub struct RawConnection {
 }
 
 impl RawConnection {
-    /// Connects and reads the server's greeting line.
+    /// Connects and reads the server's INFO line.
     ///
     /// # Errors
     /// No connection, or no `INFO` line in time.
@@ -36,7 +36,7 @@ impl RawConnection {
         }
     }
 
-    /// The server's greeting line to a new connection.
+    /// The INFO line that the server sends to a new connection.
     ///
     /// # Errors
     /// No connection, or no line in time.
@@ -48,7 +48,7 @@ impl RawConnection {
         connection.line().await
     }
 
-    /// Takes over `stream` and reads the server's greeting line.
+    /// Takes over `stream` and reads the server's INFO line.
     ///
     /// # Errors
     /// No line in time.
@@ -61,7 +61,7 @@ impl RawConnection {
         Ok((connection, greeting))
     }
 
-    /// Connects and says `CONNECT` with the options given as JSON.
+    /// Connects and sends `CONNECT` with the given JSON options.
     ///
     /// # Errors
     /// As [`RawConnection::open`], and a failed write.
@@ -82,7 +82,7 @@ impl RawConnection {
         Ok(())
     }
 
-    /// Says that nothing more will be sent, and reads on until the server has closed as well.
+    /// Shuts down the write side, and reads until the server closes the connection.
     ///
     /// # Errors
     /// As [`RawConnection::until_closed`].
@@ -114,7 +114,7 @@ impl RawConnection {
         }
     }
 
-    /// Everything the server still says until it closes the connection.
+    /// Reads until the server closes the connection.
     ///
     /// # Errors
     /// A passed deadline: the server did not close.
@@ -175,10 +175,10 @@ impl Noise {
     }
 }
 
-/// Proves that an old connection is still served, by a message to itself.
+/// Checks that an existing connection still works, by sending a message to itself.
 ///
 /// # Errors
-/// It is not.
+/// The message does not arrive.
 pub async fn still_served(client: &Client) -> Outcome {
     let mut inbox = client.subscribe("witness").await?;
     client.publish("witness", "here".into()).await?;

@@ -14,17 +14,17 @@ const OCTETS: u8 = 4;
 const TIME: u8 = 0x18;
 /// ECDSA with SHA-256, as an algorithm.
 const ALGORITHM: &[u8] = &[0x30, 10, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
-/// The kind of an answer.
+/// The OCSP response type.
 const BASIC: &[u8] = &[6, 9, 0x2b, 6, 1, 5, 5, 7, 0x30, 1, 1];
-/// Bytes of a question before the name of its certificate.
+/// Bytes of a request that precede the certificate id.
 const BEFORE_NAME: usize = 8;
-/// Length of the number that ends the name, with its tag.
+/// Length of the serial number that ends the certificate id, including its tag.
 const NUMBER: usize = 10;
 
 /// The status of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Certified {
-    /// It counts.
+    /// It is valid.
     Good,
     /// It was revoked.
     Revoked,
@@ -35,10 +35,10 @@ pub enum Certified {
 #[derive(Debug)]
 struct State {
     key: KeyPair,
-    /// Certificates that are not good, by number.
+    /// Certificates that are not good, by serial number.
     known: BTreeMap<Vec<u8>, Certified>,
     questions: usize,
-    /// How long answers count, seconds.
+    /// How long responses are valid, in seconds.
     lasts_s: u64,
 }
 
@@ -50,11 +50,11 @@ pub struct Responder {
     task: JoinHandle<()>,
 }
 
-/// `parts` as one value.
+/// Encodes `parts` as one DER value.
 fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let length = u16::try_from(content.len()).unwrap_or(u16::MAX).to_be_bytes();
-    // Longer than it need be, which only strict readers mind: so the short form where it fits.
+    // Strict parsers reject a length that is not minimal, so use the short form where it fits.
     let mut all = match length {
         [0, short @ 0..0x80] => vec![tag, short],
         [0, short] => vec![tag, 0x81, short],
@@ -73,7 +73,7 @@ fn time(later_s: u64) -> Vec<u8> {
 }
 
 impl State {
-    /// The signed answer to a question about one certificate.
+    /// The signed response to a request for one certificate.
     fn answer(&mut self, question: &[u8]) -> Outcome<Vec<u8>> {
         self.questions += 1;
         let name = question.get(BEFORE_NAME..).ok_or("no question")?;
@@ -131,7 +131,7 @@ async fn serve(mut stream: TcpStream, state: Arc<Mutex<State>>) -> Outcome {
 }
 
 impl Responder {
-    /// Answers for `authority` from now on. Certificates are good unless told otherwise, and answers count for `lasts_s` seconds.
+    /// Starts a responder for `authority`. Certificates are good by default, and responses are valid for `lasts_s` seconds.
     ///
     /// # Errors
     /// No free port.
@@ -159,13 +159,13 @@ impl Responder {
         &self.url
     }
 
-    /// Says this of the certificate `name` from now on.
+    /// Sets the status of the certificate `name`.
     pub fn set(&self, name: &str, status: Certified) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.known.insert(Authority::number(name), status);
     }
 
-    /// Questions so far.
+    /// The number of requests so far.
     #[must_use]
     pub fn questions(&self) -> usize {
         self.state

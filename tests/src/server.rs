@@ -19,19 +19,19 @@ const END_LIMIT: Duration = Duration::from_secs(15);
 /// How to start a server; the default is the binary under test, JetStream on, no configuration file.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Flags after those the harness gives.
+    /// Flags to add after the launcher's own.
     pub args: Vec<String>,
     /// Text of a configuration file, given with `-c`.
     pub config: Option<String>,
     /// Another executable than the one under test, such as a link to it.
     pub executable: Option<PathBuf>,
-    /// Whether one thread serves all connections: what each thread keeps for itself differs from run to run.
+    /// Whether the server uses one worker thread, so that per-thread memory does not vary between runs.
     pub one_thread: bool,
     /// Whether the log goes to standard error, as in a container.
     pub logs_to_stderr: bool,
-    /// Shell commands to run before the server takes the shell's place, such as `ulimit -n 100`.
+    /// Shell commands to run before the shell executes the server, such as `ulimit -n 100`.
     pub prelude: Option<String>,
-    /// Whether the harness gives no flag about JetStream, and starts the server in its folder.
+    /// Whether to omit the JetStream flags, and run the server in its own folder.
     pub bare: bool,
 }
 
@@ -142,15 +142,15 @@ impl Server {
             .into_owned())
     }
 
-    /// A page of the monitoring port, which the configuration must have opened (`http_port: -1`), with its head.
+    /// Fetches a monitoring page, including the HTTP header. The configuration must open the port (`http_port: -1`).
     ///
     /// # Errors
-    /// There is no such port, or no whole answer.
+    /// There is no monitoring port, or the response is incomplete.
     pub async fn page(&self, path: &str) -> Outcome<String> {
         self.page_for("tests", path).await
     }
 
-    /// The same for a client that calls itself `agent`.
+    /// The same with `agent` as the user agent.
     ///
     /// # Errors
     /// As [`Server::page`].
@@ -164,12 +164,12 @@ impl Server {
     /// Whether the process still runs.
     ///
     /// # Errors
-    /// Its state cannot be asked.
+    /// The system call fails.
     pub fn is_running(&mut self) -> Outcome<bool> {
         Ok(self.0.try_wait()?.is_none())
     }
 
-    /// Sends a signal and leaves the process to it.
+    /// Sends a signal without waiting for its effect.
     ///
     /// # Errors
     /// The process has already ended.
@@ -216,12 +216,12 @@ impl Server {
         self.ended(END_LIMIT).await
     }
 
-    /// The configuration file of the next start.
+    /// Sets the configuration for the next start.
     pub fn reconfigure(&mut self, config: &str) {
         self.0.launcher.config = Some(config.to_owned());
     }
 
-    /// Puts another configuration in force while the process runs, and waits for it to say so. The next start has it too.
+    /// Reloads the server with another configuration, and waits until it logs the reload. The next start uses it too.
     ///
     /// # Errors
     /// It is refused, or takes longer than a start may.
@@ -273,16 +273,16 @@ pub fn free_ports(count: usize) -> Outcome<Vec<u16>> {
     Ok(natterjack_launcher::free_ports(count)?)
 }
 
-/// A monitoring page of the server that listens there, with its head.
+/// Fetches a monitoring page from `address`, including the HTTP header.
 ///
 /// # Errors
-/// Nobody listens, or there is no whole answer within `limit`.
+/// The connection fails, or the response is not complete within `limit`.
 pub async fn get(address: SocketAddr, path: &str, limit: Duration) -> Outcome<String> {
     get_for(address, "tests", path, limit).await
 }
 
 async fn get_for(address: SocketAddr, agent: &str, path: &str, limit: Duration) -> Outcome<String> {
-    // The version in which nobody sends a body in chunks.
+    // HTTP/1.0 rules out a chunked body.
     let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\nUser-Agent: {agent}\r\n\r\n");
     within("a page", limit, async {
         let mut connection = TcpStream::connect(address).await?;

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use crate::{Options, Outcome, Server};
 
 const SOURCE: &str = include_str!("stall.c");
-/// Time without a byte taken after which a client counts as held back.
+/// A client counts as blocked when the server has read nothing for this long.
 const HELD: Duration = Duration::from_secs(1);
-/// More than the server's bounds and the buffers of both sockets take together, bytes.
+/// More bytes than the server's limits and both socket buffers hold together.
 const SENT_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// The disk of one server, whose syncs a preloaded library can hold.
@@ -54,7 +54,7 @@ impl StallingDisk {
         }
     }
 
-    /// Has all further syncs hang.
+    /// Makes all further syncs hang.
     ///
     /// # Errors
     /// The flag cannot be written.
@@ -62,7 +62,7 @@ impl StallingDisk {
         Ok(std::fs::write(self.flag(), "")?)
     }
 
-    /// Lets syncs go on.
+    /// Lets syncs complete again.
     ///
     /// # Errors
     /// The disk was not stalled.

@@ -6,10 +6,10 @@ use async_nats::jetstream::consumer::{AckPolicy, Consumer, pull};
 use async_nats::jetstream::stream::{Config, StorageType, Stream};
 use std::time::Duration;
 
-/// Longer than any test waits for a message, so that none comes again by itself.
+/// Longer than any test waits, so that no message is redelivered.
 const LONG: Duration = Duration::from_secs(30);
 
-/// The configuration of a durable pull consumer whose messages do not come again by themselves.
+/// The configuration of a durable pull consumer that does not redeliver during a test.
 #[must_use]
 pub fn durable() -> pull::Config {
     pull::Config {
@@ -20,7 +20,7 @@ pub fn durable() -> pull::Config {
     }
 }
 
-/// The same, but a message comes again after `ack_wait`.
+/// The same, but with redelivery after `ack_wait`.
 #[must_use]
 pub fn waits(ack_wait: Duration) -> pull::Config {
     pull::Config {

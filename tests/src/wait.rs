@@ -1,5 +1,4 @@
-//! Deadlines and conditions.
-//! Never pauses for a fixed time: a wait ends when its condition holds or its deadline passes.
+//! Deadlines, and waiting for conditions.
 
 use crate::Outcome;
 use async_nats::Client;
@@ -19,17 +18,17 @@ const TEST_LIMIT: Duration = Duration::from_secs(30);
 const LOG_SHOWN: usize = 16 * 1024;
 
 thread_local! {
-    /// Logs of the servers that the test of this thread has ended.
+    /// Logs of the servers that this thread's test has dropped.
     static LOGS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Keeps the log of a server that ends, for the case that its test fails.
+/// Saves the log of a dropped server, in case its test fails.
 pub(crate) fn keep_log(mut log: String) {
     if log.len() > LOG_SHOWN {
         let cut = log.ceil_char_boundary(log.len() - LOG_SHOWN);
         log.replace_range(..cut, "…");
     }
-    // A thread that ends has no list any more; nobody reads its logs either.
+    // The list is gone while the thread exits, and then no longer needed.
     let _gone = LOGS.try_with(|logs| logs.borrow_mut().push(log));
 }
 
@@ -50,7 +49,7 @@ impl Drop for LogsOnFailure {
     }
 }
 
-/// Runs one test to its end, or fails it at the usual deadline.
+/// Runs a test with the default deadline.
 ///
 /// # Errors
 /// The test fails, or its deadline passes.
@@ -58,7 +57,7 @@ pub fn run<T>(test: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     run_within(TEST_LIMIT, test)
 }
 
-/// Runs one test to its end, or fails it at the deadline given.
+/// Runs a test with the given deadline.
 ///
 /// # Errors
 /// The test fails, or its deadline passes.
@@ -73,7 +72,7 @@ pub fn run_within<T>(limit: Duration, test: impl Future<Output = Outcome<T>>) ->
     result
 }
 
-/// Waits for a step, or names it as the one that took too long.
+/// Waits for `step`, and names it as `what` if it times out.
 ///
 /// The future is boxed because a test body is large and would otherwise be copied around.
 pub fn within<'a, T, F>(
@@ -94,7 +93,7 @@ where
     })
 }
 
-/// Asks `probe` until it answers with a value, or fails at the deadline.
+/// Polls `probe` until it returns a value, or fails at the deadline.
 ///
 /// # Errors
 /// The first error of the probe, or a passed deadline.
@@ -116,13 +115,13 @@ where
     within(what, limit, search).await
 }
 
-/// Waits until the server has done all that `client` asked of it, subscriptions above all.
+/// Waits until the server has processed everything that `client` sent, in particular its subscriptions.
 ///
-/// A flush does not say so: it only empties the client's own buffer, and what another connection publishes right
-/// behind it may be dealt with first. A message that the client sends itself comes back after all earlier operations.
+/// A flush is not enough: it only empties the client's buffer, so a later publish on another connection may be processed first.
+/// A message that the client sends to itself arrives after all its earlier operations.
 ///
 /// # Errors
-/// The client's own, and a passed deadline.
+/// A client error, or the deadline passes.
 pub async fn settled(client: &Client) -> Outcome {
     let inbox = client.new_inbox();
     let mut echo = client.subscribe(inbox.clone()).await?;

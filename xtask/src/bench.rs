@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: builds the server and the load generator for speed, then lets the generator compare it with nats-server.
+//! `cargo xtask bench`: makes release builds of the server and the load generator, then compares the server with nats-server.
 
 use anyhow::Result;
 
@@ -10,7 +10,7 @@ use crate::workspace::Workspace;
 #[derive(Debug, clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Arguments {
-    /// Options and cases as the generator has them (`--help` lists them); `store` alone: the store beside the bare disk
+    /// Options and cases of the load generator (`--help` lists them); `store` alone compares the store with the bare disk
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     given: Vec<String>,
 }
@@ -42,7 +42,7 @@ pub(crate) fn bench(workspace: &Workspace, arguments: &Arguments) -> Result<Outc
         .arg("--ours")
         .arg(folder.join("natterjack-server"))
         .args(&arguments.given)
-        // Paths mean what they mean where this was called.
+        // Paths in the arguments are relative to the caller's directory.
         .current_dir(std::env::current_dir()?);
     Ok(Outcome::of_step(run(&mut generator)?))
 }

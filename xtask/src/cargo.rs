@@ -1,4 +1,4 @@
-//! The steps that are a cargo command: format, lints and tests. Never changes a source.
+//! The steps that are a cargo command: format, lints and tests.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,7 +12,7 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::workspace::Workspace;
 
-/// The package that is no member of the workspace.
+/// The manifest of the one package outside the workspace.
 const APART: &str = "tests/clients/rust/Cargo.toml";
 
 /// `cargo fmt` over all packages, changing nothing.
@@ -73,7 +73,7 @@ pub(crate) fn clippy(workspace: &Workspace) -> Result<Outcome> {
     Ok(Outcome::of_step(child::run(&mut apart)?))
 }
 
-/// The server under test: `NATTERJACK_SERVER`, or what the sources at hand make.
+/// The server under test: `NATTERJACK_SERVER`, or a build of this checkout.
 pub(crate) fn server(workspace: &Workspace) -> Result<PathBuf> {
     if let Some(program) = std::env::var_os("NATTERJACK_SERVER").map(PathBuf::from) {
         let name = program.display();

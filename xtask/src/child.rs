@@ -1,4 +1,4 @@
-//! Running other programs, with their output passed through or returned. Never hides why a program failed.
+//! Running other programs, with their output passed through or returned.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use crate::report::say;
 use crate::workspace::Workspace;
 
-/// Times to ask a registry.
+/// Attempts to fetch from a registry.
 const TRIES: usize = 3;
 
 /// A command in the workspace's root, without the colours and backtraces that only make logs long.
@@ -20,12 +20,12 @@ pub(crate) fn command(workspace: &Workspace, program: impl AsRef<OsStr>, argumen
         .args(arguments)
         .current_dir(&workspace.root)
         .env("RUST_BACKTRACE", "0")
-        // Set by `cargo run`, and wrong for any cargo below us.
+        // Set by `cargo run`, and wrong for a nested cargo.
         .env_remove("CARGO_MANIFEST_DIR");
     command
 }
 
-/// Runs `command` to its end and says whether it succeeded.
+/// Runs `command` to its end and returns whether it succeeded.
 pub(crate) fn run(command: &mut Command) -> Result<bool> {
     let status = command.status().with_context(|| describe(command))?;
     Ok(status.success())
@@ -44,7 +44,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     String::from_utf8(output.stdout).with_context(|| format!("{line} printed no UTF-8"))
 }
 
-/// Runs a command that fetches packages, again when it fails: a registry may refuse once.
+/// Runs a command that fetches packages, and retries it, since registries fail now and then.
 pub(crate) fn fetch(command: &mut Command) -> Result<bool> {
     for _ in 1..TRIES {
         if run(command)? {
@@ -54,7 +54,7 @@ pub(crate) fn fetch(command: &mut Command) -> Result<bool> {
     run(command)
 }
 
-/// Runs `command` and shows each line of its standard output to `look` as it passes through.
+/// Runs `command`, echoes its standard output, and passes each line to `look`.
 pub(crate) fn run_watched(command: &mut Command, mut look: impl FnMut(&str)) -> Result<bool> {
     let mut child = command
         .stdout(Stdio::piped())

@@ -1,4 +1,4 @@
-//! Writes the generated sources from their committed inputs. Never reads anything outside the checkout.
+//! Writes the generated sources from their committed inputs.
 
 use std::io::Write;
 use std::process::Stdio;

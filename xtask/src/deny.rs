@@ -1,4 +1,4 @@
-//! Dependencies against `deny.toml`. Never asks the advisory database: that is a repository elsewhere.
+//! Checks dependencies against `deny.toml`. Advisories are not checked, since that needs a remote database.
 
 use anyhow::Result;
 

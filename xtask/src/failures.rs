@@ -1,4 +1,4 @@
-//! Which lines of a program's output say what failed. Never decides whether it did: its exit code does.
+//! Picks the lines that describe failures out of a test program's output. The exit code decides whether it failed.
 
 /// Reads what test programs print, a line at a time.
 #[derive(Debug, Default)]

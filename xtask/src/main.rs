@@ -1,4 +1,4 @@
-//! Chores of the workspace: `cargo xtask <command>`. Never part of what is shipped.
+//! Development tasks of the workspace: `cargo xtask <command>`.
 
 mod bench;
 mod cargo;
@@ -26,7 +26,7 @@ use clap::{Parser, Subcommand};
 use crate::outcome::Outcome;
 use crate::workspace::Workspace;
 
-/// Chores of the workspace.
+/// Development tasks of the workspace.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask")]
 struct Arguments {

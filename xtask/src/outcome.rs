@@ -7,11 +7,11 @@ use crate::report::say;
 /// Counts of one step.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
-    /// Checks that held.
+    /// Checks that passed.
     pub(crate) passed: u64,
-    /// Checks that did not hold.
+    /// Checks that failed.
     pub(crate) failed: u64,
-    /// Checks that were left out by their own wish.
+    /// Checks that were ignored.
     pub(crate) ignored: u64,
     /// Why the step could not run at all.
     pub(crate) skipped: Option<String>,
@@ -26,7 +26,7 @@ pub(crate) struct Outcome {
 /// A run fails if more than this many pass only at the second attempt.
 const MAX_SECOND_ATTEMPTS: u64 = 8;
 
-/// Most lines of failures that are repeated.
+/// Maximum number of failure lines in the summary.
 const LINES: usize = 300;
 
 impl Outcome {
@@ -77,15 +77,15 @@ impl Outcome {
         }
     }
 
-    /// Keeps a line that says what did not hold.
+    /// Records a failure line for the summary.
     pub(crate) fn note(&mut self, line: &str) {
         if self.failures.len() < LINES {
             self.failures.push(line.to_owned());
         }
     }
 
-    /// Adds the counts of a line such as `test result: ok. 3 passed; 0 failed; 1 ignored; …` or
-    /// `3 passed, 0 failed`, or the verdict on one of Go's tests, `--- PASS: …`. Says whether the line was one.
+    /// Adds the counts of a line such as `test result: ok. 3 passed; 0 failed; 1 ignored; …` or `3 passed, 0 failed`, or the
+    /// verdict on one of Go's tests, `--- PASS: …`. Returns whether the line was one.
     pub(crate) fn add_line(&mut self, line: &str) -> bool {
         let counts = of_go(line).or_else(|| of_counts(line));
         if let Some(counts) = &counts {

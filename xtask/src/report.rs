@@ -1,4 +1,4 @@
-//! Messages of a chore to the person who runs it. Never fails: a closed pipe only loses the text.
+//! Output of xtask. A closed pipe is ignored.
 
 use std::fmt::Display;
 use std::io::Write;

@@ -13,7 +13,7 @@ use crate::workspace::Workspace;
 #[derive(Debug, Default, clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Arguments {
-    /// Options as the simulation has them: `--help` lists them
+    /// Options of the simulation; `--help` lists them
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     given: Vec<String>,
 }
@@ -36,7 +36,7 @@ pub(crate) fn in_background(workspace: &Workspace) -> Result<Command> {
     Ok(seeds)
 }
 
-/// Builds with optimisation, and with the mistakes that the simulation can make on purpose.
+/// Builds with optimisation and with the mutants: deliberate bugs that the simulation must find.
 fn build_with_mistakes(workspace: &Workspace) -> Result<()> {
     let build = ["build", "-q", "--profile", "sim", "-p", "natterjack-sim"];
     let mut build = command(workspace, "cargo", &build);

@@ -25,8 +25,8 @@ pub(crate) fn nats_server(workspace: &Workspace) -> Result<Result<PathBuf, Strin
     Ok(ensure(workspace)?.map(|directory| directory.join("bin/nats-server")))
 }
 
-/// The environment's directory, made when it is missing or holds other versions. `Err` in the inner place says
-/// why there is none: no Python, or a package that cannot be had.
+/// Returns the environment's directory, and creates it if it is missing or has other versions. The inner `Err` says why that is
+/// impossible: no Python, or a package that cannot be installed.
 pub(crate) fn ensure(workspace: &Workspace) -> Result<Result<PathBuf, String>> {
     let directory = workspace.target().join("clients/venv");
     let marker = directory.join("natterjack-packages");

@@ -1,4 +1,4 @@
-//! Where the workspace is and what packages it has. Never reads their sources.
+//! Where the workspace is and what packages it has.
 
 use std::path::{Path, PathBuf};
 

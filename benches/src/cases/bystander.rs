@@ -1,4 +1,4 @@
-//! Delays that one client suffers from others. The bystander sends a PING every millisecond; the waits are its own.
+//! Latency that one client sees while other clients load the server. This bystander sends a PING every millisecond.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use crate::meter::{Meter, Sample};
 use crate::server::Server;
 use crate::wire::Wire;
 
-/// Every listener asks for a login and waits longer for it than a case takes. The hash is of `password`, at cost 11.
+/// Every listener requires a login, with a timeout longer than a case. The hash is of `password`, at cost 11.
 pub(super) const CONFIG: &str = r#"
 server_name: bench
 authorization {
@@ -35,7 +35,7 @@ leafnodes { listen: "127.0.0.1:-1", authorization { timeout: 120 } }
 const PAUSE: Duration = Duration::from_millis(1);
 /// Bytes that a client reads at a time.
 const ROOM: usize = 8 * 1024;
-/// Connections that never finish their login, where the limit on open files allows so many.
+/// Connections that never finish their login, if the open-file limit allows that many.
 const HALF_OPEN: u64 = 20_000;
 /// Open files that are left to the server for other uses.
 const FILES_SPARED: u64 = 1_100;
@@ -61,7 +61,7 @@ fn watch(server: &Server, others: impl FnOnce() -> Result<()> + Send + 'static) 
     Ok(meter.stop(waits.len() as u64).with_waits(waits))
 }
 
-/// Leaves the bystander alone, for comparison.
+/// The baseline: no other load.
 pub(super) fn quiet(server: &Server, load: &Load) -> Result<Sample> {
     let span = load.span;
     watch(server, move || {
@@ -70,7 +70,7 @@ pub(super) fn quiet(server: &Server, load: &Load) -> Result<Sample> {
     })
 }
 
-/// Has `count` clients log in at once with a hashed password.
+/// Logs in `count` clients at once with a hashed password.
 pub(super) fn hashed_logins(server: &Server, count: usize) -> Result<Sample> {
     let address = server.address;
     watch(server, move || {
@@ -80,7 +80,7 @@ pub(super) fn hashed_logins(server: &Server, count: usize) -> Result<Sample> {
     })
 }
 
-/// Has a client create a stream with `count` subjects.
+/// Creates a stream with `count` subjects.
 pub(super) fn wide_stream(server: &Server, count: usize) -> Result<Sample> {
     let mut wire = log_in(server.address, "plain")?;
     wire.send(b"SUB inbox.> 1\r\n")?;
@@ -90,7 +90,7 @@ pub(super) fn wide_stream(server: &Server, count: usize) -> Result<Sample> {
     watch(server, move || api(&mut wire, "STREAM.CREATE.WIDE", &config))
 }
 
-/// Has a client publish 4 MiB to `count` subscribers that never read.
+/// Publishes 4 MiB to `count` subscribers that never read.
 pub(super) fn deaf_subscribers(server: &Server, load: &Load, count: usize) -> Result<Sample> {
     let mut deaf = Vec::new();
     for _ in 0..count {

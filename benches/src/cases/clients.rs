@@ -1,5 +1,4 @@
-//! Our client beside async-nats, on the same server with the same work. The rate is the client's; the server is the limit only
-//! where both come to the same.
+//! Compares our client with async-nats, on the same server and workload. Equal rates mean that the server is the bottleneck.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,13 +19,13 @@ use crate::server::Server;
 
 /// Payload of all messages, bytes.
 const SIZE: usize = 128;
-/// Messages between two looks at the clock.
+/// Messages between two reads of the clock.
 const ROUND: u64 = 1_000;
-/// Requests under way at the same time.
+/// Requests in flight.
 const DEPTH: usize = 64;
 /// Messages in the stream that is consumed.
 const STORED: u64 = 200_000;
-/// Messages on their way to a consumer.
+/// Messages in flight to a consumer.
 const ON_THE_WAY: usize = 500;
 
 fn ours(server: &Server) -> Result<(Runtime, Client)> {
@@ -41,7 +40,7 @@ fn theirs(server: &Server) -> Result<(Runtime, async_nats::Client)> {
     Ok((runtime, client))
 }
 
-/// Publishes with our client until the time is over and the server has all.
+/// Publishes with our client until the time is up, then flushes.
 pub(super) fn publish_ours(server: &Server, load: &Load) -> Result<Sample> {
     let (runtime, client) = ours(server)?;
     let payload = vec![b'x'; SIZE];
@@ -75,7 +74,7 @@ pub(super) fn publish_theirs(server: &Server, load: &Load) -> Result<Sample> {
     Ok(meter.stop(count))
 }
 
-/// Runs `ask` in as many tasks as requests may be under way, until the time is over.
+/// Runs `ask` in one task per request in flight, until the time is up.
 fn requests<F, Fut>(server: &Server, load: &Load, runtime: &Runtime, ask: F) -> Result<Sample>
 where
     F: Fn() -> Fut + Clone + Send + 'static,
@@ -104,7 +103,7 @@ where
     Ok(meter.stop(count.load(Ordering::Relaxed)))
 }
 
-/// Requests of our client, many under way.
+/// Concurrent requests with our client.
 pub(super) fn request_ours(server: &Server, load: &Load) -> Result<Sample> {
     responder(server)?;
     let (runtime, client) = ours(server)?;
@@ -114,7 +113,7 @@ pub(super) fn request_ours(server: &Server, load: &Load) -> Result<Sample> {
     })
 }
 
-/// Requests of async-nats, many under way.
+/// Concurrent requests with async-nats.
 pub(super) fn request_theirs(server: &Server, load: &Load) -> Result<Sample> {
     responder(server)?;
     let (runtime, client) = theirs(server)?;

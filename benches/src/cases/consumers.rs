@@ -1,4 +1,4 @@
-//! Consumers: pushed with flow control, a thousand on one stream, and thousands that have nothing to do.
+//! Consumer cases: push with flow control, a thousand consumers on one stream, and thousands of idle ones.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ const KEPT: usize = 200_000;
 /// How long idle consumers are watched.
 const IDLE: Duration = Duration::from_secs(3);
 
-/// Consumers a stream may have unless it says otherwise.
+/// The default limit of consumers per stream.
 const A_STREAM: usize = 1_000;
 
-/// Makes a consumer of a stream from the fields of its configuration.
+/// Creates a consumer with the given configuration fields.
 fn consumer(wire: &mut Wire, stream: &str, name: &str, fields: &str) -> Result<()> {
     let body =
         format!("{{\"stream_name\":\"{stream}\",\"config\":{{\"durable_name\":\"{name}\",{fields}}}}}");
     api(wire, &format!("CONSUMER.DURABLE.CREATE.{stream}.{name}"), &body)
 }
 
-/// Reads a full stream as an ordered push consumer does: nothing acknowledged, flow control answered.
+/// Reads a filled stream like an ordered push consumer: no acks, but replies to flow control.
 pub(super) fn push(server: &Server) -> Result<Sample> {
     let mut wire = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{FILE}"))?;
     fill(&mut wire, KEPT, |_| "bench.a".to_owned())?;
@@ -43,7 +43,7 @@ pub(super) fn push(server: &Server) -> Result<Sample> {
     )?;
     let mut got = 0;
     let mut out = Vec::new();
-    // The answer to the request is one of them.
+    // One of the messages is the reply to the request.
     while got <= KEPT {
         wire.message(|reply, body| {
             if !body.starts_with(b"NATS/1.0 100") {
@@ -62,7 +62,7 @@ pub(super) fn push(server: &Server) -> Result<Sample> {
     Ok(meter.stop(KEPT as u64))
 }
 
-/// Publishes over the subjects of `count` push consumers, each of which takes its own, and reads what they deliver.
+/// Publishes to the filter subjects of `count` push consumers, and reads their deliveries.
 pub(super) fn filtered(server: &Server, load: &Load, count: usize) -> Result<Sample> {
     let mut wire = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{FILE}"))?;
     for n in 0..count {
@@ -76,7 +76,7 @@ pub(super) fn filtered(server: &Server, load: &Load, count: usize) -> Result<Sam
     let mut n = 0;
     let meter = Meter::start(server);
     let clock = Clock::new(load);
-    // A publish has two answers: that it is stored, and its delivery.
+    // Each publish causes two messages: its ack and its delivery.
     let done = in_flight(&mut wire, 512, |out| {
         if n % 2 == 0 {
             let subject = n / 2 % count;
@@ -90,7 +90,7 @@ pub(super) fn filtered(server: &Server, load: &Load, count: usize) -> Result<Sam
     Ok(meter.stop(done / 2))
 }
 
-/// Makes `count` pull consumers and leaves them alone: memory, and processor time a second.
+/// Creates `count` idle pull consumers, and measures memory and CPU time per second.
 pub(super) fn idle(server: &Server, count: usize) -> Result<Sample> {
     let mut wire = Wire::connect(server.address)?;
     wire.send(b"SUB inbox.> 1\r\n")?;

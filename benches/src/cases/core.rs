@@ -14,10 +14,10 @@ use crate::meter::{Meter, Sample};
 use crate::server::Server;
 use crate::wire::Wire;
 
-/// Messages that have not come by then are lost.
+/// Messages that have not arrived by then count as lost.
 const LOST_AFTER: Duration = Duration::from_secs(20);
 
-/// A publisher on its own thread; gives how many messages it sent.
+/// Runs a publisher on its own thread, which returns the number of messages sent.
 fn publisher(address: SocketAddr, load: Load, bytes: Vec<u8>, per_write: usize) -> JoinHandle<Result<u64>> {
     std::thread::spawn(move || {
         let mut wire = Wire::connect(address)?;
@@ -32,14 +32,14 @@ fn publisher(address: SocketAddr, load: Load, bytes: Vec<u8>, per_write: usize) 
     })
 }
 
-/// Result of a thread of the load.
+/// Joins a load thread.
 pub(super) fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
     thread
         .join()
         .map_err(|_| anyhow!("a thread of the load panicked"))?
 }
 
-/// `connections` publish messages of `size` that nobody wants.
+/// `connections` clients publish messages of `size` that have no subscriber.
 pub(super) fn publish(server: &Server, load: &Load, connections: usize, size: usize) -> Result<Sample> {
     let batch = batch_of(size);
     let bytes = publishes(batch, size, |_| "bench.nobody".into());
@@ -56,15 +56,15 @@ pub(super) fn delivered_len(subject: &str, size: usize) -> u64 {
     format!("MSG {subject} 1 {size}\r\n\r\n").len() as u64 + size as u64
 }
 
-/// Shared by receivers: messages that came to all of them, and that must come.
+/// Counts shared by the receivers: messages received, and messages expected.
 #[derive(Debug, Default)]
 struct Tally {
     came: AtomicU64,
-    /// 0 while it is not known.
+    /// 0 until it is known.
     expected: AtomicU64,
 }
 
-/// Reads until everything came to all receivers.
+/// Reads until the receivers together have all messages.
 fn receiver(mut wire: Wire, tally: Arc<Tally>) -> JoinHandle<Result<()>> {
     std::thread::spawn(move || {
         wire.hurry()?;
@@ -105,7 +105,7 @@ fn batch(subject: &str, count: usize, size: usize) -> Batch {
     }
 }
 
-/// Lets `publishers` send `batch` over and over and `wires` receive; `copies` of each message must come.
+/// `publishers` send `batch` repeatedly and `wires` receive; each message must arrive `copies` times.
 fn through(
     server: &Server,
     load: &Load,
@@ -131,20 +131,20 @@ fn through(
     Ok(meter.stop(sent * copies))
 }
 
-/// One publishes messages of `size`, `receivers` connections get each.
+/// One client publishes messages of `size` to `receivers` subscribers.
 pub(super) fn fan_out(server: &Server, load: &Load, receivers: usize, size: usize) -> Result<Sample> {
     let batch = batch("bench.one", (batch_of(size) / receivers).max(1), size);
     let wires = subscribers(server, receivers, "SUB bench.one 1\r\n")?;
     through(server, load, 1, &batch, wires, receivers as u64)
 }
 
-/// One publishes messages of `size` at `server`, one receives them at `other`, which is connected to it.
+/// Publishes messages of `size` on `server` and receives them on `other`, which is linked to it.
 pub(super) fn fan_out_from(server: &Server, other: &Server, load: &Load, size: usize) -> Result<Sample> {
     let mut wires = subscribers(other, 1, "SUB bench.one 1\r\nSUB bench.known 2\r\n")?;
     let mut probe = Wire::connect(server.address)?;
     let since = Instant::now();
     wires[0].hurry()?;
-    // Interest takes a moment to cross.
+    // The subscription takes a moment to reach the other server.
     while wires[0].take()? == 0 {
         probe.send(b"PUB bench.known 0\r\n\r\n")?;
         if since.elapsed() > LOST_AFTER {
@@ -169,7 +169,7 @@ pub(super) fn queue(
     through(server, load, publishers, &batch, wires, 1)
 }
 
-/// So many subjects in turn to one wildcard: more than a cache of matches holds.
+/// Publishes to more distinct subjects than a match cache holds, with one wildcard subscriber.
 pub(super) fn many_subjects(server: &Server, load: &Load, count: usize) -> Result<Sample> {
     let subject = |n: usize| format!("bench.{n:07}.x");
     let batch = Batch {
@@ -181,7 +181,7 @@ pub(super) fn many_subjects(server: &Server, load: &Load, count: usize) -> Resul
     through(server, load, 1, &batch, wires, 1)
 }
 
-/// So many subscriptions on one connection, then one message to each. Counts both.
+/// Creates many subscriptions on one connection, then sends one message to each. Counts both.
 pub(super) fn many_subscriptions(server: &Server, count: usize) -> Result<Sample> {
     let mut wire = Wire::connect(server.address)?;
     let meter = Meter::start(server);
@@ -203,20 +203,20 @@ pub(super) fn many_subscriptions(server: &Server, count: usize) -> Result<Sample
     Ok(meter.stop(2 * count as u64))
 }
 
-/// So many connections that do nothing: the figure is the memory.
+/// Measures the memory of idle connections.
 pub(super) fn idle(server: &Server, count: usize) -> Result<Sample> {
     let meter = Meter::start(server);
     let _open = connections(server, count)?;
     Ok(meter.stop(count as u64))
 }
 
-/// The same around one publisher and one subscriber: what they do must not be slower for it.
+/// One publisher and one subscriber beside idle connections, which must not slow them down.
 pub(super) fn among_idle(server: &Server, load: &Load, count: usize) -> Result<Sample> {
     let _open = connections(server, count)?;
     fan_out(server, load, 1, 128)
 }
 
-/// A receiver that never reads beside those that do. It lags at most as far as the server lets it.
+/// Adds a subscriber that never reads. The server limits how far it falls behind.
 pub(super) fn beside_slow(server: &Server, load: &Load, receivers: usize, size: usize) -> Result<Sample> {
     let _slow = subscribers(server, 1, "SUB bench.one 1\r\n")?;
     fan_out(server, load, receivers, size)

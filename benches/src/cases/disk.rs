@@ -1,4 +1,4 @@
-//! The disk without a server: the least that an acknowledged message can cost.
+//! The disk without a server: the lower bound for the cost of an acknowledged message.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -31,7 +31,7 @@ fn store(file: &File, bytes: &[u8], count: usize) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Writes `size` bytes and syncs them, again and again, on the file system of the servers' stores.
+/// Repeatedly writes and syncs `size` bytes, on the file system that holds the servers' stores.
 pub(super) fn synced_writes(server: &Server, load: &Load, size: usize) -> Result<Sample> {
     let file = filled_file()?;
     let (bytes, mut waits) = (vec![b'x'; size], Vec::new());

@@ -10,7 +10,7 @@ use crate::meter::{Meter, Sample};
 use crate::server::Server;
 use crate::wire::Wire;
 
-/// The servers of a cluster know each other within this time.
+/// Time allowed until the servers of a cluster know each other.
 const PEERS_WITHIN: Duration = Duration::from_secs(20);
 /// Messages a pull asks for.
 const PULL: usize = 500;
@@ -52,7 +52,7 @@ pub(super) fn with_stream(server: &Server, more: &str) -> Result<Wire> {
     }
 }
 
-/// Sends what `next` gives, `depth` at a time, until it gives nothing; each answer frees a place. How many were answered.
+/// Sends the requests from `next`, with `depth` in flight, until it has no more. Returns the number of replies.
 pub(super) fn in_flight(
     wire: &mut Wire,
     depth: usize,
@@ -87,7 +87,7 @@ pub(super) fn in_flight(
     }
 }
 
-/// Publishes `count` messages of 128 bytes, 256 under way; `subject` names the n-th. How many were stored.
+/// Publishes `count` messages of 128 bytes with 256 in flight; `subject` names the n-th. Returns the number stored.
 pub(super) fn fill(wire: &mut Wire, count: usize, subject: impl Fn(usize) -> String) -> Result<u64> {
     let mut n = 0;
     in_flight(wire, 256, |out| {
@@ -199,8 +199,8 @@ pub(super) fn publish_from(
     Ok(meter.stop(done))
 }
 
-/// Reads a full stream with `kind` in its configuration through pull consumers, one after the other, with or without
-/// acknowledging each message. Several passes, so that what a server still does for the filling is not all that counts.
+/// Reads a filled stream with `kind` in its configuration through successive pull consumers, with or without acks. Several
+/// passes keep the server's remaining work from the fill from dominating the result.
 pub(super) fn pull(server: &Server, kind: &str, acks: bool) -> Result<Sample> {
     let mut wire = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{kind}"))?;
     fill(&mut wire, KEPT, |_| "bench.a".to_owned())?;
@@ -259,7 +259,7 @@ pub(super) fn distinct(server: &Server, load: &Load) -> Result<Sample> {
     Ok(meter.stop(done))
 }
 
-/// Publishes messages of 16 bytes, on so many subjects in turn.
+/// Publishes messages of 16 bytes, cycling through the subjects.
 fn fill_small(wire: &mut Wire, count: usize, subjects: usize) -> Result<u64> {
     let mut n = 0;
     in_flight(wire, 1024, |out| {
@@ -276,8 +276,8 @@ fn fill_small(wire: &mut Wire, count: usize, subjects: usize) -> Result<u64> {
     })
 }
 
-/// Fills a stream with messages on so many subjects, kills the server, and waits until another tells of all of them: messages
-/// a second are those that it has again.
+/// Fills a stream, kills the server, and waits until the restarted server reports all messages. The rate is recovered messages
+/// per second.
 pub(super) fn reopen(server: &Server, load: &Load, subjects: usize) -> Result<Sample> {
     let mut wire = with_stream(server, "\"subjects\":[\"bench.>\"]")?;
     let filled = fill_small(&mut wire, load.subjects, subjects)?;
@@ -306,7 +306,7 @@ fn with_bucket(server: &Server) -> Result<Wire> {
     )
 }
 
-/// Puts distinct keys, 256 under way.
+/// Puts distinct keys, with 256 in flight.
 fn put_all(wire: &mut Wire) -> Result<u64> {
     fill(wire, KEYS, |n| format!("$KV.B.key.{n}"))
 }
@@ -319,7 +319,7 @@ pub(super) fn put_keys(server: &Server, _: &Load) -> Result<Sample> {
     Ok(meter.stop(done))
 }
 
-/// Gets keys in no order, 100 under way.
+/// Gets keys in random order, with 100 in flight.
 pub(super) fn get_keys(server: &Server, load: &Load) -> Result<Sample> {
     let mut wire = with_bucket(server)?;
     put_all(&mut wire)?;

@@ -12,7 +12,7 @@ use crate::meter::{Meter, Sample};
 use crate::server::Server;
 use crate::wire::{ANYBODY, Wire};
 
-/// Clients that come and go at the same time.
+/// Concurrent clients.
 const TOGETHER: usize = 8;
 /// Bytes that a client reads at a time.
 const ROOM: usize = 8 * 1024;
@@ -47,7 +47,7 @@ pub(super) fn by_password(server: &Server, load: &Load) -> Result<Sample> {
     run(server, load, Arc::new(move |_| Ok(login.clone())))
 }
 
-/// Logs in through a handshake of TLS, and as nobody in particular.
+/// Connects with a TLS handshake and no credentials.
 pub(super) fn by_tls(server: &Server, load: &Load) -> Result<Sample> {
     run(server, load, Arc::new(|_| Ok(ANYBODY.to_owned())))
 }

@@ -1,4 +1,4 @@
-//! The cases. Each talks to a server as clients do and says how many messages went through.
+//! The benchmark cases. Each drives a server over the client protocol and reports the number of messages.
 
 mod bystander;
 mod clients;
@@ -19,12 +19,12 @@ use self::bystander::Port;
 use crate::meter::Sample;
 use crate::server::Server;
 
-/// How much load.
+/// The size of the load.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
-    /// How long.
+    /// Duration of a case.
     pub span: Duration,
-    /// Distinct subjects of the case that is about memory, and messages of those that open a store again.
+    /// Number of subjects in the memory case, and of messages in the cases that reopen a store.
     pub subjects: usize,
 }
 
@@ -35,7 +35,7 @@ pub struct Case {
     pub name: &'static str,
     /// Whether the server needs JetStream.
     pub jetstream: bool,
-    /// Whether it takes a cluster of three.
+    /// Whether it needs a cluster of three.
     pub is_replicated: bool,
     /// Lines of the configuration of both servers.
     pub config: &'static str,
@@ -100,7 +100,7 @@ const fn replicated(name: &'static str, run: Run) -> Case {
 
 /// Nothing is acknowledged before it is on disk.
 const ALWAYS: &str = "jetstream { sync_interval: always }\n";
-/// Written messages are forced to disk now and then.
+/// Messages are synced periodically.
 const LAZY: &str = "jetstream { sync_interval: \"2m\" }\n";
 /// Stored messages are encrypted.
 const CHACHA: &str = "jetstream { key: bench, cipher: chacha }\n";
@@ -260,7 +260,7 @@ pub const CASES: &[Case] = &[
     jetstream("reopen/distinct", |s, l| jetstream::reopen(s, l, l.subjects)),
 ];
 
-/// Whether `span` has passed, asked for every so many rounds.
+/// Whether `span` has passed. Reads the clock only every few rounds.
 #[derive(Debug)]
 struct Clock {
     until: Instant,
@@ -286,7 +286,7 @@ struct Batch {
     delivered_len: u64,
 }
 
-/// `count` publishes one after the other as bytes; `subject` names the n-th.
+/// Encodes `count` publishes; `subject` names the n-th.
 fn publishes(count: usize, size: usize, subject: impl Fn(usize) -> String) -> Vec<u8> {
     let payload = vec![b'x'; size];
     let mut out = Vec::with_capacity(count * (size + 32));

@@ -1,4 +1,4 @@
-//! Request and reply: how soon, and how many.
+//! Request and reply: latency and throughput.
 
 use std::time::Instant;
 
@@ -49,7 +49,7 @@ fn requestor(server: &Server) -> Result<Wire> {
     Ok(wire)
 }
 
-/// One request after the other: how long each waits.
+/// Measures the latency of sequential requests.
 pub(super) fn one_at_a_time(server: &Server, load: &Load, size: usize) -> Result<Sample> {
     let mut wire = requestor(server)?;
     let ask = request(0, size);
@@ -65,13 +65,13 @@ pub(super) fn one_at_a_time(server: &Server, load: &Load, size: usize) -> Result
     Ok(meter.stop(waits.len() as u64).with_waits(waits))
 }
 
-/// The same beside `count` connections on which nothing happens.
+/// The same beside `count` idle connections.
 pub(super) fn among_idle(server: &Server, load: &Load, count: usize, size: usize) -> Result<Sample> {
     let _open = connections(server, count)?;
     one_at_a_time(server, load, size)
 }
 
-/// `depth` requests always under way.
+/// Keeps `depth` requests in flight.
 pub(super) fn in_flight(server: &Server, load: &Load, depth: usize, size: usize) -> Result<Sample> {
     let mut wire = requestor(server)?;
     let meter = Meter::start(server);

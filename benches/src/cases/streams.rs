@@ -13,7 +13,7 @@ use crate::wire::Wire;
 /// Requests in flight while streams are created.
 const TOGETHER: usize = 20;
 
-/// Creates `count` streams. The rate is that of streams.
+/// Creates `count` streams. The rate is streams per second.
 pub(super) fn create(server: &Server, count: usize) -> Result<Sample> {
     let mut wire = Wire::connect(server.address)?;
     wire.send(b"SUB inbox.> 1\r\n")?;
@@ -29,7 +29,7 @@ pub(super) fn create(server: &Server, count: usize) -> Result<Sample> {
     Ok(meter.stop(done))
 }
 
-/// Stops a server with `count` streams. The wait is that for its exit.
+/// Stops a server with `count` streams. The latency is the time until it exits.
 pub(super) fn stop(server: &Server, count: usize) -> Result<Sample> {
     create(server, count)?;
     let since = Instant::now();
@@ -37,7 +37,7 @@ pub(super) fn stop(server: &Server, count: usize) -> Result<Sample> {
     Ok(Sample::default().with_waits(vec![since.elapsed()]))
 }
 
-/// Starts a server with `count` streams. The wait is that for the first answer about the last one.
+/// Starts a server with `count` streams. The latency is the time until the first reply about the last stream.
 pub(super) fn start(server: &Server, count: usize) -> Result<Sample> {
     stop(server, count)?;
     let since = Instant::now();

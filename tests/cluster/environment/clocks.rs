@@ -1,5 +1,5 @@
-//! Clocks that are wrong: a small library that each server loads puts what it reads forward or back. Servers that ask the kernel themselves,
-//! as Go's do, have the right time all the same.
+//! Clock skew: a preloaded library shifts the time that each server reads. It does not affect servers that make the system call
+//! directly, such as Go programs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -44,7 +44,7 @@ impl Clocks {
         Ok(())
     }
 
-    /// Has a server read its own clock.
+    /// Makes a server's command use its shifted clock.
     pub(crate) fn give(&self, command: &mut Command, n: usize) {
         preload::add(command, &self.library);
         command.env("NATTERJACK_CLOCK", self.file(n));
@@ -58,7 +58,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Has a server's clock jump to so many seconds beside the right time.
+    /// Sets the offset of a server's clock, in seconds.
     pub(crate) fn set_clock(&self, n: usize, seconds: i64) -> Outcome {
         self.clocks
             .as_ref()

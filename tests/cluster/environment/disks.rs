@@ -1,4 +1,4 @@
-//! File systems of the servers' own: small ones that can be filled, and ones whose power can be cut. Needs root.
+//! A separate file system for each server: a small one that can be filled, or one whose power can be cut. Needs root.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -9,24 +9,24 @@ use rustix::process::Signal;
 
 use crate::servers::Cluster;
 
-/// Size of a disk whose power can be cut. It is in memory, and takes what is written to it. Random faults leave
-/// damaged files on it, which servers keep.
+/// Size of a disk whose power can be cut. It is a sparse file in memory. Random faults leave damaged files on it, which servers
+/// keep.
 const DISK: &str = "2G";
 
-/// The kernel's call that has ext4 forget all that is not on the disk, its own journal included (`EXT4_IOC_SHUTDOWN`).
+/// `EXT4_IOC_SHUTDOWN`, which makes ext4 drop everything that is not on disk, including its journal.
 const CUT: &str = "import fcntl, os, struct, sys
 for path in sys.argv[1:]:
     fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
 
-/// Places of the servers' stores.
+/// Where the servers' stores are.
 #[derive(Debug, Default)]
 pub(crate) enum Disks {
     /// Folders of one file system.
     #[default]
     Shared,
-    /// A file system in memory for each.
+    /// A tmpfs for each server.
     Small,
-    /// A disk for each, as a file in this folder.
+    /// A disk image for each server, in this folder.
     Powered(PathBuf),
 }
 
@@ -56,7 +56,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fills the file system of a server, or makes the room again.
+    /// Fills a server's file system, or frees the space again.
     pub(crate) fn fill_disk(&self, n: usize, is_full: bool) -> Outcome {
         let path = self.store(n).join("filler");
         if !is_full {
@@ -64,7 +64,7 @@ impl Cluster {
         }
         let mut file = std::fs::File::create(path)?;
         let some = vec![1; 1 << 20];
-        // It ends with an error: there is no space left.
+        // The write fails once the disk is full.
         while file.write_all(&some).is_ok() {}
         Ok(())
     }
@@ -98,7 +98,7 @@ impl Cluster {
         run("mount", &["-o", "loop", image], &self.store(n))
     }
 
-    /// Cuts the power of servers, all at one moment. Their processes end, and their disks have what was forced to them.
+    /// Cuts the power of several servers at once. Their processes are killed, and their disks keep only what was synced.
     pub(crate) fn cut_power(&mut self, servers: &[usize]) -> Outcome {
         let stores = servers.iter().map(|n| self.store(*n));
         let cut = Command::new("python3").args(["-c", CUT]).args(stores).output()?;
@@ -118,7 +118,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes the file systems away again.
+    /// Unmounts the file systems.
     pub(crate) fn release_disks(&self) {
         if matches!(self.disks, Disks::Shared) {
             return;

@@ -1,5 +1,5 @@
-//! A network of its own for each server, so that links can be cut: namespaces with one wire each to the namespace of this process, which
-//! passes packets on. Needs root; without it all servers share the loopback and nothing can be cut.
+//! A network namespace for each server, so that links can be cut. A veth pair connects each to this process's namespace, which
+//! forwards packets. Needs root; otherwise all servers share loopback and no link can be cut.
 
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
@@ -7,10 +7,10 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 use natterjack_tests::Outcome;
 
-/// Set for the process that has namespaces of its own.
+/// Set once the process runs in its own namespaces.
 const INSIDE: &str = "NATTERJACK_CLUSTER_TEST_INSIDE";
 
-/// Starts this program again in a network and mount namespace of its own. Gives a status only when that fails halfway.
+/// Re-executes this program in new network and mount namespaces. Returns a status only if that fails.
 pub(crate) fn enter() -> Option<ExitCode> {
     if std::env::var_os(INSIDE).is_some() || !may() {
         return None;
@@ -26,7 +26,7 @@ pub(crate) fn enter() -> Option<ExitCode> {
     Some(ExitCode::FAILURE)
 }
 
-/// Whether this process may make namespaces and wires.
+/// Whether this process may create namespaces and veth pairs.
 fn may() -> bool {
     let script = "ip link set lo up && ip link add v0 type veth peer name v1";
     let tried = Command::new("unshare")
@@ -41,29 +41,29 @@ pub(crate) fn can_cut() -> bool {
     std::env::var_os(INSIDE).is_some()
 }
 
-/// Directions of what is lost between a server and the others.
+/// The direction in which packets between a server and its peers are dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
     /// Packets that it sends.
     Out,
     /// Packets that are sent to it.
     In,
-    /// Everything.
+    /// Both directions.
     Both,
 }
 
 /// The routing table for packets between servers. It is empty unless links are delayed.
 pub(crate) const DELAY_TABLE: u8 = 77;
 
-/// A slow wire: what does not fit waits up to a second, then it is lost.
+/// A slow link: packets beyond its rate are queued for up to a second, then dropped.
 const SLOW: &str = "tbf rate 400kbit burst 4kb latency 1s";
 
-/// The place in the network of one server.
+/// The network namespace and address of one server.
 #[derive(Debug)]
 pub(crate) struct Place {
     /// Where it listens.
     pub(crate) ip: Ipv4Addr,
-    /// A process that does nothing but keep the namespace.
+    /// An idle process that keeps the namespace alive.
     holder: Option<Child>,
 }
 
@@ -97,7 +97,7 @@ impl Place {
             .spawn()?;
         await_ready(&mut holder)?;
         let pid = holder.id();
-        // The end here of a server that is gone stays for a moment.
+        // Our end of a stopped server's veth pair remains for a moment.
         sh(&format!(
             "ip link set lo up; echo 1 > /proc/sys/net/ipv4/ip_forward
              ip link del v{n} 2>/dev/null || true
@@ -114,7 +114,7 @@ impl Place {
         })
     }
 
-    /// A command that runs `program` there.
+    /// A command that runs `program` in the namespace.
     pub(crate) fn command(&self, program: &std::path::Path) -> Command {
         let Some(holder) = &self.holder else {
             return Command::new(program);
@@ -126,7 +126,7 @@ impl Place {
         command
     }
 
-    /// Whether what this server sends to `other` finds a way.
+    /// Whether there is a route from this server to `other`.
     pub(crate) fn reaches(&self, other: &Self) -> bool {
         let Some(holder) = &self.holder else { return true };
         let (pid, to) = (holder.id(), other.ip);
@@ -143,7 +143,7 @@ impl Place {
 }
 
 impl Place {
-    /// Has all that this server sends and hears come late, or in time again.
+    /// Slows this server's link in both directions, or restores it.
     pub(crate) fn slow(&self, is_slow: bool) -> Outcome {
         let holder = self.holder.as_ref().ok_or("links are slow only for root")?;
         let (pid, n) = (holder.id(), self.ip.octets()[2]);
@@ -154,7 +154,7 @@ impl Place {
         ))
     }
 
-    /// Whether anything had to wait for the slow wire, in either direction: a follower without clients sends little.
+    /// Whether the slow link queued any packet, in either direction: a follower without clients sends little.
     pub(crate) fn has_waited(&self) -> Outcome<bool> {
         let holder = self.holder.as_ref().ok_or("links are slow only for root")?;
         let (pid, n) = (holder.id(), self.ip.octets()[2]);

@@ -1,4 +1,4 @@
-//! Many streams at once: their cost while nothing happens, and the time until all are served again.
+//! Many streams: their idle cost, and the time until all are available again after a fault.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,11 @@ use serde_json::json;
 use crate::check::api;
 use crate::servers::{Cluster, context, timed};
 
-/// Requests under way while streams are made.
+/// Requests in flight while streams are created.
 const AT_ONCE: usize = 64;
 /// Consumers of each stream.
 const CONSUMERS: usize = 10;
-/// Making them may take this long.
+/// Time allowed for creating them.
 const MADE: Duration = Duration::from_secs(1200);
 /// All streams are served again within this time, or the scenario fails.
 const SERVED: Duration = Duration::from_secs(120);
@@ -23,7 +23,7 @@ const SERVED: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_millis(250);
 /// Time after the last message until streams are idle: they copy it to a segment, and their heartbeats end.
 const LINGER: Duration = Duration::from_secs(3);
-/// Processor time is taken over this long.
+/// CPU time is measured over this period.
 const WATCH: Duration = Duration::from_secs(20);
 /// Messages in flight while streams are written to: in all, or to each stream.
 const WINDOW: usize = 256;
@@ -64,7 +64,7 @@ async fn make(cluster: &Cluster, streams: usize, consumers: usize) -> Outcome<f6
     Ok(took)
 }
 
-/// Publishes to every stream until each has acknowledged, and gives the time that took.
+/// Publishes to every stream until each has acknowledged, and returns the time that took.
 async fn all_serve(cluster: &Cluster, streams: usize) -> Outcome<f64> {
     let js = context(cluster.client().await?);
     let one = |n: usize| {
@@ -91,7 +91,7 @@ async fn all_serve(cluster: &Cluster, streams: usize) -> Outcome<f64> {
     Ok(begin.elapsed().as_secs_f64())
 }
 
-/// Processor time in seconds, and memory in MiB.
+/// CPU time in seconds, and memory in MiB.
 fn used(cluster: &Cluster, n: usize) -> Outcome<(f64, u64)> {
     let process = cluster.nodes[n]
         .process

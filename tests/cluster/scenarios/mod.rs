@@ -1,4 +1,4 @@
-//! The named scenarios. Each starts a cluster of its own, has something happen to it under load, and reads all replicas at the end.
+//! The named scenarios. Each starts its own cluster, injects a fault under load, and reads all replicas at the end.
 
 mod congestion;
 mod consumer_group;
@@ -26,7 +26,7 @@ use crate::servers::{Cluster, timed};
 
 type Run = for<'a> fn(&'a mut Cluster) -> Pin<Box<dyn Future<Output = Outcome<String>> + 'a>>;
 
-/// Something that happens to clusters.
+/// A scenario.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,
@@ -35,7 +35,7 @@ pub(crate) struct Scenario {
     pub(crate) run: Run,
 }
 
-/// Scenarios; those that are selected take a few minutes together.
+/// All scenarios. The default ones take a few minutes together.
 pub(crate) const ALL: &[Scenario] = &[
     Scenario {
         name: "form",
@@ -233,7 +233,7 @@ pub(crate) const RANDOM: Scenario = Scenario {
 /// Large messages, and their size.
 const BULK: usize = 200;
 const BULK_BYTES: usize = 64 << 10;
-/// Words by which a server reports damage.
+/// Log texts that report damage.
 const REPORTS: &[&str] = &[
     "damage",
     "Damage",
@@ -246,7 +246,7 @@ const REPORTS: &[&str] = &[
 
 const REPORTS_SHOWN: usize = 8;
 
-/// Verdict on a scenario that this user cannot run.
+/// Summary of a scenario that needs root and does not have it.
 pub(crate) const ROOT: &str = "left out: it takes root";
 
 pub(crate) async fn finish(cluster: &Cluster, load: Load, replicas: usize) -> Outcome<String> {
@@ -372,7 +372,7 @@ pub(crate) async fn fill(cluster: &Cluster) -> Outcome {
     let js = cluster.jetstream().await?;
     for n in 0..BULK {
         let mut body = format!("bulk-{n}-").into_bytes();
-        // Noise, so that every place in a file matters.
+        // Random bytes, so that damage anywhere in a file is detectable.
         body.extend((0..BULK_BYTES).map(|at| (at * 31 + n * 7 + at / 251).to_le_bytes()[0] | 1));
         eventually("a large message is stored", RESUMES, || async {
             let id = format!("bulk-{n}");
@@ -429,7 +429,7 @@ async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
     Err(failed.join("; ").into())
 }
 
-/// Servers look through all messages once a day.
+/// Servers verify all messages only once a day.
 async fn silent_damage(cluster: &mut Cluster) -> Outcome<String> {
     const DAY: i64 = 25 * 3600;
     cluster.own_clocks()?;
@@ -501,10 +501,10 @@ async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
     retry("the stream", || js.create_stream(config.clone())).await?;
     let begin = Instant::now();
     cluster.fill_disk(n, true)?;
-    // Space laid out for the journal already has to be used up.
+    // The journal's preallocated space has to be used up first.
     eventually("the disk is full", HEALS, || async {
         let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
-        // nats-server passes the system's text on.
+        // nats-server reports the operating system's error text.
         let is_full = cluster.has_said(n, "storage is full")? || cluster.has_said(n, "no space left")?;
         Ok(is_full.then_some(()))
     })
@@ -518,7 +518,7 @@ async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
     Ok(format!("longest pause {gap:.1} s; {told}"))
 }
 
-/// Gives the stream so many replicas, and waits until all have everything.
+/// Scales the stream to `replicas`, and waits until all are current.
 pub(crate) async fn want_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
     let js = cluster.jetstream().await?;
     eventually(&format!("{replicas} replicas are asked for"), HEALS, || async {

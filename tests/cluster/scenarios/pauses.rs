@@ -62,7 +62,7 @@ async fn measure(
         }
         Change::Restart(signal) => {
             cluster.signal(n, signal)?;
-            // An election is to end the pause, not the server's return.
+            // The pause must end by an election, not by the server's return.
             writers_resume(&probes).await?;
             cluster.start(n)?;
             cluster.await_health(n).await?;
@@ -70,7 +70,7 @@ async fn measure(
     }
     let since = after_in_flight();
     writers_resume(&probes).await?;
-    // Some clients never resume, whatever the server: that is a figure too.
+    // Some clients never resume with any server, which is a result too.
     let _shown_as_stalled = join_all(probes.iter().map(|probe| probe.resumes(&ROLES, since))).await;
     let timed_out = since + PUBLISH_TIMEOUT;
     try_join_all(probes.iter().map(|probe| probe.resumes(&WRITERS, timed_out))).await?;

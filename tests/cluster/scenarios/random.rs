@@ -14,7 +14,7 @@ use crate::scenarios::{fill, finish};
 use crate::servers::Cluster;
 use crate::workloads::Workloads;
 
-/// Has one fault after the other happen until the given minutes are over.
+/// Injects one fault after another until the time is up.
 pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     let mut kinds = vec![Fault::Kill, Fault::Stop, Fault::Pause, Fault::Clock(60)];
     cluster.own_clocks()?;
@@ -51,7 +51,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
         }
         crate::say(&format!("{fault:?} of {}", cluster.nodes[n].name));
         if matches!(fault, Fault::Damage(..)) {
-            // Two damaged copies of three may be more than can be healed.
+            // With two of three replicas damaged, repair may be impossible.
             await_all(cluster, 3, "").await?;
         }
         match suffer(cluster, &load, fault, n).await {
@@ -61,7 +61,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
                 }
                 (faults, worst) = (faults + 1, worst.max(gap));
             }
-            // Chance may pick files that have not changed since their copy. Such a fault is not counted.
+            // The chosen files may be unchanged since their copy. Such a fault is not counted.
             Err(error) if error.is::<harm::Unharmed>() => fault.end(cluster, n).await?,
             Err(error) => return Err(error),
         }

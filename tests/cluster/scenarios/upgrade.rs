@@ -1,4 +1,4 @@
-//! From an earlier build to this one while clients publish.
+//! A rolling upgrade from an earlier build while clients publish.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ pub(crate) async fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
     check(cluster, &told, 3).await
 }
 
-/// Changes one server after the other: there, back, and there again.
+/// Upgrades one server at a time, then downgrades, then upgrades again.
 async fn rolling(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
     for node in &mut cluster.nodes {
         node.build = Some(from.clone());
@@ -45,7 +45,7 @@ async fn rolling(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
     Ok(load)
 }
 
-/// The build knows no clusters: a server that ran alone becomes one of three.
+/// For a build without clustering: a standalone server becomes one of three.
 async fn alone(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
     cluster.nodes[0].is_alone = true;
     cluster.nodes[0].build = Some(from);

@@ -1,5 +1,5 @@
-//! Prepares each language before its programs run: its packages below `target/clients`, and its build. A missing runtime is
-//! told; a package that cannot be had is an error.
+//! Installs the packages of each language below `target/clients`, and builds its programs. A missing runtime is reported; a
+//! failed installation is an error.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,9 +18,9 @@ const BROWSER: &str = "browser";
 /// The name of the pause probes, which the cluster test runs.
 pub(super) const PROBE: &str = "pauses";
 
-/// A program of others that the programs in Go run, at one version.
+/// A third-party tool that the Go programs run, pinned to one version.
 struct Tool {
-    /// The variable that tells where it is; set from outside it names another.
+    /// The variable that passes its path. If it is already set, that program is used.
     variable: &'static str,
     module: &'static str,
     version: &'static str,
@@ -107,7 +107,7 @@ pub(super) fn install_node(workspace: &Workspace, language: &str) -> Result<Resu
     if let Some(missing) = first_missing(workspace, &[("node", "--version"), ("npm", "--version")]) {
         return Ok(Err(missing));
     }
-    // Packages are found from where a program lies, so the programs go to their packages.
+    // Node resolves packages relative to the script, so copy the scripts next to the packages.
     let target = built(workspace, language);
     copy(&folder(workspace, language), &target)?;
     installed(&target, &["package.json", "package-lock.json"], || {
@@ -203,7 +203,7 @@ pub(crate) fn nats_cli(workspace: &Workspace) -> Result<Result<PathBuf, String>>
 }
 
 impl Tool {
-    /// Where it is; building one takes minutes, so it is built once.
+    /// Returns the tool's path. A build takes minutes, so it is cached.
     fn built(&self, workspace: &Workspace) -> Result<PathBuf> {
         if let Some(given) = std::env::var_os(self.variable) {
             return Ok(given.into());
@@ -233,7 +233,7 @@ fn programs(workspace: &Workspace, language: &str, command: impl Fn(&str) -> Com
     Ok(Ok(names.into_iter().map(program).collect()))
 }
 
-/// The first of these programs that does not run here, in words.
+/// A message naming the first of these programs that does not run.
 pub(super) fn first_missing(workspace: &Workspace, tools: &[(&str, &str)]) -> Option<String> {
     tools.iter().find_map(|(tool, version)| {
         let mut command = child::command(workspace, tool, &[version]);
@@ -243,7 +243,7 @@ pub(super) fn first_missing(workspace: &Workspace, tools: &[(&str, &str)]) -> Op
     })
 }
 
-/// Copies the files of a folder, none of its folders.
+/// Copies the files of a folder, without subfolders.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to).with_context(|| to.display().to_string())?;
     for entry in std::fs::read_dir(from)? {
@@ -255,7 +255,7 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Copies a file unless it is there as it is, so that nothing is built again for its time of change.
+/// Copies a file only if it differs, so that a new modification time causes no rebuild.
 pub(super) fn copy_file(from: &Path, to: &Path) -> Result<()> {
     let text = std::fs::read(from).with_context(|| from.display().to_string())?;
     if std::fs::read(to).is_ok_and(|there| there == text) {
@@ -264,7 +264,7 @@ pub(super) fn copy_file(from: &Path, to: &Path) -> Result<()> {
     std::fs::write(to, text).with_context(|| to.display().to_string())
 }
 
-/// Installs unless these lists of packages are the ones installed last.
+/// Runs `install` unless the package lists are unchanged since the last installation.
 pub(super) fn installed(target: &Path, lists: &[&str], install: impl FnOnce() -> Command) -> Result<()> {
     let mut wanted = String::new();
     for list in lists {

@@ -1,5 +1,4 @@
-//! Runs the programs of `tests/clients`, each written with an independent client. Never starts a server itself:
-//! each program does.
+//! Runs the programs of `tests/clients`, each written with an independent client.
 
 mod languages;
 pub(crate) mod probes;
@@ -24,22 +23,22 @@ use crate::report::say;
 use crate::venv;
 use crate::workspace::Workspace;
 
-/// Programs to run, and their surroundings.
+/// Options of `cargo xtask clients`.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Arguments {
-    /// Run them against nats-server, which shows that they ask for what it does
+    /// Run them against nats-server, to check the programs themselves
     #[arg(long, alias = "peer")]
     pub(crate) nats_server: bool,
     /// Only programs whose `language/name` contains this; `upstream`, the clients' own test files, runs by name only
     pub(crate) filter: Option<String>,
 }
 
-/// One program, ready to run but for the servers' paths.
+/// One program. Only the variables with the servers' paths remain to be set.
 struct Program {
     /// `language/name`.
     name: String,
     command: Command,
-    /// How to run only these of its tests, one after the other, where it can.
+    /// Builds a command that runs only the given tests, serially, if the program supports that.
     again: Option<Again>,
 }
 
@@ -53,8 +52,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     Preparation::start(workspace, arguments)?.run()
 }
 
-/// Languages that a thread installs and builds one after the other, on the processor time that running programs leave: these
-/// wait for their servers most of the time.
+/// A background thread that installs and builds one language after another, while the programs that are already running wait
+/// for their servers.
 pub(crate) struct Preparation {
     languages: Receiver<(&'static str, Result<Prepared>)>,
     /// Number of languages to come.
@@ -134,8 +133,8 @@ fn is_wanted(workspace: &Workspace, language: &str, arguments: &Arguments) -> Re
     Ok(names.any(|name| format!("{language}/{name}").contains(filter)))
 }
 
-/// Runs a program, and once more what failed in it: the clients have waits of their own that a busy machine can
-/// outlast. What passed only then is noted all the same.
+/// Runs a program, and repeats what failed once: the clients have their own timeouts, which a busy machine can exceed. A pass
+/// at the second attempt is reported and counted.
 fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome> {
     say(format_args!("clients {}", program.name));
     let begin = Instant::now();
@@ -165,8 +164,8 @@ fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome
     Ok(outcome)
 }
 
-/// Runs a program to its end; says what it came to, and the tests that failed where it lists them.
-/// Lines of the form `3 passed, 0 failed` are its counts; one without any counts as one test.
+/// Runs a program, and returns its counts and the failed tests that it lists. Counts are lines like `3 passed, 0 failed`; a
+/// program without any counts as one test.
 fn counted(command: &mut Command) -> Result<(Outcome, Vec<String>)> {
     let mut counts = Outcome::default();
     let mut counted = false;
@@ -195,7 +194,7 @@ fn built(workspace: &Workspace, language: &str) -> PathBuf {
     workspace.target().join("clients").join(language)
 }
 
-/// The stems of a folder's files with this ending, in order.
+/// The sorted stems of a folder's files with this extension.
 fn stems(folder: &Path, ending: &str) -> Result<Vec<String>> {
     let mut stems = Vec::new();
     for entry in std::fs::read_dir(folder)? {

@@ -19,7 +19,7 @@ struct Skips {
 pub(super) struct Skip {
     /// The stem of the file, or what its program is called.
     pub(super) file: String,
-    /// With their modules; none means all of the file.
+    /// Full test names; an empty list means the whole file.
     #[serde(default)]
     pub(super) tests: Vec<String>,
     why: String,
@@ -52,8 +52,8 @@ pub(super) fn tests<'a>(skips: &'a [Skip], file: &str) -> impl Iterator<Item = &
     of_file.flat_map(|skip| skip.tests.iter().map(String::as_str))
 }
 
-/// Everything that is left out exists, so that the list does not outlive a new version of the package. `keyword` stands
-/// before the name of a test in its source, and `source` is the text of a file.
+/// Checks that every skipped test exists, so that the list stays current when the package is upgraded. `keyword` precedes a
+/// test's name in its source, and `source` reads a file.
 pub(super) fn check(skips: &[Skip], keyword: &str, source: impl Fn(&str) -> Result<String>) -> Result<()> {
     for skip in skips {
         let file = &skip.file;

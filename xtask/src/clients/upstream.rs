@@ -28,7 +28,7 @@ const STARTERS: [(&str, &str); 2] = [
     ("github.com/synadia-io/orbit.go/ntf-client", "tester"),
 ];
 
-/// Where servers keep their files if the system has it: the tests have clients that wait a few seconds for thousands of syncs.
+/// A tmpfs for the servers' stores, if there is one: some tests allow only seconds for thousands of syncs.
 const MEMORY: &str = "/dev/shm";
 
 /// The names of the programs.
@@ -36,7 +36,7 @@ pub(super) fn names() -> Vec<String> {
     PACKAGES.iter().map(|(name, _)| (*name).to_owned()).collect()
 }
 
-/// Copies the module, has it use our way to start servers, and builds its test files.
+/// Copies the module, patches in our server launcher, and builds its tests.
 pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
     if let Some(missing) = first_missing(workspace, &[("go", "version")]) {
         return Ok(Err(missing));
@@ -103,7 +103,7 @@ fn source(workspace: &Workspace) -> Result<PathBuf> {
     Ok(PathBuf::from(place))
 }
 
-/// Copies a folder with those in it.
+/// Copies a folder recursively.
 fn copy_all(from: &Path, to: &Path) -> Result<()> {
     copy(from, to)?;
     for entry in std::fs::read_dir(from)? {

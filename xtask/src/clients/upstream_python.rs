@@ -26,7 +26,7 @@ pub(super) fn names() -> Vec<String> {
     vec![NAME.to_owned()]
 }
 
-/// Unpacks the package with its tests, and puts our way to start servers beside them.
+/// Unpacks the package with its tests, and adds our server launcher.
 pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
     let environment = match venv::ensure(workspace)? {
         Ok(directory) => directory,
@@ -85,7 +85,7 @@ pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
     }]))
 }
 
-/// Has pip fetch the package as its makers packed it.
+/// Downloads the source distribution with pip.
 fn unpack(workspace: &Workspace, python: &Path, target: &Path) -> Result<()> {
     let version = PACKAGE.replacen("nats_py-", "nats-py==", 1);
     let arguments = [

@@ -1,5 +1,4 @@
-//! The list of what transcripts show of `-ERR` texts and INFO fields, held against the sources of the protocol and against
-//! the transcripts. Never plays anything.
+//! Checks the list of `-ERR` texts and INFO fields that transcripts cover against the protocol's sources and the transcripts.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +17,7 @@ struct Coverage {
     consumer: BTreeMap<String, String>,
 }
 
-/// The sources that the list is held against.
+/// The sources that the list is checked against.
 #[derive(Debug, Clone, Copy)]
 struct Sources<'a> {
     errors: &'a str,
@@ -27,7 +26,7 @@ struct Sources<'a> {
     consumer_config: &'a str,
 }
 
-/// Faults of the list `text`, given the sources, and the content that `read` finds under a path.
+/// Returns the errors in the list `text`. `read` returns the contents of a path.
 fn check(
     text: &str,
     sources: Sources<'_>,

@@ -1,4 +1,4 @@
-//! Differences from nats-server that are meant, each with its reason. Never excuses one that is not listed.
+//! Intended differences from nats-server, each with its reason.
 
 use std::cell::Cell;
 
@@ -13,8 +13,8 @@ pub(super) struct Differences {
     difference: Vec<Difference>,
 }
 
-/// Where nats-server says `theirs`, we say `ours`. An empty `theirs` means a line that only we say, an empty `ours` that
-/// replaces a whole line means one that only nats-server says.
+/// Our `ours` replaces nats-server's `theirs`. An empty `theirs` means a line that only we send. An empty `ours` for a whole
+/// line means one that only nats-server sends.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Difference {
@@ -62,7 +62,7 @@ impl Differences {
         agree
     }
 
-    /// Entries that excused nothing.
+    /// Entries that matched no difference.
     pub(super) fn unused(&self) -> Vec<String> {
         let unused = self.difference.iter().filter(|d| !d.used.get());
         unused
@@ -72,7 +72,7 @@ impl Differences {
 }
 
 impl Difference {
-    /// Makes nats-server's lines ours; says whether that changed anything.
+    /// Applies the listed differences to nats-server's lines. Returns whether anything changed.
     fn apply(&self, theirs: &mut Vec<String>, ours: &mut Vec<String>) -> bool {
         if self.theirs.is_empty() {
             let before = ours.len();

@@ -1,4 +1,4 @@
-//! JSON values that keep the order of their keys, because clients see it. Never changes a value by itself.
+//! JSON values that keep the order of their keys, because clients see it.
 
 use std::fmt;
 

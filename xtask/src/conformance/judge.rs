@@ -1,4 +1,4 @@
-//! Compares answers and notes where they differ. Never changes or prints them.
+//! Compares the servers' answers and records where they differ.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Judge {
         for (number, case) in file.cases.iter().enumerate() {
             let theirs = pair.theirs.as_ref().map(|p| find(p, number));
             let ours = pair.ours.as_ref().map(|p| find(p, number));
-            // Cases that the filter left out were played by nobody.
+            // Neither server ran the cases that the filter excludes.
             if matches!((&theirs, &ours), (Some(None) | None, Some(None) | None)) {
                 continue;
             }
@@ -58,7 +58,7 @@ impl Judge {
         }
     }
 
-    /// Entries that are needed no more.
+    /// Reports the listed differences that no longer occur.
     pub(super) fn unused_differences(&mut self) {
         for entry in self.differences.unused() {
             let text = format!("FAILED differences.toml: no longer needed: {entry}");
@@ -119,14 +119,14 @@ fn find(played: &Played, number: usize) -> OnePlayed<'_> {
         .map(|(_, answers)| answers)
 }
 
-/// Index of the first step that does not agree. All are looked at, so that every listed difference is used.
+/// Index of the first step that differs. All steps are compared, so that every listed difference is marked as used.
 fn first_difference(a: &Answers, b: &Answers, agree: impl Fn(&[String], &[String]) -> bool) -> Option<usize> {
     let differing = a.iter().zip(b).enumerate().filter(|(_, (a, b))| !agree(a, b));
     let differing: Vec<usize> = differing.map(|(at, _)| at).collect();
     differing.first().copied()
 }
 
-/// Answers under the name of the one who gave them.
+/// Answers, labelled with the server that gave them.
 struct Side<'a>(&'static str, &'a Answers);
 
 fn describe(case: &Case, at: usize, left: Side<'_>, right: Side<'_>) -> String {

@@ -1,4 +1,4 @@
-//! The same scripts against our server and nats-server, answers compared. Never decides what is right: nats-server is.
+//! Runs the same transcripts against our server and nats-server, and compares the answers. nats-server is the reference.
 
 #[cfg(test)]
 mod coverage;
@@ -36,7 +36,7 @@ const FOLDER: &str = "tests/conformance";
 /// Files played at once. They mostly wait, so there may be more than there are cores.
 const PLAYERS: usize = 4;
 
-/// Transcripts to run, and their surroundings.
+/// Options of `cargo xtask conformance`.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Arguments {
     /// Run only nats-server and compare it with the recorded answers
@@ -58,7 +58,7 @@ struct Pair {
     ours: Option<Played>,
 }
 
-/// The servers to be asked, as far as they are there.
+/// The server programs to run, where available.
 #[derive(Clone, Copy)]
 struct Programs<'a> {
     theirs: Option<&'a Path>,
@@ -126,8 +126,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     Ok(outcome)
 }
 
-/// Plays the cases that differ once more, alone and with more time for answers: the clock and a busy machine do not
-/// decide whether servers agree.
+/// Repeats the cases that differ, alone and with longer timeouts, so that a busy machine does not decide the result.
 fn second_playing(file: &Transcript, programs: Programs<'_>, judge: &Judge, first: &Verdicts) -> Verdicts {
     let differs = |number: usize| first.get(&number).is_some_and(|found| !found.is_empty());
     judge.file(file, &play_pair(file, programs, &differs, ANSWER_WITHIN_AT_LAST))

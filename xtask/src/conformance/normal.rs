@@ -1,10 +1,10 @@
-//! Answers as text in which only what must be equal is left: names a server makes up, times and numbers of its own
-//! are replaced by what they are. Never drops a frame or a field.
+//! Normalises answers for comparison: generated names, times and counters are replaced by placeholders. No frame or field is
+//! dropped.
 
 use super::json::Json;
 use super::wire::{Frame, Message};
 
-/// Members whose value says something of one process only.
+/// JSON fields whose values are specific to one process.
 const VOLATILE: &[&str] = &[
     "port",
     "client_id",
@@ -21,13 +21,13 @@ const VOLATILE: &[&str] = &[
     "idle",
     "num_subscriptions",
 ];
-/// Numbers a server counts up: what it says of itself, and its connections. Whose member, and which.
+/// Counters about a server and its connections, as pairs of parent field and field.
 const COUNTED: &[(&str, &str)] = &[("server", "seq"), ("client", "id")];
-/// Durations since something; -1 (never) stays.
+/// Elapsed times. The value -1 (never) is kept.
 const SINCE: &[&str] = &["active", "pause_remaining"];
 /// Dots of a flow control subject: `$JS.FC.<stream>.<consumer>.<word>`.
 const FLOW_DOTS: usize = 4;
-/// A character more often than this in a row is counted instead of shown.
+/// A character repeated more often than this is shown as a count.
 const RUN_MAX: usize = 10_000;
 const NUID_LENGTH: usize = 22;
 const KEY_LENGTH: usize = 56;
@@ -41,7 +41,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// For a case with the text `script`: a name that stands in it was given, not made up.
+    /// For a case with the text `script`. Names that occur in it are not generated, and are kept.
     pub(super) fn new(script: String) -> Self {
         let learned = Vec::new();
         Self { script, learned }
@@ -99,7 +99,7 @@ impl Names {
         )
     }
 
-    /// A payload, and whether it is what was sent.
+    /// A normalised payload, and whether it is unchanged.
     fn body(&mut self, raw: &str) -> (String, bool) {
         let Some(json) = Json::parse(raw) else {
             let text = self.text(raw);
@@ -148,7 +148,7 @@ impl Names {
             return Json::Bare(format!("<{key}>"));
         }
         match value {
-            // A unique id without a digit looks like any word; here it stands in its place.
+            // A unique id without digits looks like any word, so it is recognised by its position.
             Json::Text(id) if key == "id" && id.len() == NUID_LENGTH => Json::Text("<nuid>".to_owned()),
             Json::Text(subject) if key == "deliver_subject" => {
                 Json::Text(self.text(&without_last_id(subject)))
@@ -203,7 +203,7 @@ impl Names {
     }
 }
 
-/// Flow control subjects end in a word that a server makes up.
+/// Flow control subjects end in a generated token.
 fn without_flow_suffix(text: String) -> String {
     let Some(from) = text.find("$JS.FC.") else {
         return text;
@@ -218,7 +218,7 @@ fn without_flow_suffix(text: String) -> String {
     }
 }
 
-/// Requests from other accounts have replies whose last two tokens a server makes up.
+/// Reply subjects of requests from other accounts end in two generated tokens.
 fn without_reply_tokens(text: String) -> String {
     const PREFIX: &str = "_R_.";
     let Some(from) = text.find(PREFIX).map(|at| at + PREFIX.len()) else {
@@ -231,7 +231,7 @@ fn without_reply_tokens(text: String) -> String {
     format!("{}<reply>{}", &text[..from], &text[from + length..])
 }
 
-/// Services of other accounts are told who asks: connection and round trip are of one process only.
+/// Requests to imported services carry the requester's connection id and round-trip time, which differ per process.
 fn without_asker(mut text: String) -> String {
     if !text.contains("Nats-Request-Info: ") {
         return text;
@@ -245,7 +245,7 @@ fn without_asker(mut text: String) -> String {
     text
 }
 
-/// Without the word behind `field`, whatever letters chance gave it: the id of a pinned client, or of a stream.
+/// Replaces the random word after `field`: the id of a pinned client or of a stream.
 fn without_word(text: String, field: &str, wanted: usize, shown: &str) -> String {
     let Some(from) = text.find(field).map(|at| at + field.len()) else {
         return text;
@@ -265,7 +265,7 @@ fn without_last_id(subject: String) -> String {
     }
 }
 
-/// Where a stream says which it is.
+/// The field with a stream's id.
 fn without_own_identity(text: String) -> String {
     let fields = ["Nats-Stream-Identity: ", "identity does not match: "];
     fields
@@ -273,7 +273,7 @@ fn without_own_identity(text: String) -> String {
         .fold(text, |text, field| without_word(text, field, 8, "<identity>"))
 }
 
-/// Where a copied message says which stream it came from, the last word tells one life of that stream from the next.
+/// In a sourced message's origin header, the last word identifies the generation of the origin stream.
 fn without_identity(text: String) -> String {
     const FIELD: &str = "Nats-Stream-Source: ";
     let Some(from) = text.find(FIELD).map(|at| at + FIELD.len()) else {
@@ -296,7 +296,7 @@ fn size_of(length: usize, same: bool) -> String {
     }
 }
 
-/// Placeholder for a run of letters and digits that a server makes up.
+/// The placeholder for a generated alphanumeric word.
 fn general(run: &str) -> Option<&'static str> {
     let has = |check: fn(&u8) -> bool| run.bytes().any(|b| check(&b));
     let digits_only = !has(|b| !b.is_ascii_digit());
@@ -308,8 +308,7 @@ fn general(run: &str) -> Option<&'static str> {
     }
 }
 
-/// Length of the RFC 3339 time `text` begins with, if it is of these days: the zero time and times that scripts
-/// give are to be compared.
+/// Length of the RFC 3339 time at the start of `text`, if it is recent. The zero time and times from scripts must be compared.
 fn time_length(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let shape = b"dddd-dd-ddTdd:dd:dd";

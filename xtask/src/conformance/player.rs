@@ -1,4 +1,4 @@
-//! Plays one case against one server and records the answers. Never judges them.
+//! Plays one case against one server and records the answers.
 
 mod topology;
 
@@ -15,10 +15,10 @@ use super::topology::Topology;
 use super::transcript::{Case, Header};
 use super::wire::{Connection, Frame, Message, Read1};
 
-/// How long an answer may take that must come, and how long where the first playing differed.
+/// Timeouts for an expected answer, at the first and the second attempt.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 pub(super) const ANSWER_WITHIN_AT_LAST: Duration = Duration::from_secs(20);
-/// How long to listen for what must not come.
+/// How long to listen for an answer that must not come.
 const QUIET: Duration = Duration::from_millis(250);
 const CONNECT: &str = r#"{"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"echo":true}"#;
 const FIRST_SID: usize = 9001;
@@ -53,7 +53,7 @@ pub(super) fn play(server: &Server, header: &Header, case: &Case, within: Durati
 struct Player<'a> {
     server: &'a Server,
     header: &'a Header,
-    /// How long an answer may take that must come.
+    /// Timeout for an expected answer.
     within: Duration,
     connections: BTreeMap<char, Connection>,
     topology: Topology<'a>,
@@ -190,7 +190,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Records up to `count` messages and what comes between them; says whether it ended in silence.
+    /// Records up to `count` messages and what comes between them; returns whether it ended in silence.
     fn messages(&mut self, on: char, count: usize, within: Duration) -> Result<bool> {
         let deadline = Instant::now() + within;
         let mut seen = 0;
@@ -205,7 +205,7 @@ impl<'a> Player<'a> {
         Ok(false)
     }
 
-    /// Sends a request and records its answers; other frames stay where they were. Gives the last answer's body.
+    /// Sends a request and records its answers; other frames stay where they were. Returns the last answer's body.
     fn request(&mut self, request: &Request) -> Result<Vec<u8>> {
         let Request {
             on,
@@ -276,7 +276,7 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    /// Writes down what was read; says whether more can come.
+    /// Records what was read. Returns whether more can follow.
     fn record(&mut self, read: Read1) -> bool {
         match read {
             Read1::Frame(frame) => {
@@ -297,7 +297,7 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Keeps the subjects that later steps answer to.
+    /// Remembers the subjects that later steps reply to.
     fn note_replies(&mut self, message: &Message) {
         let reply = message.reply.as_deref().unwrap_or_default();
         if reply.starts_with("$JS.ACK.") {

@@ -1,4 +1,4 @@
-//! One line of a script as an action, and the escapes of its bytes. Never carries the action out.
+//! One line of a script as an action, and the escapes of its bytes.
 
 use anyhow::{Context, Result, bail, ensure};
 

@@ -50,7 +50,7 @@ impl<'a> Topology<'a> {
         Ok(())
     }
 
-    /// Reloads `name` with `config`; says whether the server took it.
+    /// Reloads `name` with `config`; returns whether the server took it.
     pub(super) fn reload(&mut self, name: &str, config: &str) -> Result<bool> {
         let config = self.configuration(name, config)?;
         let server = self.server(name)?;

@@ -1,4 +1,4 @@
-//! The text form of a script and of the answers recorded in it. Never talks to a server.
+//! The text form of a script and of the answers recorded in it.
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -27,8 +27,8 @@ pub(super) struct Header {
     pub(super) config: String,
     /// CONNECT of connections that were not opened by `open`.
     pub(super) connect: Option<String>,
-    /// A stream that is there before the first case and stays. nats-server removes a directory together with the
-    /// last stream in it, now and then only after the next stream has begun to use it.
+    /// A stream that is created before the first case and kept. nats-server removes a directory with its last stream, sometimes
+    /// after the next stream has begun to use it.
     pub(super) keep: Option<String>,
     /// Started without JetStream.
     pub(super) no_jetstream: bool,

@@ -1,4 +1,4 @@
-//! One raw connection to a server, cut into frames. Never interprets what it reads beyond its boundaries.
+//! One raw connection to a server, cut into frames.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -116,7 +116,7 @@ impl Connection {
                     e.kind(),
                     ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
                 ) => {}
-            // A reset says the same as an end: it depends on what the server had not yet read.
+            // Treat a reset as a close: which one occurs depends on whether the server had unread data.
             Err(_) => self.closed = true,
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::child::{command, output, run};
 use crate::report::say;
 use crate::workspace::Workspace;
 
-/// Builds the package; `None` where Debian's tool for that is missing.
+/// Builds the package, or returns `None` if Debian's packaging tool is missing.
 pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<Option<String>> {
     if Command::new("dpkg-deb").arg("--version").output().is_err() {
         say("no Debian package: dpkg-deb is not installed");

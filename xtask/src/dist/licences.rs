@@ -164,7 +164,7 @@ fn texts(shipped: &BTreeMap<String, Package>, apache: &str) -> Result<String> {
     Ok(out)
 }
 
-/// Each package once, without the places of those in the checkout and the marks of cargo.
+/// Lists each package once, without checkout paths and cargo's markers.
 fn tidied(tree: &str) -> String {
     let line = |line: &str| {
         let (package, licence) = line.split_once(" | ")?;

@@ -1,5 +1,5 @@
-//! `cargo xtask dist`: what people install, below `target/dist`: a tarball, a Debian package, and the folder from which a
-//! container is built. All hold the same programs, which need no library of the machine.
+//! `cargo xtask dist`: builds a tarball, a Debian package and a container build context below `target/dist`. All contain the
+//! same statically linked programs.
 
 mod debian;
 mod licences;
@@ -44,7 +44,7 @@ struct Parts {
 
 /// Builds everything.
 pub(crate) fn run_all(workspace: &Workspace) -> Result<Outcome> {
-    // Packed files must be readable by all, whatever the mask of the user who packs them.
+    // Packaged files must be world-readable, whatever the umask.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
     let folder = std::path::absolute(workspace.target().join("dist"))?;
     if folder.exists() {
@@ -66,7 +66,7 @@ pub(crate) fn run_all(workspace: &Workspace) -> Result<Outcome> {
     Ok(Outcome::of_step(true))
 }
 
-/// Builds the programs, and has the tool write its completions and pages.
+/// Builds the programs, and generates the CLI's completions and manual pages.
 fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
     let version = output(Command::new("rustc").arg("-vV"))?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
@@ -74,7 +74,7 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
     let build = ["build", "--release", "--locked", "--bins", "--target", &host];
     let packages = ["-p", "natterjack-server", "-p", "natterjack-cli"];
     let mut build = command(workspace, "cargo", &build);
-    // With the C library in them the programs run in an empty container, and on any distribution.
+    // Statically linked programs run in an empty container and on any distribution.
     build
         .args(packages)
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
@@ -138,7 +138,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     )?)
 }
 
-/// Copies all files of a folder, those of its folders, too.
+/// Copies a folder recursively.
 fn copy_all(from: &Path, to: &Path) -> Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
@@ -157,7 +157,7 @@ fn tarball(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<String
     let tree = folder.join("tree").join(&name);
     copy(&parts.server, &tree.join("natterjack-server"))?;
     copy(&parts.tool, &tree.join("natterjack"))?;
-    // Scripts and charts call it by the name they know.
+    // Existing scripts and charts call it by this name.
     std::os::unix::fs::symlink("natterjack-server", tree.join("nats-server"))?;
     copy_all(&parts.completions, &tree.join("completions"))?;
     copy_all(&parts.manual, &tree.join("man"))?;

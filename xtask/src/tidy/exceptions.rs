@@ -1,9 +1,8 @@
-//! The list of findings we live with, each with its reason. It only shrinks: an entry that is no longer needed is
-//! itself a finding.
+//! The list of accepted findings, each with its reason. An entry that is no longer needed is itself a finding.
 
 use super::Finding;
 
-/// Takes out of `findings` what `listed` excuses and puts in what is wrong with the list.
+/// Removes the findings that `listed` accepts, and adds findings for errors in the list.
 pub(super) fn apply(path: &str, listed: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
     let mut of_the_list = Vec::new();
     for (number, line) in (1..).zip(listed.lines()) {

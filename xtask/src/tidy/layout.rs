@@ -1,5 +1,4 @@
-//! Files that must be there and files that must not. Never reads more of them than their names, but for the
-//! architecture page, whose every named file must exist.
+//! Rules on files and folders: required files, the top level, folder sizes, and the files that the architecture page names.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,7 +52,7 @@ pub(super) fn package(root: &Path, path: &str) -> Vec<Finding> {
         .collect()
 }
 
-/// Nothing but what was agreed on lies at the top level.
+/// Reports unexpected entries at the top level.
 pub(super) fn top_level(root: &Path) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for entry in std::fs::read_dir(root)? {

@@ -1,4 +1,4 @@
-//! House rules that no other tool checks. Never changes a file.
+//! House rules that no other tool checks.
 
 mod edges;
 mod exceptions;
@@ -18,7 +18,7 @@ use crate::workspace::Workspace;
 
 const EXCEPTIONS: &str = "xtask/tidy-exceptions.txt";
 
-/// One place that does not keep a rule.
+/// One violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Finding {
     path: String,
@@ -44,7 +44,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
     let paths = files(&workspace.root)?;
     let mut findings = layout::folders(&paths);
     for path in paths {
-        // A file that is not text holds no words to ban.
+        // Skip files that are not UTF-8.
         if let Ok(text) = std::fs::read_to_string(workspace.root.join(&path)) {
             findings.extend(source::check(&path, &text));
         }
@@ -67,7 +67,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
     Ok(Outcome::of_step(findings.is_empty()))
 }
 
-/// Paths of the files that people write, below the root, with forward slashes.
+/// Paths of the source files, relative to the root and with forward slashes.
 fn files(root: &Path) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for top in ["crates", "xtask", "tests", "benches"] {

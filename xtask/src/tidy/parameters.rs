@@ -1,5 +1,4 @@
-//! Finds functions that take several values packed in a tuple. Each value wants a parameter and a name of its own, or
-//! together they want a struct. Knows no types: it reads the text of signatures.
+//! Finds functions that take a tuple instead of separate parameters or a struct. Works on the text of signatures.
 
 /// Released public functions that keep their signature, with the end of their file's path.
 const RELEASED: &[(&str, &str)] = &[

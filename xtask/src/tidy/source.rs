@@ -1,10 +1,10 @@
-//! Rules on the text of one file: its first line, its length, words that do not belong. Never looks at another file.
+//! Rules on the text of one file: its first line, its length, words that do not belong.
 
 use super::{Finding, parameters};
 
 /// Longest source file, tests not counted.
 const LINES_MAX: usize = 600;
-/// Files that may have `unsafe`: the map of a segment, and what sets the allocator up.
+/// Files that may use `unsafe`: the memory map of a segment, and the allocator's set-up.
 const UNSAFE: &[&str] = &["crates/store/src/segment/map.rs", "crates/server/src/main.rs"];
 
 // Put together here so that this file does not break its own rules.
@@ -17,7 +17,7 @@ const PLACES: &[&str] = &[
 const PRINTS: &[&str] = &["println!", "print!", "eprintln!", "eprint!"];
 const UNFINISHED: &[&str] = &["todo!", "unimplemented!"];
 const UNBOUNDED: &[&str] = &["unbounded_channel", "unbounded(", "unbounded::<"];
-/// The channel of the standard library without a bound; a test may keep what few messages it gets.
+/// The standard library's unbounded channel, which only tests may use.
 const STANDARD: &[&str] = &["mpsc::channel()", "mpsc::channel::<"];
 const POINTERS: &[&str] = &["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"];
 
@@ -133,7 +133,7 @@ fn is_test_file(path: &str) -> bool {
         || path.ends_with("_tests.rs")
 }
 
-/// A module of tests at the margin: the attribute, then the module's first line.
+/// Whether `lines` begin with a top-level test module.
 fn begins_test_module(lines: &[&str]) -> bool {
     let mut lines = lines.iter();
     lines.next().is_some_and(|l| l.starts_with("#[cfg(test)]"))
@@ -142,7 +142,7 @@ fn begins_test_module(lines: &[&str]) -> bool {
             .is_some_and(|l| l.starts_with("mod ") && l.ends_with('{'))
 }
 
-/// `line` without what stands in strings and comments. Strings over several lines are not understood.
+/// `line` without strings and comments. Multi-line strings are not recognised.
 fn only_code(line: &str) -> String {
     let line = line.replace("'\"'", "' '");
     let mut code = String::new();

@@ -14,11 +14,11 @@ use anyhow::{Context, Result, bail};
 
 const READ_BYTES: usize = 512 * 1024;
 /// Read timeout. A server that is silent for this long has lost a message.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of spaces in an HMSG line with a reply subject.
 const BLANKS_MAX: usize = 5;
 /// Read timeout of a receiver that may already have all messages.
-const MOMENT: Duration = Duration::from_millis(5);
+const SHORT_READ_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// Login of connections that need none.
 pub(crate) const ANYBODY: &str =
@@ -104,7 +104,7 @@ impl Wire {
     ) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(READ_TIMEOUT))?;
         let mut wire = Self {
             stream: Stream::Plain(stream),
             buffer: vec![0; room],
@@ -172,13 +172,13 @@ impl Wire {
     }
 
     /// Gives [`Self::take`] a short timeout.
-    pub(crate) fn hurry(&self) -> Result<()> {
-        Ok(self.stream.socket().set_read_timeout(Some(MOMENT))?)
+    pub(crate) fn use_short_timeout(&self) -> Result<()> {
+        Ok(self.stream.socket().set_read_timeout(Some(SHORT_READ_TIMEOUT))?)
     }
 
     /// Raises the read timeout, for replies that take minutes.
-    pub(crate) fn be_patient(&self) -> Result<()> {
-        Ok(self.stream.socket().set_read_timeout(Some(SILENCE_MAX * 10))?)
+    pub(crate) fn use_long_timeout(&self) -> Result<()> {
+        Ok(self.stream.socket().set_read_timeout(Some(READ_TIMEOUT * 10))?)
     }
 
     /// Receives bytes without parsing them. Returns their number, or 0 after a timeout.
@@ -217,8 +217,8 @@ impl Wire {
         Ok(self.buffer[self.start - len..self.start].trim_ascii_end())
     }
 
-    /// Calls `look` with the reply subject and payload of the next message. Answers PINGs.
-    pub(crate) fn message<T>(&mut self, look: impl FnOnce(&[u8], &[u8]) -> T) -> Result<T> {
+    /// Calls `on_message` with the reply subject and payload of the next message. Answers PINGs.
+    pub(crate) fn message<T>(&mut self, on_message: impl FnOnce(&[u8], &[u8]) -> T) -> Result<T> {
         loop {
             let len = self.line_len()?;
             let line = self.buffer[self.start..self.start + len].trim_ascii_end();
@@ -252,7 +252,7 @@ impl Wire {
                 self.fill()?;
             }
             let whole = &self.buffer[self.start..self.start + total];
-            let seen = look(&whole[reply], &whole[len..total - 2]);
+            let seen = on_message(&whole[reply], &whole[len..total - 2]);
             self.start += total;
             return Ok(seen);
         }

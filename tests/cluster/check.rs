@@ -10,11 +10,11 @@ use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
-use crate::load::{STREAM, Told};
+use crate::load::{Replies, STREAM};
 use crate::servers::Cluster;
 
 /// Time allowed for replicas to converge after a fault.
-pub(crate) const HEALS: Duration = Duration::from_secs(60);
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Calls the JetStream API and returns the reply, which may be an error reply.
 pub(crate) async fn api(js: &Context, call: &str, body: &Value) -> Outcome<Value> {
@@ -30,7 +30,7 @@ pub(crate) async fn placement(js: &Context) -> Outcome<Value> {
 /// The server that leads the stream, once one does.
 pub(crate) async fn leader(cluster: &Cluster) -> Outcome<usize> {
     let js = cluster.jetstream().await?;
-    let name = eventually("the stream has a leader", HEALS, || async {
+    let name = eventually("the stream has a leader", RECOVERY_TIMEOUT, || async {
         let section = placement(&js).await.unwrap_or_default();
         Ok(section["leader"]
             .as_str()
@@ -44,7 +44,7 @@ pub(crate) async fn leader(cluster: &Cluster) -> Outcome<usize> {
 /// Waits until the stream has `replicas` current replicas, and returns their names.
 pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<String>> {
     let js = cluster.jetstream().await?;
-    let found = eventually("all replicas are up to date", HEALS, || async {
+    let found = eventually("all replicas are up to date", RECOVERY_TIMEOUT, || async {
         let section = placement(&js).await.unwrap_or_default();
         let Some(leader) = section["leader"].as_str().filter(|name| !name.is_empty()) else {
             return Ok(None);
@@ -71,7 +71,7 @@ pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<S
 }
 
 async fn lead(js: &Context, name: &str) -> Outcome {
-    eventually(&format!("{name} leads the stream"), HEALS, || async {
+    eventually(&format!("{name} leads the stream"), RECOVERY_TIMEOUT, || async {
         let section = placement(js).await.unwrap_or_default();
         if section["leader"] == name {
             return Ok(Some(()));
@@ -118,7 +118,7 @@ fn out_of_order(messages: &BTreeMap<u64, String>) -> Option<u64> {
 ///
 /// # Errors
 /// The first check that fails.
-pub(crate) async fn check(cluster: &Cluster, told: &Told, replicas: usize) -> Outcome<String> {
+pub(crate) async fn check(cluster: &Cluster, told: &Replies, replicas: usize) -> Outcome<String> {
     if let Some(clash) = told.clashes.first() {
         let count = told.clashes.len();
         return Err(format!("{count} acknowledged messages gave their sequence to others: {clash}").into());

@@ -57,15 +57,15 @@ pub(crate) const ALL: &[(Harm, Files)] = &[
 
 /// Damage that found nothing to change, such as an old file that is still the current one.
 #[derive(Debug)]
-pub(crate) struct Unharmed(Harm, Files);
+pub(crate) struct Unchanged(Harm, Files);
 
-impl std::fmt::Display for Unharmed {
+impl std::fmt::Display for Unchanged {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?} of {:?} changes nothing", self.0, self.1)
     }
 }
 
-impl std::error::Error for Unharmed {}
+impl std::error::Error for Unchanged {}
 
 impl Files {
     fn has(self, path: &Path) -> bool {
@@ -109,7 +109,7 @@ fn used(bytes: &[u8]) -> usize {
 }
 
 /// Restores an old file that is missing or has changed. Returns whether anything changed.
-fn put_back(old: &Path, path: &Path) -> Outcome<bool> {
+fn restore_file(old: &Path, path: &Path) -> Outcome<bool> {
     let bytes = std::fs::read(old)?;
     let is_new = std::fs::read(path).ok().as_ref() != Some(&bytes);
     if is_new {
@@ -144,7 +144,7 @@ fn harm(path: &Path, harm: Harm) -> Outcome<bool> {
 
 impl Cluster {
     /// Flips a bit in the first file of messages while the server runs, as a disk may.
-    pub(crate) fn flip_under(&self, n: usize) -> Outcome {
+    pub(crate) fn flip_while_running(&self, n: usize) -> Outcome {
         let files = Files::Messages.all(&self.nodes[n].folder.join("store"))?;
         let path = files.first().ok_or("no file has messages")?;
         let bytes = std::fs::read(path)?;
@@ -157,7 +157,7 @@ impl Cluster {
     /// Damages the files of a stopped server: all state files, or one file of another kind.
     ///
     /// # Errors
-    /// [`Unharmed`] if nothing changed.
+    /// [`Unchanged`] if nothing changed.
     pub(crate) fn damage(&self, n: usize, how: Harm, files: Files) -> Outcome<String> {
         let store = self.nodes[n].folder.join("store");
         let old = self.nodes[n].folder.join("old");
@@ -177,7 +177,7 @@ impl Cluster {
         for path in files.all(from)? {
             let part = path.strip_prefix(from)?;
             let is_harmed = match how {
-                Harm::Old => put_back(&path, &store.join(part))?,
+                Harm::Old => restore_file(&path, &store.join(part))?,
                 _ => harm(&path, how)?,
             };
             if is_harmed {
@@ -188,7 +188,7 @@ impl Cluster {
             }
         }
         if harmed.is_empty() {
-            return Err(Unharmed(how, files).into());
+            return Err(Unchanged(how, files).into());
         }
         Ok(harmed.join(", "))
     }

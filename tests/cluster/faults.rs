@@ -6,12 +6,12 @@ use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
 
 use crate::damage::{Files, Harm};
-use crate::environment::network::Way;
+use crate::environment::network::Direction;
 use crate::load::Load;
 use crate::servers::Cluster;
 
 /// Publishing must resume within this time after a fault.
-pub(crate) const RESUMES: Duration = Duration::from_secs(30);
+pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A fault of one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +44,9 @@ impl Fault {
             Self::Kill => cluster.signal(n, Signal::KILL),
             Self::Stop => cluster.signal(n, Signal::TERM),
             Self::Pause => cluster.signal(n, Signal::STOP),
-            Self::Cut => cluster.cut(n, Way::Both, true),
-            Self::Deaf => cluster.cut(n, Way::In, true),
-            Self::Mute => cluster.cut(n, Way::Out, true),
+            Self::Cut => cluster.cut(n, Direction::Both, true),
+            Self::Deaf => cluster.cut(n, Direction::In, true),
+            Self::Mute => cluster.cut(n, Direction::Out, true),
             Self::Slow => cluster.nodes[n].place.slow(true),
             Self::Power => cluster.cut_power(&[n]),
             Self::Clock(seconds) => cluster.set_clock(n, seconds),
@@ -62,7 +62,7 @@ impl Fault {
     }
 
     /// Checks whether the fault is in effect.
-    async fn is_there(self, cluster: &Cluster, n: usize) -> Outcome<bool> {
+    async fn is_in_effect(self, cluster: &Cluster, n: usize) -> Outcome<bool> {
         let node = &cluster.nodes[n];
         let other = &cluster.nodes[(n + 1) % cluster.nodes.len()].place;
         let ways = || (node.place.reaches(other), other.reaches(&node.place));
@@ -80,9 +80,11 @@ impl Fault {
     /// Waits until the fault is in effect.
     pub(crate) async fn confirm(self, cluster: &Cluster, n: usize) -> Outcome {
         let name = &cluster.nodes[n].name;
-        eventually(&format!("{self:?} of {name} is there"), RESUMES * 2, || async {
-            Ok(self.is_there(cluster, n).await?.then_some(()))
-        })
+        eventually(
+            &format!("{self:?} of {name} is there"),
+            RESUME_TIMEOUT * 2,
+            || async { Ok(self.is_in_effect(cluster, n).await?.then_some(())) },
+        )
         .await
     }
 
@@ -90,9 +92,9 @@ impl Fault {
         match self {
             Self::Kill | Self::Stop | Self::Power | Self::Damage(..) => cluster.start(n)?,
             Self::Pause => cluster.signal(n, Signal::CONT)?,
-            Self::Cut => cluster.cut(n, Way::Both, false)?,
-            Self::Deaf => cluster.cut(n, Way::In, false)?,
-            Self::Mute => cluster.cut(n, Way::Out, false)?,
+            Self::Cut => cluster.cut(n, Direction::Both, false)?,
+            Self::Deaf => cluster.cut(n, Direction::In, false)?,
+            Self::Mute => cluster.cut(n, Direction::Out, false)?,
             Self::Slow => cluster.nodes[n].place.slow(false)?,
             Self::Clock(_) => cluster.set_clock(n, 0)?,
         }
@@ -101,13 +103,13 @@ impl Fault {
 }
 
 /// Injects `fault` into a server under load. Returns the longest time without an ack, in seconds.
-pub(crate) async fn suffer(cluster: &mut Cluster, load: &Load, fault: Fault, n: usize) -> Outcome<f64> {
+pub(crate) async fn inject(cluster: &mut Cluster, load: &Load, fault: Fault, n: usize) -> Outcome<f64> {
     let begin = Instant::now();
     fault.begin(cluster, n).await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     let gap = load.longest_gap(begin);
     fault.confirm(cluster, n).await?;
     fault.end(cluster, n).await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     Ok(gap)
 }

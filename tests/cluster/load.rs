@@ -29,7 +29,7 @@ pub(crate) const CONSUMER: &str = "worker";
 
 /// The replies that the clients received.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct Replies {
     /// Payloads of acknowledged messages, by sequence.
     pub(crate) acknowledged: BTreeMap<u64, String>,
     /// Acknowledgements of messages that were published again.
@@ -60,7 +60,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Shorter gaps are attributed to the disk.
 const GAP: Duration = Duration::from_millis(100);
 
-impl Told {
+impl Replies {
     fn note(&mut self, seq: u64, what: &str) {
         let since = self.begin.get_or_insert_with(Instant::now).elapsed();
         let line = format!("{:.3} s {what}", since.as_secs_f64());
@@ -94,7 +94,7 @@ static LOADS: AtomicU32 = AtomicU32::new(0);
 /// Running clients.
 #[derive(Debug)]
 pub(crate) struct Load {
-    told: Arc<Mutex<Told>>,
+    told: Arc<Mutex<Replies>>,
     ends: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
     /// Number of this load, which its message ids begin with.
@@ -111,7 +111,7 @@ impl Drop for Load {
     }
 }
 
-fn lock(told: &Mutex<Told>) -> std::sync::MutexGuard<'_, Told> {
+fn lock(told: &Mutex<Replies>) -> std::sync::MutexGuard<'_, Replies> {
     told.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
@@ -120,7 +120,7 @@ async fn publish(
     js: Context,
     load: u32,
     writer: usize,
-    told: Arc<Mutex<Told>>,
+    told: Arc<Mutex<Replies>>,
     mut ends: watch::Receiver<bool>,
 ) {
     for n in 0u64.. {
@@ -153,13 +153,13 @@ fn message(payload: &str) -> PublishMessage {
         .payload(payload.to_owned().into())
 }
 
-async fn consume(client: Client, told: Arc<Mutex<Told>>, ends: watch::Receiver<bool>) {
+async fn consume(client: Client, told: Arc<Mutex<Replies>>, ends: watch::Receiver<bool>) {
     while !*ends.borrow() {
         let _again = consume_some(&client, &told, &ends).await;
     }
 }
 
-async fn consume_some(client: &Client, told: &Mutex<Told>, ends: &watch::Receiver<bool>) -> Outcome {
+async fn consume_some(client: &Client, told: &Mutex<Replies>, ends: &watch::Receiver<bool>) -> Outcome {
     let consumer: async_nats::jetstream::consumer::Consumer<pull::Config> = context(client.clone())
         .get_consumer_from_stream(CONSUMER, STREAM)
         .await?;
@@ -236,7 +236,7 @@ impl Load {
             consumer,
             consumed,
         };
-        load.goes_on(Duration::from_secs(20)).await?;
+        load.makes_progress(Duration::from_secs(20)).await?;
         Ok(load)
     }
 
@@ -257,7 +257,7 @@ impl Load {
     }
 
     /// Waits for a hundred more acknowledged messages.
-    pub(crate) async fn goes_on(&self, limit: Duration) -> Outcome {
+    pub(crate) async fn makes_progress(&self, limit: Duration) -> Outcome {
         let begin = self.count();
         natterjack_tests::eventually("publishing goes on", limit * slowdown(), || async {
             Ok((self.count() >= begin + 100).then_some(()))
@@ -285,7 +285,7 @@ impl Load {
     }
 
     /// Stops the publishers, lets the consumer finish, and returns the recorded replies.
-    pub(crate) async fn end(mut self, limit: Duration) -> Outcome<Told> {
+    pub(crate) async fn end(mut self, limit: Duration) -> Outcome<Replies> {
         self.ends.send_replace(true);
         for task in &mut self.tasks {
             task.await?;
@@ -314,7 +314,7 @@ impl Load {
             format!("{error}: it lacks {}, first {:?}", missing.len(), missing.first())
         });
         let told = std::mem::take(&mut *lock(&self.told));
-        Ok(Told { undelivered, ..told })
+        Ok(Replies { undelivered, ..told })
     }
 }
 

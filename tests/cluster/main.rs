@@ -23,7 +23,7 @@ use natterjack_tests::{Outcome, server_binary};
 
 use crate::environment::production::{DELAYS, Delays, Production};
 use crate::scenarios::{ALL, IN_PRODUCTION, Scenario};
-use crate::servers::{Cluster, Given};
+use crate::servers::{Cluster, ScenarioOptions};
 
 /// Prefix of the summary of a scenario that cannot run on this machine.
 const LEFT_OUT: &str = "left out";
@@ -150,7 +150,7 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
         let name = scenario.name.to_owned() + if is_production { " (production)" } else { "" };
         say(&format!("==== {name}: {}", scenario.about));
         let mut cluster = Cluster::new(&server, usize::from(arguments.nodes), arguments.keep)?;
-        cluster.given = Given {
+        cluster.given = ScenarioOptions {
             seed,
             minutes: arguments.minutes,
             streams: arguments.streams,

@@ -6,7 +6,7 @@ use natterjack_tests::{Noise, Outcome, eventually};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::check::{HEALS, api};
+use crate::check::{RECOVERY_TIMEOUT, api};
 use crate::servers::{Cluster, context};
 use crate::workloads::STREAMS;
 
@@ -54,7 +54,7 @@ pub(crate) async fn succeed(js: &Context, call: &str, body: &Value) -> Outcome<V
 async fn await_replicas(js: &Context, stream: &str, count: usize, not: &str) -> Outcome<Value> {
     eventually(
         &format!("{stream} has {count} current replicas"),
-        HEALS * 2,
+        RECOVERY_TIMEOUT * 2,
         || async {
             let info = api(js, &format!("STREAM.INFO.{stream}"), &json!({}))
                 .await

@@ -15,7 +15,7 @@ use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
-use crate::check::{HEALS, api};
+use crate::check::{RECOVERY_TIMEOUT, api};
 use crate::environment::production::slowdown;
 use crate::servers::Cluster;
 
@@ -103,7 +103,7 @@ pub(crate) fn command(language: &str) -> Option<Command> {
 
 /// Repeats an API call until it succeeds, as it does once the cluster has the leaders that it needs.
 async fn call(js: &Context, subject: &str, body: &Value) -> Outcome<Value> {
-    eventually(subject, HEALS * slowdown(), || async {
+    eventually(subject, RECOVERY_TIMEOUT * slowdown(), || async {
         let answer = api(js, subject, body).await.ok();
         Ok(answer.filter(|answer| answer["error"].is_null()))
     })
@@ -130,13 +130,17 @@ fn groups(language: &str) -> [(String, String); 4] {
 async fn move_leaders(js: &Context, language: &str, server: &str) -> Outcome {
     let request = json!({ "placement": { "preferred": server } });
     for (info, step_down) in groups(language) {
-        eventually(&format!("{server} leads {info}"), HEALS * slowdown(), || async {
-            if call(js, &info, &json!({})).await?["cluster"]["leader"] == server {
-                return Ok(Some(()));
-            }
-            let _checked_next_time = api(js, &step_down, &request).await;
-            Ok(None)
-        })
+        eventually(
+            &format!("{server} leads {info}"),
+            RECOVERY_TIMEOUT * slowdown(),
+            || async {
+                if call(js, &info, &json!({})).await?["cluster"]["leader"] == server {
+                    return Ok(Some(()));
+                }
+                let _checked_next_time = api(js, &step_down, &request).await;
+                Ok(None)
+            },
+        )
         .await?;
     }
     Ok(())
@@ -146,11 +150,18 @@ async fn move_leaders(js: &Context, language: &str, server: &str) -> Outcome {
 async fn create_assets(js: &Context, name: &str) -> Outcome {
     const STREAM_NOT_FOUND: u32 = 10059;
     for stream in [name.to_owned(), format!("KV_{name}")] {
-        eventually("the last probe's stream is gone", HEALS * slowdown(), || async {
-            let answer = api(js, &format!("STREAM.DELETE.{stream}"), &json!({})).await;
-            let answer = answer.unwrap_or_default();
-            Ok((answer["success"] == true || answer["error"]["err_code"] == STREAM_NOT_FOUND).then_some(()))
-        })
+        eventually(
+            "the last probe's stream is gone",
+            RECOVERY_TIMEOUT * slowdown(),
+            || async {
+                let answer = api(js, &format!("STREAM.DELETE.{stream}"), &json!({})).await;
+                let answer = answer.unwrap_or_default();
+                Ok(
+                    (answer["success"] == true || answer["error"]["err_code"] == STREAM_NOT_FOUND)
+                        .then_some(()),
+                )
+            },
+        )
         .await?;
     }
     let stream = json!({ "name": name, "subjects": [name], "num_replicas": 3 });
@@ -218,10 +229,10 @@ impl Probe {
     /// Waits until each of `wanted` has seen a new number after `since`.
     pub(crate) async fn resumes(&self, wanted: &[&str], since: Instant) -> Outcome {
         let what = format!("the {} probe's {wanted:?} go on", self.language);
-        eventually(&what, HEALS * slowdown(), || async {
+        eventually(&what, RECOVERY_TIMEOUT * slowdown(), || async {
             let roles = lock(&self.roles);
-            let goes_on = |role: &&str| roles.get(*role).is_some_and(|role| role.last > Some(since));
-            Ok(wanted.iter().all(goes_on).then_some(()))
+            let makes_progress = |role: &&str| roles.get(*role).is_some_and(|role| role.last > Some(since));
+            Ok(wanted.iter().all(makes_progress).then_some(()))
         })
         .await
     }

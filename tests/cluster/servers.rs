@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::environment::clocks::Clocks;
 use crate::environment::disks::Disks;
-use crate::environment::network::{Place, Way, can_cut};
+use crate::environment::network::{Direction, Namespace, can_cut};
 use crate::environment::production::{self, HASH, PASSWORD, Production, answer_timeout, slowdown};
 
 /// A start may take this long.
@@ -24,7 +24,7 @@ const LINES_SHOWN: usize = 40;
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    pub(crate) place: Place,
+    pub(crate) place: Namespace,
     client: u16,
     monitor: u16,
     cluster: u16,
@@ -47,12 +47,12 @@ pub(crate) struct Cluster {
     pub(crate) disks: Disks,
     pub(crate) clocks: Option<Clocks>,
     pub(crate) production: Option<Production>,
-    pub(crate) given: Given,
+    pub(crate) given: ScenarioOptions,
 }
 
 /// Options of the driver that scenarios ask for.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Given {
+pub(crate) struct ScenarioOptions {
     pub(crate) seed: u64,
     pub(crate) minutes: f64,
     pub(crate) streams: usize,
@@ -71,7 +71,7 @@ impl Cluster {
             disks: Disks::default(),
             clocks: None,
             production: None,
-            given: Given::default(),
+            given: ScenarioOptions::default(),
         };
         if keep {
             cluster.kept = cluster.folder.take().ok_or("no folder")?.keep();
@@ -89,7 +89,7 @@ impl Cluster {
     /// Adds a server without starting it.
     pub(crate) fn add(&mut self) -> Outcome<usize> {
         let n = self.nodes.len() + 1;
-        let place = Place::new(n)?;
+        let place = Namespace::new(n)?;
         let (client, monitor, cluster) = if can_cut() {
             (4222, 8222, 6222)
         } else {
@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     /// Whether `build` would start with the configuration of a server.
-    pub(crate) fn suits(&self, n: usize, build: &Path) -> Outcome<bool> {
+    pub(crate) fn accepts_config(&self, n: usize, build: &Path) -> Outcome<bool> {
         let file = self.nodes[n].folder.join("tried.conf");
         std::fs::write(&file, self.configuration(n)?)?;
         let tried = std::process::Command::new(build)
@@ -170,8 +170,8 @@ impl Cluster {
     }
 
     /// Whether a server's log has `text`.
-    pub(crate) fn has_said(&self, n: usize, text: &str) -> Outcome<bool> {
-        Ok(self.said_since(n, 0)?.contains(text))
+    pub(crate) fn log_contains(&self, n: usize, text: &str) -> Outcome<bool> {
+        Ok(self.log_since(n, 0)?.contains(text))
     }
 
     /// Length of a server's log.
@@ -182,7 +182,7 @@ impl Cluster {
     }
 
     /// A server's log from byte `from` on.
-    pub(crate) fn said_since(&self, n: usize, from: usize) -> Outcome<String> {
+    pub(crate) fn log_since(&self, n: usize, from: usize) -> Outcome<String> {
         let log = std::fs::read(self.nodes[n].folder.join("log"))?;
         Ok(String::from_utf8_lossy(log.get(from..).unwrap_or_default()).into_owned())
     }
@@ -256,14 +256,14 @@ impl Cluster {
     }
 
     /// Partitions a server from its peers in one or both directions, or heals the partition. Clients still reach it.
-    pub(crate) fn cut(&self, n: usize, way: Way, is_cut: bool) -> Outcome {
+    pub(crate) fn cut(&self, n: usize, way: Direction, is_cut: bool) -> Outcome {
         let here = &self.nodes[n].place;
         for (other, node) in self.nodes.iter().enumerate() {
             if other != n {
-                if way != Way::In {
+                if way != Direction::In {
                     here.cut(&node.place, is_cut)?;
                 }
-                if way != Way::Out {
+                if way != Direction::Out {
                     node.place.cut(here, is_cut)?;
                 }
             }

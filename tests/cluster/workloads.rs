@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::check::HEALS;
+use crate::check::RECOVERY_TIMEOUT;
 use crate::operator::succeed;
 use crate::servers::Cluster;
 
@@ -128,7 +128,7 @@ impl Workloads {
 
     pub(crate) async fn end(mut self, cluster: &Cluster) -> Outcome<String> {
         self.is_over.store(true, Ordering::Relaxed);
-        let count = timeout(HEALS, self.publisher.join_next())
+        let count = timeout(RECOVERY_TIMEOUT, self.publisher.join_next())
             .await?
             .ok_or("no publisher")??;
         for ((stream, name), received) in CONSUMERS.iter().zip(&self.received) {
@@ -142,7 +142,7 @@ impl Workloads {
             };
             eventually(
                 &format!("{stream} > {name} has got all {count} messages"),
-                HEALS,
+                RECOVERY_TIMEOUT,
                 || async { Ok(has_all().then_some(())) },
             )
             .await?;
@@ -152,7 +152,7 @@ impl Workloads {
             let left = if retention == "limits" { count } else { 0 };
             eventually(
                 &format!("{name} has taken {count} messages, and keeps {left}"),
-                HEALS,
+                RECOVERY_TIMEOUT,
                 || async {
                     let state =
                         succeed(&js, &format!("STREAM.INFO.{name}"), &json!({})).await?["state"].take();

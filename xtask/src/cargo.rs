@@ -13,7 +13,7 @@ use crate::report::say;
 use crate::workspace::Workspace;
 
 /// The manifest of the one package outside the workspace.
-const APART: &str = "tests/clients/rust/Cargo.toml";
+const STANDALONE_MANIFEST: &str = "tests/clients/rust/Cargo.toml";
 
 /// `cargo fmt` over all packages, changing nothing.
 pub(crate) fn fmt(workspace: &Workspace) -> Result<Outcome> {
@@ -21,7 +21,10 @@ pub(crate) fn fmt(workspace: &Workspace) -> Result<Outcome> {
     if !members.is_success() {
         return Ok(members);
     }
-    cargo(workspace, &["fmt", "--check", "--manifest-path", APART])
+    cargo(
+        workspace,
+        &["fmt", "--check", "--manifest-path", STANDALONE_MANIFEST],
+    )
 }
 
 /// Lints each published crate alone, as its users build it, so that no feature of one hides a fault of another. This checks most
@@ -63,14 +66,14 @@ pub(crate) fn clippy(workspace: &Workspace) -> Result<Outcome> {
         "-q",
         "--lib",
         "--manifest-path",
-        APART,
+        STANDALONE_MANIFEST,
         "--",
         "-D",
         "warnings",
     ];
-    let mut apart = child::command(workspace, "cargo", &arguments);
-    apart.env("CARGO_TARGET_DIR", workspace.target());
-    Ok(Outcome::of_step(child::run(&mut apart)?))
+    let mut standalone = child::command(workspace, "cargo", &arguments);
+    standalone.env("CARGO_TARGET_DIR", workspace.target());
+    Ok(Outcome::of_step(child::run(&mut standalone)?))
 }
 
 /// The server under test: `NATTERJACK_SERVER`, or a build of this checkout.
@@ -141,7 +144,7 @@ pub(crate) fn counted_watched(command: &mut Command, mut watch: impl FnMut(&str)
         if line.starts_with("test result:") {
             sum.add_line(line);
         }
-        if failures.is_one(line) {
+        if failures.is_failure(line) {
             sum.note(line);
         }
     })?;

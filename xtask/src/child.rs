@@ -11,7 +11,7 @@ use crate::report::say;
 use crate::workspace::Workspace;
 
 /// Attempts to fetch from a registry.
-const TRIES: usize = 3;
+const FETCH_ATTEMPTS: usize = 3;
 
 /// A command in the workspace's root, without the colours and backtraces that only make logs long.
 pub(crate) fn command(workspace: &Workspace, program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
@@ -46,7 +46,7 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 
 /// Runs a command that fetches packages, and retries it, since registries fail now and then.
 pub(crate) fn fetch(command: &mut Command) -> Result<bool> {
-    for _ in 1..TRIES {
+    for _ in 1..FETCH_ATTEMPTS {
         if run(command)? {
             return Ok(true);
         }
@@ -54,8 +54,8 @@ pub(crate) fn fetch(command: &mut Command) -> Result<bool> {
     run(command)
 }
 
-/// Runs `command`, echoes its standard output, and passes each line to `look`.
-pub(crate) fn run_watched(command: &mut Command, mut look: impl FnMut(&str)) -> Result<bool> {
+/// Runs `command`, echoes its standard output, and passes each line to `on_line`.
+pub(crate) fn run_watched(command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<bool> {
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
@@ -64,7 +64,7 @@ pub(crate) fn run_watched(command: &mut Command, mut look: impl FnMut(&str)) -> 
     for line in BufReader::new(output).split(b'\n') {
         let line = line?;
         let line = String::from_utf8_lossy(&line);
-        look(&line);
+        on_line(&line);
         say(line);
     }
     Ok(child.wait()?.success())

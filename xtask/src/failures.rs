@@ -13,7 +13,7 @@ pub(crate) struct Failures {
 
 impl Failures {
     /// Whether the next line of the output belongs to a failure.
-    pub(crate) fn is_one(&mut self, line: &str) -> bool {
+    pub(crate) fn is_failure(&mut self, line: &str) -> bool {
         let begins = line.starts_with("---- ") && line.ends_with(" stdout ----");
         let ends = line == "failures:" || line.starts_with("test result:");
         self.shown = begins || (self.shown && !ends);
@@ -35,7 +35,7 @@ mod tests {
     fn a_failed_test_and_what_it_printed() {
         let output = "test good ... ok\ntest bad ... FAILED\n\nfailures:\n\n---- bad stdout ----\nleft: 1\n\nfailures:\n    bad\n\ntest result: FAILED. 1 passed";
         let mut failures = Failures::default();
-        let kept: Vec<&str> = output.lines().filter(|line| failures.is_one(line)).collect();
+        let kept: Vec<&str> = output.lines().filter(|line| failures.is_failure(line)).collect();
         assert_eq!(
             kept,
             ["test bad ... FAILED", "---- bad stdout ----", "left: 1", ""]
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn failures_of_programs_are_found() {
         let mut failures = Failures::default();
-        assert!(failures.is_one("FAILED put: no answer"));
-        assert!(!failures.is_one("ok put"));
+        assert!(failures.is_failure("FAILED put: no answer"));
+        assert!(!failures.is_failure("ok put"));
     }
 }

@@ -31,11 +31,11 @@ use crate::workspace::Workspace;
 #[command(bin_name = "cargo xtask")]
 struct Arguments {
     #[command(subcommand)]
-    command: Chore,
+    command: Task,
 }
 
 #[derive(Debug, Subcommand)]
-enum Chore {
+enum Task {
     /// Check the house rules that no other tool checks
     Tidy,
     /// Formatting of every package
@@ -85,24 +85,24 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(chore: &Chore) -> anyhow::Result<Outcome> {
+fn run(task: &Task) -> anyhow::Result<Outcome> {
     let workspace = Workspace::find()?;
-    let mut outcome = match chore {
-        Chore::Tidy => tidy::run(&workspace)?,
-        Chore::Fmt => cargo::fmt(&workspace)?,
-        Chore::Clippy { alone: false } => cargo::clippy(&workspace)?,
-        Chore::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
-        Chore::Deny => deny::run(&workspace)?,
-        Chore::Unit(arguments) => suite::run(&workspace, arguments)?,
-        Chore::Clients(arguments) => clients::run(&workspace, arguments)?,
-        Chore::Conformance(arguments) => conformance::run(&workspace, arguments)?,
-        Chore::Bench(arguments) => bench::bench(&workspace, arguments)?,
-        Chore::Codegen { check } => codegen::run(&workspace, *check)?,
-        Chore::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
-        Chore::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
-        Chore::Dist => dist::run_all(&workspace)?,
-        Chore::Test => return Ok(checks::test(&workspace)),
-        Chore::Verify => return Ok(checks::verify(&workspace)),
+    let mut outcome = match task {
+        Task::Tidy => tidy::run(&workspace)?,
+        Task::Fmt => cargo::fmt(&workspace)?,
+        Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
+        Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
+        Task::Deny => deny::run(&workspace)?,
+        Task::Unit(arguments) => suite::run(&workspace, arguments)?,
+        Task::Clients(arguments) => clients::run(&workspace, arguments)?,
+        Task::Conformance(arguments) => conformance::run(&workspace, arguments)?,
+        Task::Bench(arguments) => bench::bench(&workspace, arguments)?,
+        Task::Codegen { check } => codegen::run(&workspace, *check)?,
+        Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
+        Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
+        Task::Dist => dist::run_all(&workspace)?,
+        Task::Test => return Ok(checks::test(&workspace)),
+        Task::Verify => return Ok(checks::verify(&workspace)),
     };
     outcome.limit_second_attempts();
     if let Some(why) = &outcome.skipped {

@@ -23,7 +23,7 @@ pub(crate) fn run_seeds(workspace: &Workspace, arguments: &Arguments) -> Result<
     if arguments.given.is_empty() {
         return counted(&mut in_background(workspace)?);
     }
-    build_with_mistakes(workspace)?;
+    build_with_mutants(workspace)?;
     let program = workspace.target().join("sim/natterjack-sim");
     counted(command(workspace, program, &[]).args(&arguments.given))
 }
@@ -37,7 +37,7 @@ pub(crate) fn in_background(workspace: &Workspace) -> Result<Command> {
 }
 
 /// Builds with optimisation and with the mutants: deliberate bugs that the simulation must find.
-fn build_with_mistakes(workspace: &Workspace) -> Result<()> {
+fn build_with_mutants(workspace: &Workspace) -> Result<()> {
     let build = ["build", "-q", "--profile", "sim", "-p", "natterjack-sim"];
     let mut build = command(workspace, "cargo", &build);
     let flags = std::env::var("RUSTFLAGS").unwrap_or_default();

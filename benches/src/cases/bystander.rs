@@ -86,12 +86,12 @@ pub(super) fn wide_stream(server: &Server, count: usize) -> Result<Sample> {
     wire.send(b"SUB inbox.> 1\r\n")?;
     let subjects: Vec<String> = (0..count).map(|n| format!("wide.{n}")).collect();
     let config = json!({"name": "WIDE", "subjects": subjects}).to_string();
-    wire.be_patient()?;
+    wire.use_long_timeout()?;
     watch(server, move || api(&mut wire, "STREAM.CREATE.WIDE", &config))
 }
 
 /// Publishes 4 MiB to `count` subscribers that never read.
-pub(super) fn deaf_subscribers(server: &Server, load: &Load, count: usize) -> Result<Sample> {
+pub(super) fn stalled_subscribers(server: &Server, load: &Load, count: usize) -> Result<Sample> {
     let mut deaf = Vec::new();
     for _ in 0..count {
         let mut wire = log_in(server.address, "plain")?;

@@ -26,7 +26,7 @@ const DEPTH: usize = 64;
 /// Messages in the stream that is consumed.
 const STORED: u64 = 200_000;
 /// Messages in flight to a consumer.
-const ON_THE_WAY: usize = 500;
+const IN_FLIGHT: usize = 500;
 
 fn ours(server: &Server) -> Result<(Runtime, Client)> {
     let runtime = Runtime::new()?;
@@ -156,7 +156,7 @@ pub(super) fn consume_ours(server: &Server, _load: &Load) -> Result<Sample> {
     let (runtime, client) = ours(server)?;
     let js = runtime.block_on(fill(client))?;
     let options = ConsumeOptions {
-        max_messages: ON_THE_WAY,
+        max_messages: IN_FLIGHT,
         ..ConsumeOptions::default()
     };
     let meter = Meter::start(server);
@@ -183,7 +183,7 @@ pub(super) fn consume_theirs(server: &Server, _load: &Load) -> Result<Sample> {
             js.get_consumer_from_stream("C", "CLIENT").await?;
         let mut messages = consumer
             .stream()
-            .max_messages_per_batch(ON_THE_WAY)
+            .max_messages_per_batch(IN_FLIGHT)
             .messages()
             .await?;
         for _ in 0..STORED {

@@ -67,7 +67,7 @@ struct Tally {
 /// Reads until the receivers together have all messages.
 fn receiver(mut wire: Wire, tally: Arc<Tally>) -> JoinHandle<Result<()>> {
     std::thread::spawn(move || {
-        wire.hurry()?;
+        wire.use_short_timeout()?;
         let mut last = Instant::now();
         loop {
             let n = wire.take()?;
@@ -143,7 +143,7 @@ pub(super) fn fan_out_from(server: &Server, other: &Server, load: &Load, size: u
     let mut wires = subscribers(other, 1, "SUB bench.one 1\r\nSUB bench.known 2\r\n")?;
     let mut probe = Wire::connect(server.address)?;
     let since = Instant::now();
-    wires[0].hurry()?;
+    wires[0].use_short_timeout()?;
     // The subscription takes a moment to reach the other server.
     while wires[0].take()? == 0 {
         probe.send(b"PUB bench.known 0\r\n\r\n")?;

@@ -101,14 +101,14 @@ impl Link {
         Ok(())
     }
 
-    /// Reads once, and shows `look` what came without frames around it.
-    fn take(&mut self, mut look: impl FnMut(&[u8])) -> Result<()> {
+    /// Reads once, and shows `on_message` what came without frames around it.
+    fn take(&mut self, mut on_message: impl FnMut(&[u8])) -> Result<()> {
         let n = self.stream.read(&mut self.buffer)?;
         if n == 0 {
             bail!("the server closed the connection");
         }
         let Some(frames) = &mut self.frames else {
-            look(&self.buffer[..n]);
+            on_message(&self.buffer[..n]);
             return Ok(());
         };
         let mut at = 0;
@@ -116,7 +116,7 @@ impl Link {
             let step = frames.step(&mut self.buffer[at..n])?;
             at += step.used;
             if let Event::Data { len, .. } = step.event {
-                look(&self.buffer[at - len..at]);
+                on_message(&self.buffer[at - len..at]);
             }
         }
         Ok(())

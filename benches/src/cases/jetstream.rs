@@ -11,7 +11,7 @@ use crate::server::Server;
 use crate::wire::Wire;
 
 /// Time allowed until the servers of a cluster know each other.
-const PEERS_WITHIN: Duration = Duration::from_secs(20);
+const PEERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Messages a pull asks for.
 const PULL: usize = 500;
 /// Messages a pull case reads.
@@ -44,7 +44,7 @@ pub(super) fn with_stream(server: &Server, more: &str) -> Result<Wire> {
     loop {
         match api(&mut wire, "STREAM.CREATE.BENCH", &config) {
             // Servers of a new cluster may not know all others yet.
-            Err(_) if server.is_clustered() && since.elapsed() < PEERS_WITHIN => {
+            Err(_) if server.is_clustered() && since.elapsed() < PEERS_TIMEOUT => {
                 std::thread::sleep(Duration::from_millis(100));
             }
             made => return made.map(|()| wire),

@@ -227,7 +227,7 @@ pub const CASES: &[Case] = &[
         bystander::wide_stream(s, 30_000)
     }),
     watched("bystander/deaf/500", |s, l| {
-        bystander::deaf_subscribers(s, l, 500)
+        bystander::stalled_subscribers(s, l, 500)
     }),
     watched("bystander/half_open/clients", |s, l| {
         bystander::half_open(s, l, Port::Clients)

@@ -53,7 +53,7 @@ impl Clocks {
 
 impl Cluster {
     /// Gives each server a clock of its own. Servers must not run yet.
-    pub(crate) fn own_clocks(&mut self) -> Outcome {
+    pub(crate) fn shift_clocks(&mut self) -> Outcome {
         self.clocks = Some(Clocks::new(self.folder(), self.nodes.len())?);
         Ok(())
     }

@@ -12,7 +12,7 @@ const INSIDE: &str = "NATTERJACK_CLUSTER_TEST_INSIDE";
 
 /// Re-executes this program in new network and mount namespaces. Returns a status only if that fails.
 pub(crate) fn enter() -> Option<ExitCode> {
-    if std::env::var_os(INSIDE).is_some() || !may() {
+    if std::env::var_os(INSIDE).is_some() || !may_create_namespaces() {
         return None;
     }
     let program = std::env::current_exe().ok()?;
@@ -27,7 +27,7 @@ pub(crate) fn enter() -> Option<ExitCode> {
 }
 
 /// Whether this process may create namespaces and veth pairs.
-fn may() -> bool {
+fn may_create_namespaces() -> bool {
     let script = "ip link set lo up && ip link add v0 type veth peer name v1";
     let tried = Command::new("unshare")
         .args(["-mn", "sh", "-c", script])
@@ -43,7 +43,7 @@ pub(crate) fn can_cut() -> bool {
 
 /// The direction in which packets between a server and its peers are dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Direction {
     /// Packets that it sends.
     Out,
     /// Packets that are sent to it.
@@ -60,7 +60,7 @@ const SLOW: &str = "tbf rate 400kbit burst 4kb latency 1s";
 
 /// The network namespace and address of one server.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Namespace {
     /// Where it listens.
     pub(crate) ip: Ipv4Addr,
     /// An idle process that keeps the namespace alive.
@@ -82,7 +82,7 @@ pub(crate) fn sh(script: &str) -> Outcome {
     Err(format!("{script}: {}", String::from_utf8_lossy(&done.stderr).trim()).into())
 }
 
-impl Place {
+impl Namespace {
     pub(crate) fn new(n: usize) -> Outcome<Self> {
         if !can_cut() {
             return Ok(Self {
@@ -142,7 +142,7 @@ impl Place {
     }
 }
 
-impl Place {
+impl Namespace {
     /// Slows this server's link in both directions, or restores it.
     pub(crate) fn slow(&self, is_slow: bool) -> Outcome {
         let holder = self.holder.as_ref().ok_or("links are slow only for root")?;
@@ -166,7 +166,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Namespace {
     fn drop(&mut self) {
         if let Some(holder) = &mut self.holder {
             drop(holder.stdin.take());

@@ -4,7 +4,7 @@ use natterjack_tests::{Outcome, eventually};
 
 use crate::check::{leader, placement, settled};
 use crate::environment::network::can_cut;
-use crate::faults::{Fault, RESUMES};
+use crate::faults::{Fault, RESUME_TIMEOUT};
 use crate::load::Load;
 use crate::scenarios::{ROOT, finish};
 use crate::servers::{Cluster, context};
@@ -22,12 +22,12 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     let (js, begin) = (context(client.clone()), std::time::Instant::now());
     Fault::Slow.begin(cluster, slow).await?;
     // Every server receives each API request.
-    let flood = eventually("another leader", RESUMES, || async {
+    let flood = eventually("another leader", RESUME_TIMEOUT, || async {
         let body = vec![b' '; 2000];
         client.publish("$JS.API.STREAM.NAMES", body.into()).await?;
         Ok(None::<()>)
     });
-    let moved = eventually("another leader", RESUMES, || async {
+    let moved = eventually("another leader", RESUME_TIMEOUT, || async {
         let section = placement(&js).await.unwrap_or_default();
         let leader = section["leader"].as_str();
         Ok(leader.filter(|name| *name != cluster.nodes[slow].name).map(drop))
@@ -37,7 +37,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
         moved = moved => moved?,
     }
     let seconds = begin.elapsed().as_secs_f64();
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     Fault::Slow.end(cluster, slow).await?;
     let told = finish(cluster, load, 3).await?;
     Ok(format!("another leader after {seconds:.1} s; {told}"))

@@ -4,9 +4,9 @@ use natterjack_tests::patient::until_accepted;
 use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
-use crate::check::{HEALS, api};
+use crate::check::{RECOVERY_TIMEOUT, api};
 use crate::environment::network::can_cut;
-use crate::faults::{Fault, RESUMES};
+use crate::faults::{Fault, RESUME_TIMEOUT};
 use crate::load::{CONSUMER, Load, STREAM};
 use crate::scenarios::finish;
 use crate::servers::{Cluster, timed};
@@ -18,7 +18,7 @@ const GROUP_REPLICAS: usize = 3;
 async fn info(cluster: &Cluster) -> Outcome<Value> {
     let js = cluster.jetstream().await?;
     let call = format!("CONSUMER.INFO.{STREAM}.{CONSUMER}");
-    eventually("the consumer has a leader", HEALS, || async {
+    eventually("the consumer has a leader", RECOVERY_TIMEOUT, || async {
         let info = api(&js, &call, &json!({})).await.unwrap_or_default();
         Ok(info["cluster"]["leader"].is_string().then_some(info))
     })
@@ -44,7 +44,7 @@ async fn set_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
 
 /// The server other than `lost` whose member leads the consumer's group.
 async fn leader(cluster: &Cluster, lost: Option<usize>) -> Outcome<usize> {
-    eventually("the consumer's group has a leader", HEALS, || async {
+    eventually("the consumer's group has a leader", RECOVERY_TIMEOUT, || async {
         for n in (0..cluster.nodes.len()).filter(|n| Some(*n) != lost) {
             let page = cluster.nodes[n].page("/raftz?acc=$G").await.unwrap_or_default();
             let mut groups = page["$G"].as_object().into_iter().flatten();
@@ -71,7 +71,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     set_replicas(cluster, GROUP_REPLICAS).await?;
     let mut gaps = Vec::new();
     for fault in faults {
-        load.consumes(RESUMES).await?;
+        load.consumes(RESUME_TIMEOUT).await?;
         let n = leader(cluster, None).await?;
         fault.begin(cluster, n).await?;
         let (_, gap) = timed(leader(cluster, Some(n))).await?;
@@ -79,7 +79,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
         fault.confirm(cluster, n).await?;
         // The client of the consumer may be cut off with its server.
         if fault != Fault::Cut {
-            load.consumes(RESUMES).await?;
+            load.consumes(RESUME_TIMEOUT).await?;
         }
         fault.end(cluster, n).await?;
     }

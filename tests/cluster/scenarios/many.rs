@@ -16,9 +16,9 @@ const AT_ONCE: usize = 64;
 /// Consumers of each stream.
 const CONSUMERS: usize = 10;
 /// Time allowed for creating them.
-const MADE: Duration = Duration::from_secs(1200);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(1200);
 /// All streams are served again within this time, or the scenario fails.
-const SERVED: Duration = Duration::from_secs(120);
+const AVAILABLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause before a refused message is published again, as in nats.go.
 const RETRY: Duration = Duration::from_millis(250);
 /// Time after the last message until streams are idle: they copy it to a segment, and their heartbeats end.
@@ -35,7 +35,7 @@ async fn make_one(js: &Context, n: usize, consumers: usize) -> Outcome {
     let config = json!({ "name": name, "subjects": [format!("m.{n}")], "num_replicas": 3,
                          "retention": "limits", "storage": "file", "discard": "old", "max_consumers": -1,
                          "max_msgs": -1, "max_bytes": -1, "max_age": 0 });
-    eventually(&format!("{name} is made"), SERVED, || async {
+    eventually(&format!("{name} is made"), AVAILABLE_TIMEOUT, || async {
         let made = api(js, &format!("STREAM.CREATE.{name}"), &config).await;
         Ok(made.is_ok_and(|made| made["config"].is_object()).then_some(()))
     })
@@ -44,10 +44,14 @@ async fn make_one(js: &Context, n: usize, consumers: usize) -> Outcome {
         let durable = format!("c{consumer}");
         let body =
             json!({ "stream_name": name, "config": { "durable_name": durable, "ack_policy": "explicit" } });
-        eventually(&format!("{durable} of {name} is made"), SERVED, || async {
-            let made = api(js, &format!("CONSUMER.DURABLE.CREATE.{name}.{durable}"), &body).await;
-            Ok(made.is_ok_and(|made| made["config"].is_object()).then_some(()))
-        })
+        eventually(
+            &format!("{durable} of {name} is made"),
+            AVAILABLE_TIMEOUT,
+            || async {
+                let made = api(js, &format!("CONSUMER.DURABLE.CREATE.{name}.{durable}"), &body).await;
+                Ok(made.is_ok_and(|made| made["config"].is_object()).then_some(()))
+            },
+        )
         .await?;
     }
     Ok(())
@@ -59,7 +63,10 @@ async fn make(cluster: &Cluster, streams: usize, consumers: usize) -> Outcome<f6
         .map(|n| make_one(&js, n, consumers))
         .buffer_unordered(AT_ONCE)
         .collect::<Vec<_>>();
-    let (made, took) = timed(within("all streams are made", MADE, async { Ok(all.await) })).await?;
+    let (made, took) = timed(within("all streams are made", CREATE_TIMEOUT, async {
+        Ok(all.await)
+    }))
+    .await?;
     made.into_iter().collect::<Outcome<Vec<()>>>()?;
     Ok(took)
 }
@@ -70,7 +77,7 @@ async fn all_serve(cluster: &Cluster, streams: usize) -> Outcome<f64> {
     let one = |n: usize| {
         let js = &js;
         async move {
-            eventually(&format!("M{n} takes a message"), SERVED, || async {
+            eventually(&format!("M{n} takes a message"), AVAILABLE_TIMEOUT, || async {
                 let sent = js.publish(format!("m.{n}"), "one".into()).await;
                 if let Ok(ack) = sent
                     && ack.await.is_ok()

@@ -16,10 +16,10 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use self::pauses::{Change, Pauses};
-use crate::check::{HEALS, api, check, leader, placement, settled};
+use crate::check::{RECOVERY_TIMEOUT, api, check, leader, placement, settled};
 use crate::damage as harm;
 use crate::environment::network::can_cut;
-use crate::faults::{Fault, RESUMES, suffer};
+use crate::faults::{Fault, RESUME_TIMEOUT, inject};
 use crate::load::{Load, STREAM, create};
 use crate::registers::Registers;
 use crate::servers::{Cluster, timed};
@@ -47,37 +47,37 @@ pub(crate) const ALL: &[Scenario] = &[
         name: "leader-kill",
         about: "the stream's leader is killed and comes back",
         is_selected: true,
-        run: |c| Box::pin(leader_suffers(c, Fault::Kill)),
+        run: |c| Box::pin(leader_fault(c, Fault::Kill)),
     },
     Scenario {
         name: "leader-pause",
         about: "the leader's process stands still, then goes on",
         is_selected: true,
-        run: |c| Box::pin(leader_suffers(c, Fault::Pause)),
+        run: |c| Box::pin(leader_fault(c, Fault::Pause)),
     },
     Scenario {
         name: "leader-cut",
         about: "the leader reaches no other server, but its clients",
         is_selected: true,
-        run: |c| Box::pin(leader_suffers(c, Fault::Cut)),
+        run: |c| Box::pin(leader_fault(c, Fault::Cut)),
     },
     Scenario {
         name: "leader-deaf",
         about: "the leader does not hear the others, which hear it",
         is_selected: false,
-        run: |c| Box::pin(leader_suffers(c, Fault::Deaf)),
+        run: |c| Box::pin(leader_fault(c, Fault::Deaf)),
     },
     Scenario {
         name: "leader-mute",
         about: "the others do not hear the leader, which hears them",
         is_selected: false,
-        run: |c| Box::pin(leader_suffers(c, Fault::Mute)),
+        run: |c| Box::pin(leader_fault(c, Fault::Mute)),
     },
     Scenario {
         name: "leader-slow",
         about: "all the leader says and hears comes late",
         is_selected: false,
-        run: |c| Box::pin(leader_suffers(c, Fault::Slow)),
+        run: |c| Box::pin(leader_fault(c, Fault::Slow)),
     },
     Scenario {
         name: "leader-congested",
@@ -89,13 +89,13 @@ pub(crate) const ALL: &[Scenario] = &[
         name: "leader-power",
         about: "the leader loses its power, and what was not forced to its disk",
         is_selected: false,
-        run: |c| Box::pin(leader_suffers(c, Fault::Power)),
+        run: |c| Box::pin(leader_fault(c, Fault::Power)),
     },
     Scenario {
         name: "leader-clock",
         about: "the leader's clock jumps forward by an hour, and back",
         is_selected: false,
-        run: |c| Box::pin(leader_suffers(c, Fault::Clock(3600))),
+        run: |c| Box::pin(leader_fault(c, Fault::Clock(3600))),
     },
     Scenario {
         name: "all-power",
@@ -250,7 +250,7 @@ const REPORTS_SHOWN: usize = 8;
 pub(crate) const ROOT: &str = "left out: it takes root";
 
 pub(crate) async fn finish(cluster: &Cluster, load: Load, replicas: usize) -> Outcome<String> {
-    let told = load.end(HEALS).await?;
+    let told = load.end(RECOVERY_TIMEOUT).await?;
     check(cluster, &told, replicas).await
 }
 
@@ -267,7 +267,7 @@ async fn form(cluster: &mut Cluster) -> Outcome<String> {
     Ok(format!("first stream after {ready:.1} s; {told}"))
 }
 
-async fn leader_suffers(cluster: &mut Cluster, fault: Fault) -> Outcome<String> {
+async fn leader_fault(cluster: &mut Cluster, fault: Fault) -> Outcome<String> {
     let needs_root = matches!(
         fault,
         Fault::Cut | Fault::Deaf | Fault::Mute | Fault::Slow | Fault::Power
@@ -277,7 +277,7 @@ async fn leader_suffers(cluster: &mut Cluster, fault: Fault) -> Outcome<String> 
     }
     match fault {
         Fault::Power => cluster.power_disks()?,
-        Fault::Clock(_) => cluster.own_clocks()?,
+        Fault::Clock(_) => cluster.shift_clocks()?,
         _ => {}
     }
     cluster.start_all().await?;
@@ -286,7 +286,7 @@ async fn leader_suffers(cluster: &mut Cluster, fault: Fault) -> Outcome<String> 
     for _ in 0..2 {
         settled(cluster, 3).await?;
         let n = leader(cluster).await?;
-        pauses.suffer(cluster, &load, fault, n).await?;
+        pauses.inject(cluster, &load, fault, n).await?;
     }
     let told = finish(cluster, load, 3).await?;
     Ok(format!("{pauses}; {told}"))
@@ -298,7 +298,7 @@ async fn rolling_restart(cluster: &mut Cluster) -> Outcome<String> {
     let mut pauses = Pauses::default();
     for n in 0..cluster.nodes.len() {
         settled(cluster, 3).await?;
-        pauses.suffer(cluster, &load, Fault::Stop, n).await?;
+        pauses.inject(cluster, &load, Fault::Stop, n).await?;
     }
     let told = finish(cluster, load, 3).await?;
     Ok(format!("{pauses}; {told}"))
@@ -312,7 +312,7 @@ async fn all_killed(cluster: &mut Cluster) -> Outcome<String> {
     }
     let (_, back) = timed(async {
         cluster.start_all().await?;
-        load.goes_on(HEALS).await
+        load.makes_progress(RECOVERY_TIMEOUT).await
     })
     .await?;
     let told = finish(cluster, load, 3).await?;
@@ -332,7 +332,7 @@ async fn all_power(cluster: &mut Cluster) -> Outcome<String> {
         cluster.cut_power(&all)?;
         let (_, back) = timed(async {
             cluster.start_all().await?;
-            load.goes_on(HEALS).await
+            load.makes_progress(RECOVERY_TIMEOUT).await
         })
         .await?;
         times.push(format!("{back:.1}"));
@@ -356,12 +356,12 @@ async fn pause_power(cluster: &mut Cluster) -> Outcome<String> {
     let first = leader(cluster).await?;
     let (paused, dark) = ((first + 1) % 3, (first + 2) % 3);
     cluster.signal(paused, Signal::STOP)?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     cluster.cut_power(&[dark])?;
     cluster.signal(first, Signal::STOP)?;
     cluster.signal(paused, Signal::CONT)?;
     cluster.start(dark)?;
-    load.goes_on(HEALS).await?;
+    load.makes_progress(RECOVERY_TIMEOUT).await?;
     cluster.signal(first, Signal::CONT)?;
     let told = finish(cluster, load, 3).await?;
     Ok(format!("the others went on; {told}"))
@@ -374,7 +374,7 @@ pub(crate) async fn fill(cluster: &Cluster) -> Outcome {
         let mut body = format!("bulk-{n}-").into_bytes();
         // Random bytes, so that damage anywhere in a file is detectable.
         body.extend((0..BULK_BYTES).map(|at| (at * 31 + n * 7 + at / 251).to_le_bytes()[0] | 1));
-        eventually("a large message is stored", RESUMES, || async {
+        eventually("a large message is stored", RESUME_TIMEOUT, || async {
             let id = format!("bulk-{n}");
             let message = async_nats::jetstream::message::PublishMessage::build()
                 .message_id(id)
@@ -396,7 +396,7 @@ async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
     let load = Load::begin(cluster, 3).await?;
     settled(cluster, 3).await?;
     cluster.keep_old().await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     finish(cluster, load, 3).await?;
     let (mut done, mut failed) = (0, Vec::new());
     for (n, (how, files)) in harm::ALL.iter().take(kinds).enumerate() {
@@ -404,12 +404,12 @@ async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
         settled(cluster, 3).await?;
         let n = (leader(cluster).await? + n) % cluster.nodes.len();
         let since = cluster.log_len(n)?;
-        let outcome = match suffer(cluster, &load, Fault::Damage(*how, *files), n).await {
+        let outcome = match inject(cluster, &load, Fault::Damage(*how, *files), n).await {
             Ok(_) => finish(cluster, load, 3).await,
             // The server may be down, so that later kinds would only hide this error.
             Err(error) => return Err(format!("{how:?} of {files:?}: {error}").into()),
         };
-        let said = cluster.said_since(n, since)?;
+        let said = cluster.log_since(n, since)?;
         let told = said
             .lines()
             .filter(|line| !line.contains("Healthcheck") && REPORTS.iter().any(|r| line.contains(r)));
@@ -432,7 +432,7 @@ async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
 /// Servers verify all messages only once a day.
 async fn silent_damage(cluster: &mut Cluster) -> Outcome<String> {
     const DAY: i64 = 25 * 3600;
-    cluster.own_clocks()?;
+    cluster.shift_clocks()?;
     cluster.start_all().await?;
     create(&cluster.jetstream().await?, 3).await?;
     fill(cluster).await?;
@@ -443,17 +443,17 @@ async fn silent_damage(cluster: &mut Cluster) -> Outcome<String> {
     for n in [first + 1, first] {
         let n = n % cluster.nodes.len();
         let since = cluster.log_len(n)?;
-        cluster.flip_under(n)?;
+        cluster.flip_while_running(n)?;
         cluster.set_clock(n, DAY)?;
-        let (_, found) = timed(eventually("the damage is found", HEALS, || async {
+        let (_, found) = timed(eventually("the damage is found", RECOVERY_TIMEOUT, || async {
             Ok(cluster
-                .said_since(n, since)?
+                .log_since(n, since)?
                 .contains("found damage")
                 .then_some(()))
         }))
         .await?;
-        let (_, healed) = timed(eventually("the damage is healed", HEALS, || async {
-            let said = cluster.said_since(n, since)?;
+        let (_, healed) = timed(eventually("the damage is healed", RECOVERY_TIMEOUT, || async {
+            let said = cluster.log_since(n, since)?;
             Ok(said.contains("JetStream is whole again").then_some(()))
         }))
         .await?;
@@ -475,7 +475,7 @@ async fn registers(cluster: &mut Cluster) -> Outcome<String> {
     for fault in faults {
         settled(cluster, 3).await?;
         let n = leader(cluster).await?;
-        suffer(cluster, &load, fault, n).await?;
+        inject(cluster, &load, fault, n).await?;
     }
     let seen = registers.end().await?;
     let told = finish(cluster, load, 3).await?;
@@ -502,18 +502,19 @@ async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
     let begin = Instant::now();
     cluster.fill_disk(n, true)?;
     // The journal's preallocated space has to be used up first.
-    eventually("the disk is full", HEALS, || async {
+    eventually("the disk is full", RECOVERY_TIMEOUT, || async {
         let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
         // nats-server reports the operating system's error text.
-        let is_full = cluster.has_said(n, "storage is full")? || cluster.has_said(n, "no space left")?;
+        let is_full =
+            cluster.log_contains(n, "storage is full")? || cluster.log_contains(n, "no space left")?;
         Ok(is_full.then_some(()))
     })
     .await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     let gap = load.longest_gap(begin);
     cluster.fill_disk(n, false)?;
     cluster.await_health(n).await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     let told = finish(cluster, load, 3).await?;
     Ok(format!("longest pause {gap:.1} s; {told}"))
 }
@@ -521,18 +522,22 @@ async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
 /// Scales the stream to `replicas`, and waits until all are current.
 pub(crate) async fn want_replicas(cluster: &Cluster, replicas: usize) -> Outcome {
     let js = cluster.jetstream().await?;
-    eventually(&format!("{replicas} replicas are asked for"), HEALS, || async {
-        let info = api(&js, &format!("STREAM.INFO.{STREAM}"), &json!({}))
-            .await
-            .unwrap_or_default();
-        let mut config = info["config"].clone();
-        if config["num_replicas"] == replicas {
-            return Ok(Some(()));
-        }
-        config["num_replicas"] = replicas.into();
-        let _asked_again = api(&js, &format!("STREAM.UPDATE.{STREAM}"), &config).await;
-        Ok(None)
-    })
+    eventually(
+        &format!("{replicas} replicas are asked for"),
+        RECOVERY_TIMEOUT,
+        || async {
+            let info = api(&js, &format!("STREAM.INFO.{STREAM}"), &json!({}))
+                .await
+                .unwrap_or_default();
+            let mut config = info["config"].clone();
+            if config["num_replicas"] == replicas {
+                return Ok(Some(()));
+            }
+            config["num_replicas"] = replicas.into();
+            let _asked_again = api(&js, &format!("STREAM.UPDATE.{STREAM}"), &config).await;
+            Ok(None)
+        },
+    )
     .await?;
     settled(cluster, replicas).await?;
     Ok(())
@@ -543,7 +548,7 @@ async fn scale(cluster: &mut Cluster) -> Outcome<String> {
     let load = Load::begin(cluster, 1).await?;
     for replicas in [3, 1] {
         want_replicas(cluster, replicas).await?;
-        load.goes_on(RESUMES).await?;
+        load.makes_progress(RESUME_TIMEOUT).await?;
     }
     finish(cluster, load, 1).await
 }
@@ -555,12 +560,12 @@ async fn replace(cluster: &mut Cluster) -> Outcome<String> {
     let n = leader(cluster).await?;
     let name = cluster.nodes[n].name.clone();
     cluster.signal(n, Signal::KILL)?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     let new = cluster.add()?;
     cluster.start(new)?;
     cluster.await_health(new).await?;
     take_off(cluster, &name, "SERVER.REMOVE", "peer").await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     finish(cluster, load, 3).await
 }
 
@@ -568,12 +573,16 @@ async fn replace(cluster: &mut Cluster) -> Outcome<String> {
 async fn take_off(cluster: &Cluster, name: &str, call: &str, field: &str) -> Outcome {
     let system = crate::servers::context(cluster.system().await?);
     let js = cluster.jetstream().await?;
-    eventually(&format!("{call} takes the stream off {name}"), HEALS, || async {
-        let _asked_again = api(&system, call, &json!({ field: name })).await;
-        let section = placement(&js).await.unwrap_or_default();
-        let is_there = section.to_string().contains(&format!("\"{name}\""));
-        Ok((!section.is_null() && !is_there).then_some(()))
-    })
+    eventually(
+        &format!("{call} takes the stream off {name}"),
+        RECOVERY_TIMEOUT,
+        || async {
+            let _asked_again = api(&system, call, &json!({ field: name })).await;
+            let section = placement(&js).await.unwrap_or_default();
+            let is_in_effect = section.to_string().contains(&format!("\"{name}\""));
+            Ok((!section.is_null() && !is_in_effect).then_some(()))
+        },
+    )
     .await
 }
 
@@ -587,7 +596,7 @@ async fn moving(cluster: &mut Cluster) -> Outcome<String> {
         settled(cluster, 3).await?;
         let n = leader(cluster).await?;
         take_off(cluster, &cluster.nodes[n].name, call, field).await?;
-        load.goes_on(RESUMES).await?;
+        load.makes_progress(RESUME_TIMEOUT).await?;
     }
     let gap = load.longest_gap(begin);
     let told = finish(cluster, load, 3).await?;

@@ -8,7 +8,7 @@ use natterjack_tests::Outcome;
 use rustix::process::Signal;
 
 use crate::environment::production::slowdown;
-use crate::faults::{Fault, suffer};
+use crate::faults::{Fault, inject};
 use crate::load::Load;
 use crate::probes::{self, Figures, LANGUAGES, Probe, ROLES};
 use crate::say;
@@ -118,7 +118,7 @@ pub(crate) struct Pauses {
 
 impl Pauses {
     /// Applies `fault` to server `n`, which leads the consumer and its stream while the client is connected to another.
-    pub(crate) async fn suffer(
+    pub(crate) async fn inject(
         &mut self,
         cluster: &mut Cluster,
         load: &Load,
@@ -133,7 +133,7 @@ impl Pauses {
                 say("left out: the consumer's pause takes Go and three servers");
             }
         }
-        let gap = suffer(cluster, load, fault, n).await?;
+        let gap = inject(cluster, load, fault, n).await?;
         self.publishers.push(format!("{gap:.1} s"));
         if let Some(probe) = probe {
             let since = after_in_flight();

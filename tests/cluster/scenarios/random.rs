@@ -6,7 +6,7 @@ use natterjack_tests::{Noise, Outcome};
 
 use crate::damage as harm;
 use crate::environment::network::can_cut;
-use crate::faults::{Fault, suffer};
+use crate::faults::{Fault, inject};
 use crate::load::Load;
 use crate::operator::{self, await_all};
 use crate::registers::Registers;
@@ -17,7 +17,7 @@ use crate::workloads::Workloads;
 /// Injects one fault after another until the time is up.
 pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     let mut kinds = vec![Fault::Kill, Fault::Stop, Fault::Pause, Fault::Clock(60)];
-    cluster.own_clocks()?;
+    cluster.shift_clocks()?;
     if can_cut() {
         cluster.power_disks()?;
         kinds.extend([Fault::Cut, Fault::Deaf, Fault::Mute, Fault::Slow, Fault::Power]);
@@ -54,7 +54,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
             // With two of three replicas damaged, repair may be impossible.
             await_all(cluster, 3, "").await?;
         }
-        match suffer(cluster, &load, fault, n).await {
+        match inject(cluster, &load, fault, n).await {
             Ok(gap) => {
                 if gap > worst {
                     crate::say(&format!("The longest pause so far: {gap:.1} s"));
@@ -62,7 +62,7 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
                 (faults, worst) = (faults + 1, worst.max(gap));
             }
             // The chosen files may be unchanged since their copy. Such a fault is not counted.
-            Err(error) if error.is::<harm::Unharmed>() => fault.end(cluster, n).await?,
+            Err(error) if error.is::<harm::Unchanged>() => fault.end(cluster, n).await?,
             Err(error) => return Err(error),
         }
     }

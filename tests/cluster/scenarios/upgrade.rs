@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use natterjack_tests::Outcome;
 use rustix::process::Signal;
 
-use crate::check::{HEALS, check, settled};
-use crate::faults::RESUMES;
+use crate::check::{RECOVERY_TIMEOUT, check, settled};
+use crate::faults::RESUME_TIMEOUT;
 use crate::load::Load;
 use crate::scenarios::want_replicas;
 use crate::servers::Cluster;
@@ -16,12 +16,12 @@ pub(crate) async fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
     let Some(from) = cluster.given.from.clone() else {
         return Ok("left out: `--from` names an earlier build".into());
     };
-    let load = if cluster.suits(0, &from)? {
+    let load = if cluster.accepts_config(0, &from)? {
         rolling(cluster, from).await?
     } else {
         alone(cluster, from).await?
     };
-    let told = load.end(HEALS).await?;
+    let told = load.end(RECOVERY_TIMEOUT).await?;
     check(cluster, &told, 3).await
 }
 
@@ -39,7 +39,7 @@ async fn rolling(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
             cluster.nodes[n].build.clone_from(&build);
             cluster.start(n)?;
             cluster.await_health(n).await?;
-            load.goes_on(RESUMES).await?;
+            load.makes_progress(RESUME_TIMEOUT).await?;
         }
     }
     Ok(load)
@@ -56,8 +56,8 @@ async fn alone(cluster: &mut Cluster, from: PathBuf) -> Outcome<Load> {
     cluster.nodes[0].is_alone = false;
     cluster.nodes[0].build = None;
     cluster.start_all().await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     want_replicas(cluster, 3).await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     Ok(load)
 }

@@ -39,10 +39,10 @@ struct Program {
     name: String,
     command: Command,
     /// Builds a command that runs only the given tests, serially, if the program supports that.
-    again: Option<Again>,
+    again: Option<Rerun>,
 }
 
-type Again = Box<dyn Fn(&[String]) -> Command + Send>;
+type Rerun = Box<dyn Fn(&[String]) -> Command + Send>;
 
 /// The programs of one language, or what is missing on this machine.
 type Prepared = Result<Vec<Program>, String>;
@@ -172,7 +172,7 @@ fn counted(command: &mut Command) -> Result<(Outcome, Vec<String>)> {
     let mut failures = Failures::default();
     let success = child::run_watched(command, |line| {
         counted |= counts.add_line(line);
-        if failures.is_one(line) {
+        if failures.is_failure(line) {
             counts.note(line);
         }
     })?;

@@ -28,7 +28,7 @@ use crate::venv;
 use crate::workspace::Workspace;
 use differences::Differences;
 use judge::{Judge, Verdicts};
-use player::{ANSWER_WITHIN, ANSWER_WITHIN_AT_LAST, Answers};
+use player::{ANSWER_TIMEOUT, Answers, SECOND_ANSWER_TIMEOUT};
 use server::Server;
 use transcript::Transcript;
 
@@ -89,7 +89,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     let mut judge = Judge::new(Differences::parse(&listed)?);
     for (transcript, pair) in transcripts.iter().zip(&pairs) {
         let mut verdicts = judge.file(transcript, pair);
-        let second = second_playing(transcript, programs, &judge, &verdicts);
+        let second = second_attempt(transcript, programs, &judge, &verdicts);
         for (number, complaints) in &second {
             judge.outcome.second_attempts += u64::from(complaints.is_empty());
             let case = &transcript.cases[*number].name;
@@ -127,9 +127,9 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
 }
 
 /// Repeats the cases that differ, alone and with longer timeouts, so that a busy machine does not decide the result.
-fn second_playing(file: &Transcript, programs: Programs<'_>, judge: &Judge, first: &Verdicts) -> Verdicts {
+fn second_attempt(file: &Transcript, programs: Programs<'_>, judge: &Judge, first: &Verdicts) -> Verdicts {
     let differs = |number: usize| first.get(&number).is_some_and(|found| !found.is_empty());
-    judge.file(file, &play_pair(file, programs, &differs, ANSWER_WITHIN_AT_LAST))
+    judge.file(file, &play_pair(file, programs, &differs, SECOND_ANSWER_TIMEOUT))
 }
 
 fn load(folder: &Path) -> Result<Vec<Transcript>> {
@@ -161,7 +161,7 @@ fn play_all(files: &[Transcript], programs: Programs<'_>, filter: Option<&str>) 
                 let name = format!("{}/{}", file.name, file.cases[number].name);
                 filter.is_none_or(|f| name.contains(f))
             };
-            let pair = play_pair(file, programs, &is_wanted, ANSWER_WITHIN);
+            let pair = play_pair(file, programs, &is_wanted, ANSWER_TIMEOUT);
             if let Ok(mut done) = done.lock() {
                 done.push((number, pair));
             }

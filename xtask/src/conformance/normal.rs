@@ -193,7 +193,7 @@ impl Names {
                 rest = &rest[first.len_utf8()..];
             }
         }
-        let out = without_asker(without_reply_tokens(out));
+        let out = without_requester(without_reply_tokens(out));
         without_word(
             without_own_identity(without_identity(without_flow_suffix(out))),
             "Nats-Pin-Id: ",
@@ -232,7 +232,7 @@ fn without_reply_tokens(text: String) -> String {
 }
 
 /// Requests to imported services carry the requester's connection id and round-trip time, which differ per process.
-fn without_asker(mut text: String) -> String {
+fn without_requester(mut text: String) -> String {
     if !text.contains("Nats-Request-Info: ") {
         return text;
     }
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_words() {
+    fn generated_words() {
         assert_eq!(
             text("$JS.ACK.S.C.1.2.3.1763709984434089123.0"),
             "$JS.ACK.S.C.1.2.3.<ns>.0"

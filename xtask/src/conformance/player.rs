@@ -16,8 +16,8 @@ use super::transcript::{Case, Header};
 use super::wire::{Connection, Frame, Message, Read1};
 
 /// Timeouts for an expected answer, at the first and the second attempt.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-pub(super) const ANSWER_WITHIN_AT_LAST: Duration = Duration::from_secs(20);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const SECOND_ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to listen for an answer that must not come.
 const QUIET: Duration = Duration::from_millis(250);
 const CONNECT: &str = r#"{"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"echo":true}"#;
@@ -31,7 +31,7 @@ pub(super) fn prepare(server: &Server, header: &Header) -> Result<()> {
     if let Some(stream) = &header.keep {
         let body = format!("{{\"name\":\"{stream}\"}}");
         let subject = format!("$JS.API.STREAM.CREATE.{stream}");
-        Player::new(server, header, String::new(), ANSWER_WITHIN_AT_LAST).api(subject, body)?;
+        Player::new(server, header, String::new(), SECOND_ANSWER_TIMEOUT).api(subject, body)?;
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ pub(super) fn play(server: &Server, header: &Header, case: &Case, within: Durati
         answers.push(std::mem::take(&mut player.said));
     }
     drop(player);
-    Player::new(server, header, String::new(), ANSWER_WITHIN_AT_LAST).remove_streams()?;
+    Player::new(server, header, String::new(), SECOND_ANSWER_TIMEOUT).remove_streams()?;
     Ok(answers)
 }
 

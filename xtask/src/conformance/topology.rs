@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use super::server::Server;
 use super::transcript::Header;
 
-const POLL_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Elections and reconnects of nats-server take several seconds.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -117,7 +117,7 @@ pub(super) fn eventually(mut holds: impl FnMut() -> Result<bool>) -> Result<bool
         if holds()? {
             return Ok(true);
         }
-        std::thread::sleep(POLL_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(false)
 }

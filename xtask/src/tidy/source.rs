@@ -18,8 +18,8 @@ const PRINTS: &[&str] = &["println!", "print!", "eprintln!", "eprint!"];
 const UNFINISHED: &[&str] = &["todo!", "unimplemented!"];
 const UNBOUNDED: &[&str] = &["unbounded_channel", "unbounded(", "unbounded::<"];
 /// The standard library's unbounded channel, which only tests may use.
-const STANDARD: &[&str] = &["mpsc::channel()", "mpsc::channel::<"];
-const POINTERS: &[&str] = &["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"];
+const STD_CHANNELS: &[&str] = &["mpsc::channel()", "mpsc::channel::<"];
+const UNSAFE_KEYWORDS: &[&str] = &["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"];
 
 /// All findings in `text`.
 pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
@@ -94,7 +94,7 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     let code = only_code(at.line);
     let found = |words: &[&'static str]| words.iter().copied().find(|w| has_start(&code, w));
     let mut add = |rule, text| findings.push(Finding::new(rule, path, number, text));
-    let standard = found(STANDARD).filter(|_| !at.is_test && at.line.contains("()"));
+    let standard = found(STD_CHANNELS).filter(|_| !at.is_test && at.line.contains("()"));
     if let Some(word) = found(UNBOUNDED).or(standard)
         && !at.before.starts_with("// unbounded: ")
         && !code.trim_start().starts_with("use ")
@@ -121,7 +121,7 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
     if let Some(word) = found(UNFINISHED) {
         add("unfinished", format!("`{word}`: not finished"));
     }
-    if found(POINTERS).is_some() && !UNSAFE.contains(&path) {
+    if found(UNSAFE_KEYWORDS).is_some() && !UNSAFE.contains(&path) {
         add("unsafe", format!("`unsafe` outside {}", UNSAFE.join(", ")));
     }
 }

@@ -121,7 +121,9 @@ fn out_of_order(messages: &BTreeMap<u64, String>) -> Option<u64> {
 pub(crate) async fn check(cluster: &Cluster, told: &Replies, replicas: usize) -> Outcome<String> {
     if let Some(clash) = told.clashes.first() {
         let count = told.clashes.len();
-        return Err(format!("{count} acknowledged messages gave their sequence to others: {clash}").into());
+        return Err(
+            format!("{count} acknowledged messages share their sequence with another: {clash}").into(),
+        );
     }
     let names = settled(cluster, replicas).await?;
     let js = cluster.jetstream().await?;
@@ -150,10 +152,10 @@ pub(crate) async fn check(cluster: &Cluster, told: &Replies, replicas: usize) ->
         let distinct: HashSet<&String> = here.values().collect();
         if distinct.len() != here.len() {
             let twice = here.len() - distinct.len();
-            return Err(format!("{name}: {twice} messages are there twice, despite their ids").into());
+            return Err(format!("{name}: {twice} messages are stored twice, despite their ids").into());
         }
         if first.as_ref().is_some_and(|first| *first != here) {
-            return Err(format!("{name} has other messages than {}", names[0]).into());
+            return Err(format!("{name} differs from {}", names[0]).into());
         }
         first.get_or_insert(here);
     }

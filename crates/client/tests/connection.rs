@@ -237,7 +237,7 @@ async fn subscriptions_survive_the_server() {
 
 #[tokio::test]
 async fn a_full_buffer_refuses() {
-    let mut server = Server::start();
+    let server = Server::start();
     let options = ConnectOptions::new().reconnect_buffer_bytes(1000);
     let client = options.connect(&server.url()).await.unwrap();
     server.stop();
@@ -254,7 +254,7 @@ async fn a_full_buffer_refuses() {
 
 #[tokio::test]
 async fn without_reconnect_the_end_is_the_end() {
-    let mut server = Server::start();
+    let server = Server::start();
     let client = ConnectOptions::new()
         .reconnect_attempts(0)
         .connect(&server.url())
@@ -298,7 +298,7 @@ async fn the_first_server_that_answers_is_taken() {
 
 #[tokio::test]
 async fn a_request_under_way_fails_with_the_connection() {
-    let mut server = Server::start();
+    let server = Server::start();
     let client = Client::connect(&server.url()).await.unwrap();
     let mut service = client.subscribe("slow").await.unwrap();
     let asked = client.clone();

@@ -114,24 +114,30 @@ async fn tls_before_the_first_word() {
 
 #[tokio::test]
 async fn websockets_plain_and_secure() {
+    websockets(Server::configured).await;
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn websockets_of_nats_server() {
+    websockets(Server::nats_server).await;
+}
+
+async fn websockets(start: fn(&str) -> Server) {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path());
     let tls = tls_block(dir.path(), "");
     for (security, scheme) in [("no_tls: true", "ws"), (tls.as_str(), "wss")] {
         let config = format!("websocket {{ listen: \"127.0.0.1:-1\", {security} }}");
-        for server in Server::peer(&config)
-            .into_iter()
-            .chain([Server::configured(&config)])
-        {
-            let url = server.url_of("websocket");
-            assert!(url.starts_with(&format!("{scheme}://")), "{url}");
-            let options = ConnectOptions::new().add_root_certificates(dir.path().join("ca.pem"));
-            let client = options.connect(&url).await.unwrap();
-            echoes(&client).await;
-            let large: Vec<u8> = (0..900_000u32).map(|n| n.to_le_bytes()[0]).collect();
-            let mut heard = client.subscribe("large").await.unwrap();
-            client.publish("large", &large).await.unwrap();
-            assert!(heard.next().await.unwrap().payload()[..] == large[..]);
-        }
+        let server = start(&config);
+        let url = server.url_of("websocket");
+        assert!(url.starts_with(&format!("{scheme}://")), "{url}");
+        let options = ConnectOptions::new().add_root_certificates(dir.path().join("ca.pem"));
+        let client = options.connect(&url).await.unwrap();
+        echoes(&client).await;
+        let large: Vec<u8> = (0..900_000u32).map(|n| n.to_le_bytes()[0]).collect();
+        let mut heard = client.subscribe("large").await.unwrap();
+        client.publish("large", &large).await.unwrap();
+        assert!(heard.next().await.unwrap().payload()[..] == large[..]);
     }
 }

@@ -1,6 +1,6 @@
 //! `natterjack_client::Server`, the helper with which users of this crate start a server in their own tests.
 
-use natterjack_client::{Server, StartError};
+use natterjack_client::server::{Server, StartError};
 
 #[tokio::test]
 async fn a_server_restarts_on_its_port_and_removes_its_files() {

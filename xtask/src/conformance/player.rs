@@ -315,6 +315,10 @@ impl<'a> Player<'a> {
 
     /// Every case begins without streams. Servers without JetStream, or with users, are left as they are.
     fn remove_streams(mut self) -> Result<()> {
+        // Without JetStream, a connection that lacks `no_responders` would wait for the whole timeout.
+        if self.header.no_jetstream && !self.header.config.contains("jetstream") {
+            return self.fence('A');
+        }
         let subject = "$JS.API.STREAM.NAMES".to_owned();
         let names = self.api(subject, String::new())?;
         let names = Json::parse(&String::from_utf8_lossy(&names));

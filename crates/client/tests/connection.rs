@@ -374,6 +374,8 @@ async fn a_reader_that_keeps_up_loses_nothing() {
     reader.flush().await.unwrap();
     let count = 300_000;
     let client = Client::connect(&server.url()).await.unwrap();
+    // Keep the connection open: closing it could reset it before a busy server has read everything.
+    let _open = client.clone();
     let publisher = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

@@ -26,9 +26,9 @@ async fn a_server_restarts_on_its_port_and_removes_its_files() {
 
 #[test]
 fn a_server_that_exits_is_reported_with_its_log() {
-    let error = Server::builder().arg("--no-such-flag").start().unwrap_err();
+    let error = Server::builder().config("no_such_key: 1").start().unwrap_err();
     assert!(
-        matches!(&error, StartError::Ended { log, .. } if log.contains("no-such-flag")),
+        matches!(&error, StartError::Ended { log, .. } if log.contains("no_such_key")),
         "{error}"
     );
 }

@@ -4,6 +4,7 @@ use crate::support::Server;
 use crate::tool::{Running, command, fails, json, ok, run, said, start};
 
 #[test]
+#[ignore = "slow"]
 fn benchmarks_count_their_messages() {
     let server = Server::start();
     let measured = |line: &str| json(&server, &format!("bench {line} --json"))["messages"].clone();

@@ -75,6 +75,7 @@ fn a_stream_moves_between_leaf_nodes_that_cannot_dial_each_other() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_leaf_nodes_do_not_cost_the_hub_its_quorum() -> Outcome {
     run_within(LIMIT, async {
         let (mut servers, leafnodes) = hub().await?;

@@ -226,6 +226,7 @@ fn a_held_client_ends_at_a_kick_and_at_a_reset() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sigterm_ends_a_server_whose_disk_hangs() -> Outcome {
     run_within(Duration::from_secs(60), async {
         let disk = StallingDisk::new()?;

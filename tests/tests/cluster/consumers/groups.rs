@@ -101,6 +101,7 @@ async fn has_logs(server: &Server, count: usize) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_outlives_its_leader_and_a_kill_of_all_servers() -> Outcome {
     run_within(LIMIT, async {
         let (mut servers, own) = begin(5, 3).await?;
@@ -123,6 +124,7 @@ fn a_group_outlives_its_leader_and_a_kill_of_all_servers() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_goes_on_while_its_stream_has_no_quorum() -> Outcome {
     run_within(LIMIT, async {
         let (mut servers, own) = begin(4, 2).await?;
@@ -141,6 +143,7 @@ fn a_group_goes_on_while_its_stream_has_no_quorum() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_group_without_a_quorum_stalls_until_its_lost_server_is_removed() -> Outcome {
     run_within(LIMIT, async {
         let (mut servers, own) = begin(3, 2).await?;

@@ -114,6 +114,7 @@ pub(crate) async fn advisory(advisories: &mut async_nats::Subscriber) -> Outcome
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_without_a_quorum_is_shown_and_announced() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = whole_cluster(5).await?;

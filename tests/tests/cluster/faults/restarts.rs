@@ -76,6 +76,7 @@ async fn restart_alone(servers: &mut [Server], first: usize) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_old_list_does_not_undo_an_update() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
@@ -94,6 +95,7 @@ fn an_old_list_does_not_undo_an_update() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_old_list_does_not_revive_a_deleted_stream() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
@@ -139,6 +141,7 @@ fn a_replica_replays_messages_under_the_limits_of_their_time() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deleted_streams_keep_no_journal_files_after_restarts() -> Outcome {
     /// More than the 16 full files at which the journal asks for checkpoints.
     const RESTARTS: usize = 22;

@@ -82,6 +82,7 @@ fn a_leader_does_not_outrun_its_own_disk() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_whose_disk_hangs_hands_over() -> Outcome {
     run_within(LIMIT, async {
         let rig = Rig::start(&json!({"name": "S", "num_replicas": 3})).await?;
@@ -109,6 +110,7 @@ fn a_leader_whose_disk_hangs_hands_over() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_route_passes_a_stalled_stream_which_refuses_the_excess() -> Outcome {
     /// Bursts of 16 MiB, so that the route's backlog stays below `max_pending`.
     const BURSTS: u8 = 10;

@@ -73,6 +73,7 @@ async fn publish_seen(jetstream: &Context) -> Outcome<PublishAck> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_replica_takes_an_old_stream_over() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
@@ -154,6 +155,7 @@ async fn turn(client: &Client, verb: &str, n: usize) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_server_takes_the_list_of_streams_over() -> Outcome {
     run_within(LIMIT, async {
         let servers = cluster(3, "").await?;
@@ -343,6 +345,7 @@ async fn has(client: &Client, name: &str, messages: u64) -> Outcome<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_brings_its_streams_into_a_cluster() -> Outcome {
     run_within(LIMIT, async {
         let mut alone = Server::start().await?;

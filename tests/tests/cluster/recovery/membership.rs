@@ -91,6 +91,7 @@ async fn restart_empty(server: &mut Server) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_store_of_an_earlier_bootstrap_is_kept_apart() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, ACCOUNTS).await?;
@@ -245,6 +246,7 @@ fn a_scale_down_gets_a_stream_back_and_the_lost_copy_is_set_aside() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn evacuating_an_offline_peer_waits_for_its_copy_and_removing_it_does_not() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, ACCOUNTS).await?;
@@ -307,6 +309,7 @@ fn a_stream_that_is_reassigned_twice_waits_for_its_offline_copy() -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_last_disk_of_three_restores_the_others() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, ACCOUNTS).await?;

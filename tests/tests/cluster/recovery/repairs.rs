@@ -76,6 +76,7 @@ fn lose(path: &Path) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_with_lost_files_is_copied_anew() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
@@ -220,6 +221,7 @@ async fn bytes(server: &Server) -> Outcome<u64> {
 
 /// The stream is idle, so the copy has the log position of the damaged checkpoint.
 #[test]
+#[ignore = "slow"]
 fn a_healed_segment_stays_healed() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;

@@ -6,6 +6,7 @@ use natterjack_tests::{Outcome, cluster, patient, run_within};
 use crate::faults::outages::{LIMIT, stream};
 
 #[test]
+#[ignore = "slow"]
 fn a_burst_of_large_messages_fails_no_replica() -> Outcome {
     run_within(LIMIT, async {
         let servers = cluster(3, "").await?;

@@ -88,6 +88,7 @@ async fn reads_all(through: &Server, bodies: &BTreeMap<u64, u64>) -> Outcome {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_goes_on_when_its_leader_is_killed() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;

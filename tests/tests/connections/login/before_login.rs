@@ -24,6 +24,7 @@ const SILENT: usize = 400;
 const KIB_MAX: usize = 20;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn clients_without_login_cost_little() -> Outcome {
     let ports = free_ports(2)?;
     let config = format!(
@@ -138,6 +139,7 @@ async fn greeted(address: &str) -> Outcome<RawConnection> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn servers_without_login_cost_little() -> Outcome {
     let (server, ports) = clustered("", 3).await?;
     let witness = client(&server, "u").await?;

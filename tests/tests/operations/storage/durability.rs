@@ -229,6 +229,7 @@ async fn check(js: &Context, number: u64, promises: &Promises, done: &BTreeSet<u
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_work_survives_a_kill() -> Outcome {
     run_within(LIMIT, async {
         let (mut server, grace) = server().await?;

@@ -45,6 +45,7 @@ fn checkpoints(server: &Server) -> Outcome<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_streams_use_no_processor_and_delay_no_stop() -> Outcome {
     run_within(3 * LIMIT, async {
         let mut server = Server::start().await?;

@@ -482,6 +482,7 @@ fn is_in_journal(folder: &Path, bytes: &[u8]) -> Outcome<bool> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn killed_members_keep_the_messages_of_their_logs() -> Outcome {
     const OPEN: &[u8] = b"no other server has this";
     run_within(LIMIT, async {

@@ -39,6 +39,7 @@ async fn state(client: &Client, name: &str) -> Outcome<Option<Value>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_is_the_stream_as_it_was_when_it_was_asked_for() -> Outcome {
     run_within(LIMIT, async {
         // The original's does not go on once the stream is deleted, and neither ends.

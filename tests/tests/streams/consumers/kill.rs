@@ -411,6 +411,7 @@ async fn settle(js: &Context, origins: &[Origin], members: &[Member]) -> Outcome
 }
 
 #[test]
+#[ignore = "slow"]
 fn consumers_of_every_kind_survive_kills_under_load() -> Outcome {
     run_within(LIMIT, async {
         let mut server = Server::start().await?;

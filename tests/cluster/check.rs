@@ -10,13 +10,13 @@ use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
-use crate::load::{STREAM, Told};
+use crate::load::{Replies, STREAM};
 use crate::servers::Cluster;
 
-/// Replicas are equal again within this time after a fault is over.
-pub(crate) const HEALS: Duration = Duration::from_secs(60);
+/// Time allowed for replicas to converge after a fault.
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Calls the JetStream API and gives its answer, errors in it included.
+/// Calls the JetStream API and returns the reply, which may be an error reply.
 pub(crate) async fn api(js: &Context, call: &str, body: &Value) -> Outcome<Value> {
     Ok(js.request(call.to_owned(), body).await?)
 }
@@ -30,7 +30,7 @@ pub(crate) async fn placement(js: &Context) -> Outcome<Value> {
 /// The server that leads the stream, once one does.
 pub(crate) async fn leader(cluster: &Cluster) -> Outcome<usize> {
     let js = cluster.jetstream().await?;
-    let name = eventually("the stream has a leader", HEALS, || async {
+    let name = eventually("the stream has a leader", RECOVERY_TIMEOUT, || async {
         let section = placement(&js).await.unwrap_or_default();
         Ok(section["leader"]
             .as_str()
@@ -41,10 +41,10 @@ pub(crate) async fn leader(cluster: &Cluster) -> Outcome<usize> {
     cluster.find(&name)
 }
 
-/// Waits until the stream has `replicas` members and all have everything; gives their names.
+/// Waits until the stream has `replicas` current replicas, and returns their names.
 pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<String>> {
     let js = cluster.jetstream().await?;
-    let found = eventually("all replicas are up to date", HEALS, || async {
+    let found = eventually("all replicas are up to date", RECOVERY_TIMEOUT, || async {
         let section = placement(&js).await.unwrap_or_default();
         let Some(leader) = section["leader"].as_str().filter(|name| !name.is_empty()) else {
             return Ok(None);
@@ -60,7 +60,7 @@ pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<S
     });
     let found = found.await;
     if found.is_err() {
-        // Whoever looks for the cause wants to know which one, and how far it is.
+        // Show which replica lags, and by how much.
         crate::say(&format!("{}", placement(&js).await.unwrap_or_default()));
         for node in &cluster.nodes {
             let page = node.page("/raftz?acc=$G").await.unwrap_or_default();
@@ -71,7 +71,7 @@ pub(crate) async fn settled(cluster: &Cluster, replicas: usize) -> Outcome<Vec<S
 }
 
 async fn lead(js: &Context, name: &str) -> Outcome {
-    eventually(&format!("{name} leads the stream"), HEALS, || async {
+    eventually(&format!("{name} leads the stream"), RECOVERY_TIMEOUT, || async {
         let section = placement(js).await.unwrap_or_default();
         if section["leader"] == name {
             return Ok(Some(()));
@@ -83,7 +83,7 @@ async fn lead(js: &Context, name: &str) -> Outcome {
     .await
 }
 
-/// All messages, read from whoever leads.
+/// Reads all messages from the current leader.
 async fn messages(js: &Context) -> Outcome<BTreeMap<u64, String>> {
     let stream = js.get_stream(STREAM).await?;
     let state = stream.cached_info().state.clone();
@@ -117,17 +117,19 @@ fn out_of_order(messages: &BTreeMap<u64, String>) -> Option<u64> {
 /// Reads every replica.
 ///
 /// # Errors
-/// The first thing that does not hold.
-pub(crate) async fn check(cluster: &Cluster, told: &Told, replicas: usize) -> Outcome<String> {
+/// The first check that fails.
+pub(crate) async fn check(cluster: &Cluster, told: &Replies, replicas: usize) -> Outcome<String> {
     if let Some(clash) = told.clashes.first() {
         let count = told.clashes.len();
-        return Err(format!("{count} acknowledged messages gave their sequence to others: {clash}").into());
+        return Err(
+            format!("{count} acknowledged messages share their sequence with another: {clash}").into(),
+        );
     }
     let names = settled(cluster, replicas).await?;
     let js = cluster.jetstream().await?;
     let mut first: Option<BTreeMap<u64, String>> = None;
     for name in &names {
-        // A request has a second, and an election may give the stream another leader.
+        // Requests time out after a second, and an election may change the stream's leader.
         let read = || async {
             if replicas > 1 {
                 lead(&js, name).await?;
@@ -150,10 +152,10 @@ pub(crate) async fn check(cluster: &Cluster, told: &Told, replicas: usize) -> Ou
         let distinct: HashSet<&String> = here.values().collect();
         if distinct.len() != here.len() {
             let twice = here.len() - distinct.len();
-            return Err(format!("{name}: {twice} messages are there twice, despite their ids").into());
+            return Err(format!("{name}: {twice} messages are stored twice, despite their ids").into());
         }
         if first.as_ref().is_some_and(|first| *first != here) {
-            return Err(format!("{name} has other messages than {}", names[0]).into());
+            return Err(format!("{name} differs from {}", names[0]).into());
         }
         first.get_or_insert(here);
     }

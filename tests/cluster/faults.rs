@@ -1,4 +1,4 @@
-//! Faults of servers. One that was not really there is an error.
+//! Injects faults into servers. A fault that had no effect is an error.
 
 use std::time::{Duration, Instant};
 
@@ -6,35 +6,35 @@ use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
 
 use crate::damage::{Files, Harm};
+use crate::environment::network::Direction;
 use crate::load::Load;
-use crate::network::Way;
 use crate::servers::Cluster;
 
-/// Publishing goes on within this time after a fault, or the scenario fails.
-pub(crate) const RESUMES: Duration = Duration::from_secs(30);
+/// Publishing must resume within this time after a fault.
+pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A fault of one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// Its process is killed.
     Kill,
-    /// Its process is asked to end.
+    /// Its process gets `SIGTERM`.
     Stop,
-    /// Its process stands still.
+    /// Its process is stopped with `SIGSTOP`.
     Pause,
-    /// It reaches no other server.
+    /// It is partitioned from the other servers.
     Cut,
-    /// It does not hear the others, which hear it.
+    /// Packets from its peers are dropped.
     Deaf,
-    /// The others do not hear it, and it hears them.
+    /// Packets to its peers are dropped.
     Mute,
-    /// All it says and hears comes late.
+    /// Its link is slow in both directions.
     Slow,
-    /// It loses its power, and what was not forced to its disk.
+    /// It loses power, and with it all unsynced writes.
     Power,
     /// Its clock jumps by so many seconds, and back.
     Clock(i64),
-    /// It ends, and finds its files damaged.
+    /// It stops, and its files are damaged.
     Damage(Harm, Files),
 }
 
@@ -44,14 +44,14 @@ impl Fault {
             Self::Kill => cluster.signal(n, Signal::KILL),
             Self::Stop => cluster.signal(n, Signal::TERM),
             Self::Pause => cluster.signal(n, Signal::STOP),
-            Self::Cut => cluster.cut(n, Way::Both, true),
-            Self::Deaf => cluster.cut(n, Way::In, true),
-            Self::Mute => cluster.cut(n, Way::Out, true),
+            Self::Cut => cluster.cut(n, Direction::Both, true),
+            Self::Deaf => cluster.cut(n, Direction::In, true),
+            Self::Mute => cluster.cut(n, Direction::Out, true),
             Self::Slow => cluster.nodes[n].place.slow(true),
             Self::Power => cluster.cut_power(&[n]),
             Self::Clock(seconds) => cluster.set_clock(n, seconds),
             Self::Damage(how, files) => {
-                // A server that is asked to end writes its state down.
+                // On a clean shutdown the server writes its state.
                 let is_killed = files == Files::Log;
                 cluster.signal(n, if is_killed { Signal::KILL } else { Signal::TERM })?;
                 let harmed = cluster.damage(n, how, files)?;
@@ -61,8 +61,8 @@ impl Fault {
         }
     }
 
-    /// Looks whether the fault is there.
-    async fn is_there(self, cluster: &Cluster, n: usize) -> Outcome<bool> {
+    /// Checks whether the fault is in effect.
+    async fn is_in_effect(self, cluster: &Cluster, n: usize) -> Outcome<bool> {
         let node = &cluster.nodes[n];
         let other = &cluster.nodes[(n + 1) % cluster.nodes.len()].place;
         let ways = || (node.place.reaches(other), other.reaches(&node.place));
@@ -77,12 +77,14 @@ impl Fault {
         })
     }
 
-    /// Waits until the fault is there.
+    /// Waits until the fault is in effect.
     pub(crate) async fn confirm(self, cluster: &Cluster, n: usize) -> Outcome {
         let name = &cluster.nodes[n].name;
-        eventually(&format!("{self:?} of {name} is there"), RESUMES * 2, || async {
-            Ok(self.is_there(cluster, n).await?.then_some(()))
-        })
+        eventually(
+            &format!("{self:?} of {name} is there"),
+            RESUME_TIMEOUT * 2,
+            || async { Ok(self.is_in_effect(cluster, n).await?.then_some(())) },
+        )
         .await
     }
 
@@ -90,9 +92,9 @@ impl Fault {
         match self {
             Self::Kill | Self::Stop | Self::Power | Self::Damage(..) => cluster.start(n)?,
             Self::Pause => cluster.signal(n, Signal::CONT)?,
-            Self::Cut => cluster.cut(n, Way::Both, false)?,
-            Self::Deaf => cluster.cut(n, Way::In, false)?,
-            Self::Mute => cluster.cut(n, Way::Out, false)?,
+            Self::Cut => cluster.cut(n, Direction::Both, false)?,
+            Self::Deaf => cluster.cut(n, Direction::In, false)?,
+            Self::Mute => cluster.cut(n, Direction::Out, false)?,
             Self::Slow => cluster.nodes[n].place.slow(false)?,
             Self::Clock(_) => cluster.set_clock(n, 0)?,
         }
@@ -100,14 +102,14 @@ impl Fault {
     }
 }
 
-/// Has `fault` happen to a server under load, and gives how long nothing was acknowledged, in seconds.
-pub(crate) async fn suffer(cluster: &mut Cluster, load: &Load, fault: Fault, n: usize) -> Outcome<f64> {
+/// Injects `fault` into a server under load. Returns the longest time without an ack, in seconds.
+pub(crate) async fn inject(cluster: &mut Cluster, load: &Load, fault: Fault, n: usize) -> Outcome<f64> {
     let begin = Instant::now();
     fault.begin(cluster, n).await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     let gap = load.longest_gap(begin);
     fault.confirm(cluster, n).await?;
     fault.end(cluster, n).await?;
-    load.goes_on(RESUMES).await?;
+    load.makes_progress(RESUME_TIMEOUT).await?;
     Ok(gap)
 }

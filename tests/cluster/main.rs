@@ -1,26 +1,16 @@
-//! `cargo xtask cluster-test`: starts real servers as a cluster, does to them what happens to clusters, and holds what clients were
-//! told against what every replica has. Any server with the flags of nats-server can be tried.
+//! `cargo xtask cluster-test`: starts a cluster of real servers, injects faults under load, and compares the acks that clients
+//! received with the contents of every replica. Works with any server that takes nats-server's flags.
 
 mod check;
-mod clocks;
-mod congestion;
-mod consumer_group;
 mod damage;
-mod disks;
+mod environment;
 mod faults;
 mod load;
-mod many;
-mod network;
 mod operator;
-mod pauses;
-mod preload;
 mod probes;
-mod production;
-mod random;
 mod registers;
 mod scenarios;
 mod servers;
-mod upgrade;
 mod workloads;
 
 use std::io::Write as _;
@@ -31,30 +21,33 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use natterjack_tests::{Outcome, server_binary};
 
-use crate::production::{DELAYS, Delays, Production};
+use crate::environment::production::{DELAYS, Delays, Production};
 use crate::scenarios::{ALL, IN_PRODUCTION, Scenario};
-use crate::servers::{Cluster, Given};
+use crate::servers::{Cluster, ScenarioOptions};
 
-/// Tries clusters of real servers.
+/// Prefix of the summary of a scenario that cannot run on this machine.
+const LEFT_OUT: &str = "left out";
+
+/// Tests clusters of real servers.
 #[derive(Debug, Parser)]
 #[command(name = "cluster-test", bin_name = "cargo xtask cluster-test")]
 struct Arguments {
     /// Servers in the cluster
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Scenarios, by commas, or `all`; `--list` tells their names and which run without this
+    /// Comma-separated scenarios, or `all`; `--list` shows their names and the defaults
     #[arg(long, value_delimiter = ',')]
     scenario: Vec<String>,
     /// Lists the scenarios
     #[arg(long)]
     list: bool,
-    /// Repeats what is random
+    /// Seed for the random choices
     #[arg(long)]
     seed: Option<u64>,
-    /// Goes on with random faults for so long after the scenarios
+    /// Minutes of random faults after the scenarios
     #[arg(long, default_value_t = 0.0)]
     minutes: f64,
-    /// Keeps stores and logs, and says where
+    /// Keeps stores and logs, and prints their location
     #[arg(long)]
     keep: bool,
     /// Another server, such as nats-server
@@ -73,14 +66,14 @@ struct Arguments {
     delays: Delays,
 }
 
-/// Writes a line for whoever watches.
+/// Prints a line.
 pub(crate) fn say(line: &str) {
-    // Nobody watches any more when this fails.
+    // Ignore a closed pipe.
     let _closed = writeln!(std::io::stdout(), "{line}");
 }
 
 fn main() -> ExitCode {
-    if let Some(status) = network::enter() {
+    if let Some(status) = environment::network::enter() {
         return status;
     }
     let arguments = Arguments::parse();
@@ -132,6 +125,11 @@ fn runs(arguments: &Arguments) -> Outcome<Vec<(&'static Scenario, bool)>> {
     Ok(runs)
 }
 
+/// In CI every scenario must run, so one that lacks a tool or a privilege fails.
+fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| value == "true")
+}
+
 async fn all(arguments: &Arguments) -> Outcome<bool> {
     let server = arguments.server.clone().map_or_else(server_binary, Ok)?;
     let server = std::path::absolute(server)?;
@@ -146,13 +144,13 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
     ));
     let mut failed = 0;
     let mut lines = Vec::new();
-    let mut count = 0;
+    let (mut count, mut ignored) = (0, 0);
     for (scenario, is_production) in runs(arguments)? {
         let begin = Instant::now();
         let name = scenario.name.to_owned() + if is_production { " (production)" } else { "" };
         say(&format!("==== {name}: {}", scenario.about));
         let mut cluster = Cluster::new(&server, usize::from(arguments.nodes), arguments.keep)?;
-        cluster.given = Given {
+        cluster.given = ScenarioOptions {
             seed,
             minutes: arguments.minutes,
             streams: arguments.streams,
@@ -161,9 +159,16 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
         if is_production {
             cluster.production = Some(Production::new(cluster.folder())?);
         }
-        let outcome = (scenario.run)(&mut cluster).await;
+        let outcome = match (scenario.run)(&mut cluster).await {
+            Ok(summary) if summary.starts_with(LEFT_OUT) && is_ci() => Err(summary.into()),
+            outcome => outcome,
+        };
         let verdict = match &outcome {
-            Ok(told) => format!("ok      {name:<16} {told}"),
+            Ok(summary) if summary.starts_with(LEFT_OUT) => {
+                ignored += 1;
+                format!("ignored {name:<16} {summary}")
+            }
+            Ok(summary) => format!("ok      {name:<16} {summary}"),
             Err(error) => format!("FAILED  {name:<16} {error}"),
         };
         let line = format!("{verdict} ({:.0} s)", begin.elapsed().as_secs_f64());
@@ -175,15 +180,15 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
         if arguments.keep {
             say(&format!("kept in {}", cluster.folder().display()));
         }
-        cluster.end().await;
+        drop(cluster);
         lines.push(line);
         count += 1;
     }
     say("====");
     lines.iter().for_each(|line| say(line));
     say(&format!(
-        "test result: {} passed; {failed} failed",
-        count - failed
+        "test result: {} passed; {failed} failed; {ignored} ignored",
+        count - failed - ignored
     ));
     Ok(failed == 0)
 }

@@ -1,12 +1,12 @@
 //! An operator's actions under load. Each ends with all streams back at three replicas.
 
 use async_nats::jetstream::Context;
-use natterjack_tests::patient::retry;
+use natterjack_tests::patient::until_accepted;
 use natterjack_tests::{Noise, Outcome, eventually};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::check::{HEALS, api};
+use crate::check::{RECOVERY_TIMEOUT, api};
 use crate::servers::{Cluster, context};
 use crate::workloads::STREAMS;
 
@@ -36,7 +36,7 @@ pub(crate) const ALL: [Action; 6] = [
 
 /// Repeats a request until it succeeds, or fails with an error of `done`: an earlier attempt may have taken effect.
 async fn request(js: &Context, call: &str, body: &Value, done: &[u64]) -> Outcome<Value> {
-    retry(call, || async {
+    until_accepted(call, || async {
         let answer = api(js, call, body).await?;
         match answer["error"]["err_code"].as_u64() {
             Some(code) if !done.contains(&code) => Outcome::Err(answer.to_string().into()),
@@ -54,7 +54,7 @@ pub(crate) async fn succeed(js: &Context, call: &str, body: &Value) -> Outcome<V
 async fn await_replicas(js: &Context, stream: &str, count: usize, not: &str) -> Outcome<Value> {
     eventually(
         &format!("{stream} has {count} current replicas"),
-        HEALS * 2,
+        RECOVERY_TIMEOUT * 2,
         || async {
             let info = api(js, &format!("STREAM.INFO.{stream}"), &json!({}))
                 .await
@@ -104,7 +104,7 @@ impl Action {
             Self::Evacuate => {
                 succeed(&system, "SERVER.EVACUATE", &peer).await?;
                 await_all(cluster, others, &name).await?;
-                // It takes replicas again after a restart.
+                // After a restart it accepts replicas again.
                 cluster.signal(n, Signal::TERM)?;
             }
             Self::Wipe | Self::Replace => {
@@ -115,7 +115,7 @@ impl Action {
         if self == Self::Replace {
             request(&system, "SERVER.REMOVE", &peer, &[10044]).await?;
             await_all(cluster, others, &name).await?;
-            // The leader that removed a server keeps its name out for five minutes.
+            // The leader that removed a server rejects its name for five minutes.
             succeed(&system, "META.LEADER.STEPDOWN", &json!({})).await?;
         }
         cluster.start_all().await?;

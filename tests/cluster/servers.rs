@@ -1,21 +1,20 @@
-//! The servers of one cluster as processes, each with its store, its log and its place in the network.
+//! The server processes of one cluster, each with its store, log and network namespace.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use async_nats::jetstream::{self, Context};
 use async_nats::{Client, ConnectOptions};
+use natterjack_launcher::{Process, Signal};
 use natterjack_tests::{Outcome, eventually, free_ports};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::clocks::Clocks;
-use crate::disks::Disks;
-use crate::network::{Place, Way, can_cut};
-use crate::production::{self, HASH, PASSWORD, Production, answer_timeout, slowdown};
+use crate::environment::clocks::Clocks;
+use crate::environment::disks::Disks;
+use crate::environment::network::{Direction, Namespace, can_cut};
+use crate::environment::production::{self, HASH, PASSWORD, Production, answer_timeout, slowdown};
 
 /// A start may take this long.
 const START: Duration = Duration::from_secs(30);
@@ -25,16 +24,16 @@ const LINES_SHOWN: usize = 40;
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    pub(crate) place: Place,
+    pub(crate) place: Namespace,
     client: u16,
     monitor: u16,
     cluster: u16,
     pub(crate) folder: PathBuf,
-    pub(crate) process: Option<Child>,
+    pub(crate) process: Option<Process>,
     pub(crate) is_stopped: bool,
     /// Another build than the cluster's.
     pub(crate) build: Option<PathBuf>,
-    /// Whether it knows no other servers.
+    /// Whether it runs standalone.
     pub(crate) is_alone: bool,
 }
 
@@ -48,12 +47,12 @@ pub(crate) struct Cluster {
     pub(crate) disks: Disks,
     pub(crate) clocks: Option<Clocks>,
     pub(crate) production: Option<Production>,
-    pub(crate) given: Given,
+    pub(crate) given: ScenarioOptions,
 }
 
 /// Options of the driver that scenarios ask for.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Given {
+pub(crate) struct ScenarioOptions {
     pub(crate) seed: u64,
     pub(crate) minutes: f64,
     pub(crate) streams: usize,
@@ -72,7 +71,7 @@ impl Cluster {
             disks: Disks::default(),
             clocks: None,
             production: None,
-            given: Given::default(),
+            given: ScenarioOptions::default(),
         };
         if keep {
             cluster.kept = cluster.folder.take().ok_or("no folder")?.keep();
@@ -87,10 +86,10 @@ impl Cluster {
         &self.kept
     }
 
-    /// A further server, which does not run yet.
+    /// Adds a server without starting it.
     pub(crate) fn add(&mut self) -> Outcome<usize> {
         let n = self.nodes.len() + 1;
-        let place = Place::new(n)?;
+        let place = Namespace::new(n)?;
         let (client, monitor, cluster) = if can_cut() {
             (4222, 8222, 6222)
         } else {
@@ -159,7 +158,7 @@ impl Cluster {
     }
 
     /// Whether `build` would start with the configuration of a server.
-    pub(crate) fn suits(&self, n: usize, build: &Path) -> Outcome<bool> {
+    pub(crate) fn accepts_config(&self, n: usize, build: &Path) -> Outcome<bool> {
         let file = self.nodes[n].folder.join("tried.conf");
         std::fs::write(&file, self.configuration(n)?)?;
         let tried = std::process::Command::new(build)
@@ -171,8 +170,8 @@ impl Cluster {
     }
 
     /// Whether a server's log has `text`.
-    pub(crate) fn has_said(&self, n: usize, text: &str) -> Outcome<bool> {
-        Ok(self.said_since(n, 0)?.contains(text))
+    pub(crate) fn log_contains(&self, n: usize, text: &str) -> Outcome<bool> {
+        Ok(self.log_since(n, 0)?.contains(text))
     }
 
     /// Length of a server's log.
@@ -183,12 +182,12 @@ impl Cluster {
     }
 
     /// A server's log from byte `from` on.
-    pub(crate) fn said_since(&self, n: usize, from: usize) -> Outcome<String> {
+    pub(crate) fn log_since(&self, n: usize, from: usize) -> Outcome<String> {
         let log = std::fs::read(self.nodes[n].folder.join("log"))?;
         Ok(String::from_utf8_lossy(log.get(from..).unwrap_or_default()).into_owned())
     }
 
-    /// Starts a server on what it has, without waiting for it.
+    /// Starts a server on its existing store, without waiting for it.
     pub(crate) fn start(&mut self, n: usize) -> Outcome {
         let text = self.configuration(n)?;
         let node = &mut self.nodes[n];
@@ -205,8 +204,8 @@ impl Cluster {
         if let Some(production) = &self.production {
             production.delay_syncs(&mut command);
         }
-        command.arg("-c").arg(&file).stdin(Stdio::null());
-        node.process = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
+        command.arg("-c").arg(&file).stdout(log.try_clone()?).stderr(log);
+        node.process = Some(Process::spawn(&mut command)?);
         Ok(())
     }
 
@@ -230,7 +229,7 @@ impl Cluster {
             &format!("{} is healthy", node.name),
             START * 2 * slowdown(),
             || async {
-                // A process that has ended has no program any more.
+                // The link disappears when the process exits.
                 if std::fs::read_link(format!("/proc/{pid}/exe")).is_err() {
                     return Err(format!("{} ended by itself", node.name).into());
                 }
@@ -240,12 +239,11 @@ impl Cluster {
         .await
     }
 
-    /// Sends a signal to a server; ending ones are waited for.
+    /// Sends a signal to a server, and waits for the exit unless it is `SIGSTOP` or `SIGCONT`.
     pub(crate) fn signal(&mut self, n: usize, signal: Signal) -> Outcome {
         let node = &mut self.nodes[n];
         let process = node.process.as_mut().ok_or("the server does not run")?;
-        let pid = Pid::from_raw(i32::try_from(process.id())?).ok_or("no process id")?;
-        kill_process(pid, signal)?;
+        process.signal(signal)?;
         match signal {
             Signal::STOP => node.is_stopped = true,
             Signal::CONT => node.is_stopped = false,
@@ -257,15 +255,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Drops all that goes one way or both between a server and the others, or connects it again; clients reach it either way.
-    pub(crate) fn cut(&self, n: usize, way: Way, is_cut: bool) -> Outcome {
+    /// Partitions a server from its peers in one or both directions, or heals the partition. Clients still reach it.
+    pub(crate) fn cut(&self, n: usize, way: Direction, is_cut: bool) -> Outcome {
         let here = &self.nodes[n].place;
         for (other, node) in self.nodes.iter().enumerate() {
             if other != n {
-                if way != Way::In {
+                if way != Direction::In {
                     here.cut(&node.place, is_cut)?;
                 }
-                if way != Way::Out {
+                if way != Direction::Out {
                     node.place.cut(here, is_cut)?;
                 }
             }
@@ -309,7 +307,7 @@ impl Cluster {
         Ok(context(self.client().await?))
     }
 
-    /// The place in the list of the server with this name.
+    /// The index of the server with this name.
     pub(crate) fn find(&self, name: &str) -> Outcome<usize> {
         let found = self.nodes.iter().position(|node| node.name == name);
         found.ok_or_else(|| format!("no server is called {name:?}").into())
@@ -319,7 +317,7 @@ impl Cluster {
         for node in &self.nodes {
             let log = std::fs::read(node.folder.join("log")).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            // Each question for its health is a line of its own.
+            // Every failed health check logs a line.
             let lines: Vec<&str> = log
                 .lines()
                 .filter(|l| !l.contains("Healthcheck failed"))
@@ -332,25 +330,13 @@ impl Cluster {
             ));
         }
     }
-
-    /// Ends what still runs.
-    pub(crate) async fn end(mut self) {
-        for node in &mut self.nodes {
-            if let Some(mut process) = node.process.take() {
-                let _gone = process.kill();
-                let _gone = process.wait();
-            }
-        }
-    }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // Kill the servers first: their disks cannot be unmounted while they run.
         for node in &mut self.nodes {
-            if let Some(process) = &mut node.process {
-                let _gone = process.kill();
-                let _gone = process.wait();
-            }
+            node.process = None;
         }
         self.release_disks();
     }
@@ -364,7 +350,7 @@ fn options() -> ConnectOptions {
         .reconnect_delay_callback(|_| Duration::from_millis(50))
 }
 
-/// JetStream as the driver uses it: an answer comes in time or is asked for again.
+/// A JetStream context with the driver's short timeout.
 pub(crate) fn context(client: Client) -> Context {
     jetstream::ContextBuilder::new()
         .timeout(answer_timeout())

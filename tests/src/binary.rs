@@ -1,5 +1,4 @@
-//! Which binary is under test, and runs of it that end by themselves.
-//! Never starts a server that stays.
+//! Finds the binary under test, and runs commands of it that exit on their own.
 
 use crate::{Outcome, within};
 use std::path::{Path, PathBuf};
@@ -24,27 +23,9 @@ pub struct Finished {
 /// The binary under test.
 ///
 /// # Errors
-/// There is none; the text says how to build it.
+/// It does not exist; the message says how to build it.
 pub fn server_binary() -> Outcome<PathBuf> {
-    if let Some(named) = std::env::var_os("NATTERJACK_SERVER") {
-        let named = PathBuf::from(named);
-        return if named.is_file() {
-            Ok(named)
-        } else {
-            Err(format!("NATTERJACK_SERVER names {}, which is no file", named.display()).into())
-        };
-    }
-    // The program of a test lies in `deps`, beside which cargo puts the server, wherever the target folder is.
-    let program = std::env::current_exe()?;
-    let folder = program.parent().and_then(Path::parent);
-    let built = folder
-        .ok_or("the test program lies in no target folder")?
-        .join("natterjack-server");
-    if built.is_file() {
-        return Ok(built);
-    }
-    let hint = "build it with `cargo build --bin natterjack-server` or name another in NATTERJACK_SERVER";
-    Err(format!("no server at {}: {hint}", built.display()).into())
+    Ok(natterjack_launcher::server_program()?)
 }
 
 /// Output of `-v`, line by line.
@@ -56,13 +37,18 @@ pub async fn version_lines() -> Outcome<Vec<String>> {
     Ok(done.stdout.lines().map(ToOwned::to_owned).collect())
 }
 
-/// Whether the binary under test is the original server: its usage does not name ours.
+/// Whether the binary under test is nats-server, judging by its usage text.
 ///
 /// # Errors
 /// As [`version_lines`].
 pub async fn is_original() -> Outcome<bool> {
-    let done = finish(&server_binary()?, &["-h"]).await?;
-    Ok(!done.stdout.contains("natterjack"))
+    let binary = server_binary()?;
+    let is_ours = finish(&binary, &["-h"]).await?.stdout.contains("natterjack");
+    // Tests of our own features return early for nats-server, so a broken `-h` must not pass for it.
+    if !is_ours && binary.ends_with("natterjack-server") {
+        return Err("the usage text of natterjack-server does not name it".into());
+    }
+    Ok(!is_ours)
 }
 
 /// Runs a server binary that ends by itself, such as with `-v` or `-t`.

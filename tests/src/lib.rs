@@ -1,8 +1,7 @@
-//! Tools of every workspace test: a server child process, deadlines, and seeded bytes. Never speaks the protocol on behalf
-//! of a test and never knows the server's insides.
+//! Helpers for the tests that drive a server process: servers, clusters, deadlines and seeded random bytes.
 //!
-//! The server under test is the one of `NATTERJACK_SERVER`, else `natterjack-server` of the target folder that the
-//! test itself lies in. Any binary with the flags of nats-server will do, which is how the tests themselves are tested.
+//! The server under test is `NATTERJACK_SERVER`, or `natterjack-server` in the test's target directory. Any binary that takes
+//! nats-server's flags works, so the tests can be checked against nats-server.
 
 mod archive;
 mod binary;
@@ -10,7 +9,6 @@ mod certificates;
 mod cluster;
 mod jetstream;
 pub mod patient;
-mod ports;
 mod raw;
 mod responder;
 mod server;
@@ -25,10 +23,10 @@ pub use cluster::{cluster, cluster_of, cluster_with, healthy, joined, led, newco
 pub use jetstream::{
     Refusal, api, collect, fill, memory_and_file, nothing_waits, one, refusal_of, sequences, take,
 };
-pub use ports::free_ports;
+pub use natterjack_launcher::{nats_server, optional_nats_server};
 pub use raw::{Noise, RawConnection, still_served};
 pub use responder::{Certified, Responder};
-pub use server::{Options, Server, get};
+pub use server::{Options, Server, free_ports, get};
 pub use stall::{Flood, StallingDisk, padded_publish};
 pub use stream::{consumer, durable, nine, on_both, waits};
 pub use wait::{eventually, run, run_within, settled, within};

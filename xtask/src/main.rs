@@ -1,7 +1,8 @@
-//! Chores of the workspace: `cargo xtask <command>`. Never part of what is shipped.
+//! Development tasks of the workspace: `cargo xtask <command>`.
 
 mod bench;
 mod cargo;
+mod checks;
 mod child;
 mod clients;
 mod cluster;
@@ -9,11 +10,11 @@ mod codegen;
 mod conformance;
 mod deny;
 mod dist;
-mod everything;
 mod failures;
 mod outcome;
 mod report;
 mod sim;
+mod suite;
 mod tidy;
 mod venv;
 mod workspace;
@@ -25,16 +26,16 @@ use clap::{Parser, Subcommand};
 use crate::outcome::Outcome;
 use crate::workspace::Workspace;
 
-/// Chores of the workspace.
+/// Development tasks of the workspace.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask")]
 struct Arguments {
     #[command(subcommand)]
-    command: Chore,
+    command: Task,
 }
 
 #[derive(Debug, Subcommand)]
-enum Chore {
+enum Task {
     /// Check the house rules that no other tool checks
     Tidy,
     /// Formatting of every package
@@ -47,8 +48,8 @@ enum Chore {
     },
     /// Dependencies: bans, licences and sources
     Deny,
-    /// Build the server, then every test of the workspace
-    Unit,
+    /// The `#[test]` functions of the workspace, or some of them
+    Unit(suite::Arguments),
     /// The programs in tests/clients against our server
     Clients(clients::Arguments),
     /// The transcripts in tests/conformance against our server and nats-server
@@ -67,8 +68,10 @@ enum Chore {
     Sim(sim::Arguments),
     /// Tarball, Debian package and container folder, below `target/dist`
     Dist,
-    /// All checks in order, stopping at the first that fails
+    /// The tests that need only Rust
     Test,
+    /// Everything else: lints, slow tests, outside clients and tools, conformance, cluster scenarios
+    Verify,
 }
 
 fn main() -> ExitCode {
@@ -82,24 +85,26 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(chore: &Chore) -> anyhow::Result<Outcome> {
+fn run(task: &Task) -> anyhow::Result<Outcome> {
     let workspace = Workspace::find()?;
-    let outcome = match chore {
-        Chore::Tidy => tidy::run(&workspace)?,
-        Chore::Fmt => cargo::fmt(&workspace)?,
-        Chore::Clippy { alone: false } => cargo::clippy(&workspace)?,
-        Chore::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
-        Chore::Deny => deny::run(&workspace)?,
-        Chore::Unit => cargo::unit(&workspace)?,
-        Chore::Clients(arguments) => clients::run(&workspace, arguments)?,
-        Chore::Conformance(arguments) => conformance::run(&workspace, arguments)?,
-        Chore::Bench(arguments) => bench::bench(&workspace, arguments)?,
-        Chore::Codegen { check } => codegen::run(&workspace, *check)?,
-        Chore::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
-        Chore::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
-        Chore::Dist => dist::run_all(&workspace)?,
-        Chore::Test => return everything::run(&workspace),
+    let mut outcome = match task {
+        Task::Tidy => tidy::run(&workspace)?,
+        Task::Fmt => cargo::fmt(&workspace)?,
+        Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
+        Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
+        Task::Deny => deny::run(&workspace)?,
+        Task::Unit(arguments) => suite::run(&workspace, arguments)?,
+        Task::Clients(arguments) => clients::run(&workspace, arguments)?,
+        Task::Conformance(arguments) => conformance::run(&workspace, arguments)?,
+        Task::Bench(arguments) => bench::bench(&workspace, arguments)?,
+        Task::Codegen { check } => codegen::run(&workspace, *check)?,
+        Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
+        Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
+        Task::Dist => dist::run_all(&workspace)?,
+        Task::Test => return Ok(checks::test(&workspace)),
+        Task::Verify => return Ok(checks::verify(&workspace)),
     };
+    outcome.limit_second_attempts();
     if let Some(why) = &outcome.skipped {
         report::say(format_args!("SKIPPED: {why}"));
     }

@@ -1,21 +1,32 @@
-//! Result of a step of the checks: counts, and whether it was skipped. Never prints.
+//! Result of a step of the checks: counts, and whether it was skipped.
+
+use std::time::Duration;
+
+use crate::report::say;
 
 /// Counts of one step.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
-    /// Checks that held.
+    /// Checks that passed.
     pub(crate) passed: u64,
-    /// Checks that did not hold.
+    /// Checks that failed.
     pub(crate) failed: u64,
-    /// Checks that were left out by their own wish.
+    /// Checks that were ignored.
     pub(crate) ignored: u64,
     /// Why the step could not run at all.
     pub(crate) skipped: Option<String>,
     /// Failures as they were printed, to be repeated where the run ends.
     pub(crate) failures: Vec<String>,
+    /// Conformance cases and client programs that failed once and then passed. Their checks count in `passed`.
+    pub(crate) second_attempts: u64,
+    /// How long each test took, with its name.
+    pub(crate) times: Vec<(Duration, String)>,
 }
 
-/// Most lines of failures that are repeated.
+/// A run fails if more than this many pass only at the second attempt.
+const MAX_SECOND_ATTEMPTS: u64 = 8;
+
+/// Maximum number of failure lines in the summary.
 const LINES: usize = 300;
 
 impl Outcome {
@@ -47,19 +58,34 @@ impl Outcome {
         self.passed += other.passed;
         self.failed += other.failed;
         self.ignored += other.ignored;
+        self.second_attempts += other.second_attempts;
+        self.times.extend_from_slice(&other.times);
         let room = LINES.saturating_sub(self.failures.len());
         self.failures.extend(other.failures.iter().take(room).cloned());
     }
 
-    /// Keeps a line that says what did not hold.
+    /// Adds a failure if too many checks needed a second attempt.
+    pub(crate) fn limit_second_attempts(&mut self) {
+        let count = self.second_attempts;
+        if count > MAX_SECOND_ATTEMPTS {
+            let line = format!(
+                "FAILED {count} passed only at the second attempt; the limit is {MAX_SECOND_ATTEMPTS}"
+            );
+            say(&line);
+            self.failures.push(line);
+            self.failed += 1;
+        }
+    }
+
+    /// Records a failure line for the summary.
     pub(crate) fn note(&mut self, line: &str) {
         if self.failures.len() < LINES {
             self.failures.push(line.to_owned());
         }
     }
 
-    /// Adds the counts of a line such as `test result: ok. 3 passed; 0 failed; 1 ignored; …` or
-    /// `3 passed, 0 failed`, or the verdict on one of Go's tests, `--- PASS: …`. Says whether the line was one.
+    /// Adds the counts of a line such as `test result: ok. 3 passed; 0 failed; 1 ignored; …` or `3 passed, 0 failed`, or the
+    /// verdict on one of Go's tests, `--- PASS: …`. Returns whether the line was one.
     pub(crate) fn add_line(&mut self, line: &str) -> bool {
         let counts = of_go(line).or_else(|| of_counts(line));
         if let Some(counts) = &counts {
@@ -115,6 +141,20 @@ mod tests {
         assert!(sum.add_line(line));
         assert!(sum.add_line("4 passed, 0 failed"));
         assert_eq!((sum.passed, sum.failed, sum.ignored), (16, 1, 3));
+    }
+
+    #[test]
+    fn second_attempts_are_limited() {
+        let once = Outcome {
+            second_attempts: 1,
+            ..Outcome::default()
+        };
+        let mut sum = Outcome::default();
+        for count in 1..=MAX_SECOND_ATTEMPTS + 1 {
+            sum.add(&once);
+            sum.limit_second_attempts();
+            assert_eq!(sum.is_success(), count <= MAX_SECOND_ATTEMPTS);
+        }
     }
 
     #[test]

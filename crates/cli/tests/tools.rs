@@ -4,6 +4,7 @@ use crate::support::Server;
 use crate::tool::{Running, command, fails, json, ok, run, said, start};
 
 #[test]
+#[ignore = "slow"]
 fn benchmarks_count_their_messages() {
     let server = Server::start();
     let measured = |line: &str| json(&server, &format!("bench {line} --json"))["messages"].clone();
@@ -125,6 +126,7 @@ fn shells_and_manuals_know_the_commands() {
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn users_of_an_operator_log_in() {
     let dir = tempfile::tempdir().unwrap();
     let plain = Server::start();
@@ -161,9 +163,7 @@ fn users_of_an_operator_log_in() {
         operator.display(),
         preload.join("\n")
     );
-    let Some(server) = Server::peer(&config) else {
-        return;
-    };
+    let server = Server::nats_server(&config);
     assert!(fails(&server, "pub a b").contains("Authorization Violation"));
     run(&server, &format!("pub a b --creds {}", creds.display()));
     let refused = fails(&server, &format!("pub secret b --creds {}", creds.display()));

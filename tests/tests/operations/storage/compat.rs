@@ -1,0 +1,269 @@
+//! Stores that released versions wrote open whole: every message, configuration and position is there. See `tests/stores`.
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, is_original, within};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use std::fmt::Write as _;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// Messages asked for at a time.
+const TOGETHER: usize = 64;
+/// Longest time until a stream has a leader, and until that answers.
+const LED: Duration = Duration::from_secs(60);
+const ANSWERED: Duration = Duration::from_secs(1);
+
+fn stores() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("stores")
+}
+
+/// Starts a server on the store in the archive `path`.
+async fn open(path: &Path) -> Outcome<Server> {
+    let config = std::fs::read_to_string(path.with_extension("").with_extension("conf"));
+    let mut server = Server::with_config(&config.unwrap_or_default()).await?;
+    replace_store(&mut server, path).await?;
+    server.restart().await?;
+    Ok(server)
+}
+
+/// Starts three servers on the stores in `folder`.
+async fn open_cluster(folder: &Path) -> Outcome<Vec<Server>> {
+    let mut servers = cluster(3, "").await?;
+    for (n, server) in (1..).zip(&mut servers) {
+        replace_store(server, &folder.join(format!("n{n}.tar.xz"))).await?;
+    }
+    for server in &mut servers {
+        server.restart().await?;
+    }
+    Ok(servers)
+}
+
+/// Stops `server`, and gives it the store in the archive `path`.
+async fn replace_store(server: &mut Server, path: &Path) -> Outcome {
+    assert!(server.terminate().await?.success());
+    let store = server.dir().join("store");
+    std::fs::remove_dir_all(&store)?;
+    std::fs::create_dir(&store)?;
+    let unpacked = Command::new("tar")
+        .arg("-xJf")
+        .arg(path)
+        .arg("-C")
+        .arg(&store)
+        .status()?;
+    assert!(unpacked.success(), "tar unpacks {}", path.display());
+    Ok(())
+}
+
+/// How many messages there are in `seqs`, and their digest.
+async fn digest(
+    client: &async_nats::Client,
+    stream: &str,
+    seqs: RangeInclusive<u64>,
+) -> Outcome<(u64, String)> {
+    let subject = format!("$JS.API.STREAM.MSG.GET.{stream}");
+    let asked = stream::iter(seqs).map(|seq| {
+        let request = json!({ "seq": seq }).to_string();
+        client.request(subject.clone(), request.into())
+    });
+    let mut answers = asked.buffered(TOGETHER);
+    let (mut hash, mut count) = (Sha256::new(), 0);
+    while let Some(answer) = answers.try_next().await? {
+        let answer: Value = serde_json::from_slice(&answer.payload)?;
+        let Some(message) = answer.get("message") else {
+            assert_eq!(answer["error"]["err_code"], 10037, "{answer}");
+            continue;
+        };
+        count += 1;
+        let fields = ["seq", "subject", "hdrs", "data", "time"].map(|name| message[name].to_string());
+        hash.update(format!("[{}]", fields.join(", ")));
+    }
+    let mut text = String::new();
+    for byte in hash.finalize() {
+        write!(text, "{byte:02x}")?;
+    }
+    Ok((count, text))
+}
+
+async fn check_stream(server: &Server, name: &str, expected: &Value) -> Outcome {
+    let client = server.client().await?;
+    let info = api(&client, &format!("STREAM.INFO.{name}"), "").await?;
+    let (state, config) = (&info["state"], &info["config"]);
+    let (first, last) = (&state["first_seq"], &state["last_seq"]);
+    let found = json!([
+        state["messages"],
+        state["bytes"],
+        first,
+        last,
+        state["num_subjects"]
+    ]);
+    let wanted = ["messages", "bytes", "first", "last", "subjects"].map(|field| expected[field].clone());
+    assert_eq!(found, json!(wanted), "{name}");
+    for (field, value) in expected["config"].as_object().ok_or("no configuration")? {
+        if field != "metadata" {
+            assert_eq!(&config[field], value, "{name}: {field}");
+        }
+    }
+    let seqs = first.as_u64().unwrap_or(1)..=last.as_u64().unwrap_or(0);
+    let found = digest(&client, name, seqs).await?;
+    let wanted = expected["digest"].as_str().unwrap_or_default().to_owned();
+    assert_eq!(
+        found,
+        (expected["messages"].as_u64().unwrap_or(0), wanted),
+        "{name}"
+    );
+    Ok(())
+}
+
+async fn check_consumer(server: &Server, name: &str, expected: &Value) -> Outcome {
+    let client = server.client().await?;
+    let info = api(&client, &format!("CONSUMER.INFO.{name}"), "").await?;
+    let at = |of: &Value| json!([of["consumer_seq"], of["stream_seq"]]);
+    let found = json!({
+        "delivered": at(&info["delivered"]),
+        "floor": at(&info["ack_floor"]),
+        "pending": info["num_pending"],
+        "redelivered": info["num_redelivered"],
+        "unacked": info["num_ack_pending"],
+    });
+    assert_eq!(&found, expected, "{name}");
+    Ok(())
+}
+
+/// Compares all streams and consumers with the file `expected`.
+async fn check_all(server: &Server, expected: &Path) -> Outcome {
+    let content: Value = serde_json::from_slice(&std::fs::read(expected)?)?;
+    for (name, stream) in content["streams"].as_object().ok_or("no streams")? {
+        check_stream(server, name, stream).await?;
+    }
+    for (name, consumer) in content["consumers"].as_object().ok_or("no consumers")? {
+        check_consumer(server, name, consumer).await?;
+    }
+    let log = server.log()?;
+    assert!(!log.contains("damage"), "{}: {log}", expected.display());
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let folder = stores().join("24313e4");
+    let servers = open_cluster(&folder).await?;
+    let expected = folder.join("cluster.json");
+    let content: Value = serde_json::from_slice(&std::fs::read(&expected)?)?;
+    let client = servers[0].client().await?;
+    for name in content["streams"].as_object().ok_or("no streams")?.keys() {
+        let call = format!("STREAM.INFO.{name}");
+        eventually(&format!("three replicas of {name}"), LED, || async {
+            let info = within("an answer", ANSWERED, api(&client, &call, "")).await;
+            let others = &info.unwrap_or_default()["cluster"]["replicas"];
+            Ok((others[0]["current"] == true && others[1]["current"] == true).then_some(()))
+        })
+        .await?;
+    }
+    check_all(&servers[0], &expected).await
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn stored_groups_and_deletions_of_consumers_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let servers = open_cluster(&stores().join("715fdf5")).await?;
+    let client = servers[0].client().await?;
+    let answer = async |call: &str, pointer: &str| {
+        eventually(call, LED, || async {
+            let answer = within("an answer", ANSWERED, api(&client, call, "")).await;
+            Ok(answer.ok().filter(|answer| answer.pointer(pointer).is_some()))
+        })
+        .await
+    };
+    let own = answer("CONSUMER.INFO.S.own", "/cluster/leader").await?;
+    assert_eq!(
+        (&own["ack_floor"]["stream_seq"], &own["num_pending"]),
+        (&json!(30), &json!(150))
+    );
+    eventually("the deletion", LED, || async {
+        let info = answer("STREAM.INFO.O", "/state").await?;
+        Ok((info["state"]["consumer_count"] == 1).then_some(()))
+    })
+    .await?;
+    assert_eq!(
+        answer("CONSUMER.NAMES.O", "/consumers").await?["consumers"],
+        json!(["kept"])
+    );
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn stored_promotions_and_recreated_streams_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let servers = open_cluster(&stores().join("dbfc48c")).await?;
+    let client = servers[0].client().await?;
+    for (stream, count) in [("PROMOTED", 25), ("EMPTIED", 5)] {
+        let set_aside = format!("'$G > {stream}' with 20 messages is not adopted");
+        eventually(&set_aside, LED, || async {
+            Ok(servers[2].log()?.contains(&set_aside).then_some(()))
+        })
+        .await?;
+        let call = format!("CONSUMER.INFO.{stream}.C");
+        let pending = eventually(&call, LED, || async {
+            let info = within("an answer", ANSWERED, api(&client, &call, "")).await;
+            Ok(info.unwrap_or_default()["num_pending"].as_u64())
+        })
+        .await?;
+        assert_eq!(pending, count, "{stream}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn stores_of_released_versions_open_whole() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let mut opened = 0;
+    for release in std::fs::read_dir(stores())? {
+        let release = release?.path();
+        if !release.join("stopped.json").exists() {
+            continue;
+        }
+        for kind in ["stopped", "killed", "encrypted"] {
+            let server = open(&release.join(format!("{kind}.tar.xz"))).await?;
+            check_all(&server, &release.join(format!("{kind}.json"))).await?;
+            opened += 1;
+        }
+    }
+    assert!(opened >= 6, "{opened} stores");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn stored_delays_of_naks_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("f8dd3f6/delayed.tar.xz")).await?;
+    let client = server.client().await?;
+    // All three are pending, and would be delivered again in order after the ack wait of a second.
+    let mut inbox = client.subscribe("inbox").await?;
+    let pull = "$JS.API.CONSUMER.MSG.NEXT.S.C";
+    client.publish_with_reply(pull, "inbox", "1".into()).await?;
+    let next = within("a delivery", LED, async {
+        Ok(inbox.next().await.ok_or("closed")?)
+    })
+    .await?;
+    assert_eq!(next.payload, "3");
+    Ok(())
+}

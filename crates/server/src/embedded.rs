@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
+use natterjack_broker::ocsp::staple::Stapler;
 use natterjack_config::{Command, flags};
 use tokio::sync::Notify;
 
@@ -103,6 +104,8 @@ struct Handle {
     requires_tls: bool,
     monitoring: Option<SocketAddr>,
     shutdown: Arc<Notify>,
+    #[cfg(test)]
+    broker: std::sync::Weak<natterjack_broker::broker::Broker>,
 }
 
 /// A server that runs within this process until it is shut down or dropped.
@@ -180,7 +183,7 @@ fn run(source: ConfigSource, ready: &SyncSender<Handle>) -> Result<(), StartErro
 
 async fn serve(
     server: &Arc<Server>,
-    staplers: Vec<natterjack_broker::ocsp::staple::Stapler>,
+    staplers: Vec<Stapler>,
     ready: &SyncSender<Handle>,
 ) -> Result<(), StartError> {
     let (broker, starting) = (&server.broker, Arc::clone(server));
@@ -193,8 +196,13 @@ async fn serve(
         requires_tls: broker.config.load().tls.encryption.is_required(),
         monitoring: server.monitoring.get().copied(),
         shutdown: Arc::clone(&broker.shutdown_requested),
+#[cfg(test)]
+broker: Arc::downgrade(broker),
     });
     broker.shutdown_requested.notified().await;
     accepting.abort();
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

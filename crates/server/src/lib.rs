@@ -1,17 +1,6 @@
 //! The Natterjack server, a drop-in replacement for `nats-server` with JetStream.
 //!
-//! [`EmbeddedServer`] runs it within a Rust program:
-//!
-//! ```
-//! let store = tempfile::tempdir()?;
-//! let server = natterjack_server::EmbeddedServer::builder().jetstream(store.path()).start()?;
-//! println!("clients connect to {}", server.client_url());
-//! server.shutdown();
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! [`main`] runs it as the whole process. This crate wires the layers together (`broker`, `frontend` and
-//! `jetstream-server`), and adds what needs all of them: start-up, reload, monitoring and the system requests.
+//! [`EmbeddedServer`] runs it within a Rust program, and [`main`] as the whole process. The README has an example.
 
 // The futures of the JetStream API nest deeper than the default allows.
 #![recursion_limit = "256"]
@@ -34,3 +23,7 @@ pub use embedded::{Builder, EmbeddedServer};
 pub use error::StartError;
 #[cfg(any(fuzzing, feature = "fuzz"))]
 pub use natterjack_net::socket::io::s2::fuzz_s2;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -10,6 +10,7 @@ mod codegen;
 mod conformance;
 mod deny;
 mod dist;
+mod examples;
 mod failures;
 mod outcome;
 mod report;
@@ -46,6 +47,8 @@ enum Task {
         #[arg(long)]
         alone: bool,
     },
+    /// Build the examples of the libraries' READMEs, each in an empty project
+    Examples,
     /// Dependencies: bans, licences and sources
     Deny,
     /// The `#[test]` functions of the workspace, or some of them
@@ -92,6 +95,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Fmt => cargo::fmt(&workspace)?,
         Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
         Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
+        Task::Examples => examples::run(&workspace)?,
         Task::Deny => deny::run(&workspace)?,
         Task::Unit(arguments) => suite::run(&workspace, arguments)?,
         Task::Clients(arguments) => clients::run(&workspace, arguments)?,

@@ -197,7 +197,7 @@ pub const MUTANTS: &[Mutant] = &[
         300,
         "a consumer's own group ends without handing its last acknowledgements over",
     ),
-    // `tests/leaving.rs` of `natterjack-store` covers this one.
+    // `tests/store/resources/leaving.rs` of `natterjack-store` covers this one.
     undetected("damage-uncounted", "damaged messages leave with 0 bytes"),
     // None of the first dozen seeds detects these mutants, nor for some of them the first 60. Tests of
     // `natterjack-raft` cover `epochs-mixed`, `vote-apart`, `doubts-ignored` and `raft-purges`.

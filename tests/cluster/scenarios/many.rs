@@ -151,7 +151,7 @@ pub(crate) async fn streams(cluster: &mut Cluster) -> Outcome<String> {
         cluster.await_health(0).await
     })
     .await?;
-    tell(format!("that server is whole again after {back:.1} s"));
+    tell(format!("that server has recovered after {back:.1} s"));
     let begin = Instant::now();
     for n in 0..cluster.nodes.len() {
         cluster.signal(n, Signal::TERM)?;

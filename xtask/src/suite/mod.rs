@@ -115,7 +115,6 @@ impl Suite {
     /// Builds the test programs and the server, and lists the tests.
     pub(crate) fn build(workspace: &Workspace) -> Result<Self> {
         let tests = discover::tests(workspace)?;
-        // Build the server last: `cargo test` may put an unoptimised one at the same path.
         let server = std::path::absolute(cargo::server(workspace)?)?;
         let workspace = workspace.clone();
         Ok(Self {

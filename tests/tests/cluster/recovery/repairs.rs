@@ -12,7 +12,7 @@ use natterjack_tests::{Outcome, Server, api, cluster, eventually, healthy, resto
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
-/// A replica is whole again within this time, on a busy machine.
+/// A replica is repaired within this time, on a busy machine.
 const SOON: Duration = Duration::from_secs(40);
 /// Larger than what is left in a log behind a checkpoint.
 const PAYLOAD: usize = 64 * 1024;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
 
-use crate::clock;
 use crate::descriptors::first_reserved;
 
 /// Connections that may wait to be accepted.
@@ -178,7 +178,7 @@ impl Listener {
     async fn back_off(&mut self, reason: &str) {
         let (kind, ms) = (self.kind, self.backoff.as_millis());
         tracing::error!("Temporary {kind} Accept Error({reason}), sleeping {ms}ms");
-        clock::pause(self.backoff).await;
+        sleep(self.backoff).await;
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }

@@ -7,11 +7,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use natterjack_config::Tls;
-use natterjack_net::clock;
 use natterjack_net::tls::changes::{Attempt, Fingerprint, fingerprint, paths, read_regular};
 use natterjack_net::tls::{Endpoint, WebSocketPort, pem};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use crate::broker::Broker;
 use crate::ocsp;
@@ -50,7 +50,7 @@ pub fn start(broker: &Arc<Broker>) {
     let broker: Weak<Broker> = Arc::downgrade(broker);
     tokio::spawn(async move {
         loop {
-            clock::pause(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let Some(broker) = broker.upgrade() else { return };
             poll_all(&broker).await;
         }

@@ -18,6 +18,7 @@ use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
+use tokio::time::sleep;
 
 use super::{FetchError, fetch};
 use crate::broker::Broker;
@@ -88,9 +89,9 @@ impl OcspState {
 /// Saves the cache periodically, until the server is dropped.
 async fn save_periodically(broker: Weak<Broker>) {
     while let Some(running) = broker.upgrade() {
-        let pause = Duration::from_nanos(running.ocsp.cache.lock().options().save_interval_ns);
+        let interval = Duration::from_nanos(running.ocsp.cache.lock().options().save_interval_ns);
         drop(running);
-        clock::pause(pause).await;
+        sleep(interval).await;
         let Some(running) = broker.upgrade() else { return };
         let _panicked = tokio::task::spawn_blocking(move || running.ocsp.save()).await;
     }

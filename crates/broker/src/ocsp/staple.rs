@@ -16,6 +16,7 @@ use natterjack_net::ocsp::message::{self, Response, Status};
 use natterjack_net::tls::{Certificates, Endpoint, LoadedTls};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::fetch;
 use super::peer::is_for_servers;
@@ -215,7 +216,7 @@ impl Stapler {
         self.log_status(&format!("Found OCSP status for {kind} certificate at"));
         loop {
             let delay = u64::try_from(self.refresh_delay_s()).unwrap_or(0);
-            clock::pause(Duration::from_secs(delay)).await;
+            sleep(Duration::from_secs(delay)).await;
             if self.certificates.upgrade().is_none_or(|cert| cert.is_replaced()) {
                 return;
             }

@@ -20,6 +20,7 @@ use natterjack_config::operator::{Written, jetstream};
 use natterjack_config::options::AccountJetStream;
 use natterjack_net::clock;
 use natterjack_net::files::read_bytes;
+use tokio::time::sleep;
 
 use crate::active_config::ActiveConfig;
 use crate::broker::Broker;
@@ -188,7 +189,7 @@ pub async fn expire_imports(broker: Arc<Broker>) {
                 let left_ns = next_s
                     .saturating_mul(1_000_000_000)
                     .saturating_sub(clock::wall().0);
-                clock::pause(Duration::from_nanos(left_ns.unsigned_abs())).await;
+                sleep(Duration::from_nanos(left_ns.unsigned_abs())).await;
             }
         };
         tokio::select! {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use natterjack_net::clock;
 use natterjack_subject::names::nuid;
 use natterjack_subject::{is_literal, is_subset, is_valid_subject};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use super::active_servers;
 use crate::account::Account;
@@ -167,7 +167,7 @@ fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
             });
             dispatcher.flush();
         }
-        clock::pause(RESPONSE_TIMEOUT).await;
+        sleep(RESPONSE_TIMEOUT).await;
         system.unsubscribe(&sub);
         let mut dispatcher = Dispatcher::new(&broker, &system);
         respond(&mut dispatcher, &reply, sum.0.load(Ordering::Relaxed));

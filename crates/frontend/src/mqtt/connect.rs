@@ -9,6 +9,7 @@
 //! inactive threshold, or are deleted at the next CONNECT with that id.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use natterjack_broker::conn::CloseReason;
 use natterjack_broker::login::jwt_in_password;
@@ -16,13 +17,13 @@ use natterjack_broker::mqtt::{domain, trace};
 use natterjack_mqtt::{Connect, QoS, encode, record};
 use natterjack_subject::names::nuid;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::client::Client;
 use super::clients::ClaimError;
 use super::owner::Record;
 use super::session::{LastWill, Session};
 use super::streams::api::{ApiError, decode_message};
-use crate::mqtt::login::pause_ns;
 
 /// Delay before rejecting a client whose id was taken over a moment ago, in nanoseconds.
 const TAKEOVER_DELAY_NS: u64 = 1_000_000_000;
@@ -90,7 +91,7 @@ impl Client {
         match clients.claim(id, &conn).await {
             Ok(()) => {}
             Err(ClaimError::RecentTakeover) => {
-                pause_ns(TAKEOVER_DELAY_NS).await;
+                sleep(Duration::from_nanos(TAKEOVER_DELAY_NS)).await;
                 return Err("connection closed".into());
             }
             Err(ClaimError::InUse) => {

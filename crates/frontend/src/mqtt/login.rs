@@ -238,8 +238,3 @@ impl MqttLogin {
         conn.outbound.discard();
     }
 }
-
-/// Waits for `ns` nanoseconds.
-pub(crate) async fn pause_ns(ns: u64) {
-    clock::pause(Duration::from_nanos(ns)).await;
-}

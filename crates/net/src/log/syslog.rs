@@ -90,7 +90,7 @@ impl Syslog {
     pub(super) fn flush(&self) {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         while self.shared.queued_bytes.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
-            std::thread::park_timeout(POLL_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -163,7 +163,7 @@ impl Writer {
                 Err(error) if Errno::from_io_error(&error) == Some(Errno::MSGSIZE) => return true,
                 Err(_) if was_connected => {}
                 Err(_) if Arc::strong_count(&self.shared) == 1 => return false,
-                Err(_) => std::thread::park_timeout(RETRY_DELAY),
+                Err(_) => std::thread::sleep(RETRY_DELAY),
             }
         }
     }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::clock;
 use parking_lot::Mutex;
+use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,7 @@ impl Throttle {
         if counts.rejected == 1 {
             let counts = Arc::clone(&self.0);
             tokio::spawn(async move {
-                clock::pause(SECOND).await;
+                sleep(SECOND).await;
                 let rejected = std::mem::take(&mut counts.lock().rejected);
                 tracing::warn!("Rejected {rejected} connections due to TLS rate limiting");
             });

@@ -9,11 +9,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use natterjack_broker::link::raft_channel::{HANDSHAKE_TIMEOUT, Identity, Path, needs_legacy_handshake};
 use natterjack_broker::link::{dial_error_text, gateway, route};
-use natterjack_net::clock;
 use natterjack_proto::route::RouteInfo;
 use natterjack_raft::member::{Channel, ServerId, server_id};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::paths::Paths;
 use super::upgrade::Upgraded;
@@ -52,7 +51,7 @@ pub(crate) async fn reconnect_loop(peers: Arc<Peers>, peer: ServerId, kind: Chan
                 // Otherwise redial immediately: a stopped server refuses the connection, which lets elections start
                 // without a timeout.
                 if opened_at.elapsed() < RETRY_DELAY {
-                    clock::pause(RETRY_DELAY).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 continue;
             }

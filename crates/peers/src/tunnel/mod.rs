@@ -18,10 +18,10 @@ use natterjack_broker::link::raft_channel::{Identity, Path};
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
-use natterjack_net::clock;
 use natterjack_raft::member::{Channel, server_id};
 use prost::Message;
 use tokio::io::DuplexStream;
+use tokio::time::sleep;
 
 use super::Peers;
 use crate::connect::accept::{self, Caller};
@@ -109,7 +109,7 @@ pub(super) fn start(broker: &Arc<Broker>, peers: &Arc<Peers>) {
             if leafs.extension.is_extending() {
                 publish(&mut dispatcher, ANNOUNCE_SUBJECT, &introduction);
             }
-            clock::pause(ANNOUNCE_INTERVAL).await;
+            sleep(ANNOUNCE_INTERVAL).await;
         }
     });
 }

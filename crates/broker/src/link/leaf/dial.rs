@@ -9,14 +9,13 @@ use std::time::Duration;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::leafnodes::{Proxy, Remote};
 use natterjack_config::tls::Tls;
-use natterjack_net::clock;
 use natterjack_net::dial::{self, TlsNames};
 use natterjack_net::socket::io::Io;
 use natterjack_net::tls::Endpoint;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::LeafNodes;
 use super::solicit::Solicited;
@@ -129,7 +128,7 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, r
             // Jitter keeps many leaf nodes from reconnecting to one hub at once.
             base + base.mul_f64(rand::random::<f64>())
         });
-        clock::pause(delay).await;
+        sleep(delay).await;
     }
 }
 
@@ -148,7 +147,7 @@ impl HubOutage {
         };
         let (broker, account) = (Arc::clone(broker), remote.local_account().to_owned());
         self.task.spawn(async move {
-            clock::pause(Duration::from_nanos(delay_ns)).await;
+            sleep(Duration::from_nanos(delay_ns)).await;
             let Some(peers) = broker.peers.get() else { return };
             let _guard = Arc::clone(peers).mark_hub_lost(&account);
             tracing::info!("Lost the hub of account {account:?}: moving its stream leaders to other servers");

@@ -14,10 +14,9 @@ use std::future::pending;
 use std::time::Duration;
 
 use natterjack_config::leafnodes::Remote;
-use natterjack_net::clock;
 use natterjack_proto::leaf::{LeafConnect, LeafInfo};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::account::Account;
 use crate::broker::Broker;
@@ -159,7 +158,7 @@ impl Extension {
         }
         let store_loaded = async {
             while is_voter(broker).is_none() {
-                clock::pause(STORE_POLL_INTERVAL).await;
+                sleep(STORE_POLL_INTERVAL).await;
             }
         };
         let _timed_out = timeout(STORE_TIMEOUT, store_loaded).await;

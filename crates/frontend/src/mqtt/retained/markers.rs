@@ -11,11 +11,11 @@ use std::time::Duration;
 use natterjack_broker::account::Account;
 use natterjack_broker::broker::Broker;
 use natterjack_mqtt::record;
-use natterjack_net::clock;
 use natterjack_net::spawn::spawn_isolated;
 use natterjack_proto::Headers;
 use parking_lot::Mutex;
 use serde_json::json;
+use tokio::time::sleep;
 
 use crate::mqtt::Mqtt;
 use crate::mqtt::clients::MqttClients;
@@ -85,7 +85,7 @@ pub(super) fn remove_later(
 
 async fn remove_pending(mut requester: Requester) {
     while let Some(batch) = requester.clients.markers.take() {
-        clock::pause(MARKER_TTL).await;
+        sleep(MARKER_TTL).await;
         for subject in batch {
             let is_renewed = requester.clients.markers.0.lock().subjects.contains(&subject);
             if !is_renewed && let Err(failure) = remove(&mut requester, &subject).await {

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Monotonic nanoseconds since the first call, plus one second so that 0 is always in the past.
+#[inline]
 pub fn mono() -> u64 {
     u64::try_from(START.elapsed().as_nanos())
         .unwrap_or(u64::MAX)
@@ -25,6 +26,7 @@ pub async fn pause(time: Duration) {
 }
 
 /// Wall clock.
+#[inline]
 pub fn wall() -> GoTime {
     let ns = SystemTime::now()
         .duration_since(UNIX_EPOCH)

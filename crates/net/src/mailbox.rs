@@ -74,6 +74,7 @@ impl Backpressure {
     }
 
     /// Counts `bytes` that are queued outside a mailbox.
+    #[inline]
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> ByteReservation {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         ByteReservation {
@@ -82,6 +83,7 @@ impl Backpressure {
         }
     }
 
+    #[inline]
     fn free(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.on_change(before, before - bytes);
@@ -99,6 +101,7 @@ impl Backpressure {
     }
 
     /// Queued bytes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -120,11 +123,13 @@ impl Backpressure {
 
     /// Whether a producer that carries the messages of many clients should stop waiting, and let the consumer shed
     /// load.
+    #[inline]
     pub fn can_bypass(&self) -> bool {
         self.sheds_load && self.is_stalled()
     }
 
     /// Whether producers should wait.
+    #[inline]
     pub fn is_full(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.limit && !self.closed.load(Ordering::Relaxed)
     }

@@ -47,12 +47,14 @@ pub struct Traffic {
 
 impl Traffic {
     /// Adds the counts of a dispatcher.
+    #[inline]
     pub(crate) fn add(&self, count: Count) {
         self.messages.fetch_add(count.messages, Ordering::Relaxed);
         self.bytes.fetch_add(count.bytes, Ordering::Relaxed);
     }
 
     /// Adds one message.
+    #[inline]
     pub(crate) fn add_one(&self, bytes: usize) {
         self.add(Count {
             messages: 1,
@@ -192,6 +194,7 @@ impl Account {
     }
 
     /// The mappings, or `None` when there are none.
+    #[inline]
     pub fn mappings(&self) -> Option<Arc<Vec<Mapping>>> {
         self.has_mappings
             .load(Ordering::Relaxed)

@@ -220,6 +220,7 @@ impl Conn {
         self.supports_tracing.store(supports, Ordering::Relaxed);
     }
 
+    #[inline]
     pub const fn kind(&self) -> Kind {
         self.kind
     }
@@ -230,6 +231,7 @@ impl Conn {
         self
     }
 
+    #[inline]
     pub fn is_mqtt(&self) -> bool {
         self.kind == Kind::Mqtt
     }
@@ -303,16 +305,19 @@ impl Conn {
     }
 
     /// Whether the client receives its own messages.
+    #[inline]
     pub(crate) fn echo(&self) -> bool {
         self.echo.load(Ordering::Relaxed)
     }
 
     /// Whether the client wants a 503 for a request without responders.
+    #[inline]
     pub(crate) fn wants_no_responders(&self) -> bool {
         self.no_responders.load(Ordering::Relaxed)
     }
 
     /// Whether the other side supports message headers.
+    #[inline]
     pub(crate) fn headers(&self) -> bool {
         self.headers.load(Ordering::Relaxed)
     }
@@ -322,6 +327,7 @@ impl Conn {
         self.headers.store(headers, Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
     }

@@ -35,6 +35,7 @@ pub struct Count {
 
 impl Count {
     /// Counts one message.
+    #[inline]
     pub const fn add(&mut self, bytes: usize) {
         self.messages += 1;
         self.bytes += bytes as u64;
@@ -54,6 +55,7 @@ pub enum Mapped {
 
 impl Mapped {
     /// The subject of a message that was sent to `original`; `None` if it is dropped.
+    #[inline]
     pub fn subject(self, original: Cow<'_, [u8]>) -> Option<Cow<'_, [u8]>> {
         match self {
             Self::Unchanged => Some(original),
@@ -101,6 +103,7 @@ pub struct Dispatcher {
 
 impl Dispatcher {
     /// Applies the account's subject mappings to `subject`.
+    #[inline]
     pub fn apply_mappings(&mut self, subject: &[u8]) -> Mapped {
         let mappings = self.account.mappings();
         mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, subject))
@@ -150,6 +153,7 @@ impl Dispatcher {
     }
 
     /// Records that the publisher must wait for `backpressure`. Only the first one is kept.
+    #[inline]
     pub fn set_backpressure(&mut self, backpressure: &Arc<Backpressure>) {
         self.backpressure.get_or_insert_with(|| Arc::clone(backpressure));
     }
@@ -186,6 +190,7 @@ impl Dispatcher {
     }
 
     /// Whether subscriptions have changed since the last [`Self::matches`].
+    #[inline]
     pub(super) fn has_stale_matches(&self) -> bool {
         self.account.generation.load(Ordering::Acquire) != self.cached_generation
     }
@@ -210,6 +215,7 @@ impl Dispatcher {
     }
 
     /// Records that `conn` must be flushed.
+    #[inline]
     pub fn schedule_flush(&mut self, conn: &Arc<Conn>) {
         self.to_flush.push(Arc::clone(conn));
     }
@@ -222,6 +228,7 @@ impl Dispatcher {
     }
 
     /// Takes the connection that publishers should wait for.
+    #[inline]
     pub const fn take_stalled(&mut self) -> Option<Arc<Conn>> {
         self.stalled.take()
     }

@@ -56,14 +56,17 @@ pub struct Routed<'a> {
 
 impl<'a> Routed<'a> {
     /// Whether the message came from another server.
+    #[inline]
     pub const fn is_from_server(&self) -> bool {
         !matches!(self.via, Via::Local)
     }
 
+    #[inline]
     pub(crate) const fn is_from_route(&self) -> bool {
         matches!(self.via, Via::Route { .. })
     }
 
+    #[inline]
     pub const fn is_from_route_or_gateway(&self) -> bool {
         matches!(self.via, Via::Route { .. } | Via::Gateway)
     }
@@ -96,11 +99,13 @@ impl<'a> Routed<'a> {
     }
 
     /// Header block, may be empty.
+    #[inline]
     pub fn headers(&self) -> &'a [u8] {
         &self.body[..self.headers_len]
     }
 
     /// Payload, may be empty.
+    #[inline]
     pub fn payload(&self) -> &'a [u8] {
         &self.body[self.headers_len..]
     }

@@ -124,6 +124,7 @@ impl Encoded {
 
 impl Dispatcher {
     /// Routes `message` on its own subject. Returns whether there was a subscriber.
+    #[inline]
     pub fn route(&mut self, message: &Routed<'_>) -> bool {
         if message.subject.starts_with(INBOX) {
             return self.route_once(message);
@@ -132,6 +133,7 @@ impl Dispatcher {
     }
 
     /// Routes `message` on a subject that is used once, such as an inbox, without caching its subscribers.
+    #[inline]
     pub fn route_once(&mut self, message: &Routed<'_>) -> bool {
         self.route_once_to(message.subject, message)
     }
@@ -147,6 +149,7 @@ impl Dispatcher {
     }
 
     /// Routes `message` to subscribers of `to`; with `group` only to one member of that queue group.
+    #[inline]
     pub fn route_to(&mut self, to: &[u8], group: Option<&[u8]>, message: &Routed<'_>) -> bool {
         // Consumer deliveries, traced messages and messages that may not be forwarded to routes are never deferred.
         if self.account.deferrals.is_enabled()

@@ -206,6 +206,7 @@ impl Sub {
     }
 
     /// The subscriber's client connection, if any.
+    #[inline]
     pub fn conn(&self) -> Option<&Arc<Conn>> {
         match &self.target {
             Target::Client(conn) => Some(conn),
@@ -228,6 +229,7 @@ impl Sub {
     }
 
     /// Whether the auto-unsubscribe limit is reached.
+    #[inline]
     pub fn is_exhausted(&self) -> bool {
         let max = self.max.load(Ordering::Relaxed);
         max > 0 && self.delivered.load(Ordering::Relaxed) >= max

@@ -85,6 +85,7 @@ static LOGGER: OnceLock<Logger> = OnceLock::new();
 static TRACE_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Whether protocol tracing is on.
+#[inline]
 pub fn is_trace_enabled() -> bool {
     TRACE_ENABLED.load(Ordering::Relaxed)
 }

@@ -11,12 +11,14 @@ const POOL_MAX: usize = 4;
 static POOL: Mutex<Vec<BytesMut>> = Mutex::new(Vec::new());
 
 /// Returns an empty buffer of [`BUFFER_BYTES`].
+#[inline]
 pub fn take() -> BytesMut {
     let pooled = POOL.lock().pop();
     pooled.unwrap_or_else(|| BytesMut::with_capacity(BUFFER_BYTES))
 }
 
 /// Returns the empty `buffer` to the pool if it has the standard size and no message shares it.
+#[inline]
 pub fn recycle(mut buffer: BytesMut) {
     if buffer.try_reclaim(BUFFER_BYTES) && buffer.capacity() == BUFFER_BYTES {
         let mut pool = POOL.lock();

@@ -51,12 +51,14 @@ thread_local! {
 }
 
 /// Counts a system call, in tests only.
+#[inline]
 fn count_syscall() {
     #[cfg(feature = "test-counters")]
     SYSCALLS.set(SYSCALLS.get() + 1);
 }
 
 /// Counts copied message bytes, in tests only.
+#[inline]
 pub fn count_copy(_bytes: usize) {
     #[cfg(feature = "test-counters")]
     COPIED.set(COPIED.get() + _bytes as u64);
@@ -94,6 +96,7 @@ impl Io {
     }
 
     /// The end-to-end TLS layer, if any.
+    #[inline]
     pub fn tls(&self) -> Option<&Tls> {
         self.tls_layers().map(|(tls, _)| tls)
     }
@@ -115,6 +118,7 @@ impl Io {
     }
 
     /// The compression layer, if any.
+    #[inline]
     pub fn s2(&self) -> Option<&S2> {
         self.s2.get().map(|s2| &**s2)
     }
@@ -125,6 +129,7 @@ impl Io {
     }
 
     /// The WebSocket layer, if any.
+    #[inline]
     pub fn websocket(&self) -> Option<&WebSocket> {
         self.websocket.get().map(|websocket| &**websocket)
     }

@@ -65,6 +65,7 @@ impl Keepalive {
     }
 
     /// Records that input was received.
+    #[inline]
     pub const fn on_bytes(&mut self, now: u64) {
         self.last_received = now;
     }
@@ -80,6 +81,7 @@ impl Keepalive {
     }
 
     /// Time of the next ping.
+    #[inline]
     pub const fn deadline(&self) -> u64 {
         self.next_ping
     }

@@ -118,6 +118,7 @@ impl Outbound {
     }
 
     /// Queues one message. Returns whether the caller must flush, and whether the backlog calls for producers to wait.
+    #[inline]
     pub fn queue_message(&self, parts: &Parts<'_>) -> (Queued, bool) {
         let len = parts.len();
         let mut state = self.state.lock();
@@ -227,6 +228,7 @@ impl Outbound {
     }
 
     /// The start of the write deadline, if the socket is blocked.
+    #[inline]
     pub fn blocked_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         state
@@ -241,6 +243,7 @@ impl Outbound {
     }
 
     /// How long producers should pause for this backlog.
+    #[inline]
     pub fn backlog(&self) -> Backlog {
         let state = self.state.lock();
         match state.pending {
@@ -252,6 +255,7 @@ impl Outbound {
     }
 
     /// Bytes waiting for the socket.
+    #[inline]
     pub fn pending(&self) -> usize {
         self.state.lock().pending
     }
@@ -285,6 +289,7 @@ impl Outbound {
 }
 
 impl State {
+    #[inline]
     fn check_capacity(&self, len: usize) -> Option<Queued> {
         if self.closed {
             return Some(Queued::Closed);
@@ -297,15 +302,18 @@ impl State {
     }
 
     /// Backlog beyond which producers stall.
+    #[inline]
     const fn stall_threshold(&self) -> usize {
         self.limit / 4 * 3
     }
 
     /// Backlog beyond which producers pause.
+    #[inline]
     fn pause_threshold(&self) -> usize {
         self.stall_threshold().min(PAUSE_BYTES)
     }
 
+    #[inline]
     fn reserve(&mut self, len: usize) {
         if self.tail.capacity() == 0 {
             self.tail = take_buffer();
@@ -318,6 +326,7 @@ impl State {
         }
     }
 
+    #[inline]
     fn claim(&mut self) -> Queued {
         if self.claimed {
             return Queued::AlreadyClaimed;

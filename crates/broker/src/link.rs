@@ -2,6 +2,7 @@
 //! nodes. Operations are handled by a [`LinkHandler`].
 
 pub mod gateway;
+mod interest;
 pub mod leaf;
 pub(crate) mod link_counters;
 mod messages;
@@ -32,7 +33,7 @@ use crate::conn::{CloseReason, Conn};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Count;
 pub use messages::encode_permissions;
-pub(crate) use messages::{forward, interest_key, to_routed};
+pub(crate) use messages::{forward, remote_sub_key, to_routed};
 pub(crate) use read_loop::{LinkHandler, read_loop};
 
 /// Buffer space reserved for a read during the handshake, in bytes.

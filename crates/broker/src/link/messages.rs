@@ -73,7 +73,7 @@ pub(crate) fn to_routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, 
 }
 
 /// The key of a remote subscription: its RS+ or LS+ arguments without the weight.
-pub(crate) fn interest_key(interest: &Interest<'_>) -> Box<[u8]> {
+pub(crate) fn remote_sub_key(interest: &Interest<'_>) -> Box<[u8]> {
     let queue = interest.queue.unwrap_or_default();
     let origin = interest.origin.unwrap_or_default();
     let parts = [origin, interest.account, interest.subject, queue];

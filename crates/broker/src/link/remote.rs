@@ -28,7 +28,7 @@ const ACCOUNTS_MAX: usize = 100_000;
 /// A remote subscription and its account.
 type AccountSub = (Arc<Account>, Arc<Sub>);
 
-/// The subscriptions of a remote server, by interest key.
+/// The subscriptions of a remote server, by `remote_sub_key`.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteSubs(HashMap<Box<[u8]>, AccountSub>);
 

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use natterjack_net::clock;
-use natterjack_proto::route::{self, GatewayCommand, RouteInfo, Sender};
+use natterjack_proto::route::{GatewayCommand, RouteInfo, Sender};
 use parking_lot::Mutex;
 
 use crate::account::{Account, Traffic};
 use crate::conn::Conn;
-use crate::link::route::interest::{Counts, is_propagated, subject_key};
+use crate::link::interest::{Counts, InterestKey, announce, is_propagated};
 use crate::link::send_protocol;
 use crate::router::sub::{Sub, SubRef, Target};
 
@@ -52,22 +52,6 @@ pub struct Interest {
     pub received: Traffic,
 }
 
-/// Sends RS+ or RS- for `key`, which is `subject` or `subject queue`.
-fn announce(conn: &Conn, account: &str, key: &[u8], has_interest: bool) {
-    let mut out = Vec::with_capacity(key.len() + account.len() + 16);
-    let (subject, queue) = match memchr::memchr(b' ', key) {
-        Some(space) => (&key[..space], Some(&key[space + 1..])),
-        None => (key, None),
-    };
-    let sender = Sender::Clients(Some(account.as_bytes()));
-    if has_interest {
-        route::sub(&mut out, sender, subject, queue.map(|queue| (queue, 1)));
-    } else {
-        route::unsub(&mut out, sender, subject, queue);
-    }
-    send_protocol(conn, &out);
-}
-
 impl Interest {
     pub(super) fn new(account: &Arc<str>, cluster: &Arc<str>, is_system: bool) -> Self {
         Self {
@@ -102,15 +86,25 @@ impl Interest {
     }
 
     fn change(&self, sub: &Sub, change: impl FnOnce(usize) -> usize) {
-        let key = subject_key(sub);
+        let key = InterestKey::of(sub);
         let mut state = self.state.lock();
-        let (before, after) = state.counts.change(&key, change);
-        if (before == 0) != (after == 0) {
+        let change = state.counts.change(&key, change);
+        if change.is_first_or_last() {
             // Sent under the lock, which keeps changes in order.
             for conn in &state.links {
-                announce(conn, &self.account, &key, after > 0);
+                self.announce(conn, &key, change.after);
             }
         }
+    }
+
+    /// Other clusters learn only whether a queue group has members, not how many.
+    fn announce(&self, conn: &Conn, key: &InterestKey, count: usize) {
+        announce(
+            conn,
+            Sender::Clients(Some(self.account.as_bytes())),
+            key,
+            count.min(1),
+        );
     }
 
     fn send_command(&self, conn: &Conn, command: GatewayCommand) {
@@ -128,8 +122,8 @@ impl Interest {
     pub(super) fn attach(&self, conn: &Arc<Conn>) {
         let mut state = self.state.lock();
         self.send_command(conn, GatewayCommand::InterestBegins);
-        for key in state.counts.keys() {
-            announce(conn, &self.account, key, true);
+        for (key, count) in state.counts.iter() {
+            self.announce(conn, key, count);
         }
         self.send_command(conn, GatewayCommand::InterestComplete);
         state.links.push(Arc::clone(conn));

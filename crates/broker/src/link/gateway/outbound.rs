@@ -20,7 +20,7 @@ use super::{Gateways, log_closed};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
 use crate::link::remote::{self, RemoteSubs};
-use crate::link::{HandshakeOp, LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
+use crate::link::{HandshakeOp, LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, unquoted};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::{Sub, Target};
@@ -300,7 +300,7 @@ impl Task {
         if let (Some(no_interest), None) = (self.no_interest(interest.account), interest.queue) {
             no_interest.remove(interest.subject);
         }
-        let key = interest_key(interest);
+        let key = remote_sub_key(interest);
         if self.subs.get(&key).is_some() {
             return;
         }
@@ -320,7 +320,7 @@ impl Task {
     }
 
     fn on_unsub(&mut self, interest: &Interest<'_>) {
-        if self.subs.remove(&interest_key(interest)) {
+        if self.subs.remove(&remote_sub_key(interest)) {
             self.gateway.subscriptions.fetch_sub(1, Ordering::Relaxed);
         }
         if let (Some(no_interest), None) = (self.no_interest(interest.account), interest.queue) {

@@ -13,7 +13,7 @@ use super::link::Leaf;
 use super::rules::LOOP_PREFIX;
 use crate::account::{Account, Traffic};
 use crate::link::gateway::replies::PREFIX;
-use crate::link::route::interest::{Counts, subject_key};
+use crate::link::interest::{Counts, InterestKey};
 use crate::router::imports::ImportTarget;
 use crate::router::sub::{Sub, SubRef, Target};
 
@@ -25,7 +25,7 @@ struct SentInterest {
     weights: HashMap<u64, usize>,
     counts: Counts,
     /// Source subjects of this server's subject mappings.
-    mapped: Vec<Box<[u8]>>,
+    mapped: Vec<InterestKey>,
 }
 
 /// Weight of `sub` for the server behind `leaf`: 0 when that server gets the same interest over another connection.
@@ -70,15 +70,10 @@ fn import_weight(leaf: &Leaf, sub: &Sub) -> usize {
 }
 
 impl SentInterest {
-    fn change(&mut self, key: &[u8], change: impl FnOnce(usize) -> usize) {
-        let (before, after) = self.counts.change(key, change);
-        let changed = if key.contains(&b' ') {
-            before != after
-        } else {
-            (before == 0) != (after == 0)
-        };
-        if changed {
-            self.leaf.announce(key, after);
+    fn change(&mut self, key: &InterestKey, change: impl FnOnce(usize) -> usize) {
+        let change = self.counts.change(key, change);
+        if change.must_announce(key) {
+            self.leaf.announce(key, change.after);
         }
     }
 
@@ -89,23 +84,25 @@ impl SentInterest {
         }
         let before = self.weights.insert(sub.id, weight).unwrap_or(0);
         if before != weight {
-            self.change(&subject_key(sub), |count| (count + weight).saturating_sub(before));
+            self.change(&InterestKey::of(sub), |count| {
+                (count + weight).saturating_sub(before)
+            });
         }
     }
 
     fn remove(&mut self, sub: &Sub) {
         if let Some(weight) = self.weights.remove(&sub.id) {
-            self.change(&subject_key(sub), |count| count.saturating_sub(weight));
+            self.change(&InterestKey::of(sub), |count| count.saturating_sub(weight));
         }
     }
 
     fn update_mappings(&mut self, mappings: &[Mapping]) {
         let may_announce = |source: &&[u8]| self.leaf.rules.may_announce(source, None);
-        let mapped: Vec<Box<[u8]>> = mappings
+        let mapped: Vec<InterestKey> = mappings
             .iter()
             .map(Mapping::source)
             .filter(may_announce)
-            .map(Into::into)
+            .map(InterestKey::plain)
             .collect();
         let before = std::mem::replace(&mut self.mapped, mapped.clone());
         for key in mapped {
@@ -198,9 +195,9 @@ impl Leafs {
             counts: Counts::default(),
             mapped: Vec::new(),
         };
-        leaf.announce(self.loop_subject(), 1);
+        leaf.announce(&InterestKey::plain(self.loop_subject()), 1);
         if account.gateways.get().is_some() {
-            leaf.announce(&[PREFIX, b">"].concat(), 1);
+            leaf.announce(&InterestKey::plain([PREFIX, b">"].concat()), 1);
         }
         if let Some(mappings) = account.mappings() {
             sent.update_mappings(&mappings);

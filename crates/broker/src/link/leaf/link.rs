@@ -7,13 +7,14 @@ use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::Remote;
 use natterjack_config::link::RttThresholds;
 use natterjack_net::socket::write::Queued;
-use natterjack_proto::route::{self, Sender};
+use natterjack_proto::route::Sender;
 use parking_lot::Mutex;
 
 use super::rules::Rules;
 use crate::account::Account;
 use crate::conn::{CloseReason, Conn};
-use crate::link::{self, current_level, send_protocol};
+use crate::link::interest::{InterestKey, announce};
+use crate::link::{self, current_level};
 use crate::router::message::{Routed, Via};
 
 /// Prefixes of reply subjects that only servers generate. The other servers of a leaf node's cluster may have no return
@@ -87,24 +88,9 @@ impl Leaf {
         }
     }
 
-    /// Sends the other server the number of subscriptions for `key`, which is `subject` or `subject queue`.
-    pub(super) fn announce(&self, key: &[u8], count: usize) {
-        let mut line = Vec::with_capacity(key.len() + 16);
-        let (subject, queue) = match memchr::memchr(b' ', key) {
-            Some(space) => (&key[..space], Some(&key[space + 1..])),
-            None => (key, None),
-        };
-        if count > 0 {
-            route::sub(
-                &mut line,
-                Sender::Leaf,
-                subject,
-                queue.map(|queue| (queue, count)),
-            );
-        } else {
-            route::unsub(&mut line, Sender::Leaf, subject, queue);
-        }
-        send_protocol(&self.conn, &line);
+    /// Sends the other server the number of subscriptions for `key`.
+    pub(super) fn announce(&self, key: &InterestKey, count: usize) {
+        announce(&self.conn, Sender::Leaf, key, count);
     }
 
     /// Queues `message` as [`link::forward`] does.

@@ -27,7 +27,7 @@ use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn, Kind};
 use crate::link::gateway::replies::{GatewayReply, PREFIX};
 use crate::link::raft_channel::TUNNEL_SUBJECTS;
-use crate::link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, remote, to_routed, unquoted};
+use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote, remote_sub_key, to_routed, unquoted};
 use crate::login::limits::{max_payload, max_subscriptions};
 use crate::mqtt::domain::local_only_subjects;
 use crate::router::dispatcher::{Dispatcher, Mapped};
@@ -301,7 +301,7 @@ impl Task {
             self.reconnect_delay = reconnect_delay_for(&text).map(|(delay, _)| delay);
             return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
         }
-        let key = interest_key(interest);
+        let key = remote_sub_key(interest);
         if let Some(sub) = self.subs.get(&key) {
             sub.set_weight(interest.weight);
             account.leafs.on_subscribe(sub);
@@ -358,7 +358,7 @@ impl Task {
     }
 
     fn on_unsub(&mut self, interest: &Interest<'_>) {
-        if let Some(sub) = self.subs.remove(&interest_key(interest)) {
+        if let Some(sub) = self.subs.remove(&remote_sub_key(interest)) {
             self.dispatcher.account.unsubscribe(&sub);
             self.leaf
                 .subscriptions

@@ -1,7 +1,6 @@
 //! Interest of an account's clients on this server, as announced to other servers: each subject once, each queue group with the
 //! number of its members.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -9,46 +8,9 @@ use natterjack_auth::Permissions;
 use natterjack_auth::access::{Action, Party, decide};
 use parking_lot::Mutex;
 
-use super::link::{ORIGIN_SEPARATOR, Route};
-use crate::login::callout;
-use crate::router::imports::ImportTarget;
+use super::link::Route;
+use crate::link::interest::{Counts, InterestKey, is_propagated};
 use crate::router::sub::{Sub, Target};
-
-/// Prefix of system subjects, whose services are local to a server by default.
-const SYS_PREFIX: &[u8] = b"$SYS.";
-/// System requests that every server answers for itself, and events that every server receives.
-const CLUSTER_WIDE_PREFIXES: [&[u8]; 5] = [
-    b"$SYS.SERVER.",
-    b"$SYS.REQ.SERVER.",
-    b"$SYS.REQ.ACCOUNT.",
-    b"$SYS.REQ.CLAIMS.",
-    b"$SYS.ACCOUNT.",
-];
-
-/// Subscription counts by `subject` or `subject queue`.
-#[derive(Debug, Default)]
-pub(crate) struct Counts(HashMap<Box<[u8]>, usize>);
-
-impl Counts {
-    /// Applies `change` to the count of `key`. Returns the count before and after.
-    pub(crate) fn change(&mut self, key: &[u8], change: impl FnOnce(usize) -> usize) -> (usize, usize) {
-        let before = self.0.get(key).copied().unwrap_or(0);
-        let after = change(before);
-        if after == 0 {
-            self.0.remove(key);
-        } else if let Some(count) = self.0.get_mut(key) {
-            *count = after;
-        } else {
-            self.0.insert(key.into(), after);
-        }
-        (before, after)
-    }
-
-    /// The keys that have subscribers.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.keys().map(|key| &**key)
-    }
-}
 
 #[derive(Debug, Default)]
 struct State {
@@ -68,47 +30,6 @@ pub struct Interest {
     state: Mutex<State>,
 }
 
-/// The interest key of `sub` in the form that [`Route::announce`] expects, with the origin cluster of a leaf node.
-fn route_key(sub: &Sub) -> Box<[u8]> {
-    match &sub.target {
-        Target::Leaf(remote) => {
-            let cluster = remote.leaf.remote_cluster.as_bytes();
-            [cluster, &[ORIGIN_SEPARATOR], &subject_key(sub)].concat().into()
-        }
-        _ => subject_key(sub),
-    }
-}
-
-/// Returns `subject` or `subject queue`, which is unambiguous since subjects contain no spaces.
-pub fn subject_key(sub: &Sub) -> Box<[u8]> {
-    match &sub.queue {
-        None => sub.subject.clone(),
-        Some(queue) => [&sub.subject[..], b" ", queue].concat().into(),
-    }
-}
-
-/// Whether the local subscription `sub` is announced to other servers.
-pub(crate) fn is_propagated(sub: &Sub, is_system: bool) -> bool {
-    match &sub.target {
-        // The servers of a cluster that is itself a leaf node each have a connection to the hub.
-        Target::Leaf(remote) => !remote.leaf.is_spoke,
-        Target::Client(_) | Target::Mqtt(_) | Target::Import(ImportTarget::Response) => true,
-        // Streams and their API serve the clients of all servers.
-        Target::Service(_) if !sub.subject.starts_with(SYS_PREFIX) => true,
-        // The auth callout service may be a client of another server.
-        Target::Service(_) if sub.subject.starts_with(callout::INBOX.as_bytes()) => true,
-        Target::Service(_) => {
-            is_system
-                && CLUSTER_WIDE_PREFIXES
-                    .iter()
-                    .any(|prefix| sub.subject.starts_with(prefix))
-        }
-        Target::Import(ImportTarget::Stream(imported)) => is_propagated(&imported.sub, is_system),
-        // Each server handles service imports itself.
-        Target::Route(_) | Target::Gateway(_) | Target::Import(ImportTarget::Request(_)) => false,
-    }
-}
-
 impl Interest {
     pub fn new(account: &Arc<str>, is_system: bool, permissions: &Arc<ArcSwap<Permissions>>) -> Self {
         Self {
@@ -120,17 +41,12 @@ impl Interest {
     }
 
     /// Whether the route permissions allow announcing `key`.
-    fn may_announce(&self, key: &[u8]) -> bool {
-        let line = key
-            .rsplit(|byte| *byte == ORIGIN_SEPARATOR)
-            .next()
-            .unwrap_or_default();
-        let subject = line.split(|byte| *byte == b' ').next().unwrap_or_default();
+    fn may_announce(&self, key: &InterestKey) -> bool {
         decide(
             Party::Route,
             Some(&self.permissions.load()),
             Action::Announce,
-            subject,
+            &key.subject,
             None,
         )
         .is_allowed()
@@ -150,19 +66,17 @@ impl Interest {
         if !is_propagated(sub, self.is_system) {
             return;
         }
-        let key = route_key(sub);
+        let mut key = InterestKey::of(sub);
+        if let Target::Leaf(remote) = &sub.target {
+            key.origin = Some(remote.leaf.remote_cluster.as_bytes().into());
+        }
         let mut state = self.state.lock();
         let State { counts, routes } = &mut *state;
-        let (before, after) = counts.change(&key, change);
-        let changed = if sub.queue.is_some() {
-            before != after
-        } else {
-            (before == 0) != (after == 0)
-        };
-        if changed && self.may_announce(&key) {
+        let change = counts.change(&key, change);
+        if change.must_announce(&key) && self.may_announce(&key) {
             // Sent under the lock: other servers get changes in their order, and before any message that depends on them.
             for route in routes {
-                route.announce(&self.account, &key, after);
+                route.announce(&self.account, &key, change.after);
             }
         }
     }
@@ -183,8 +97,8 @@ impl Interest {
     }
 
     fn announce_all(&self, counts: &Counts, route: &Route) {
-        for (key, count) in counts.0.iter().filter(|(key, _)| self.may_announce(key)) {
-            route.announce(&self.account, key, *count);
+        for (key, count) in counts.iter().filter(|(key, _)| self.may_announce(key)) {
+            route.announce(&self.account, key, count);
         }
     }
 

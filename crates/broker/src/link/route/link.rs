@@ -6,15 +6,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use natterjack_auth::Permissions;
 use natterjack_auth::access::{Action, Party, decide};
 use natterjack_net::socket::write::Queued;
-use natterjack_proto::route::{self, Sender};
+use natterjack_proto::route::Sender;
 
 use super::members::Slot;
 use crate::conn::Conn;
-use crate::link::{self, send_protocol};
+use crate::link;
+use crate::link::interest::{InterestKey, announce};
 use crate::router::message::{Routed, Via};
-
-/// Separates a leaf node's cluster from the subject in interest keys.
-pub(super) const ORIGIN_SEPARATOR: u8 = b'\n';
 
 /// A route after its handshake.
 #[derive(Debug)]
@@ -74,28 +72,14 @@ impl Route {
         (!matches!(self.slot, Slot::Account(_))).then_some(account.as_bytes())
     }
 
-    /// Sends RS+ or RS- for `key`, which is `subject` or `subject queue`. For subscribers behind a leaf node, `key`
-    /// starts with the leaf node's cluster and [`ORIGIN_SEPARATOR`].
-    pub(super) fn announce(&self, account: &str, key: &[u8], count: usize) {
-        let mut line = Vec::with_capacity(key.len() + account.len() + 16);
+    /// Sends the other server the number of subscriptions for `key` in `account`.
+    pub(super) fn announce(&self, account: &str, key: &InterestKey, count: usize) {
         let account = self.account_arg(account);
-        let (sender, key) = match memchr::memchr(ORIGIN_SEPARATOR, key) {
-            Some(at) => {
-                let cluster = &key[..at];
-                (Sender::LeafNode { cluster, account }, &key[at + 1..])
-            }
-            None => (Sender::Clients(account), key),
+        let sender = match key.origin.as_deref() {
+            Some(cluster) => Sender::LeafNode { cluster, account },
+            None => Sender::Clients(account),
         };
-        let (subject, queue) = match memchr::memchr(b' ', key) {
-            Some(space) => (&key[..space], Some(&key[space + 1..])),
-            None => (key, None),
-        };
-        if count > 0 {
-            route::sub(&mut line, sender, subject, queue.map(|queue| (queue, count)));
-        } else {
-            route::unsub(&mut line, sender, subject, queue);
-        }
-        send_protocol(&self.conn, &line);
+        announce(&self.conn, sender, key, count);
     }
 
     /// Queues `message` as [`link::forward`] does, with the cluster of the leaf node that it came from.

@@ -20,7 +20,7 @@ use crate::account::uncounted::is_counted_on_route;
 use crate::broker::Broker;
 use crate::conn::{CloseReason, Kind};
 use crate::link::remote::{self, Dispatchers, RemoteSubs, Timers, open_tcp_link};
-use crate::link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, unquoted};
+use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, unquoted};
 use crate::login::unauthenticated;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Via;
@@ -211,7 +211,7 @@ impl Task {
     }
 
     fn on_sub(&mut self, route: &Arc<Route>, interest: &Interest<'_>) {
-        let key = interest_key(interest);
+        let key = remote_sub_key(interest);
         if let Some(sub) = self.subs.get(&key) {
             sub.set_weight(interest.weight);
             return;
@@ -238,7 +238,7 @@ impl Task {
     }
 
     fn on_unsub(&mut self, interest: &Interest<'_>) {
-        if let (true, Some(route)) = (self.subs.remove(&interest_key(interest)), &self.route)
+        if let (true, Some(route)) = (self.subs.remove(&remote_sub_key(interest)), &self.route)
             && is_counted_on_route(interest.subject)
         {
             route.subscriptions.fetch_sub(1, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! A connection to another server: socket, parser, keepalive and compression, shared by routes, gateways and leaf
 //! nodes. Operations are handled by a [`LinkHandler`].
 
+mod dial;
 pub mod gateway;
 mod interest;
 pub mod leaf;
@@ -10,6 +11,7 @@ pub mod raft_channel;
 mod read_loop;
 mod remote;
 pub mod route;
+mod tls;
 
 use std::io;
 use std::sync::Arc;
@@ -32,6 +34,7 @@ use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Count;
+pub use dial::dial_error_text;
 pub use messages::encode_permissions;
 pub(crate) use messages::{forward, remote_sub_key, to_routed};
 pub(crate) use read_loop::{LinkHandler, read_loop};
@@ -431,15 +434,6 @@ async fn wait_ready(conn: &Conn) -> Option<io::Result<Ready>> {
     tokio::select! {
         ready = conn.io.ready(interest) => Some(ready),
         () = conn.outbound.wake.notified() => None,
-    }
-}
-
-/// Words a connect error as nats-server does, since that is what operators search logs for.
-pub fn dial_error_text(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
-        io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
-        _ => error.to_string(),
     }
 }
 

@@ -7,38 +7,28 @@ use natterjack_config::cluster::RouteUrl;
 use natterjack_net::dial::{self, CONNECT_TIMEOUT};
 use rand::seq::SliceRandom as _;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::{Gateways, outbound};
 use crate::broker::Broker;
-use crate::link::dial_error_text;
-
-/// Delay between attempts, plus up to [`JITTER_MS`], so that servers do not reconnect at the same moment.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const JITTER_MS: u64 = 100;
-/// Longest delay with `connect_backoff`.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+use crate::link::dial::{Attempts, RETRY_DELAY, dial_error_text, wait_to_retry};
 
 /// Maintains the outbound connection to `cluster` until shutdown. Gives up on a gossiped cluster after
 /// `connect_retries`, unless that cluster has an inbound connection.
 pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>, cluster: String) {
-    let (mut failures, mut is_reconnect) = (0_u32, false);
+    let mut attempts = Attempts::default();
     loop {
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.servers(&cluster);
         // Spread this cluster's connections over the servers of the other cluster.
         urls.shuffle(&mut rand::rng());
-        let should_log = broker
-            .config
-            .load()
-            .presentation
-            .reports_failure(failures + 1, is_reconnect);
+        attempts.begin();
+        let should_log = attempts.should_log(&broker);
         let mut was_connected = false;
         for url in urls {
             let attempt = Attempt {
                 cluster: &cluster,
                 url: &url,
-                number: failures + 1,
+                number: attempts.count,
                 is_configured,
             };
             if let Some(stream) = attempt.connect(&gateways, should_log).await {
@@ -46,31 +36,28 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>,
                 break;
             }
         }
-        is_reconnect |= was_connected;
-        failures = if was_connected { 0 } else { failures + 1 };
+        if was_connected {
+            attempts.on_connected();
+        }
         let has_inbound = || {
             gateways
                 .inbound()
                 .iter()
                 .any(|inbound| inbound.cluster == cluster)
         };
-        if !is_configured && failures > gateways.options.connect_retries && !has_inbound() {
+        if !is_configured && attempts.count > gateways.options.connect_retries && !has_inbound() {
             gateways.known.lock().set_dialled(&cluster, false);
             return;
         }
-        let mut delay = if was_connected {
+        let delay = if was_connected {
             Duration::ZERO
+        } else if gateways.options.connect_backoff {
+            attempts.backoff()
         } else {
             RETRY_DELAY
         };
-        if gateways.options.connect_backoff {
-            delay = delay
-                .saturating_mul(1 << failures.saturating_sub(1).min(5))
-                .min(RETRY_DELAY_MAX);
-        }
-        delay += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
         // An inbound gateway connection cuts the delay short.
-        let _timed_out = timeout(delay, gateways.changed.notified()).await;
+        wait_to_retry(delay, &gateways.changed).await;
     }
 }
 

@@ -8,9 +8,9 @@ use tokio::net::TcpStream;
 
 use super::Gateways;
 use crate::broker::Broker;
-use crate::conn::{CloseReason, Kind};
+use crate::conn::Kind;
 use crate::link::remote::{Timers, open_tcp_link};
-use crate::link::{Refused, ServerLink};
+use crate::link::{Refused, ServerLink, tls};
 
 /// Longest ping interval of gateways, nanoseconds.
 const PING_INTERVAL_NS_MAX: u64 = 15_000_000_000;
@@ -44,22 +44,7 @@ impl Gateways {
         let (Some(endpoint), Some(stream)) = (endpoint, link.conn.io.socket()) else {
             return Ok(());
         };
-        let label = link.conn.label();
-        let side = if host.is_some() { "client" } else { "server" };
-        tracing::debug!("{label} - Starting TLS gateway {side} handshake");
-        let result = match host {
-            Some(host) => endpoint.connect(&stream, host).await,
-            None => endpoint.accept(&stream, &[]).await,
-        };
-        let session = result.map_err(|failure| {
-            if let Some(detail) = failure.detail() {
-                tracing::debug!("{label} - {detail}");
-            }
-            let text = failure.text(stream.local_addr().ok(), link.conn.address);
-            tracing::error!("{label} - TLS gateway handshake error: {text}");
-            Refused::silent(CloseReason::TlsHandshakeFailure)
-        })?;
-        link.conn.io.enable_tls(session, false);
-        Ok(())
+        let result = tls::handshake(&link.conn, &stream, endpoint, host, false).await;
+        result.map_err(|_| tls::FAILED)
     }
 }

@@ -32,7 +32,7 @@ use super::{LeafNodes, compression, extension};
 use crate::account::Account;
 use crate::broker::Broker;
 use crate::conn::{CloseReason, log_text};
-use crate::link::{HandshakeOp, Refused, ServerLink};
+use crate::link::{HandshakeOp, Refused, ServerLink, tls};
 use crate::login::revalidate::RevalidationTask;
 use crate::login::unauthenticated::Slot;
 use crate::login::{Admitted, Denied, Login};
@@ -113,19 +113,8 @@ async fn tls_handshake(leafs: &LeafNodes, link: &ServerLink, is_first: bool) -> 
         return Ok(());
     };
     link.flush();
-    let label = link.conn.label();
-    tracing::debug!("{label} - Starting TLS leafnode server handshake");
-    match endpoint.accept(&stream, &[]).await {
-        Ok(session) => {
-            link.conn.io.enable_tls(session, is_first);
-            Ok(())
-        }
-        Err(failure) => {
-            let text = failure.text(stream.local_addr().ok(), link.conn.address);
-            tracing::error!("{label} - TLS leafnode handshake error: {text}");
-            Err(Refused::silent(CloseReason::TlsHandshakeFailure))
-        }
-    }
+    let result = tls::handshake(&link.conn, &stream, &endpoint, None, is_first).await;
+    result.map_err(|_| tls::FAILED)
 }
 
 async fn handshake(

@@ -22,7 +22,7 @@ use super::solicit::Solicited;
 use super::task::{self, DiscoveryCallback, open_link};
 use super::websocket::tunnel;
 use crate::broker::Broker;
-use crate::link::dial_error_text;
+use crate::link::dial::{Attempts, dial_error_text};
 use crate::login::revalidate::RevalidationTask;
 use crate::operator;
 
@@ -85,7 +85,7 @@ impl Urls {
 pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
     let tls_names = TlsNames::default();
-    let (mut failures, mut is_reconnect) = (0, false);
+    let mut attempts = Attempts::default();
     let mut outage = HubOutage::default();
     leafs.extension.await_decision(&broker, &remote).await;
     loop {
@@ -100,24 +100,19 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, r
             tls_names: &tls_names,
             outage: &mut outage,
         };
+        attempts.begin();
         let result = attempt.run(&url).await;
         let delay = match result {
             Ok(delay) => {
-                (failures, is_reconnect) = (0, true);
+                attempts.on_connected();
                 delay
             }
             Err(error) => {
                 outage.begin(&broker, &remote);
-                failures += 1;
-                if broker
-                    .config
-                    .load()
-                    .presentation
-                    .reports_failure(failures, is_reconnect)
-                {
-                    let address = url.address();
+                if attempts.should_log(&broker) {
+                    let (number, address) = (attempts.count, url.address());
                     tracing::error!(
-                        "Error trying to connect as leafnode to remote server {address:?} (attempt {failures}): {error}"
+                        "Error trying to connect as leafnode to remote server {address:?} (attempt {number}): {error}"
                     );
                 }
                 None
@@ -160,7 +155,7 @@ impl HubOutage {
     }
 }
 
-/// Connects to `address`, waiting up to `wait_ns` nanoseconds for each of its IP addresses.
+/// Connects to `address`, waiting up to `timeout_ns` nanoseconds for each of its IP addresses.
 async fn connect_tcp(address: &str, timeout_ns: u64) -> Result<(Io, SocketAddr), String> {
     let stream = dial::connect(address, Duration::from_nanos(timeout_ns)).await;
     let stream = stream.map_err(|error| format!("dial tcp {address}: {}", dial_error_text(&error)))?;

@@ -12,6 +12,7 @@ use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_net::clock;
 use natterjack_net::dial::TlsNames;
 use natterjack_net::socket::io::s2::Level;
+use natterjack_net::tls::Failure;
 use natterjack_proto::leaf::{LeafConnect, LeafInfo};
 use natterjack_proto::ws::Dial;
 use tokio::time::timeout;
@@ -25,7 +26,7 @@ use crate::account::Account;
 use crate::active_config::tls_renewal;
 use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::link::{HandshakeOp, Refused, ServerLink, initial_level};
+use crate::link::{HandshakeOp, Refused, ServerLink, initial_level, tls};
 use crate::router::trace::supports_tracing;
 
 /// How long to wait for the hub's response to CONNECT, in nanoseconds.
@@ -70,32 +71,28 @@ impl Solicited<'_> {
     /// Runs the TLS handshake.
     async fn tls_handshake(&self, is_first: bool) -> Result<(), Refused> {
         let conn = &self.link.conn;
-        let failed = |text: String| {
-            tracing::error!("{} - TLS leafnode handshake error: {text}", conn.label());
-            Refused::silent(CloseReason::TlsHandshakeFailure)
-        };
         if self.link.has_unread() {
             // Bytes between INFO and the handshake could come from an attacker in the middle, not from the hub.
-            return Err(failed("unencrypted data received after INFO".into()));
+            tls::log_error(conn, "unencrypted data received after INFO");
+            return Err(tls::FAILED);
         }
         let Some(stream) = conn.io.socket() else {
             return Err(Refused::silent(CloseReason::ClientClosed));
         };
         let default = Tls::default();
-        let endpoint =
-            tls_renewal::remote(self.broker, self.remote.tls.as_ref().unwrap_or(&default)).map_err(failed)?;
-        tracing::debug!("{} - Starting TLS leafnode client handshake", conn.label());
+        let endpoint = tls_renewal::remote(self.broker, self.remote.tls.as_ref().unwrap_or(&default));
+        let endpoint = endpoint.map_err(|error| {
+            tls::log_error(conn, error);
+            tls::FAILED
+        })?;
         let name = self
             .tls_names
             .choose(&self.url.host, self.url.port, &self.remote.urls);
-        let session = endpoint.connect_raw(conn.io.raw(&stream), &name).await;
-        if session.as_ref().is_err_and(|failure| failure.is_name_mismatch()) {
+        let result = tls::handshake(conn, &stream, &endpoint, Some(&name), is_first).await;
+        if result.as_ref().is_err_and(Failure::is_name_mismatch) {
             self.tls_names.reject(self.url);
         }
-        let session =
-            session.map_err(|failure| failed(failure.text(stream.local_addr().ok(), conn.address)))?;
-        conn.io.enable_tls(session, is_first);
-        Ok(())
+        result.map_err(|_| tls::FAILED)
     }
 
     /// Asks the hub to upgrade to a WebSocket.

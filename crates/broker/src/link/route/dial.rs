@@ -21,7 +21,7 @@ use super::task::{self, DialOutcome, Origin};
 use super::{Cluster, HandshakeSettings};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::link::dial_error_text;
+use crate::link::dial::{Attempts, RETRY_DELAY, dial_error_text, wait_to_retry};
 use crate::link::raft_channel::{NewConnection, divert_legacy};
 use crate::login::unauthenticated::{self, ListenerGroup};
 
@@ -29,12 +29,6 @@ use crate::login::unauthenticated::{self, ListenerGroup};
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before a name that has no address but this server's own is resolved again.
 const OWN_NAME_RETRY_DELAY: Duration = Duration::from_secs(3);
-/// Delay between attempts, plus a random part of [`JITTER_MS`], so that two servers do not repeatedly connect to each
-/// other at the same moment.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const JITTER_MS: u64 = 100;
-/// Longest delay with `connect_backoff`.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// How this server learned of a route URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -219,7 +213,7 @@ pub(super) async fn reconnect_loop(
 ) {
     let is_configured = source == UrlSource::Configured;
     let mut targets = Targets::default();
-    let (mut failures, mut is_reconnect) = (0_u32, false);
+    let mut attempts = Attempts::default();
     loop {
         if is_configured && !cluster.config.load().routes.contains(&url) {
             cluster.ids_by_url.lock().remove(&url.address());
@@ -238,23 +232,23 @@ pub(super) async fn reconnect_loop(
                 .map(Some),
             other => other.map(|_| None),
         };
-        failures = failures.saturating_add(1);
+        attempts.begin();
         match outcome {
             Ok(None | Some((_, DialOutcome::SelfConnect)))
                 if !is_configured || !dial::is_host_name(&url.host) =>
             {
                 return;
             }
-            Ok(None) => (failures, delay) = (0, OWN_NAME_RETRY_DELAY),
+            Ok(None) => (attempts.count, delay) = (0, OWN_NAME_RETRY_DELAY),
             // This server reached itself through NAT or a load balancer. Each such attempt is logged, so back off.
-            Ok(Some((_, DialOutcome::SelfConnect))) => delay = backoff(failures),
+            Ok(Some((_, DialOutcome::SelfConnect))) => delay = attempts.backoff(),
             Ok(Some((address, DialOutcome::Established(id) | DialOutcome::Duplicate(id)))) => {
                 targets.record(&cluster, address, id);
                 if is_configured {
                     let ids = targets.ids.values().cloned().collect();
                     cluster.ids_by_url.lock().insert(url.address(), ids);
                 }
-                (failures, is_reconnect) = (0, true);
+                attempts.on_connected();
                 continue;
             }
             Ok(Some((_, DialOutcome::Lost))) => {
@@ -262,43 +256,29 @@ pub(super) async fn reconnect_loop(
                 retries = retries.max(1);
                 // The remote server may have closed this route in favour of its own, which then exists at once or not
                 // at all.
-                if failures == 1 {
+                if attempts.count == 1 {
                     delay = Duration::ZERO;
                 }
             }
             // Not every address of a name needs to have a server, as with `localhost` and IPv6.
-            Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failures = 0,
-            Err(error)
-                if broker
-                    .config
-                    .load()
-                    .presentation
-                    .reports_failure(failures, is_reconnect) =>
-            {
-                let (address, error) = (url.address(), dial_error_text(&error));
+            Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => attempts.count = 0,
+            Err(error) if attempts.should_log(&broker) => {
+                let (number, address, error) = (attempts.count, url.address(), dial_error_text(&error));
                 tracing::error!(
-                    "Error trying to connect to route (attempt {failures}): dial tcp {address}: {error}"
+                    "Error trying to connect to route (attempt {number}): dial tcp {address}: {error}"
                 );
             }
             Err(_) => {}
         }
-        if !is_configured && failures > retries {
+        if !is_configured && attempts.count > retries {
             return;
         }
         if cluster.current().connect_backoff {
-            delay = backoff(failures);
+            delay = attempts.backoff();
         }
-        delay += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
         // A route from that server cuts the delay short.
-        let _timed_out = timeout(delay, cluster.changed.notified()).await;
+        wait_to_retry(delay, &cluster.changed).await;
     }
-}
-
-/// Delay after `failed` attempts, which doubles each time.
-fn backoff(failures: u32) -> Duration {
-    RETRY_DELAY
-        .saturating_mul(1 << failures.saturating_sub(1).min(5))
-        .min(RETRY_DELAY_MAX)
 }
 
 /// Starts a route on `stream`, and returns its remote address with the outcome of the handshake.

@@ -1,0 +1,63 @@
+//! Retry rules that the reconnect loops share. Each protocol has its own loop, which chooses the next address and decides
+//! when to give up.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::broker::Broker;
+
+/// Delay between attempts of routes and gateways.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Longest delay with `connect_backoff`.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Bound of the random addition to a delay, so that two servers do not repeatedly dial each other at the same moment.
+const JITTER_MS: u64 = 100;
+
+/// The attempts of one reconnect loop.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    /// Attempts since the last connection, including one in progress.
+    pub(super) count: u32,
+    is_reconnect: bool,
+}
+
+impl Attempts {
+    pub(super) const fn begin(&mut self) {
+        self.count = self.count.saturating_add(1);
+    }
+
+    pub(super) const fn on_connected(&mut self) {
+        (self.count, self.is_reconnect) = (0, true);
+    }
+
+    /// Whether `connect_error_reports` or `reconnect_error_reports` asks for this attempt to be logged.
+    pub(super) fn should_log(&self, broker: &Broker) -> bool {
+        let config = broker.config.load();
+        config.presentation.reports_failure(self.count, self.is_reconnect)
+    }
+
+    /// A delay that doubles with each failed attempt.
+    pub(super) fn backoff(&self) -> Duration {
+        RETRY_DELAY
+            .saturating_mul(1 << self.count.saturating_sub(1).min(5))
+            .min(RETRY_DELAY_MAX)
+    }
+}
+
+/// Waits for `delay` plus jitter, or until `changed` reports a new or lost connection.
+pub(super) async fn wait_to_retry(delay: Duration, changed: &Notify) {
+    let jitter = Duration::from_millis(rand::random::<u64>() % JITTER_MS);
+    let _timed_out = timeout(delay + jitter, changed.notified()).await;
+}
+
+/// Words a connect error as nats-server does, since that is what operators search logs for.
+pub fn dial_error_text(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
+        io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
+        _ => error.to_string(),
+    }
+}

@@ -18,7 +18,8 @@ use super::{change, jwt_store, sync};
 use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
-use crate::router::sub::{Service, Sub};
+use crate::router::sub::Service;
+use crate::system::request::Request;
 
 /// Maximum number of accounts in one fetch, which follows imports.
 const ACCOUNTS_PER_FETCH_MAX: usize = 100;
@@ -226,20 +227,9 @@ async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
         .ok_or_else(not_found)?;
     let inbox = format!("{}.{}", sync::inbox(broker), nuid(&mut rand::random));
     let (sender, mut responses) = mpsc::channel(RESPONSES_MAX);
-    let sub = Sub::service(inbox.as_bytes(), Arc::new(ResponseHandler(sender)));
-    system.subscribe(&sub);
-    let _guard = SubGuard(&system, &sub);
     let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
-    // The dispatcher must not live across an await.
-    {
-        let mut dispatcher = Dispatcher::new(broker, &system);
-        dispatcher.route(&Routed {
-            subject: subject.as_bytes(),
-            reply: Some(inbox.as_bytes()),
-            ..Routed::default()
-        });
-        dispatcher.flush();
-    }
+    let handler = Arc::new(ResponseHandler(sender));
+    let _request = Request::send(broker, &system, subject.as_bytes(), b"", &inbox, handler);
     let targets = lookup_targets(broker);
     let mut remaining = targets.count;
     loop {
@@ -253,14 +243,5 @@ async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
             return String::from_utf8(response).map_err(|_| not_found());
         }
         remaining = remaining.saturating_sub(1);
-    }
-}
-
-/// Removes an internal subscription on drop.
-struct SubGuard<'a>(&'a crate::account::Account, &'a Arc<Sub>);
-
-impl Drop for SubGuard<'_> {
-    fn drop(&mut self) {
-        self.0.unsubscribe(self.1);
     }
 }

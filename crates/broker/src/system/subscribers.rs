@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::active_servers;
+use super::request::Request;
 use crate::account::Account;
 use crate::account::stats::has_connections;
 use crate::router::dispatcher::Dispatcher;
@@ -154,21 +155,10 @@ fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
             format!("_INBOX.{}", nuid(&mut rand::random)),
             Arc::new(Sum::default()),
         );
-        let sub = Sub::service(inbox.as_bytes(), Arc::clone(&sum) as _);
-        system.subscribe(&sub);
-        // The dispatcher must not live across an await.
-        {
-            let mut dispatcher = Dispatcher::new(&broker, &system);
-            dispatcher.route(&Routed {
-                subject: NSUBS_SUBJECT,
-                reply: Some(inbox.as_bytes()),
-                body: &body,
-                ..Routed::default()
-            });
-            dispatcher.flush();
-        }
+        let handler = Arc::clone(&sum);
+        let request = Request::send(&broker, &system, NSUBS_SUBJECT, &body, &inbox, handler);
         sleep(RESPONSE_TIMEOUT).await;
-        system.unsubscribe(&sub);
+        drop(request);
         let mut dispatcher = Dispatcher::new(&broker, &system);
         respond(&mut dispatcher, &reply, sum.0.load(Ordering::Relaxed));
         dispatcher.flush();

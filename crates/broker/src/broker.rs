@@ -1,7 +1,10 @@
 //! The state of core NATS that all tasks share: accounts, connections, links, configuration and counters.
 
+mod info;
+mod urls;
+
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,10 +14,8 @@ use natterjack_auth::nkey::ServerKeys;
 use natterjack_config::Options;
 use natterjack_config::operator::Resolver;
 use natterjack_jsapi::GoTime;
-use natterjack_jsapi::versioning::{API_LEVEL, NATS_SERVER_VERSION};
 use natterjack_net::clock;
 use natterjack_net::tls::{Endpoint, Throttle};
-use natterjack_proto::Info;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -34,9 +35,7 @@ use crate::ocsp::peer::OcspState;
 use crate::operator::Fetches;
 use crate::router::sub::Sub;
 use crate::system::{self, RequestHandlers};
-
-/// The Go version of the nats-server release that this server is compatible with.
-pub(crate) const GO_VERSION: &str = "go1.27.2";
+pub(crate) use info::GO_VERSION;
 
 /// Counters of the whole server.
 #[derive(Debug, Default)]
@@ -301,182 +300,6 @@ impl Broker {
         self.closed.lock().iter().for_each(&mut visit);
     }
 
-    /// The host and port advertised to clients.
-    pub fn advertised(&self) -> (String, u16) {
-        let port = self.listening.get().map_or(0, SocketAddr::port);
-        advertised(
-            &self.config.load().options.client_advertise,
-            &self.options.host,
-            port,
-        )
-    }
-
-    /// This server's URLs for clients. If it listens on all interfaces, these use the addresses by which other servers
-    /// reach it: `local`, and the local addresses of all routes.
-    pub(crate) fn own_connect_urls(&self, local: Option<SocketAddr>) -> Vec<String> {
-        let (host, port) = self.advertised();
-        self.connect_urls_for(host, port, local)
-    }
-
-    /// Like [`Self::own_connect_urls`], for WebSocket clients. Empty without a WebSocket listener.
-    pub(crate) fn own_websocket_urls(&self, local: Option<SocketAddr>) -> Vec<String> {
-        let config = self.config.load();
-        let (Some(port), Some(address)) = (&config.tls.websocket, self.websockets.get()) else {
-            return Vec::new();
-        };
-        let (host, port) = advertised(&port.options.advertise, &port.options.host, address.port());
-        self.connect_urls_for(host, port, local)
-    }
-
-    /// The `host:port` URLs under which clients reach a listener.
-    fn connect_urls_for(&self, host: String, port: u16, local: Option<SocketAddr>) -> Vec<String> {
-        let is_unspecified = host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-        if !is_unspecified {
-            let host = if host.contains(':') {
-                format!("[{host}]")
-            } else {
-                host
-            };
-            return vec![format!("{host}:{port}")];
-        }
-        let routes = self
-            .cluster
-            .get()
-            .map_or_else(Vec::new, |cluster| cluster.routes());
-        let route_addresses = routes.iter().filter_map(|route| route.conn.io.local_address());
-        let mut urls: Vec<_> = local
-            .into_iter()
-            .chain(route_addresses)
-            .map(|address| SocketAddr::new(address.ip(), port).to_string())
-            .collect();
-        urls.sort_unstable();
-        urls.dedup();
-        urls
-    }
-
-    /// Sends the changed cluster addresses to clients and leaf nodes.
-    pub(crate) fn notify_cluster_change(&self) {
-        if let Some(leafs) = self.leafnodes.get() {
-            leafs.send_addresses(self);
-        }
-        if self
-            .cluster
-            .get()
-            .is_none_or(|cluster| cluster.current().no_advertise)
-        {
-            return;
-        }
-        for conn in self.connections() {
-            if conn.accepts_async_info.load(Ordering::Relaxed) {
-                let mut info = self.info_for(&conn, true);
-                // These belong only in the INFO that follows CONNECT.
-                (info.connect_info, info.acc_is_sys) = (false, false);
-                info.remote_account.clear();
-                conn.send_async_info(&info);
-            }
-        }
-    }
-
-    /// The INFO fields that are the same for all clients.
-    pub fn info(&self) -> Info {
-        let config = self.config.load();
-        let options = &config.options;
-        let (host, port) = self.advertised();
-        let jetstream = self.has_jetstream();
-        let cluster = self.cluster.get();
-        let mut connect_urls = cluster.map_or_else(Vec::new, |cluster| cluster.connect_urls());
-        let includes_self = cluster.is_some_and(|cluster| cluster.advertises_self(&connect_urls));
-        if includes_self && !self.lame_duck.load(Ordering::Relaxed) {
-            connect_urls.extend(self.own_connect_urls(None));
-            connect_urls.sort_unstable();
-            connect_urls.dedup();
-        }
-        Info {
-            server_id: self.id.clone(),
-            server_name: self.name.clone(),
-            version: NATS_SERVER_VERSION.into(),
-            proto: 1,
-            git_commit: self.git_commit.into(),
-            go: GO_VERSION.into(),
-            host,
-            port,
-            headers: !options.no_header_support,
-            auth_required: config.advertises_auth_required(),
-            tls_required: config.tls.encryption.is_required(),
-            tls_verify: config.client_tls().is_some_and(|tls| tls.options.verify),
-            tls_available: config.tls.encryption.is_available(),
-            ldm: self.lame_duck.load(Ordering::Relaxed),
-            max_payload: i64::try_from(options.limits.max_payload_bytes).unwrap_or(i64::MAX),
-            jetstream,
-            cluster: self.cluster_name(),
-            connect_urls,
-            domain: options.jetstream.domain.clone(),
-            api_lvl: API_LEVEL.unsigned_abs(),
-            xkey: self.xkey.clone(),
-            natterjack: env!("CARGO_PKG_VERSION").into(),
-            ..Info::default()
-        }
-    }
-
-    /// The INFO for `conn`. `connected` is set once it has logged in.
-    pub fn info_for(&self, conn: &Conn, connected: bool) -> Info {
-        let mut info = self.info();
-        info.client_id = conn.id;
-        let config = self.config_for(conn);
-        if conn.io.websocket().is_some() {
-            self.apply_websocket_info(&config, &mut info);
-        }
-        // Behind a proxy the first INFO goes out before the proxy has sent the client's address.
-        if connected || !self.options.proxy_protocol {
-            info.client_ip = conn.client_address().ip().to_string();
-        }
-        if connected || conn.is_logged_in.load(Ordering::Relaxed) {
-            // Only before the login does `auth_required` depend on whether anonymous logins are allowed.
-            info.auth_required = config.requires_auth();
-        }
-        if connected {
-            let account = Arc::clone(&conn.state.lock().account);
-            info.connect_info = true;
-            info.remote_account = account.name.to_string();
-            info.acc_is_sys = *account.name == *self.system_account();
-            if let Some(max) = account.limits.lock().max_payload {
-                info.max_payload = i64::try_from(max).unwrap_or(i64::MAX);
-            }
-            let admission = conn.state.lock().admission.clone();
-            if let Some(max) = admission.and_then(|admission| admission.max_payload) {
-                info.max_payload = info.max_payload.min(i64::try_from(max).unwrap_or(i64::MAX));
-            }
-        }
-        info
-    }
-
-    /// Replaces the client listener's fields in `info` with those of the WebSocket listener.
-    fn apply_websocket_info(&self, config: &ActiveConfig, info: &mut Info) {
-        let current = self.config.load();
-        let (Some(port), Some(address)) = (&current.tls.websocket, self.websockets.get()) else {
-            return;
-        };
-        (info.host, info.port) = (port.options.host.clone(), address.port());
-        info.auth_required |= port.options.has_own_logins();
-        info.tls_required = config.client_tls().is_some();
-        info.tls_available = info.tls_required;
-        info.connect_urls = self.websocket_connect_urls();
-    }
-
-    /// Addresses of the cluster's servers for WebSocket clients.
-    pub fn websocket_connect_urls(&self) -> Vec<String> {
-        let Some(cluster) = self.cluster.get() else {
-            return Vec::new();
-        };
-        let mut urls = cluster.websocket_urls();
-        if cluster.advertises_self(&urls) && !self.lame_duck.load(Ordering::Relaxed) {
-            urls.extend(self.own_websocket_urls(None));
-            urls.sort_unstable();
-            urls.dedup();
-        }
-        urls
-    }
-
     /// The cluster name; empty if the server is not clustered.
     pub fn cluster_name(&self) -> String {
         match (self.cluster.get(), self.gateways.get()) {
@@ -493,21 +316,5 @@ impl Broker {
         } else {
             &self.options.system_account
         }
-    }
-}
-
-/// The host and port to advertise for a listener on `host` and `port`.
-fn advertised(advertise: &str, host: &str, port: u16) -> (String, u16) {
-    if advertise.is_empty() {
-        return (host.to_owned(), port);
-    }
-    let bare = |host: &str| host.trim().trim_matches(['[', ']']).to_owned();
-    match advertise.rsplit_once(':') {
-        Some((host, advertised_port)) if !advertised_port.ends_with(']') => {
-            // If the advertised port is missing, 0 or -1, use the listener's port.
-            let advertised_port = advertised_port.trim().parse().ok().filter(|n| *n != 0);
-            (bare(host), advertised_port.unwrap_or(port))
-        }
-        _ => (bare(advertise), port),
     }
 }

@@ -1,40 +1,34 @@
 //! The state of core NATS that all tasks share: accounts, connections, links, configuration and counters.
 
+mod connections;
 mod info;
 mod urls;
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use natterjack_auth::nkey::ServerKeys;
 use natterjack_config::Options;
-use natterjack_config::operator::Resolver;
 use natterjack_jsapi::GoTime;
 use natterjack_net::clock;
-use natterjack_net::tls::{Endpoint, Throttle};
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use crate::account::{Account, Accounts, SYSTEM_ACCOUNT, Traffic};
 use crate::active_config::{self, ActiveConfig};
-use crate::conn::closed_conns::{ClosedConn, ClosedConns};
-use crate::conn::{CloseReason, Conn};
+use crate::conn::Conn;
 use crate::hooks::JetStreamHooks;
 use crate::link::gateway::Gateways;
 use crate::link::leaf::LeafNodes;
 use crate::link::link_counters::LinkCounters;
 use crate::link::raft_channel::PeerHooks;
 use crate::link::route::Cluster;
-use crate::login::password_checks::PasswordChecks;
-use crate::login::unauthenticated::Unauthenticated;
+use crate::login::state::LoginState;
 use crate::ocsp::peer::OcspState;
-use crate::operator::Fetches;
-use crate::router::sub::Sub;
+use crate::operator::OperatorState;
 use crate::system::{self, RequestHandlers};
+use connections::Connections;
 pub(crate) use info::GO_VERSION;
 
 /// Counters of the whole server.
@@ -72,14 +66,9 @@ pub struct Broker {
     pub(crate) keys: ServerKeys,
     pub accounts: Accounts,
     global: Arc<Account>,
-    conns: Mutex<HashMap<u64, Arc<Conn>>>,
-    closed: Mutex<ClosedConns>,
-    next_conn: AtomicU64,
-    /// Rate limit for TLS handshakes of clients.
-    pub tls_throttle: Throttle,
-    /// Counts of connections that still have to log in.
-    pub unauthenticated: Unauthenticated,
-    pub(crate) password_checks: PasswordChecks,
+    conns: Connections,
+    pub logins: LoginState,
+    pub operator: OperatorState,
     pub counters: Counters,
     /// Start time.
     pub started: GoTime,
@@ -107,24 +96,12 @@ pub struct Broker {
     pub shutdown_requested: Arc<Notify>,
     /// The commit that the server was built from, for `INFO`.
     pub git_commit: &'static str,
-    /// The account resolver, in operator mode.
-    pub resolver: OnceLock<Resolver>,
-    /// TLS for an account server.
-    pub resolver_tls: ArcSwapOption<Endpoint>,
     /// TLS of leaf node remotes.
     pub remote_tls: active_config::tls_renewal::Remotes,
     /// OCSP response cache and stapling tasks.
     pub ocsp: OcspState,
-    /// Account JWT fetches in progress.
-    pub(crate) fetches: Fetches,
-    /// Notified when the accounts have changed.
-    pub accounts_changed: Notify,
-    /// Changes whenever connections to other servers must be revalidated.
-    pub(crate) revalidations: watch::Sender<()>,
     /// Serializes reloads and account updates.
     pub reload_lock: tokio::sync::Mutex<()>,
-    /// Notified when the last connection closes.
-    pub last_conn_closed: Notify,
     /// Other servers that share the system account.
     pub active_servers: system::ActiveServers,
 }
@@ -148,12 +125,9 @@ impl Broker {
             name,
             xkey: keys.xkey(),
             keys,
-            conns: Mutex::default(),
-            closed: Mutex::default(),
-            next_conn: AtomicU64::new(1),
-            tls_throttle: Throttle::default(),
-            unauthenticated: Unauthenticated::default(),
-            password_checks: PasswordChecks::default(),
+            conns: Connections::default(),
+            logins: LoginState::default(),
+            operator: OperatorState::default(),
             counters: Counters::default(),
             started: clock::wall(),
             listening: OnceLock::new(),
@@ -168,15 +142,9 @@ impl Broker {
             request_handlers: OnceLock::new(),
             shutdown_requested: Arc::default(),
             git_commit,
-            resolver: OnceLock::new(),
-            resolver_tls: ArcSwapOption::empty(),
             remote_tls: active_config::tls_renewal::Remotes::default(),
             ocsp: OcspState::default(),
-            fetches: Fetches::default(),
-            accounts_changed: Notify::new(),
-            revalidations: watch::Sender::new(()),
             reload_lock: tokio::sync::Mutex::default(),
-            last_conn_closed: Notify::new(),
             active_servers: system::ActiveServers::default(),
             options,
         }))
@@ -221,83 +189,6 @@ impl Broker {
     /// The global account, which connections belong to before their login.
     pub fn global_account(&self) -> Arc<Account> {
         Arc::clone(&self.global)
-    }
-
-    /// Allocates a connection id.
-    pub fn next_conn_id(&self) -> u64 {
-        self.next_conn.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Registers a new connection. Returns `false` if a connection limit is reached.
-    pub fn on_opened(&self, conn: &Arc<Conn>) -> bool {
-        self.counters.connections.fetch_add(1, Ordering::Relaxed);
-        let mut conns = self.conns.lock();
-        let config = self.config.load();
-        let limits = &config.options.limits;
-        let fits = config.max_connections().is_none_or(|max| conns.len() < max)
-            && self.unauthenticated.has_capacity(conn.address.ip(), limits);
-        if fits {
-            conns.insert(conn.id, Arc::clone(conn));
-        }
-        fits
-    }
-
-    /// Deregisters a closed connection, updates the counters and publishes its disconnect event.
-    pub fn on_closed(self: &Arc<Self>, conn: &Arc<Conn>, reason: CloseReason, subs: Vec<Arc<Sub>>) {
-        let label = conn.label();
-        if reason.is_slow() {
-            self.counters.slow_consumers.fetch_add(1, Ordering::Relaxed);
-            let account = Arc::clone(&conn.state.lock().account);
-            account.slow_consumers.fetch_add(1, Ordering::Relaxed);
-            let limits = &self.config.load().options.limits;
-            conn.log_if_slow(
-                limits.max_pending_bytes,
-                Duration::from_nanos(limits.write_deadline_ns),
-            );
-        }
-        if reason == CloseReason::StaleConnection {
-            self.counters.stale_connections.fetch_add(1, Ordering::Relaxed);
-        }
-        tracing::debug!("{label} - Client connection closed: {}", reason.text());
-        if conn.is_logged_in.load(Ordering::Relaxed) {
-            system::on_closed(self, conn, reason);
-        } else {
-            system::on_closed_without_account(self, conn, reason);
-        }
-        self.record_closed(conn, subs);
-        let mut conns = self.conns.lock();
-        conns.remove(&conn.id);
-        if conns.is_empty() {
-            self.last_conn_closed.notify_waiters();
-        }
-    }
-
-    /// Keeps a closed connection and its subscriptions for `/connz`.
-    pub(crate) fn record_closed(&self, conn: &Arc<Conn>, subs: Vec<Arc<Sub>>) {
-        let max = self.options.limits.max_closed_clients;
-        self.closed.lock().push(Arc::clone(conn), subs, max);
-    }
-
-    /// The open connection `id`.
-    pub fn connection(&self, id: u64) -> Option<Arc<Conn>> {
-        self.conns.lock().get(&id).cloned()
-    }
-
-    /// Open connections, sorted by id.
-    pub fn connections(&self) -> Vec<Arc<Conn>> {
-        let mut all: Vec<_> = self.conns.lock().values().cloned().collect();
-        all.sort_unstable_by_key(|c| c.id);
-        all
-    }
-
-    /// Number of open connections.
-    pub fn connection_count(&self) -> usize {
-        self.conns.lock().len()
-    }
-
-    /// Calls `visit` for each recently closed connection, oldest first.
-    pub fn for_each_closed(&self, mut visit: impl FnMut(&ClosedConn)) {
-        self.closed.lock().iter().for_each(&mut visit);
     }
 
     /// The cluster name; empty if the server is not clustered.

@@ -94,6 +94,7 @@ pub async fn accept(broker: Arc<Broker>, mqtt: Option<Arc<Mqtt>>, listener: Opti
         let has_capacity = {
             let config = broker.config.load();
             broker
+                .logins
                 .unauthenticated
                 .has_capacity(address, &config.options.limits)
         };

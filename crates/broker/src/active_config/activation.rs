@@ -35,7 +35,7 @@ pub fn activate(broker: &Arc<Broker>, updated: ActiveConfig, links: &Links) {
     if let Some(jetstream) = broker.jetstream().filter(|_| !jetstream_toggled) {
         jetstream.on_config_changed(added);
     }
-    broker.accounts_changed.notify_waiters();
+    broker.operator.accounts_changed.notify_waiters();
 }
 
 /// Returns the account `name`. If it is new, creates a placeholder and registers it with routes and gateways; it stays

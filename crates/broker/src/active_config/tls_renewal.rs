@@ -85,7 +85,7 @@ async fn poll_all(broker: &Arc<Broker>) {
         Role::Port("Leafnode"),
         broker.leafnodes.get().and_then(|leafs| leafs.tls.load_full()),
     );
-    add(Role::Resolver, broker.resolver_tls.load_full());
+    add(Role::Resolver, broker.operator.resolver_tls.load_full());
     if let Some(gateways) = broker.gateways.get().map(|gateways| gateways.tls.load_full()) {
         let all = gateways.default.iter().chain(gateways.by_cluster.values());
         others.extend(all.map(|one| (Role::Port("Gateway"), Arc::clone(one))));

@@ -16,6 +16,7 @@ pub mod limits;
 pub(crate) mod listeners;
 pub(crate) mod password_checks;
 pub(crate) mod revalidate;
+pub(crate) mod state;
 pub mod unauthenticated;
 
 use std::sync::Arc;
@@ -143,7 +144,7 @@ impl Login {
             match step {
                 Step::Admit(grant) => return self.admit(grant),
                 Step::CheckPassword(check) => {
-                    let result = self.broker.password_checks.submit(check.clone());
+                    let result = self.broker.logins.password_checks.submit(check.clone());
                     let identity = with_deadline(deadline, result)
                         .await?
                         .map_err(|_| Denied::timeout())?;

@@ -28,7 +28,7 @@ pub(crate) fn all(broker: &Broker) {
     for conn in broker.connections() {
         conn.outbound.wake.notify_one();
     }
-    broker.revalidations.send_replace(());
+    broker.logins.revalidations.send_replace(());
 }
 
 /// The task that revalidates a connection to another server. Dropping this aborts the task.
@@ -62,7 +62,7 @@ impl RevalidationTask {
         pinned: impl Fn() -> Option<BTreeSet<String>> + Send + 'static,
     ) -> Option<Self> {
         conn.io.tls()?;
-        let (conn, mut changes) = (Arc::clone(conn), broker.revalidations.subscribe());
+        let (conn, mut changes) = (Arc::clone(conn), broker.logins.revalidations.subscribe());
         let task = tokio::spawn(async move {
             loop {
                 let peer = conn.io.tls().and_then(|tls| tls.peer.as_ref());
@@ -79,7 +79,7 @@ impl RevalidationTask {
 }
 
 async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
-    let mut changes = login.broker.revalidations.subscribe();
+    let mut changes = login.broker.logins.revalidations.subscribe();
     // The first iteration catches a change made during the handshake.
     loop {
         let grant = match login.run(None).await {

@@ -75,6 +75,7 @@ impl Slot {
     pub(crate) fn try_take(broker: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Option<Self> {
         let config = broker.config.load();
         let has_capacity = broker
+            .logins
             .unauthenticated
             .counts(group)
             .lock()
@@ -83,7 +84,7 @@ impl Slot {
     }
 
     fn count(broker: &Arc<Broker>, group: ListenerGroup, address: IpAddr) -> Self {
-        let mut counts = broker.unauthenticated.counts(group).lock();
+        let mut counts = broker.logins.unauthenticated.counts(group).lock();
         counts.all += 1;
         *counts.by_address.entry(address).or_default() += 1;
         drop(counts);
@@ -97,7 +98,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.broker.unauthenticated.counts(self.group).lock();
+        let mut counts = self.broker.logins.unauthenticated.counts(self.group).lock();
         counts.all -= 1;
         if let Some(count) = counts.by_address.get_mut(&self.address) {
             *count -= 1;

@@ -29,7 +29,7 @@ pub(super) async fn update(
 ) -> Result<(), String> {
     let _guard = broker.reload_lock.lock().await;
     let mut trust = current_trust(broker);
-    let is_cache = matches!(broker.resolver.get(), Some(Resolver::Cache(_)));
+    let is_cache = matches!(broker.operator.resolver.get(), Some(Resolver::Cache(_)));
     for (at, (key, token)) in tokens.iter().enumerate() {
         let mut result = apply_jwt(&mut trust, key, token);
         if let (Ok(()), Some(folder)) = (&result, folder) {

@@ -73,7 +73,7 @@ pub(crate) async fn wait_for_fetch(mut handle: FetchHandle) {
 }
 
 fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
-    let has_source = match broker.resolver.get()? {
+    let has_source = match broker.operator.resolver.get()? {
         Resolver::Url(_) => true,
         Resolver::Full(_) | Resolver::Cache(_) => {
             lookup_targets(broker).count > 0 || stored(broker, key).is_some()
@@ -83,7 +83,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
     if !has_source || !is_account(key) {
         return None;
     }
-    let mut running = broker.fetches.running.lock();
+    let mut running = broker.operator.fetches.running.lock();
     if let Some(handle) = running.get(key) {
         return Some(handle.clone());
     }
@@ -106,7 +106,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
         if let Some(jetstream) = broker.jetstream().filter(|_| is_shared && outcome.is_ok()) {
             jetstream.on_account_fetched(&key).await;
         }
-        broker.fetches.running.lock().remove(&key);
+        broker.operator.fetches.running.lock().remove(&key);
         let _ignored = done.send(Some(outcome));
     });
     Some(handle)
@@ -137,7 +137,12 @@ fn lookup_targets(broker: &Broker) -> LookupTargets {
 
 /// A valid JWT for the account `key` that was placed in the resolver's directory and is not applied yet.
 fn stored(broker: &Broker, key: &str) -> Option<String> {
-    let folder = broker.resolver.get()?.folder().filter(|_| is_account(key))?;
+    let folder = broker
+        .operator
+        .resolver
+        .get()?
+        .folder()
+        .filter(|_| is_account(key))?;
     let token = jwt_store::token(folder.dir.as_ref(), key)?;
     let trust = broker.config.load().trust.clone()?;
     let is_new = trust.tenant(key).is_none_or(|tenant| tenant.token != token);
@@ -146,8 +151,13 @@ fn stored(broker: &Broker, key: &str) -> Option<String> {
 
 /// Fetches the account `key`, and those that it imports from.
 async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
-    let resolver = broker.resolver.get().ok_or("no account resolver defined")?;
+    let resolver = broker
+        .operator
+        .resolver
+        .get()
+        .ok_or("no account resolver defined")?;
     let _permit = broker
+        .operator
         .fetches
         .permits
         .acquire()
@@ -192,7 +202,7 @@ async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Resu
     let time_limit = Duration::from_nanos(timeout_ns);
     if let Resolver::Url(url) = resolver {
         let failed = |reason: &str| format!("could not fetch <{}>: {reason}", url.redacted(key));
-        let tls = broker.resolver_tls.load_full();
+        let tls = broker.operator.resolver_tls.load_full();
         let response = timeout(time_limit, http::get(url, tls.as_deref(), key, JWT_BYTES_MAX)).await;
         let body = response
             .map_err(|_| failed("timeout"))?

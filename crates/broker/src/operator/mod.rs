@@ -9,9 +9,10 @@ mod sync;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use natterjack_auth::account::Links;
 use natterjack_auth::jwt::{AccountClaims, Claims, OperatorClaims, Trust, decode, extract_token};
 use natterjack_config::Settings;
@@ -20,14 +21,30 @@ use natterjack_config::operator::{Written, jetstream};
 use natterjack_config::options::AccountJetStream;
 use natterjack_net::clock;
 use natterjack_net::files::read_bytes;
+use natterjack_net::tls::Endpoint;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::active_config::ActiveConfig;
 use crate::broker::Broker;
+use fetch::Fetches;
 pub use fetch::ensure_account;
-pub(crate) use fetch::{Fetches, account as fetch, wait_for_fetch};
+pub(crate) use fetch::{account as fetch, wait_for_fetch};
 pub(crate) use requests::subscribe;
 pub use sync::sync_periodically;
+
+/// Where accounts come from in operator mode.
+#[derive(Debug, Default)]
+pub struct OperatorState {
+    /// The account resolver.
+    pub resolver: OnceLock<Resolver>,
+    /// TLS for an account server.
+    pub resolver_tls: ArcSwapOption<Endpoint>,
+    /// Account JWT fetches in progress.
+    fetches: Fetches,
+    /// Notified when the accounts have changed.
+    pub(crate) accounts_changed: Notify,
+}
 
 /// Reads an operator JWT, given inline or as a file name. Returns it with its claims.
 fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>), String> {
@@ -76,7 +93,10 @@ pub fn load_accounts(settings: &mut Settings) -> Result<(), String> {
 
 /// Copies fetched accounts into the `settings` of a reload, since no file holds them, or the cache has evicted theirs.
 pub fn retain_fetched_accounts(broker: &Broker, settings: &mut Settings) {
-    if !matches!(broker.resolver.get(), Some(Resolver::Url(_) | Resolver::Cache(_))) {
+    if !matches!(
+        broker.operator.resolver.get(),
+        Some(Resolver::Url(_) | Resolver::Cache(_))
+    ) {
         return;
     }
     let before = broker.config.load().trust.clone();
@@ -145,8 +165,8 @@ pub fn check_reload(
         return unsupported("TrustedOperators", &keys(before.as_deref()), &keys(trust));
     }
     let Some(trust) = trust else { return Ok(()) };
-    if broker.resolver.get() != resolver {
-        return unsupported("AccountResolver", &broker.resolver.get(), &resolver);
+    if broker.operator.resolver.get() != resolver {
+        return unsupported("AccountResolver", &broker.operator.resolver.get(), &resolver);
     }
     // Skipped for a cache resolver, which would get back the accounts that it has evicted.
     let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
@@ -175,7 +195,7 @@ pub fn tiers(config: &ActiveConfig, account: &str) -> Option<BTreeMap<String, Ac
 /// Removes imports as soon as their activation token expires.
 pub async fn expire_imports(broker: Arc<Broker>) {
     loop {
-        let changed = broker.accounts_changed.notified();
+        let changed = broker.operator.accounts_changed.notified();
         let now_s = clock::unix_s();
         let trust = broker.config.load().trust.clone();
         let next_s = trust.and_then(|trust| trust.drafts(now_s).changes_s);

@@ -37,7 +37,7 @@ pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
 
 /// Subscribes in the system account to the requests that the resolver of `server` supports.
 pub(crate) fn subscribe(broker: &Broker, account: &Account) {
-    let Some(resolver) = broker.resolver.get() else {
+    let Some(resolver) = broker.operator.resolver.get() else {
         return;
     };
     let subjects = match resolver {
@@ -127,7 +127,7 @@ async fn handle(broker: &Arc<Broker>, subject: &str, body: &[u8]) -> Vec<Respons
     let tokens: Vec<&str> = subject.split('.').collect();
     let text = String::from_utf8_lossy(body);
     let text = text.trim();
-    let folder = broker.resolver.get().and_then(Resolver::folder);
+    let folder = broker.operator.resolver.get().and_then(Resolver::folder);
     match (tokens.as_slice(), folder) {
         (
             ["$SYS", "REQ", "ACCOUNT", key, "CLAIMS", "UPDATE"]
@@ -213,7 +213,7 @@ async fn update(
     token: &str,
     folder: Option<&Folder>,
 ) -> Vec<Response> {
-    let is_cache = matches!(broker.resolver.get(), Some(Resolver::Cache(_)));
+    let is_cache = matches!(broker.operator.resolver.get(), Some(Resolver::Cache(_)));
     let cache = if is_cache { " cache" } else { "" };
     let failed = &format!("jwt update{cache} resulted in error");
     if let (None, "", Some(key)) = (folder, token, key) {

@@ -109,6 +109,7 @@ impl Task {
         if !self
             .session
             .broker
+            .logins
             .tls_throttle
             .allows(endpoint.options.rate_limit)
         {

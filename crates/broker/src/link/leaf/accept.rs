@@ -53,7 +53,7 @@ pub(super) async fn accept(broker: Arc<Broker>, leafs: Arc<LeafNodes>, mut liste
             continue;
         }
         let limits = &broker.options.limits;
-        if !broker.unauthenticated.has_capacity(address.ip(), limits) {
+        if !broker.logins.unauthenticated.has_capacity(address.ip(), limits) {
             continue;
         }
         let _unsupported = stream.set_nodelay(true);

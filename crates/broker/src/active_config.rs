@@ -17,6 +17,22 @@ use crate::account::domain::mappings;
 use crate::account::{Account, AccountLimits, Accounts, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use crate::conn::{Conn, Kind};
 use crate::login::listeners::ListenerUsers;
+use crate::operator::StoreError;
+
+/// Why a reload is rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    #[error("config reload not supported for {name}: old={old}, new={new}")]
+    Unsupported {
+        name: &'static str,
+        old: String,
+        new: String,
+    },
+    #[error("{0}")]
+    LeafNodes(String),
+    #[error(transparent)]
+    Preload(#[from] StoreError),
+}
 
 /// The active options and everything derived from them. A task keeps its snapshot until it switches to a newer one.
 #[derive(Debug)]

@@ -31,6 +31,11 @@ use crate::system::{self, RequestHandlers};
 use connections::Connections;
 pub(crate) use info::GO_VERSION;
 
+/// The server's key pairs cannot be generated.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct KeyError(Box<dyn std::error::Error + Send + Sync>);
+
 /// Counters of the whole server.
 #[derive(Debug, Default)]
 pub struct Counters {
@@ -108,8 +113,8 @@ pub struct Broker {
 
 impl Broker {
     /// Creates the broker, without starting any task.
-    pub fn new(options: Options, git_commit: &'static str) -> Result<Arc<Self>, String> {
-        let keys = ServerKeys::new(rand::random(), rand::random()).map_err(|e| e.to_string())?;
+    pub fn new(options: Options, git_commit: &'static str) -> Result<Arc<Self>, KeyError> {
+        let keys = ServerKeys::new(rand::random(), rand::random()).map_err(|error| KeyError(error.into()))?;
         let id = keys.id();
         let name = if options.server_name.is_empty() {
             id.clone()

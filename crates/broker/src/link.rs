@@ -22,6 +22,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use natterjack_config::cluster::Compression;
 use natterjack_config::link::RttThresholds;
 use natterjack_net::clock;
+use natterjack_net::listen::BindError;
 use natterjack_net::socket::io::s2::Level;
 use natterjack_net::socket::keepalive::{Due, Keepalive};
 use natterjack_net::socket::write::{Flushed, Queued};
@@ -66,6 +67,15 @@ pub(crate) fn current_level(conn: &Conn, mode: Compression, thresholds: &RttThre
         }
         fixed => initial_level(fixed),
     }
+}
+
+/// The listener for routes, gateways or leaf nodes cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("Error listening on {kind} port: {port} - {error}")]
+pub struct ListenError {
+    kind: &'static str,
+    port: i32,
+    error: BindError,
 }
 
 /// Why a connection to another server is closed.

@@ -6,3 +6,14 @@
 pub mod client;
 pub mod mqtt;
 pub mod websocket;
+
+use natterjack_net::listen::BindError;
+
+/// A listener cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error("Unable to listen for MQTT connections: {0}")]
+    Mqtt(BindError),
+    #[error("Unable to listen for websocket connections: {0}")]
+    WebSocket(BindError),
+}

@@ -1,5 +1,5 @@
 //! The WebSocket listener for clients, MQTT and leaf nodes: performs the TLS handshake and the HTTP upgrade, then hands
-//! the connection to the service that its path selects. Framing is in `conn/io/websocket.rs`.
+//! the connection to the service that its path selects. Framing is in `natterjack_net::socket::io::websocket`.
 
 mod head;
 
@@ -25,6 +25,7 @@ use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
+use crate::ListenError;
 use crate::mqtt::{self, Mqtt};
 use head::RequestBuffer;
 
@@ -61,15 +62,14 @@ impl Service {
 /// Binds the WebSocket listener, if configured.
 ///
 /// # Errors
-/// A log message.
-pub fn listen(broker: &Broker) -> Result<Option<Listener>, String> {
+/// The listener cannot bind.
+pub fn listen(broker: &Broker) -> Result<Option<Listener>, ListenError> {
     let config = broker.config.load();
     let Some(port) = &config.tls.websocket else {
         return Ok(None);
     };
     let host = &port.options.host;
-    let listener = listen::bind("Websocket", host, port.options.port)
-        .map_err(|reason| format!("Unable to listen for websocket connections: {reason}"))?;
+    let listener = listen::bind("Websocket", host, port.options.port).map_err(ListenError::WebSocket)?;
     let _already_set = broker.websockets.set(listener.address);
     let address = listen::join_host_port(host, listener.address.port());
     let scheme = if port.endpoint().is_some() { "wss" } else { "ws" };

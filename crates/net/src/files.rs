@@ -13,16 +13,27 @@ pub fn file_error(error: &io::Error) -> String {
     }
 }
 
+/// Why a file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    #[error("{} {path}: {}", failed_call(.error), file_error(.error))]
+    Io { path: String, error: io::Error },
+    #[error("{path} is not a regular file")]
+    NotRegular { path: String },
+}
+
+/// The system call that fails with `error` in Go.
+fn failed_call(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::IsADirectory => "read",
+        _ => "open",
+    }
+}
+
 /// Reads a file.
-///
-/// # Errors
-/// The I/O error, formatted as Go does.
-pub fn read_bytes(path: &str) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| {
-        let verb = match error.kind() {
-            io::ErrorKind::IsADirectory => "read",
-            _ => "open",
-        };
-        format!("{verb} {path}: {}", file_error(&error))
+pub fn read_bytes(path: &str) -> Result<Vec<u8>, FileError> {
+    std::fs::read(path).map_err(|error| FileError::Io {
+        path: path.to_owned(),
+        error,
     })
 }

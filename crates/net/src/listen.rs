@@ -44,6 +44,24 @@ pub struct Incoming {
     pub uses_reserved_fd: bool,
 }
 
+/// Why a listener cannot be opened, in Go's words.
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    #[error("listen tcp: address {0}: invalid port")]
+    InvalidPort(i32),
+    #[error("listen tcp {host}:{port}: {}", bind_error_text(.error))]
+    Io { host: String, port: i32, error: Error },
+}
+
+fn bind_error_text(error: &Error) -> String {
+    match error.kind() {
+        ErrorKind::AddrInUse => "bind: address already in use".to_owned(),
+        ErrorKind::AddrNotAvailable => "bind: cannot assign requested address".to_owned(),
+        ErrorKind::PermissionDenied => "bind: permission denied".to_owned(),
+        _ => error.to_string(),
+    }
+}
+
 /// Formats host and port like Go's `JoinHostPort`.
 pub fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') {
@@ -56,10 +74,10 @@ pub fn join_host_port(host: &str, port: u16) -> String {
 /// Listens on `host` and `port` for connections of `kind`. Port -1 picks a free port.
 ///
 /// # Errors
-/// A log message in Go's format.
-pub fn bind(kind: &'static str, host: &str, port: i32) -> Result<Listener, String> {
+/// The port is invalid or cannot be bound.
+pub fn bind(kind: &'static str, host: &str, port: i32) -> Result<Listener, BindError> {
     if port < -1 || port > i32::from(u16::MAX) {
-        return Err(format!("listen tcp: address {port}: invalid port"));
+        return Err(BindError::InvalidPort(port));
     }
     open(host, port)
         .and_then(|socket| {
@@ -76,14 +94,10 @@ pub fn bind(kind: &'static str, host: &str, port: i32) -> Result<Listener, Strin
                 first_reserved_fd: first_reserved(),
             })
         })
-        .map_err(|error| {
-            let reason = match error.kind() {
-                ErrorKind::AddrInUse => "bind: address already in use".to_owned(),
-                ErrorKind::AddrNotAvailable => "bind: cannot assign requested address".to_owned(),
-                ErrorKind::PermissionDenied => "bind: permission denied".to_owned(),
-                _ => error.to_string(),
-            };
-            format!("listen tcp {host}:{port}: {reason}")
+        .map_err(|error| BindError::Io {
+            host: host.to_owned(),
+            port,
+            error,
         })
 }
 

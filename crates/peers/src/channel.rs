@@ -18,6 +18,7 @@ use super::pieces::Reassembly;
 use super::round_trips::Echo;
 use super::session::Session;
 use super::{HEARTBEAT_INTERVAL, Peers};
+use crate::error::HelloError;
 
 /// Time without a frame after which a control channel is closed, unless the election timeout is longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -64,7 +65,7 @@ impl RaftChannel {
         kind: Channel,
         session: Session,
         frames: Streaming<Frame>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, HelloError> {
         let peer = peers.on_hello(hello)?;
         let session = Arc::new(session);
         peers.sessions.lock().insert(peer, hello, kind, &session);

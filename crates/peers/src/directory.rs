@@ -12,6 +12,7 @@ use super::Peer;
 use super::frames::{Heartbeat, Hello};
 use super::round_trips::{self, RoundTrips};
 use crate::connect::paths::Paths;
+use crate::error::HelloError;
 
 /// Time without a heartbeat after which a server counts as offline, unless `cluster.election_timeout` is longer.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -109,12 +110,12 @@ impl Directory {
     ///
     /// # Errors
     /// Another server with that name is online, or the directory is full.
-    pub(super) fn on_hello(&mut self, hello: &Hello, now: Duration) -> Result<ServerId, String> {
+    pub(super) fn on_hello(&mut self, hello: &Hello, now: Duration) -> Result<ServerId, HelloError> {
         let id = server_id(&hello.name);
-        let peer = self.entry(id).ok_or("too many servers")?;
+        let peer = self.entry(id).ok_or(HelloError::TooManyServers)?;
         if peer.hello.incarnation != hello.incarnation {
             if peer.open_channels > 0 && peer.is_online(now) {
-                return Err(format!("another server is named {:?}", hello.name));
+                return Err(HelloError::DuplicateName(hello.name.clone()));
             }
             peer.open_channels = 0;
             peer.led_groups.clear();

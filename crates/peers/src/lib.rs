@@ -17,6 +17,7 @@ mod channel;
 mod cluster_id;
 mod connect;
 mod directory;
+mod error;
 mod frames;
 mod hooks;
 mod pieces;
@@ -51,6 +52,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
+use crate::error::HelloError;
+pub use crate::error::StartError;
 use connect::dial;
 use directory::Directory;
 use frames::{Heartbeat, Hello};
@@ -186,10 +189,10 @@ pub struct RegistrationGuard {
 /// starts.
 ///
 /// # Errors
-/// A message for the log.
-pub fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Peers>>, String> {
+/// The server has no name, or the listener cannot bind.
+pub fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Peers>>, StartError> {
     if broker.extends_hub() && broker.options.server_name.is_empty() {
-        return Err("jetstream cluster requires `server_name` to be set".into());
+        return Err(StartError::NoServerName);
     }
     let mut local = LocalInfo {
         name: broker.name.clone(),
@@ -235,9 +238,9 @@ fn disable_huge_pages() {
     }
 }
 
-fn bind_peer_port(host: &str, port: i32) -> Result<Listener, String> {
-    let listener = listen::bind("JetStream peer", host, port)
-        .map_err(|e| format!("Error listening for JetStream peers on port: {port} - {e}"))?;
+fn bind_peer_port(host: &str, port: i32) -> Result<Listener, StartError> {
+    let listener =
+        listen::bind("JetStream peer", host, port).map_err(|error| StartError::Listen { port, error })?;
     let address = listener.address;
     tracing::info!("Listening for JetStream peers on {address}");
     Ok(listener)
@@ -509,9 +512,9 @@ impl Peers {
     }
 
     /// Records a new channel to the server of `hello`. Fails if another server has that name.
-    fn on_hello(&self, hello: &Hello) -> Result<ServerId, String> {
+    fn on_hello(&self, hello: &Hello) -> Result<ServerId, HelloError> {
         if hello.name == self.local.name {
-            return Err(format!("another server is named {:?}", hello.name));
+            return Err(HelloError::DuplicateName(hello.name.clone()));
         }
         self.directory.lock().on_hello(hello, self.now())
     }

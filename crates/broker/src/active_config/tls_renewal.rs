@@ -7,15 +7,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use natterjack_config::Tls;
+use natterjack_net::files::FileError;
 use natterjack_net::tls::changes::{Attempt, Fingerprint, fingerprint, paths, read_regular};
-use natterjack_net::tls::{Endpoint, WebSocketPort, pem};
+use natterjack_net::tls::{Endpoint, LoadError, WebSocketPort, pem};
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep;
 
 use crate::broker::Broker;
 use crate::ocsp;
-use crate::ocsp::staple::Stapler;
+use crate::ocsp::staple::{StapleError, Stapler};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,7 +35,7 @@ impl Remotes {
 ///
 /// # Errors
 /// A file cannot be used; the text names the file and the cause.
-pub(crate) fn remote(broker: &Arc<Broker>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
+pub(crate) fn remote(broker: &Arc<Broker>, tls: &Tls) -> Result<Arc<Endpoint>, LoadError> {
     let mut remotes = broker.remote_tls.0.lock();
     if let Some(known) = remotes.iter().find(|known| known.options == *tls) {
         return Ok(Arc::clone(known));
@@ -55,6 +56,21 @@ pub fn start(broker: &Arc<Broker>) {
             poll_all(&broker).await;
         }
     });
+}
+
+/// Why changed files cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum RenewError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("{path} has an incomplete PEM block")]
+    IncompletePem { path: String },
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error(transparent)]
+    Staple(#[from] StapleError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
 }
 
 /// What a block is used for, which determines its OCSP handling.
@@ -123,11 +139,13 @@ async fn poll(broker: &Arc<Broker>, role: Role, endpoint: &Endpoint) {
 }
 
 /// Loads the files, unless they change meanwhile.
-fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option<Endpoint>, String> {
+fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option<Endpoint>, RenewError> {
     for path in paths(tls) {
         // At start-up such a block is skipped, but here that would drop a CA or intermediate that is in use.
         if pem::is_incomplete(&read_regular(path)?) {
-            return Err(format!("{path} has an incomplete PEM block"));
+            return Err(RenewError::IncompletePem {
+                path: path.to_owned(),
+            });
         }
     }
     let renewed = Endpoint::new(tls, is_for_servers)?;
@@ -140,10 +158,10 @@ async fn renew(
     role: Role,
     endpoint: &Endpoint,
     expected: Fingerprint,
-) -> Result<bool, String> {
+) -> Result<bool, RenewError> {
     let (tls, is_for_servers) = (endpoint.options.clone(), endpoint.material().client.is_some());
     let loaded = spawn_blocking(move || load(&tls, is_for_servers, expected)).await;
-    let Some(renewed) = loaded.map_err(|error| error.to_string())?? else {
+    let Some(renewed) = loaded?? else {
         return Ok(false);
     };
     let mut staple = None;

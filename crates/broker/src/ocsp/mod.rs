@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use natterjack_config::HttpUrl;
+use natterjack_net::clock;
+use natterjack_net::http::{self, HttpError};
 use natterjack_net::ocsp::certificate::{self, ChainLink};
 use natterjack_net::ocsp::message::{self, RESPONSE_BYTES_MAX, Response};
-use natterjack_net::{clock, http};
 use tokio::time::timeout;
 
 const REQUEST_CONTENT_TYPE: &str = "application/ocsp-request";
@@ -37,11 +38,11 @@ async fn fetch(
     link: &ChainLink,
     time_limit: Duration,
 ) -> Result<(Vec<u8>, Response), FetchError> {
-    let unreadable = || FetchError::Invalid("x509: malformed certificate".into());
+    let unreadable = || FetchError::Invalid("x509: malformed certificate");
     let cert = certificate::parse(&link.certificate).ok_or_else(unreadable)?;
     let issuer = certificate::parse(&link.issuer).ok_or_else(unreadable)?;
     let request = message::request(&cert, &issuer);
-    let mut last_error = "no available ocsp servers".to_owned();
+    let mut last_error = FetchError::NoResponders;
     for url in urls {
         let display_url = url.redacted("");
         tracing::debug!("Trying OCSP responder url [{}]", display_url.trim_matches('"'));
@@ -64,27 +65,28 @@ async fn fetch(
             second.map(read).or(first)
         };
         match timeout(time_limit, answer).await {
-            Ok(Ok(result)) => return result.map_err(|reason| FetchError::Invalid(reason.to_owned())),
-            Ok(Err(reason)) => last_error = format!("exhausted ocsp servers: {display_url}: {reason}"),
-            Err(_) => last_error = format!("exhausted ocsp servers: {display_url}: timeout"),
+            Ok(Ok(result)) => return result.map_err(FetchError::Invalid),
+            Ok(Err(error)) => {
+                last_error = FetchError::Http {
+                    url: display_url,
+                    error,
+                }
+            }
+            Err(_) => last_error = FetchError::Timeout { url: display_url },
         }
     }
-    Err(FetchError::Unreachable(last_error))
+    Err(last_error)
 }
 
-/// Why no OCSP response was obtained.
-#[derive(Debug)]
-enum FetchError {
-    /// No responder answered.
-    Unreachable(String),
-    /// The response is invalid.
-    Invalid(String),
-}
-
-impl FetchError {
-    fn text(&self) -> &str {
-        match self {
-            Self::Unreachable(text) | Self::Invalid(text) => text,
-        }
-    }
+/// Why no OCSP response was obtained. All but `Invalid` mean that no responder answered.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error("no available ocsp servers")]
+    NoResponders,
+    #[error("exhausted ocsp servers: {url}: {error}")]
+    Http { url: String, error: HttpError },
+    #[error("exhausted ocsp servers: {url}: timeout")]
+    Timeout { url: String },
+    #[error("{0}")]
+    Invalid(&'static str),
 }

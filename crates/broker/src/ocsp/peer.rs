@@ -97,6 +97,23 @@ async fn save_periodically(broker: Weak<Broker>) {
     }
 }
 
+/// Why a certificate of the other side is rejected.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("Empty chainlink found")]
+    EmptyLink,
+    #[error("{kind} peer missing OCSP Staple")]
+    MissingStaple { kind: &'static str },
+    #[error("Invalid OCSP response status: {}", .0.name())]
+    Status(Status),
+    #[error("Failed OCSP response parse")]
+    Unparsable,
+    #[error("OCSP response not in effectivity window")]
+    NotCurrent,
+    #[error("Failed OCSP response fetch")]
+    Unreachable,
+}
+
 /// Checks the revocation status of certificates for one kind of connection.
 #[derive(Debug)]
 pub struct PeerVerifier {
@@ -220,16 +237,16 @@ impl PeerVerifier {
             };
             tracing::debug!("{reason}");
             let (link, peer) = (certificate_json(&link.certificate), certificate_json(peer));
-            system::on_revoked_link(&broker, &link, &peer, &reason);
+            system::on_revoked_link(&broker, &link, &peer, &reason.to_string());
             system::on_revoked_peer(&broker, self.kind, &peer, rejection);
             return Err(rejection);
         }
         Ok(())
     }
 
-    async fn check_link(&self, broker: &Broker, link: &ChainLink, is_stapled: bool) -> Result<(), String> {
+    async fn check_link(&self, broker: &Broker, link: &ChainLink, is_stapled: bool) -> Result<(), Rejection> {
         let (urls, subject) = {
-            let cert = certificate::parse(&link.certificate).ok_or("Empty chainlink found")?;
+            let cert = certificate::parse(&link.certificate).ok_or(Rejection::EmptyLink)?;
             (certificate::responders(&cert), subject_text(cert.subject()))
         };
         let urls = if self.urls.is_empty() || !is_stapled {
@@ -239,7 +256,7 @@ impl PeerVerifier {
         };
         if urls.is_empty() {
             return match is_stapled {
-                true => Err(format!("{} peer missing OCSP Staple", self.kind)),
+                true => Err(Rejection::MissingStaple { kind: self.kind }),
                 false => Ok(()),
             };
         }
@@ -255,7 +272,7 @@ impl PeerVerifier {
         result
     }
 
-    fn check_status(&self, parsed: Response, subject: &str) -> Result<(), String> {
+    fn check_status(&self, parsed: Response, subject: &str) -> Result<(), Rejection> {
         let status = parsed.status.name();
         if parsed.status == Status::Good || (parsed.status == Status::Unknown && self.options.unknown_is_good)
         {
@@ -263,7 +280,7 @@ impl PeerVerifier {
             return Ok(());
         }
         tracing::warn!("OCSP verify fail for [{subject}] with CA status [{status}]");
-        Err(format!("Invalid OCSP response status: {status}"))
+        Err(Rejection::Status(parsed.status))
     }
 
     fn is_current(&self, parsed: Response) -> bool {
@@ -278,7 +295,7 @@ impl PeerVerifier {
         link: &ChainLink,
         urls: &[HttpUrl],
         subject: &str,
-    ) -> Result<Option<Response>, String> {
+    ) -> Result<Option<Response>, Rejection> {
         let (ocsp, key) = (&broker.ocsp, cache::fingerprint(&link.certificate));
         let cached = ocsp.cache.lock().get(&key);
         let cached = cached.map(|response| parse_response(&response, link));
@@ -300,9 +317,9 @@ impl PeerVerifier {
             Ok(result) => result,
             Err(FetchError::Invalid(reason)) => {
                 tracing::error!("Could not parse OCSP CA response for [{subject}]: {reason}");
-                return Err("Failed OCSP response parse".into());
+                return Err(Rejection::Unparsable);
             }
-            Err(FetchError::Unreachable(reason)) => {
+            Err(reason) => {
                 tracing::warn!(
                     "Attempt to obtain OCSP response from CA responder for [{subject}] failed: {reason}"
                 );
@@ -311,14 +328,14 @@ impl PeerVerifier {
         };
         if !self.is_current(parsed) {
             tracing::warn!("New OCSP CA response obtained for [{subject}] but not current");
-            return Err("OCSP response not in effectivity window".into());
+            return Err(Rejection::NotCurrent);
         }
         ocsp.cache.lock().put(key, subject.to_owned(), response, parsed);
         Ok(Some(parsed))
     }
 
     /// Decides whether to accept a certificate when no responder is reachable.
-    fn on_unreachable(&self, was_revoked: bool, subject: &str) -> Result<Option<Response>, String> {
+    fn on_unreachable(&self, was_revoked: bool, subject: &str) -> Result<Option<Response>, Rejection> {
         const SET: &str = "but AllowWhenCAUnreachable set;";
         if self.options.allow_when_unreachable {
             let text = format!("Failed to obtain OCSP CA response for [{subject}] {SET}");
@@ -328,7 +345,7 @@ impl PeerVerifier {
             }
             tracing::warn!("{text} cached revocation exists so rejecting");
         }
-        Err("Failed OCSP response fetch".into())
+        Err(Rejection::Unreachable)
     }
 }
 

@@ -18,8 +18,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::fetch;
 use super::peer::is_for_servers;
+use super::{FetchError, fetch};
 use crate::broker::Broker;
 
 /// Timeout for a responder.
@@ -30,6 +30,36 @@ const RETRY_DELAY_S: i64 = 120;
 const DEFAULT_REFRESH_INTERVAL_S: i64 = 24 * 3600;
 /// Subdirectory of the store directory that holds cached responses.
 const FOLDER: &str = "ocsp";
+
+/// Why a certificate cannot be used with the configured OCSP settings.
+#[derive(Debug, thiserror::Error)]
+pub enum StapleError {
+    #[error("OCSP peer verification for client connections requires TLS verify (mTLS) to be enabled")]
+    PeerCheckWithoutVerify,
+    #[error("no certificate found")]
+    NoCertificate,
+    #[error("x509: malformed certificate")]
+    Malformed,
+    #[error("no issuers found")]
+    NoIssuer,
+    #[error("bad OCSP status update for certificate at '{file}': {error}")]
+    Update { file: String, error: UpdateError },
+    #[error("found existing OCSP status for certificate at '{file}': {}", .status.name())]
+    BadStatus { file: String, status: Status },
+}
+
+/// Why a staple was not updated.
+#[derive(Debug, thiserror::Error)]
+pub enum UpdateError {
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("invalid ocsp NextUpdate, is past time: {0}")]
+    Expired(GoTime),
+    #[error("invalid ocsp ThisUpdate, is future time: {0}")]
+    NotYetValid(GoTime),
+    #[error("failed to write ocsp status: {0}")]
+    Write(std::io::Error),
+}
 
 /// Maintains the staple of one server certificate.
 #[derive(Debug)]
@@ -71,7 +101,7 @@ impl Stapler {
         options: &Options,
         kind: &'static str,
         endpoint: &Endpoint,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>, StapleError> {
         let file = endpoint.options.certificates.first();
         let file = file.map_or_else(String::new, |pair| pair.cert_file.clone());
         let Some(is_strict) = stapling_mode(stapling, endpoint, &file) else {
@@ -81,14 +111,14 @@ impl Stapler {
             .material()
             .certificates
             .first()
-            .ok_or("no certificate found")?;
+            .ok_or(StapleError::NoCertificate)?;
         let (issuer, urls) = {
-            let read = certificate::parse(&cert).ok_or("x509: malformed certificate")?;
+            let read = certificate::parse(&cert).ok_or(StapleError::Malformed)?;
             let known = endpoint.material().certificates.issuers();
             let material = endpoint.material();
             let issuer = certificate::issuer(&read, known.iter().chain(material.trusted()));
             (
-                issuer.cloned().ok_or("no issuers found")?,
+                issuer.cloned().ok_or(StapleError::NoIssuer)?,
                 certificate::responders(&read),
             )
         };
@@ -124,16 +154,17 @@ impl Stapler {
             }
             None => {
                 let fetched = stapler.update().await;
-                stapler.response = fetched.map_err(|reason| {
-                    format!("bad OCSP status update for certificate at '{file}': {reason}")
+                stapler.response = fetched.map_err(|error| StapleError::Update {
+                    file: file.clone(),
+                    error,
                 })?;
             }
         }
         if stapler.response.status != Status::Good && stapler.is_strict {
-            let (file, status) = (&stapler.file, stapler.response.status.name());
-            return Err(format!(
-                "found existing OCSP status for certificate at '{file}': {status}"
-            ));
+            return Err(StapleError::BadStatus {
+                file: stapler.file,
+                status: stapler.response.status,
+            });
         }
         Ok(Some(stapler))
     }
@@ -152,21 +183,18 @@ impl Stapler {
     }
 
     /// Fetches the status, caches it and staples it.
-    async fn update(&self) -> Result<Response, String> {
-        let fetched = fetch(&self.urls, &self.link, FETCH_TIMEOUT).await;
-        let (response, parsed) = fetched.map_err(|reason| reason.text().to_owned())?;
+    async fn update(&self) -> Result<Response, UpdateError> {
+        let (response, parsed) = fetch(&self.urls, &self.link, FETCH_TIMEOUT).await?;
         let now_s = clock::unix_s();
         let time = |s: i64| GoTime(s.saturating_mul(1_000_000_000));
         if let Some(next_s) = parsed.next_update_s.filter(|next_s| *next_s < now_s) {
-            return Err(format!("invalid ocsp NextUpdate, is past time: {}", time(next_s)));
+            return Err(UpdateError::Expired(time(next_s)));
         }
         if parsed.this_update_s > now_s {
-            let since = time(parsed.this_update_s);
-            return Err(format!("invalid ocsp ThisUpdate, is future time: {since}"));
+            return Err(UpdateError::NotYetValid(time(parsed.this_update_s)));
         }
         if let Some(path) = &self.cache_path {
-            let written = cache::write_atomically(path, &response);
-            written.map_err(|error| format!("failed to write ocsp status: {error}"))?;
+            cache::write_atomically(path, &response).map_err(UpdateError::Write)?;
         }
         self.staple(Some(response));
         Ok(parsed)
@@ -250,15 +278,12 @@ impl Stapler {
 ///
 /// # Errors
 /// A certificate is revoked or has no status, so the server must not use it.
-pub async fn enable(options: &Options, tls: &LoadedTls) -> Result<Vec<Stapler>, String> {
+pub async fn enable(options: &Options, tls: &LoadedTls) -> Result<Vec<Stapler>, StapleError> {
     let mut staplers = Vec::new();
     for (kind, endpoint) in tls.endpoints() {
         let tls_options = &endpoint.options;
         if tls_options.ocsp_peer.verify && !tls_options.verify && !is_for_servers(kind) {
-            return Err(
-                "OCSP peer verification for client connections requires TLS verify (mTLS) to be enabled"
-                    .into(),
-            );
+            return Err(StapleError::PeerCheckWithoutVerify);
         }
         staplers.extend(Stapler::new(&tls.clients.encryption.ocsp, options, kind, endpoint).await?);
     }

@@ -12,10 +12,19 @@ use natterjack_config::options::Account;
 use natterjack_net::clock;
 use natterjack_proto::ServerError;
 
-use super::jwt_store;
+use super::{StoreError, jwt_store};
 use crate::active_config::activation;
 use crate::broker::Broker;
 use crate::conn::CloseReason;
+
+/// Why an account JWT is not applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UpdateError {
+    #[error("{}", .0.join(", "))]
+    Invalid(Vec<String>),
+    #[error(transparent)]
+    Store(StoreError),
+}
 
 /// Applies new account JWTs, given by account key, and stores them in `folder` if there is one. The first is the
 /// requested account; errors in the others are only logged.
@@ -26,7 +35,7 @@ pub(super) async fn update(
     broker: &Arc<Broker>,
     tokens: &[(String, String)],
     folder: Option<&Folder>,
-) -> Result<(), String> {
+) -> Result<(), UpdateError> {
     let _guard = broker.reload_lock.lock().await;
     let mut trust = current_trust(broker);
     let is_cache = matches!(broker.operator.resolver.get(), Some(Resolver::Cache(_)));
@@ -36,7 +45,8 @@ pub(super) async fn update(
             if is_cache {
                 jwt_store::evict_oldest(folder.dir.as_ref(), key, folder.limit);
             }
-            result = jwt_store::save(folder.dir.as_ref(), key, token, folder.limit);
+            result =
+                jwt_store::save(folder.dir.as_ref(), key, token, folder.limit).map_err(UpdateError::Store);
         }
         match result {
             Err(reason) if at == 0 => return Err(reason),
@@ -49,8 +59,8 @@ pub(super) async fn update(
 }
 
 /// Applies `token`, unless it is not yet valid and the account already has a JWT: that would lock its clients out.
-fn apply_jwt(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
-    let claims = trust.read(token).map_err(|issues| issues.join(", "))?.claims;
+fn apply_jwt(trust: &mut Trust, key: &str, token: &str) -> Result<(), UpdateError> {
+    let claims = trust.read(token).map_err(UpdateError::Invalid)?.claims;
     if claims.subject == key && claims.not_before_s > clock::unix_s() && trust.tenant(key).is_some() {
         tracing::error!("Account [{key}] keeps its previous JWT: claim is not yet valid");
         return Ok(());
@@ -58,7 +68,7 @@ fn apply_jwt(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
     for error in claims.mapping_errors() {
         tracing::error!("Error adding subject mapping for account [{key}]: {error}");
     }
-    trust.admit(key, token).map_err(|issues| issues.join(", "))
+    trust.admit(key, token).map_err(UpdateError::Invalid)
 }
 
 /// Removes accounts and disconnects their clients. Returns the errors.
@@ -71,7 +81,7 @@ pub(super) async fn delete(broker: &Arc<Broker>, keys: &[String], folder: &Folde
             Ok(()) => {
                 trust.remove_account(key);
             }
-            Err(reason) => errors.push(reason),
+            Err(reason) => errors.push(reason.to_string()),
         }
     }
     for conn in broker.connections() {

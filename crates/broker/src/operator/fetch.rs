@@ -8,13 +8,14 @@ use std::time::{Duration, Instant};
 use natterjack_auth::jwt::{AccountClaims, Claims, decode, extract_token};
 use natterjack_auth::nkey::is_account;
 use natterjack_config::operator::{FETCH_TIMEOUT_NS, Resolver};
-use natterjack_net::http;
+use natterjack_net::http::{self, HttpError};
 use natterjack_subject::names::nuid;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{AcquireError, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
-use super::{change, jwt_store, sync};
+use super::change::{self, UpdateError};
+use super::{jwt_store, sync};
 use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
@@ -32,8 +33,27 @@ const RESPONSES_MAX: usize = 64;
 /// How long to wait for one more response when the number of servers is unknown.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Receives the result of a fetch.
-pub(crate) type FetchHandle = watch::Receiver<Option<Result<(), String>>>;
+/// Why an account was not fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("no account resolver defined")]
+    NoResolver,
+    #[error(transparent)]
+    Permit(#[from] AcquireError),
+    #[error("could not fetch <{url}>: {error}")]
+    Http { url: String, error: HttpError },
+    #[error("could not fetch <{url}>: timeout")]
+    HttpTimeout { url: String },
+    #[error("fetching jwt timed out")]
+    LookupTimeout,
+    #[error("account jwt not found")]
+    NotFound,
+    #[error(transparent)]
+    Update(#[from] UpdateError),
+}
+
+/// Becomes `true` when a fetch has finished.
+pub(crate) type FetchHandle = watch::Receiver<bool>;
 
 /// Running fetches.
 #[derive(Debug)]
@@ -69,7 +89,7 @@ pub async fn ensure_account(broker: &Arc<Broker>, key: &str) {
 
 /// Waits until a fetch has finished. The fetch logs its own failure.
 pub(crate) async fn wait_for_fetch(mut handle: FetchHandle) {
-    let _finished = handle.wait_for(Option::is_some).await.is_ok();
+    let _finished = handle.wait_for(|is_done| *is_done).await.is_ok();
 }
 
 fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
@@ -87,7 +107,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
     if let Some(handle) = running.get(key) {
         return Some(handle.clone());
     }
-    let (done, handle) = watch::channel(None);
+    let (done, handle) = watch::channel(false);
     running.insert(key.to_owned(), handle.clone());
     drop(running);
     let (broker, key) = (Arc::clone(broker), key.to_owned());
@@ -107,7 +127,7 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
             jetstream.on_account_fetched(&key).await;
         }
         broker.operator.fetches.running.lock().remove(&key);
-        let _ignored = done.send(Some(outcome));
+        let _ignored = done.send(true);
     });
     Some(handle)
 }
@@ -150,19 +170,9 @@ fn stored(broker: &Broker, key: &str) -> Option<String> {
 }
 
 /// Fetches the account `key`, and those that it imports from.
-async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
-    let resolver = broker
-        .operator
-        .resolver
-        .get()
-        .ok_or("no account resolver defined")?;
-    let _permit = broker
-        .operator
-        .fetches
-        .permits
-        .acquire()
-        .await
-        .map_err(|error| error.to_string())?;
+async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), FetchError> {
+    let resolver = broker.operator.resolver.get().ok_or(FetchError::NoResolver)?;
+    let _permit = broker.operator.fetches.permits.acquire().await?;
     let (mut tokens, mut pending, mut seen) = (Vec::new(), vec![key.to_owned()], BTreeSet::new());
     while let Some(next) = pending.pop() {
         if tokens.len() == ACCOUNTS_PER_FETCH_MAX || !seen.insert(next.clone()) {
@@ -180,7 +190,7 @@ async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
         pending.extend(missing_exporters(broker, &token));
         tokens.push((next, token));
     }
-    change::update(broker, &tokens, resolver.folder()).await
+    Ok(change::update(broker, &tokens, resolver.folder()).await?)
 }
 
 /// Returns the accounts that the account of `token` imports from and that are not loaded.
@@ -195,18 +205,22 @@ pub(super) fn missing_exporters(broker: &Broker, token: &str) -> Vec<String> {
         .collect()
 }
 
-async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, String> {
+async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, FetchError> {
     let timeout_ns = resolver
         .folder()
         .map_or(FETCH_TIMEOUT_NS, |folder| folder.timeout_ns);
     let time_limit = Duration::from_nanos(timeout_ns);
     if let Resolver::Url(url) = resolver {
-        let failed = |reason: &str| format!("could not fetch <{}>: {reason}", url.redacted(key));
         let tls = broker.operator.resolver_tls.load_full();
         let response = timeout(time_limit, http::get(url, tls.as_deref(), key, JWT_BYTES_MAX)).await;
         let body = response
-            .map_err(|_| failed("timeout"))?
-            .map_err(|reason| failed(&reason))?;
+            .map_err(|_| FetchError::HttpTimeout {
+                url: url.redacted(key),
+            })?
+            .map_err(|error| FetchError::Http {
+                url: url.redacted(key),
+                error,
+            })?;
         return Ok(extract_token(&String::from_utf8_lossy(&body)).to_owned());
     }
     if let Some(token) = stored(broker, key) {
@@ -214,7 +228,7 @@ async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Resu
     }
     timeout(time_limit, look_up(broker, key))
         .await
-        .map_err(|_| "fetching jwt timed out".to_owned())?
+        .map_err(|_| FetchError::LookupTimeout)?
 }
 
 /// Receives the responses of other servers.
@@ -229,12 +243,11 @@ impl Service for ResponseHandler {
 }
 
 /// Asks all other servers for the account `key`. Servers without it send an empty response.
-async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
-    let not_found = || "account jwt not found".to_owned();
+async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, FetchError> {
     let system = broker
         .accounts
         .get(broker.system_account())
-        .ok_or_else(not_found)?;
+        .ok_or(FetchError::NotFound)?;
     let inbox = format!("{}.{}", sync::inbox(broker), nuid(&mut rand::random));
     let (sender, mut responses) = mpsc::channel(RESPONSES_MAX);
     let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
@@ -248,9 +261,9 @@ async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
             0 => None,
             _ => responses.recv().await,
         };
-        let response = response.ok_or_else(not_found)?;
+        let response = response.ok_or(FetchError::NotFound)?;
         if !response.is_empty() {
-            return String::from_utf8(response).map_err(|_| not_found());
+            return String::from_utf8(response).map_err(|_| FetchError::NotFound);
         }
         remaining = remaining.saturating_sub(1);
     }

@@ -11,28 +11,39 @@ const SUFFIX: &str = ".jwt";
 /// Longest JWT file, bytes.
 const TOKEN_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
+/// Why the JWT directory cannot be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("{}: {error}", .path.display())]
+    Io { path: PathBuf, error: std::io::Error },
+    #[error("jwt store is full")]
+    Full,
+}
+
 fn path(folder: &Path, key: &str) -> PathBuf {
     folder.join(format!("{key}{SUFFIX}"))
 }
 
-/// Describes an error at `path`.
-fn path_error(path: &Path, error: &std::io::Error) -> String {
-    format!("{}: {error}", path.display())
+fn path_error(path: &Path, error: std::io::Error) -> StoreError {
+    StoreError::Io {
+        path: path.to_owned(),
+        error,
+    }
 }
 
 /// Reads the JWTs of all accounts, by key. A missing directory counts as empty.
 ///
 /// # Errors
 /// The directory or a file cannot be read.
-pub(super) fn tokens(folder: &Path) -> Result<BTreeMap<String, String>, String> {
+pub(super) fn tokens(folder: &Path) -> Result<BTreeMap<String, String>, StoreError> {
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        Err(error) => return Err(path_error(folder, &error)),
+        Err(error) => return Err(path_error(folder, error)),
     };
     let mut tokens = BTreeMap::new();
     for entry in entries {
-        let entry = entry.map_err(|error| path_error(folder, &error))?;
+        let entry = entry.map_err(|error| path_error(folder, error))?;
         let name = entry.file_name();
         let key = name.to_str().and_then(|name| name.strip_suffix(SUFFIX));
         let Some(key) = key.filter(|key| is_account(key)) else {
@@ -43,7 +54,7 @@ pub(super) fn tokens(folder: &Path) -> Result<BTreeMap<String, String>, String> 
             continue;
         }
         let path = entry.path();
-        let token = std::fs::read_to_string(&path).map_err(|error| path_error(&path, &error))?;
+        let token = std::fs::read_to_string(&path).map_err(|error| path_error(&path, error))?;
         tokens.insert(key.to_owned(), token.trim().to_owned());
     }
     Ok(tokens)
@@ -59,13 +70,13 @@ pub(super) fn token(folder: &Path, key: &str) -> Option<String> {
 ///
 /// # Errors
 /// The directory already holds `max` other accounts, or the write fails.
-pub(super) fn save(folder: &Path, key: &str, token: &str, max: Option<usize>) -> Result<(), String> {
+pub(super) fn save(folder: &Path, key: &str, token: &str, max: Option<usize>) -> Result<(), StoreError> {
     let path = path(folder, key);
     if let Some(max) = max
         && !path.exists()
         && tokens(folder)?.len() >= max
     {
-        return Err("jwt store is full".to_owned());
+        return Err(StoreError::Full);
     }
     let write = || {
         create_dir(folder)?;
@@ -80,7 +91,7 @@ pub(super) fn save(folder: &Path, key: &str, token: &str, max: Option<usize>) ->
         std::fs::rename(&temp_path, &path)?;
         std::fs::File::open(folder)?.sync_all()
     };
-    write().map_err(|error| path_error(&path, &error))
+    write().map_err(|error| path_error(&path, error))
 }
 
 /// Removes the JWTs written longest ago until there is room for the account `key`.
@@ -125,7 +136,7 @@ fn create_dir(folder: &Path) -> std::io::Result<()> {
 ///
 /// # Errors
 /// The file cannot be deleted or renamed.
-pub(super) fn remove(folder: &Path, key: &str, hard_delete: bool) -> Result<(), String> {
+pub(super) fn remove(folder: &Path, key: &str, hard_delete: bool) -> Result<(), StoreError> {
     let path = path(folder, key);
     let result = if hard_delete {
         std::fs::remove_file(&path)
@@ -133,7 +144,7 @@ pub(super) fn remove(folder: &Path, key: &str, hard_delete: bool) -> Result<(), 
         std::fs::rename(&path, folder.join(format!("{key}{SUFFIX}.deleted")))
     };
     match result {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(path_error(&path, &error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(path_error(&path, error)),
         _ => Ok(()),
     }
 }
@@ -148,12 +159,12 @@ mod tests {
     fn tokens_are_kept_until_they_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("jwt");
-        assert_eq!(tokens(&folder), Ok(BTreeMap::new()));
+        assert_eq!(tokens(&folder).unwrap(), BTreeMap::new());
         save(&folder, KEY, "one", Some(1)).unwrap();
         save(&folder, KEY, "two", Some(1)).unwrap();
         assert_eq!(
-            save(&folder, "other", "x", Some(1)),
-            Err("jwt store is full".into())
+            save(&folder, "other", "x", Some(1)).unwrap_err().to_string(),
+            "jwt store is full"
         );
         std::fs::write(folder.join("other.jwt"), "not an account").unwrap();
         assert_eq!(

@@ -14,22 +14,23 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use natterjack_auth::account::Links;
-use natterjack_auth::jwt::{AccountClaims, Claims, OperatorClaims, Trust, decode, extract_token};
-use natterjack_config::Settings;
+use natterjack_auth::jwt::{AccountClaims, Claims, JwtError, OperatorClaims, Trust, decode, extract_token};
 pub use natterjack_config::operator::Resolver;
 use natterjack_config::operator::{Written, jetstream};
 use natterjack_config::options::AccountJetStream;
+use natterjack_config::{Settings, StartError};
 use natterjack_net::clock;
-use natterjack_net::files::read_bytes;
+use natterjack_net::files::{FileError, read_bytes};
 use natterjack_net::tls::Endpoint;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::active_config::ActiveConfig;
+use crate::active_config::{ActiveConfig, ReloadError};
 use crate::broker::Broker;
 use fetch::Fetches;
 pub use fetch::ensure_account;
 pub(crate) use fetch::{account as fetch, wait_for_fetch};
+pub use jwt_store::StoreError;
 pub(crate) use requests::subscribe;
 pub use sync::sync_periodically;
 
@@ -46,16 +47,37 @@ pub struct OperatorState {
     pub(crate) accounts_changed: Notify,
 }
 
+/// Why the configured operators or their accounts cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum OperatorError {
+    #[error("{place}: error parsing operator JWT: {error}")]
+    File { place: String, error: FileError },
+    #[error("{place}: error parsing operator JWT: {error}")]
+    Jwt { place: String, error: JwtError },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Trust(#[from] StartError),
+}
+
 /// Reads an operator JWT, given inline or as a file name. Returns it with its claims.
-fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>), String> {
-    let failed = |reason: String| format!("{}: error parsing operator JWT: {reason}", configured.place);
+fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>), OperatorError> {
+    let place = || configured.place.clone();
     let text = match read_bytes(&configured.text) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(_) if configured.text.starts_with("eyJ") => configured.text.clone(),
-        Err(reason) => return Err(failed(reason)),
+        Err(error) => {
+            return Err(OperatorError::File {
+                place: place(),
+                error,
+            });
+        }
     };
     let token = extract_token(&text);
-    let claims = decode(token).map_err(|error| failed(error.to_string()))?;
+    let claims = decode(token).map_err(|error| OperatorError::Jwt {
+        place: place(),
+        error,
+    })?;
     Ok((token.to_owned(), claims))
 }
 
@@ -63,7 +85,7 @@ fn read_operator(configured: &Written) -> Result<(String, Claims<OperatorClaims>
 ///
 /// # Errors
 /// All errors, one per line.
-pub fn load_accounts(settings: &mut Settings) -> Result<(), String> {
+pub fn load_accounts(settings: &mut Settings) -> Result<(), OperatorError> {
     let operators = settings.operators.operators.iter().map(read_operator);
     let (tokens, operators) = operators.collect::<Result<(Vec<_>, Vec<_>), _>>()?;
     if let Some(folder) = settings.operators.resolver.as_ref().and_then(Resolver::folder) {
@@ -82,9 +104,7 @@ pub fn load_accounts(settings: &mut Settings) -> Result<(), String> {
             }
         }
     }
-    settings
-        .trust(operators, clock::unix_s())
-        .map_err(|error| error.to_string())?;
+    settings.trust(operators, clock::unix_s())?;
     if let Some(trust) = &mut settings.trust {
         Arc::make_mut(trust).note_operator_tokens(tokens);
     }
@@ -119,7 +139,7 @@ pub fn retain_fetched_accounts(broker: &Broker, settings: &mut Settings) {
 ///
 /// # Errors
 /// A JWT cannot be stored.
-pub fn store_preloaded(trust: &Trust, resolver: &Resolver) -> Result<(), String> {
+pub fn store_preloaded(trust: &Trust, resolver: &Resolver) -> Result<(), StoreError> {
     let Some(folder) = resolver.folder() else {
         return Ok(());
     };
@@ -143,11 +163,13 @@ pub fn check_reload(
     broker: &Broker,
     trust: Option<&Trust>,
     resolver: Option<&Resolver>,
-) -> Result<(), String> {
-    let unsupported = |name: &str, old: &dyn Debug, new: &dyn Debug| {
-        Err(format!(
-            "config reload not supported for {name}: old={old:?}, new={new:?}"
-        ))
+) -> Result<(), ReloadError> {
+    let unsupported = |name, old: &dyn Debug, new: &dyn Debug| {
+        Err(ReloadError::Unsupported {
+            name,
+            old: format!("{old:?}"),
+            new: format!("{new:?}"),
+        })
     };
     let before = broker.config.load().trust.clone();
     let is_same = match (&before, trust) {
@@ -170,7 +192,7 @@ pub fn check_reload(
     }
     // Skipped for a cache resolver, which would get back the accounts that it has evicted.
     let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
-    full.map_or(Ok(()), |resolver| store_preloaded(trust, resolver))
+    full.map_or(Ok(()), |resolver| Ok(store_preloaded(trust, resolver)?))
 }
 
 /// Fetches the JWT of the system account if it is missing.

@@ -270,7 +270,7 @@ async fn update(
                 .for_each(|key| drop(fetch::account(broker, key)));
             outcome_response(broker, subject, &format!("jwt updated{cache}"), None)
         }
-        Err(error) => outcome_response(broker, subject, failed, Some(&error)),
+        Err(error) => outcome_response(broker, subject, failed, Some(&error.to_string())),
     }
 }
 

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use super::client::Client;
 use super::clients::ClaimError;
+use super::error::SessionError;
 use super::owner::Record;
 use super::session::{LastWill, Session};
 use super::streams::api::{ApiError, decode_message};
@@ -82,7 +83,7 @@ impl Client {
     }
 
     /// Takes the session over from any previous connection, loads and stores it, and sends CONNACK.
-    async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), String> {
+    async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), SessionError> {
         let conn = Arc::clone(&self.conn);
         let account = Arc::clone(&self.login.dispatcher().account);
         let clients = self.mqtt.clients(&account, &self.session_prefix());
@@ -92,33 +93,32 @@ impl Client {
             Ok(()) => {}
             Err(ClaimError::RecentTakeover) => {
                 sleep(Duration::from_nanos(TAKEOVER_DELAY_NS)).await;
-                return Err("connection closed".into());
+                return Err(SessionError::RecentTakeover);
             }
-            Err(ClaimError::InUse) => {
-                return Err(format!(
-                    "other session with client ID {id:?} is in the process of connecting"
-                ));
-            }
+            Err(ClaimError::InUse) => return Err(SessionError::InUse { id: id.to_owned() }),
         }
         // From here on, the end of the connection releases the session.
         let mut session = Session::new(id, connect.clean, &self.origin);
         session.will = connect.will.as_ref().map(LastWill::from);
         session.owner = self.as_owner();
-        let fail =
-            |action: &str, failure: ApiError| format!("{action} for account {:?}: {failure}", &*account.name);
+        let fail = |action, error| SessionError::Record {
+            action,
+            account: Arc::clone(&account.name),
+            error,
+        };
         self.session = Some(session);
         self.prepare_streams(&clients).await?;
         let stored = self.find_session(connect.clean).await;
-        let stored = stored.map_err(|failure| fail("loading session record", failure))?;
+        let stored = stored.map_err(|failure| fail("loading", failure))?;
         let is_id_mismatch = stored.as_ref().is_some_and(|(record, _)| record.session.id != id);
         if is_id_mismatch {
             self.refuse_connect(encode::BAD_ID);
-            return Err("stored session does not match client ID".into());
+            return Err(SessionError::IdMismatch);
         }
         let is_resumed = self.resume_or_discard(stored, connect.clean);
         self.store_new_session()
             .await
-            .map_err(|failure| fail("storing session record", failure))?;
+            .map_err(|failure| fail("storing", failure))?;
         self.keep_alive_timeout_ns = u64::from(connect.keep_alive_s) * 1_500_000_000;
         let mut out = Vec::new();
         encode::connack(&mut out, is_resumed, encode::ACCEPTED);

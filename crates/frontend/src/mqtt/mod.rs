@@ -11,6 +11,7 @@ mod client;
 mod clients;
 mod connect;
 mod disconnect;
+mod error;
 mod inbox;
 mod login;
 mod outgoing;
@@ -41,6 +42,7 @@ use natterjack_subject::names::name_hash;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use crate::ListenError;
 use clients::MqttClients;
 pub use retained::review::review_retained;
 
@@ -76,16 +78,15 @@ impl Mqtt {
 /// Starts the MQTT listener, if one is configured.
 ///
 /// # Errors
-/// Returns the message to log if the listener cannot bind.
-pub fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Mqtt>>, String> {
+/// The listener cannot bind.
+pub fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Mqtt>>, ListenError> {
     let config = broker.config.load_full();
     let options = &config.mqtt;
     if options.port == 0 {
         return Ok(None);
     }
     let (host, port) = (&options.host, options.port);
-    let listener = listen::bind("MQTT", host, port)
-        .map_err(|reason| format!("Unable to listen for MQTT connections: {reason}"))?;
+    let listener = listen::bind("MQTT", host, port).map_err(ListenError::Mqtt)?;
     let scheme = if options.tls.is_some() { "tls" } else { "mqtt" };
     let address = listen::join_host_port(host, listener.address.port());
     tracing::info!("Listening for MQTT clients on {scheme}://{address}");

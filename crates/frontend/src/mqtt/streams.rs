@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::client::Client;
 use super::clients::MqttClients;
+use super::error::SessionError;
 use api::ApiError;
 
 /// The streams in creation order, each with its description in nats-server's error messages.
@@ -59,9 +60,18 @@ fn config(name: &str, replicas: usize, sessions: &str) -> Value {
     config
 }
 
+fn stream_error(action: &'static str, stream: &'static str, account: &str, error: ApiError) -> SessionError {
+    SessionError::Stream {
+        action,
+        stream,
+        account: account.to_owned(),
+        error,
+    }
+}
+
 impl Client {
     /// Creates the account's streams unless they exist.
-    pub(super) async fn prepare_streams(&mut self, clients: &Arc<MqttClients>) -> Result<(), String> {
+    pub(super) async fn prepare_streams(&mut self, clients: &Arc<MqttClients>) -> Result<(), SessionError> {
         let mut streams = clients.streams.lock().await;
         if !streams.exist {
             self.create_streams(&mut streams).await?;
@@ -77,7 +87,7 @@ impl Client {
         Ok(())
     }
 
-    async fn create_streams(&mut self, streams: &mut Streams) -> Result<(), String> {
+    async fn create_streams(&mut self, streams: &mut Streams) -> Result<(), SessionError> {
         let account = Arc::clone(&self.login.dispatcher().account.name);
         let replicas = self.replicas();
         let prefix = self.session_prefix();
@@ -100,19 +110,13 @@ impl Client {
                     continue;
                 }
                 Err(failure) if failure.code == ApiError::NO_STREAM => {}
-                Err(failure) => {
-                    return Err(format!(
-                        "lookup {description} stream for account {account:?}: {failure}"
-                    ));
-                }
+                Err(failure) => return Err(stream_error("lookup", description, &account, failure)),
             }
             streams.needs_transfer |= name == SESSIONS;
             let config = config(name, replicas, &sessions);
             self.api_with_retry(&format!("STREAM.CREATE.{name}"), &config)
                 .await
-                .map_err(|failure| {
-                    format!("create {description} stream for account {account:?}: {failure}")
-                })?;
+                .map_err(|failure| stream_error("create", description, &account, failure))?;
         }
         Ok(())
     }
@@ -122,9 +126,9 @@ impl Client {
         &mut self,
         account: &str,
         name: &str,
-        description: &str,
+        description: &'static str,
         config: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), SessionError> {
         let current = config["num_replicas"].as_i64().unwrap_or(1);
         let configured = self.login.config().mqtt.stream_replicas;
         if configured > 0 && current != configured {
@@ -137,7 +141,7 @@ impl Client {
         }
         self.convert_retained(config.clone())
             .await
-            .map_err(|failure| format!("update {description} stream for account {account:?}: {failure}"))
+            .map_err(|failure| stream_error("update", description, account, failure))
     }
 
     /// Number of replicas: the cluster's online servers, or its configured routes if those are more.

@@ -16,6 +16,7 @@ use natterjack_subject::names::nuid;
 use serde_json::{Value, json};
 
 use super::client::Client;
+use super::error::SessionError;
 use super::inbox::Deliveries;
 use super::session::{Consumer, PUBREL_CONSUMER, TOTAL_ACK_PENDING_MAX, covered_subjects};
 use super::streams::api::ApiError;
@@ -193,11 +194,9 @@ impl Client {
     }
 
     /// Creates the missing consumers of a subscription, and attaches to existing ones.
-    async fn add_consumers(&mut self, subject: &str, qos: QoS) -> Result<(), String> {
+    async fn add_consumers(&mut self, subject: &str, qos: QoS) -> Result<(), SessionError> {
         if qos == QoS::ExactlyOnce {
-            self.add_pubrel_consumer()
-                .await
-                .map_err(|failure| failure.to_string())?;
+            self.add_pubrel_consumer().await.map_err(SessionError::Consumer)?;
         }
         for (subject, key) in covered_subjects(subject) {
             let Some(session) = &self.session else { break };
@@ -213,9 +212,10 @@ impl Client {
             let limit = u64::from(self.login.config().mqtt.max_ack_pending);
             let total = session.record.cons.values().map(pending).sum::<u64>() + limit;
             if total > TOTAL_ACK_PENDING_MAX {
-                return Err(format!(
-                    "max_ack_pending for all consumers would be {total} which exceeds the limit of {TOTAL_ACK_PENDING_MAX}"
-                ));
+                return Err(SessionError::AckPendingLimit {
+                    total,
+                    limit: TOTAL_ACK_PENDING_MAX,
+                });
             }
             let name = format!("{}_{}", session.hash, nuid(&mut rand::random));
             let deliver = format!("{}{}", record::DELIVER_PREFIX, nuid(&mut rand::random));
@@ -226,7 +226,7 @@ impl Client {
             if let Some(session) = &mut self.session {
                 session.record.cons.insert(key, config);
             }
-            created.map_err(|failure| failure.to_string())?;
+            created.map_err(SessionError::Consumer)?;
         }
         Ok(())
     }

@@ -14,14 +14,40 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
 use self::proxy::Proxies;
-use crate::tls::Endpoint;
+use crate::tls::{Endpoint, LoadError};
 
 const REDIRECTS_MAX: usize = 10;
 
 /// Default TLS settings, which verify the server against the system's root certificates.
-static SYSTEM_TLS: LazyLock<Result<Endpoint, String>> =
+static SYSTEM_TLS: LazyLock<Result<Endpoint, LoadError>> =
     LazyLock::new(|| Endpoint::for_outbound(&Tls::default()));
 static PROXIES: LazyLock<Proxies> = LazyLock::new(|| Proxies::new(|name| std::env::var(name).ok()));
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    #[error("unable to register OCSP verification")]
+    OcspUnsupported,
+    #[error("this tls block cannot be used for outbound connections")]
+    NotOutbound,
+    #[error("{0}")]
+    SystemTls(&'static LoadError),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error("{}", cause(.0))]
+    Request(reqwest::Error),
+    #[error("{0}")]
+    Status(StatusCode),
+    #[error("response too long")]
+    TooLong,
+}
+
+impl From<reqwest::Error> for HttpError {
+    fn from(error: reqwest::Error) -> Self {
+        // The URL may hold a secret.
+        Self::Request(error.without_url())
+    }
+}
 
 /// Returns the content of `url` with `suffix` added to its path.
 ///
@@ -32,7 +58,7 @@ pub async fn get(
     tls: Option<&Endpoint>,
     suffix: &str,
     bytes_max: usize,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, HttpError> {
     let request = request(Method::GET, url, &format!("{}{suffix}", url.path), tls)?;
     send(request, bytes_max).await
 }
@@ -46,26 +72,20 @@ pub async fn post(
     content_type: &str,
     body: Vec<u8>,
     bytes_max: usize,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, HttpError> {
     let request = request(Method::POST, url, url.path.trim_end_matches('/'), None)?;
     send(request.header(CONTENT_TYPE, content_type).body(body), bytes_max).await
 }
 
-fn tls_config(url: &HttpUrl, tls: Option<&Endpoint>) -> Result<ClientConfig, String> {
+fn tls_config(url: &HttpUrl, tls: Option<&Endpoint>) -> Result<ClientConfig, HttpError> {
     match tls.map_or_else(|| SYSTEM_TLS.as_ref(), Ok) {
-        Ok(tls) if tls.options.ocsp_peer.verify => Err("unable to register OCSP verification".into()),
-        Ok(tls) => tls
-            .material()
-            .http
-            .clone()
-            .ok_or_else(|| "this tls block cannot be used for outbound connections".into()),
-        Err(reason) if url.tls => Err(reason.clone()),
+        Ok(tls) if tls.options.ocsp_peer.verify => Err(HttpError::OcspUnsupported),
+        Ok(tls) => tls.material().http.clone().ok_or(HttpError::NotOutbound),
+        Err(error) if url.tls => Err(HttpError::SystemTls(error)),
         // Plain HTTP must work on a system without root certificates.
         Err(_) => {
             let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-            let builder = builder
-                .with_safe_default_protocol_versions()
-                .map_err(|error| error.to_string())?;
+            let builder = builder.with_safe_default_protocol_versions()?;
             Ok(builder
                 .with_root_certificates(RootCertStore::empty())
                 .with_no_client_auth())
@@ -79,7 +99,7 @@ fn request(
     url: &HttpUrl,
     path: &str,
     tls: Option<&Endpoint>,
-) -> Result<RequestBuilder, String> {
+) -> Result<RequestBuilder, HttpError> {
     let client = Client::builder()
         .tls_backend_preconfigured(tls_config(url, tls)?)
         .proxy(Proxy::custom(|url| PROXIES.select(url)))
@@ -89,7 +109,7 @@ fn request(
         .build();
     let scheme = if url.tls { "https" } else { "http" };
     let target = format!("{scheme}://{}{path}", url.address());
-    let request = client.map_err(cause)?.request(method, target);
+    let request = client?.request(method, target);
     Ok(
         match url
             .login
@@ -102,15 +122,15 @@ fn request(
     )
 }
 
-async fn send(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, String> {
-    let mut response = request.send().await.map_err(cause)?;
+async fn send(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, HttpError> {
+    let mut response = request.send().await?;
     if response.status() != StatusCode::OK {
-        return Err(response.status().to_string());
+        return Err(HttpError::Status(response.status()));
     }
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(cause)? {
+    while let Some(chunk) = response.chunk().await? {
         if body.len() + chunk.len() > bytes_max {
-            return Err("response too long".into());
+            return Err(HttpError::TooLong);
         }
         body.extend_from_slice(&chunk);
     }
@@ -118,9 +138,8 @@ async fn send(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, Stri
 }
 
 /// The innermost cause; reqwest's own text says only that the request failed.
-fn cause(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let mut cause: &dyn Error = &error;
+fn cause(error: &reqwest::Error) -> String {
+    let mut cause: &dyn Error = error;
     while let Some(source) = cause.source() {
         cause = source;
     }

@@ -42,6 +42,17 @@ const LEVELS: [(&str, &str); 6] = [
     ("TRC", "trace"),
 ];
 
+/// Why the log's destination cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    #[error("error opening log file: open {path}: {}", file_error(.error))]
+    File { path: String, error: io::Error },
+    #[error("{0}")]
+    SyslogAddress(String),
+    #[error("error connecting to syslog: {}", file_error(.0))]
+    Syslog(io::Error),
+}
+
 /// Where the configuration sends lines.
 #[derive(Debug, Clone, PartialEq)]
 enum Destination {
@@ -51,22 +62,28 @@ enum Destination {
 }
 
 impl Destination {
-    fn of(settings: &Logging, presentation: &Presentation) -> Result<Self, String> {
+    fn of(settings: &Logging, presentation: &Presentation) -> Result<Self, LogError> {
         Ok(match &settings.file {
             Some(path) => Self::File(path.clone()),
-            None => presentation.syslog_address()?.map_or(Self::Stderr, Self::Syslog),
+            None => presentation
+                .syslog_address()
+                .map_err(LogError::SyslogAddress)?
+                .map_or(Self::Stderr, Self::Syslog),
         })
     }
 
-    fn open(&self) -> Result<Sink, String> {
+    fn open(&self) -> Result<Sink, LogError> {
         match self {
             Self::Stderr => Ok(Sink::Stderr),
-            Self::File(path) => LogFile::open(Path::new(path))
-                .map(Sink::File)
-                .map_err(|error| format!("error opening log file: open {path}: {}", file_error(&error))),
-            Self::Syslog(address) => Syslog::open(address)
-                .map(Sink::Syslog)
-                .map_err(|error| format!("error connecting to syslog: {}", file_error(&error))),
+            Self::File(path) => {
+                LogFile::open(Path::new(path))
+                    .map(Sink::File)
+                    .map_err(|error| LogError::File {
+                        path: path.clone(),
+                        error,
+                    })
+            }
+            Self::Syslog(address) => Syslog::open(address).map(Sink::Syslog).map_err(LogError::Syslog),
         }
     }
 }
@@ -118,7 +135,7 @@ pub fn passes_rate_limit(text: &str) -> bool {
 ///
 /// # Errors
 /// The destination cannot be opened; nothing is changed then.
-pub fn configure(settings: &Logging, presentation: &Presentation) -> Result<(), String> {
+pub fn configure(settings: &Logging, presentation: &Presentation) -> Result<(), LogError> {
     let Some(logger) = LOGGER.get() else {
         return Ok(());
     };
@@ -179,7 +196,7 @@ impl Logger {
     ///
     /// # Errors
     /// The destination cannot be opened.
-    pub fn new(settings: &Logging, presentation: &Presentation) -> Result<Self, String> {
+    pub fn new(settings: &Logging, presentation: &Presentation) -> Result<Self, LogError> {
         let destination = Destination::of(settings, presentation)?;
         Ok(Self {
             pid: std::process::id(),

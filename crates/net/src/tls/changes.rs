@@ -3,7 +3,7 @@
 use natterjack_config::Tls;
 use sha2::{Digest as _, Sha256};
 
-use crate::files::read_bytes;
+use crate::files::{FileError, read_bytes};
 
 /// Polls between attempts with the same files: the cause of a failure may be an OCSP responder that is down.
 const RETRY_POLLS: u64 = 30;
@@ -18,9 +18,11 @@ pub fn paths(tls: &Tls) -> impl Iterator<Item = &str> {
 }
 
 /// Reads a regular file. A pipe would block, or lose its content.
-pub fn read_regular(path: &str) -> Result<Vec<u8>, String> {
+pub fn read_regular(path: &str) -> Result<Vec<u8>, FileError> {
     if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
-        return Err(format!("{path} is not a regular file"));
+        return Err(FileError::NotRegular {
+            path: path.to_owned(),
+        });
     }
     read_bytes(path)
 }

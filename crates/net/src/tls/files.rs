@@ -1,5 +1,4 @@
-//! Loads certificates and keys from files. Errors start with nats-server's text, and add the file and the cause in
-//! parentheses, since these files are easily mixed up. Errors never include file content.
+//! Loads certificates and keys from files.
 
 use std::sync::Arc;
 
@@ -10,6 +9,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertificateError, SignatureAlgorithm};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use super::error::{KeyPairError, LoadError};
 use super::pem::{self, Block};
 use crate::files::read_bytes;
 
@@ -22,52 +22,53 @@ fn kinds(blocks: &[Block]) -> String {
 }
 
 /// The certificates in `path`, in file order.
-fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, KeyPairError> {
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
     let is_key = matches!(&*blocks, [only] if only.kind.ends_with(PRIVATE_KEY));
-    let text = if blocks.is_empty() {
-        let reason = pem::explain_missing_block(path, &file);
-        format!("tls: failed to find any PEM data in certificate input ({reason})")
+    let error = if blocks.is_empty() {
+        KeyPairError::NoPem {
+            input: "certificate",
+            reason: pem::explain_missing_block(path, &file),
+        }
     } else if is_key {
-        format!(
-            "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have \
-             been switched ({path} is a key)"
-        )
+        KeyPairError::KeyAsCertificate {
+            path: path.to_owned(),
+        }
     } else {
-        format!(
-            "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following \
-             types: [{}] ({path})",
-            kinds(&blocks)
-        )
+        KeyPairError::NoCertificate {
+            path: path.to_owned(),
+            kinds: kinds(&blocks),
+        }
     };
     let found: Vec<_> = blocks
         .into_iter()
         .filter(|block| block.kind == CERTIFICATE)
         .map(|block| CertificateDer::from(block.der))
         .collect();
-    if found.is_empty() { Err(text) } else { Ok(found) }
+    if found.is_empty() { Err(error) } else { Ok(found) }
 }
 
 /// The private key of `path`.
-fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, String> {
+fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, KeyPairError> {
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
     let Some(block) = blocks.iter().find(|block| block.kind.ends_with(PRIVATE_KEY)) else {
         let reason = pem::explain_missing_block(path, &file);
+        let path = path.to_owned();
         return Err(match &*blocks {
-            [] => format!("tls: failed to find any PEM data in key input ({reason})"),
-            [only] if only.kind == CERTIFICATE => format!(
-                "tls: found a certificate rather than a key in the PEM for the private key ({path} is a certificate)"
-            ),
-            _ => format!(
-                "tls: failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after skipping PEM blocks of \
-                 the following types: [{}] ({path})",
-                kinds(&blocks)
-            ),
+            [] => KeyPairError::NoPem { input: "key", reason },
+            [only] if only.kind == CERTIFICATE => KeyPairError::CertificateAsKey { path },
+            _ => KeyPairError::NoKey {
+                path,
+                kinds: kinds(&blocks),
+            },
         });
     };
-    let failed = |reason: &str| format!("tls: failed to parse private key ({path} {reason})");
+    let failed = |reason| KeyPairError::UnusableKey {
+        path: path.to_owned(),
+        reason,
+    };
     if block.is_encrypted || block.kind.starts_with("ENCRYPTED") {
         return Err(failed(
             "is encrypted, and the server cannot prompt for a password: decrypt it with `openssl pkey` and let only \
@@ -83,7 +84,7 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
 }
 
 /// Loads a certificate chain and its private key, and checks that they match.
-pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, String> {
+pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, KeyPairError> {
     let (cert_file, key_file) = (&pair.cert_file, &pair.key_file);
     let certificates = certificates(cert_file)?;
     let key = private_key(key_file, provider)?;
@@ -102,15 +103,23 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
                 ),
                 None => format!("{key_file} is not the key of {cert_file}"),
             };
-            let mismatch = if has_other_key_type(&certificates[0], key.algorithm()) {
-                "type does not match public key type"
+            return Err(if has_other_key_type(&certificates[0], key.algorithm()) {
+                KeyPairError::KeyTypeMismatch { reason }
             } else {
-                "does not match public key"
-            };
-            return Err(format!("tls: private key {mismatch} ({reason})"));
+                KeyPairError::KeyMismatch { reason }
+            });
         }
-        Err(CertificateError::Other(cause)) => return Err(format!("x509: {cause} ({cert_file})")),
-        Err(_) => return Err(format!("x509: malformed certificate ({cert_file})")),
+        Err(CertificateError::Other(cause)) => {
+            return Err(KeyPairError::UnusableCertificate {
+                path: cert_file.clone(),
+                cause,
+            });
+        }
+        Err(_) => {
+            return Err(KeyPairError::MalformedCertificate {
+                path: cert_file.clone(),
+            });
+        }
     }
     Ok(Arc::new(CertifiedKey::new(certificates, key)))
 }
@@ -130,7 +139,7 @@ fn has_other_key_type(certificate: &CertificateDer<'_>, algorithm: SignatureAlgo
 }
 
 /// The CA certificates in `path`.
-pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, LoadError> {
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
     let reason = match &*blocks {
@@ -143,7 +152,7 @@ pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, St
         .map(|block| CertificateDer::from(block.der))
         .collect();
     if found.is_empty() {
-        return Err(format!("failed to parse root ca certificate ({reason})"));
+        return Err(LoadError::NoCaCertificate { reason });
     }
     Ok(found)
 }

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use super::changes::{Fingerprint, fingerprint};
 use super::trust::{Authorities, ServerVerifier};
-use super::{Certificates, RevocationCheck, files, peer, provider};
+use super::{Certificates, LoadError, RevocationCheck, files, peer, provider};
 use crate::clock;
 
 /// The certificates, keys and CAs of a `tls` block, as rustls configurations.
@@ -43,19 +43,21 @@ pub struct Material {
 
 impl Material {
     /// Loads the files of `tls`. Connections between servers always require a certificate.
-    pub(super) fn load(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
+    pub(super) fn load(tls: &Tls, is_for_servers: bool) -> Result<Self, LoadError> {
         let fingerprint = fingerprint(tls);
         let provider = Arc::new(provider(tls));
         let count = tls.certificates.len();
         let mut keys = Vec::new();
         for (at, pair) in tls.certificates.iter().enumerate() {
-            let which = if tls.is_list {
-                format!(" {}/{count}", at + 1)
-            } else {
-                String::new()
-            };
             let key = files::key_pair(pair, &provider);
-            keys.push(key.map_err(|text| format!("error parsing X509 certificate/key pair{which}: {text}"))?);
+            keys.push(key.map_err(|error| match tls.is_list {
+                true => LoadError::ListedKeyPair {
+                    number: at + 1,
+                    count,
+                    error,
+                },
+                false => LoadError::KeyPair(error),
+            })?);
         }
         let verifies = tls.verify || is_for_servers;
         // A configured `ca_file` must be valid even if it is not needed.
@@ -128,10 +130,9 @@ fn server_config(
     tls: &Tls,
     certificates: &Arc<Certificates>,
     authorities: Option<Arc<Authorities>>,
-) -> Result<Arc<ServerConfig>, String> {
+) -> Result<Arc<ServerConfig>, LoadError> {
     let builder = ServerConfig::builder_with_provider(Arc::new(provider(tls)))
-        .with_protocol_versions(&versions(tls))
-        .map_err(|e| e.to_string())?;
+        .with_protocol_versions(&versions(tls))?;
     let builder = match authorities {
         Some(authorities) => builder.with_client_cert_verifier(authorities),
         None => builder.with_no_client_auth(),
@@ -150,10 +151,9 @@ fn client_config(
     tls: &Tls,
     certificates: &Arc<Certificates>,
     verifier: ServerVerifier,
-) -> Result<ClientConfig, String> {
+) -> Result<ClientConfig, LoadError> {
     let mut config = ClientConfig::builder_with_provider(Arc::clone(&verifier.provider))
-        .with_protocol_versions(&versions(tls))
-        .map_err(|e| e.to_string())?
+        .with_protocol_versions(&versions(tls))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::clone(certificates) as _);

@@ -1,8 +1,9 @@
 //! TLS for all listeners and outbound connections: loads `tls` blocks and performs handshakes. After the handshake,
-//! traffic goes through `conn/io/tls.rs`.
+//! traffic goes through `socket/io/tls.rs`.
 
 mod alert;
 pub mod changes;
+mod error;
 mod failure;
 mod files;
 mod handshake;
@@ -34,6 +35,7 @@ use rustls::{ClientConnection, Connection, NamedGroup, ServerConnection, Signatu
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+pub use error::LoadError;
 pub use failure::Failure;
 pub(crate) use handshake::RawSocket;
 use material::Material;
@@ -97,12 +99,15 @@ impl LoadedTls {
     ///
     /// # Errors
     /// A block cannot be loaded; the text names the block and the cause.
-    pub fn new(settings: &Settings) -> Result<Self, String> {
+    pub fn new(settings: &Settings) -> Result<Self, LoadError> {
         let load = |tls: &Option<Tls>, is_for_servers| {
             let endpoint = tls.as_ref().map(|tls| {
-                Endpoint::new(tls, is_for_servers).map_err(|text| match tls.place.as_str() {
-                    "" => text,
-                    place => format!("{place}: {text}"),
+                Endpoint::new(tls, is_for_servers).map_err(|error| match tls.place.as_str() {
+                    "" => error,
+                    place => LoadError::At {
+                        place: place.to_owned(),
+                        error: Box::new(error),
+                    },
                 })
             });
             endpoint.transpose()
@@ -114,7 +119,7 @@ impl LoadedTls {
         let websocket = |options: &WebSocket| {
             let mut encryption = Encryption::default();
             encryption.tls.clone_from(&options.tls);
-            Ok::<_, String>(WebSocketPort {
+            Ok::<_, LoadError>(WebSocketPort {
                 clients: Arc::new(ClientTls {
                     mqtt: None,
                     endpoint: load(&encryption.tls, false)?,
@@ -291,7 +296,7 @@ pub fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&PeerCertificates>) -
 
 impl Endpoint {
     /// Loads the files of `tls`. Connections between servers always require a certificate.
-    pub fn new(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
+    pub fn new(tls: &Tls, is_for_servers: bool) -> Result<Self, LoadError> {
         Ok(Self {
             options: tls.clone(),
             material: ArcSwap::from_pointee(Material::load(tls, is_for_servers)?),
@@ -308,7 +313,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// A file cannot be used; the text names the file and the cause.
-    pub fn for_outbound(tls: &Tls) -> Result<Self, String> {
+    pub fn for_outbound(tls: &Tls) -> Result<Self, LoadError> {
         Self::new(tls, true)
     }
 

@@ -11,8 +11,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::passes_pins;
 use super::peer::{PeerCertificates, record_rejected};
+use super::{LoadError, passes_pins};
 
 /// Trusted certificates; verifies clients and servers against them.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct Authorities {
 
 impl Authorities {
     /// Loads `ca_file`, or the system's root certificates without one.
-    pub(super) fn new(ca_file: Option<&str>, provider: &CryptoProvider) -> Result<Self, String> {
+    pub(super) fn new(ca_file: Option<&str>, provider: &CryptoProvider) -> Result<Self, LoadError> {
         let certificates = match ca_file {
             Some(path) => super::files::authorities(path)?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -36,10 +36,10 @@ impl Authorities {
         }
         if verifier.trusted().is_empty() {
             return Err(match ca_file {
-                Some(path) => {
-                    format!("failed to parse root ca certificate ({path} has no usable certificate)")
-                }
-                None => "no root certificates found on this system: set `ca_file`".into(),
+                Some(path) => LoadError::NoCaCertificate {
+                    reason: format!("{path} has no usable certificate"),
+                },
+                None => LoadError::NoSystemRoots,
             });
         }
         Ok(Self {

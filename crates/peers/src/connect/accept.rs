@@ -132,9 +132,9 @@ impl Acceptor {
         let permit = permit.map_err(|_| Status::already_exists("the connection has a channel"))?;
         let (session, outgoing) = Session::new(role);
         session.try_send(Item::Hello(self.peers.hello()));
-        let hello = bind_identity(&identity, hello).map_err(Status::permission_denied)?;
+        let hello = bind_identity(&identity, hello)?;
         let channel = RaftChannel::register(&self.peers, &hello, kind, session, frames);
-        permit.send(channel.map_err(Status::permission_denied)?);
+        permit.send(channel?);
         Ok(Response::new(outgoing.map(Ok).boxed()))
     }
 }

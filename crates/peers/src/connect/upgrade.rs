@@ -16,6 +16,7 @@ use natterjack_proto::route::RouteInfo;
 
 use super::accept;
 use crate::Peers;
+use crate::error::HelloError;
 use crate::frames::Hello;
 
 /// A connection that has switched from the NATS protocol to HTTP/2. Dropping this closes it.
@@ -77,12 +78,12 @@ impl Peers {
 }
 
 /// Checks that `hello` comes from the server `identity`, and sets its cluster.
-pub(crate) fn bind_identity(identity: &Identity, mut hello: Hello) -> Result<Hello, String> {
+pub(crate) fn bind_identity(identity: &Identity, mut hello: Hello) -> Result<Hello, HelloError> {
     if hello.name != identity.name || hello.server_id != identity.id {
-        let (claimed, name) = (&hello.name, &identity.name);
-        return Err(format!(
-            "server {claimed:?} is not the server {name:?} that logged in"
-        ));
+        return Err(HelloError::WrongIdentity {
+            claimed: hello.name,
+            name: identity.name.clone(),
+        });
     }
     hello.cluster.clone_from(&identity.cluster);
     Ok(hello)

@@ -39,7 +39,7 @@ use crate::account::imports::Service;
 use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
 use crate::link::remote::warn_if_insecure;
-use crate::link::{Refused, ServerLink, send_protocol};
+use crate::link::{ListenError, Refused, ServerLink, send_protocol};
 use crate::router::imports::ImportTarget;
 use crate::router::sub::Sub;
 use interest::Interest;
@@ -110,16 +110,19 @@ pub fn init(broker: &Broker, options: gateways::Gateways, tls: GatewayTls) {
 /// Starts the gateway listener and dials the configured clusters.
 ///
 /// # Errors
-/// Returns the message to log if the listener cannot bind.
-pub fn start(broker: &Arc<Broker>) -> Result<(), String> {
+/// The listener cannot bind.
+pub fn start(broker: &Arc<Broker>) -> Result<(), ListenError> {
     let Some(gateways) = broker.gateways.get() else {
         return Ok(());
     };
     let options = &gateways.options;
     tracing::info!("Gateway name is {}", gateways.name);
     let (host, port) = (&options.host, options.port);
-    let listener = listen::bind("Gateway", host, port)
-        .map_err(|e| format!("Error listening on gateway port: {port} - {e}"))?;
+    let listener = listen::bind("Gateway", host, port).map_err(|error| ListenError {
+        kind: "gateway",
+        port,
+        error,
+    })?;
     let address = listener.address;
     let _already_set = gateways.listening.set(address);
     tracing::info!("Listening for gateways connections on {address}");

@@ -2,6 +2,7 @@
 //! errors.
 
 use std::future::pending;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use natterjack_config::leafnodes::{Proxy, Remote};
 use natterjack_config::tls::Tls;
 use natterjack_net::dial::{self, TlsNames};
 use natterjack_net::socket::io::Io;
-use natterjack_net::tls::Endpoint;
+use natterjack_net::tls::{Endpoint, LoadError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::LeafNodes;
 use super::solicit::Solicited;
 use super::task::{self, DiscoveryCallback, open_link};
-use super::websocket::tunnel;
+use super::websocket::{HttpError, tunnel};
 use crate::broker::Broker;
 use crate::link::dial::{Attempts, dial_error_text};
 use crate::login::revalidate::RevalidationTask;
@@ -28,6 +29,29 @@ use crate::operator;
 
 /// Most hub addresses remembered from the hub's INFO.
 const DISCOVERED_MAX: usize = 64;
+
+/// Why no connection to a hub was opened.
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error("Unable to lookup account {0} for solicited leafnode connection")]
+    UnknownAccount(String),
+    #[error("dial tcp {address}: {}", dial_error_text(.error))]
+    Connect { address: String, error: io::Error },
+    #[error(transparent)]
+    Socket(io::Error),
+    #[error("the connection is closed")]
+    Closed,
+    #[error(transparent)]
+    TlsFiles(#[from] LoadError),
+    #[error("{0}")]
+    Handshake(String),
+    #[error("failed to connect to proxy: {0}")]
+    ProxyUnreachable(Box<Self>),
+    #[error("proxy TLS handshake failed: {0}")]
+    ProxyTls(Box<Self>),
+    #[error("proxy CONNECT failed: {0}")]
+    Tunnel(#[from] HttpError),
+}
 
 /// Addresses of a hub, tried round-robin.
 #[derive(Debug)]
@@ -156,20 +180,24 @@ impl HubOutage {
 }
 
 /// Connects to `address`, waiting up to `timeout_ns` nanoseconds for each of its IP addresses.
-async fn connect_tcp(address: &str, timeout_ns: u64) -> Result<(Io, SocketAddr), String> {
+async fn connect_tcp(address: &str, timeout_ns: u64) -> Result<(Io, SocketAddr), DialError> {
     let stream = dial::connect(address, Duration::from_nanos(timeout_ns)).await;
-    let stream = stream.map_err(|error| format!("dial tcp {address}: {}", dial_error_text(&error)))?;
-    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
+    let stream = stream.map_err(|error| DialError::Connect {
+        address: address.to_owned(),
+        error,
+    })?;
+    let peer = stream.peer_addr().map_err(DialError::Socket)?;
     let _unsupported = stream.set_nodelay(true);
     Ok((Io::tcp(stream), peer))
 }
 
 /// Runs the TLS handshake with the proxy at `peer`, whose certificate must name `host`.
-async fn proxy_tls_handshake(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), String> {
+async fn proxy_tls_handshake(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), DialError> {
     let endpoint = Endpoint::for_outbound(tls)?;
-    let stream = io.socket().ok_or("the connection is closed")?;
+    let stream = io.socket().ok_or(DialError::Closed)?;
     let session = endpoint.connect(&stream, host).await;
-    let session = session.map_err(|failure| failure.text(stream.local_addr().ok(), peer))?;
+    let session =
+        session.map_err(|failure| DialError::Handshake(failure.text(stream.local_addr().ok(), peer)))?;
     io.enable_tls(session, true);
     Ok(())
 }
@@ -179,19 +207,19 @@ async fn connect_via_proxy(
     proxy: &Proxy,
     address: &str,
     default_ns: u64,
-) -> Result<(Io, SocketAddr), String> {
+) -> Result<(Io, SocketAddr), DialError> {
     let timeout_ns = match proxy.timeout_ns {
         0 => default_ns,
         own => own,
     };
     let result = connect_tcp(&proxy.address, timeout_ns).await;
-    let (io, peer) = result.map_err(|reason| format!("failed to connect to proxy: {reason}"))?;
+    let (io, peer) = result.map_err(|error| DialError::ProxyUnreachable(error.into()))?;
     if let Some(tls) = &proxy.tls {
         let result = proxy_tls_handshake(&io, tls, proxy.host(), peer).await;
-        result.map_err(|reason| format!("proxy TLS handshake failed: {reason}"))?;
+        result.map_err(|error| DialError::ProxyTls(error.into()))?;
     }
     let connected = timeout(Duration::from_nanos(timeout_ns), tunnel(&io, proxy, address)).await;
-    connected.map_err(|_| "proxy CONNECT failed: i/o timeout".to_owned())??;
+    connected.map_err(|_| HttpError::Timeout)??;
     Ok((io, peer))
 }
 
@@ -216,14 +244,12 @@ struct Attempt<'a> {
 impl Attempt<'_> {
     /// Connects to `url` and serves the connection until it closes. Returns the reconnect delay if it differs from the
     /// default.
-    async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, String> {
+    async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, DialError> {
         let (broker, remote) = (self.broker, self.remote);
         let name = remote.local_account();
         operator::ensure_account(broker, name).await;
         let Some(account) = broker.accounts.get(name) else {
-            return Err(format!(
-                "Unable to lookup account {name} for solicited leafnode connection"
-            ));
+            return Err(DialError::UnknownAccount(name.to_owned()));
         };
         let address = url.address();
         tracing::debug!("Trying to connect as leafnode to remote server on {address:?}");

@@ -33,9 +33,10 @@ use natterjack_proto::leaf::LeafInfo;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
+use crate::active_config::ReloadError;
 use crate::broker::{Broker, GO_VERSION};
 use crate::conn::CloseReason;
-use crate::link::send_protocol;
+use crate::link::{ListenError, send_protocol};
 use extension::Extension;
 use link::Leaf;
 
@@ -99,15 +100,18 @@ pub fn init(broker: &Broker, options: leafnodes::LeafNodes, tls: Option<Endpoint
 /// Starts the leaf node listener and dials the hubs.
 ///
 /// # Errors
-/// Returns the message to log if the listener cannot bind.
-pub fn start(broker: &Arc<Broker>) -> Result<(), String> {
+/// The listener cannot bind.
+pub fn start(broker: &Arc<Broker>) -> Result<(), ListenError> {
     let Some(leafs) = broker.leafnodes.get() else {
         return Ok(());
     };
     let (host, port) = (&leafs.options.host, leafs.options.port);
     if port != 0 {
-        let listener = listen::bind("Leafnode", host, port)
-            .map_err(|e| format!("Error listening on leafnode port: {port} - {e}"))?;
+        let listener = listen::bind("Leafnode", host, port).map_err(|error| ListenError {
+            kind: "leafnode",
+            port,
+            error,
+        })?;
         let _already_set = leafs.listening.set(listener.address);
         let address = listen::join_host_port(host, listener.address.port());
         tracing::info!("Listening for leafnode connections on {address}");
@@ -186,12 +190,12 @@ impl LeafNodes {
     /// Compares the active configuration with `fresh`.
     ///
     /// # Errors
-    /// Returns the message to log if a change requires a restart.
-    pub fn changes(&self, fresh: &leafnodes::LeafNodes) -> Result<leafnodes::Hubs, String> {
+    /// A change requires a restart.
+    pub fn changes(&self, fresh: &leafnodes::LeafNodes) -> Result<leafnodes::Hubs, ReloadError> {
         let mut now = self.options.clone();
         now.remotes = self.remotes();
         now.compression.clone_from(&self.hubs.lock().compression);
-        now.changes(fresh)
+        now.changes(fresh).map_err(ReloadError::LeafNodes)
     }
 
     fn connect(self: &Arc<Self>, broker: &Arc<Broker>, remotes: impl Iterator<Item = Remote>) {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_auth::creds;
+use natterjack_auth::creds::{self, CredsError};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::leafnodes::Remote;
 use natterjack_config::tls::{Handshake, Tls};
@@ -31,6 +31,17 @@ use crate::router::trace::supports_tracing;
 
 /// How long to wait for the hub's response to CONNECT, in nanoseconds.
 const RESPONSE_TIMEOUT_NS: u64 = 2_000_000_000;
+
+/// Why a remote's credentials cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum CredentialsError {
+    #[error("{file}: {error}")]
+    Unreadable { file: String, error: std::io::Error },
+    #[error("{file}: {error}")]
+    Invalid { file: String, error: CredsError },
+    #[error(transparent)]
+    Seed(CredsError),
+}
 
 /// A handshake in progress.
 pub(super) struct Solicited<'a> {
@@ -108,7 +119,7 @@ impl Solicited<'_> {
         let wait = Duration::from_nanos(remote.first_info_timeout_ns);
         let opening = match timeout(wait, websocket::open(&conn.io, &dial)).await {
             Ok(opening) => opening,
-            Err(_) => Err("i/o timeout".to_owned()),
+            Err(_) => Err(websocket::HttpError::Timeout),
         };
         let opening = opening.map_err(|reason| {
             tracing::error!(
@@ -121,7 +132,7 @@ impl Solicited<'_> {
         Ok(())
     }
 
-    fn build_connect(&self, nonce: &str) -> Result<LeafConnect, String> {
+    fn build_connect(&self, nonce: &str) -> Result<LeafConnect, CredentialsError> {
         let (broker, remote) = (self.broker, self.remote);
         let options = &broker.config.load().options;
         let cluster = broker.cluster.get().map(|cluster| cluster.name());
@@ -143,13 +154,21 @@ impl Solicited<'_> {
         connect.protocol = PROTOCOL.unsigned_abs().into();
         if !remote.credentials.is_empty() {
             let file = &remote.credentials;
-            let text = credentials::read(file).map_err(|error| format!("{file}: {error}"))?;
-            let (jwt, seed) = creds::parse(&text).map_err(|error| format!("{file}: {error}"))?;
+            let unreadable = |error| CredentialsError::Unreadable {
+                file: file.clone(),
+                error,
+            };
+            let invalid = |error| CredentialsError::Invalid {
+                file: file.clone(),
+                error,
+            };
+            let text = credentials::read(file).map_err(unreadable)?;
+            let (jwt, seed) = creds::parse(&text).map_err(invalid)?;
             connect.jwt = jwt.to_owned();
-            (_, connect.sig) = creds::sign(seed, nonce).map_err(|error| format!("{file}: {error}"))?;
+            (_, connect.sig) = creds::sign(seed, nonce).map_err(invalid)?;
         } else if let Some(seed) = &remote.nkey {
             (connect.nkey, connect.sig) =
-                creds::sign(seed.expose(), nonce).map_err(|error| error.to_string())?;
+                creds::sign(seed.expose(), nonce).map_err(CredentialsError::Seed)?;
         }
         if let Some(user) = &self.url.user {
             connect.user.clone_from(user);
@@ -196,8 +215,8 @@ impl Solicited<'_> {
         };
         let has_headers = first.headers && !self.broker.options.no_header_support;
         self.link.conn.set_headers(has_headers);
-        let mut connect = self.build_connect(&first.nonce).map_err(|text| {
-            tracing::error!("{} - {text}", self.link.conn.label());
+        let mut connect = self.build_connect(&first.nonce).map_err(|error| {
+            tracing::error!("{} - {error}", self.link.conn.label());
             Refused::silent(CloseReason::AuthenticationFailure)
         })?;
         connect.nj_extends = self.extension.requests(self.broker, self.account, &first);

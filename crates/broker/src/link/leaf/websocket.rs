@@ -8,28 +8,40 @@ use natterjack_proto::ws::{Dial, parse_tunnel_response, put_tunnel};
 /// Longest HTTP response accepted, in bytes.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
+/// Why a WebSocket upgrade or an HTTP CONNECT failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HttpError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("i/o timeout")]
+    Timeout,
+    #[error("{0}")]
+    Response(String),
+    #[error("the HTTP response is too long")]
+    TooLong,
+    #[error("unexpected data after the response")]
+    TrailingData,
+}
+
 /// Writes `request`, then reads into `input` until `parse` finds a complete response at its start.
 async fn http_request<T>(
     io: &Io,
     request: &[u8],
     input: &mut Vec<u8>,
     parse: impl Fn(&[u8]) -> Result<Option<T>, String>,
-) -> Result<T, String> {
-    io.write_all(request).await.map_err(|error| error.to_string())?;
+) -> Result<T, HttpError> {
+    io.write_all(request).await?;
     while input.len() < RESPONSE_BYTES_MAX {
-        io.read_append(input).await.map_err(|error| error.to_string())?;
-        if let Some(response) = parse(input)? {
+        io.read_append(input).await?;
+        if let Some(response) = parse(input).map_err(HttpError::Response)? {
             return Ok(response);
         }
     }
-    Err("the HTTP response is too long".into())
+    Err(HttpError::TooLong)
 }
 
 /// Requests the WebSocket upgrade from the hub, and returns the negotiated options.
-///
-/// # Errors
-/// Returns the message to log.
-pub(super) async fn open(io: &Io, dial: &Dial) -> Result<UpgradeParams, String> {
+pub(super) async fn open(io: &Io, dial: &Dial) -> Result<UpgradeParams, HttpError> {
     let (mut request, mut input) = (Vec::new(), Vec::new());
     dial.encode(&mut request);
     let parse_response = |input: &[u8]| dial.parse_response(input).map_err(str::to_owned);
@@ -45,10 +57,7 @@ pub(super) async fn open(io: &Io, dial: &Dial) -> Result<UpgradeParams, String> 
 }
 
 /// Opens an HTTP CONNECT tunnel through `proxy`, at the other end of `io`, to the hub at `address`.
-///
-/// # Errors
-/// Returns the message to log.
-pub(super) async fn tunnel(io: &Io, proxy: &Proxy, address: &str) -> Result<(), String> {
+pub(super) async fn tunnel(io: &Io, proxy: &Proxy, address: &str) -> Result<(), HttpError> {
     let password = proxy.password.as_ref().map(|password| password.expose());
     let mut request = Vec::new();
     put_tunnel(
@@ -57,10 +66,9 @@ pub(super) async fn tunnel(io: &Io, proxy: &Proxy, address: &str) -> Result<(), 
         password.map(|password| (proxy.user.as_str(), password)),
     );
     let mut input = Vec::new();
-    let len = http_request(io, &request, &mut input, parse_tunnel_response).await;
-    let len = len.map_err(|reason| format!("proxy CONNECT failed: {reason}"))?;
+    let len = http_request(io, &request, &mut input, parse_tunnel_response).await?;
     if input.len() > len {
-        return Err("proxy CONNECT failed: unexpected data after the response".into());
+        return Err(HttpError::TrailingData);
     }
     Ok(())
 }

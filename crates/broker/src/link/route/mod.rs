@@ -36,7 +36,7 @@ use crate::account::Account;
 use crate::broker::Broker;
 use crate::conn::CloseReason;
 use crate::link::remote::warn_if_insecure;
-use crate::link::send_protocol;
+use crate::link::{ListenError, send_protocol};
 pub use dial::accept;
 use info::gossip;
 use interest::Interest;
@@ -178,8 +178,8 @@ pub fn init(broker: &Broker, options: cluster::Cluster, tls: Option<Endpoint>) {
 /// Starts the route listener and dials the configured routes.
 ///
 /// # Errors
-/// Returns the message to log if the listener cannot bind.
-pub fn start(broker: &Arc<Broker>) -> Result<(), String> {
+/// The listener cannot bind.
+pub fn start(broker: &Arc<Broker>) -> Result<(), ListenError> {
     let Some(cluster) = broker.cluster.get() else {
         return Ok(());
     };
@@ -192,8 +192,11 @@ pub fn start(broker: &Arc<Broker>) -> Result<(), String> {
         tracing::warn!("Cluster name was dynamically generated, consider setting one");
     }
     let (host, port) = (&cluster.options.host, cluster.options.port);
-    let listener = listen::bind("Route", host, port)
-        .map_err(|e| format!("Error listening on router port: {port} - {e}"))?;
+    let listener = listen::bind("Route", host, port).map_err(|error| ListenError {
+        kind: "router",
+        port,
+        error,
+    })?;
     let address = listener.address;
     let _already_set = cluster.listening.set(address);
     tracing::info!("Listening for route connections on {address}");

@@ -1,5 +1,6 @@
-//! The shared state of a connection: its outbound queue, subscriptions and permissions. The connection's task is in
-//! `task.rs`; nothing here waits.
+//! The shared state of a connection: its outbound queue, subscriptions and permissions. Any task may queue messages on
+//! it without waiting. The task that reads from it is in `natterjack-frontend` for a client, and in [`crate::link`] for
+//! another server; sockets and queues are in `natterjack_net::socket`.
 
 pub mod backpressure;
 pub(crate) mod close;

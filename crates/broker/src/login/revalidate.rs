@@ -1,6 +1,6 @@
 //! Revalidation of open connections after a reload, an account push or an expiry.
 //!
-//! [`all`] wakes every connection. A client's own task runs its [`Login`] again (`conn/reconfigure.rs`). A leaf node,
+//! [`all`] wakes every connection. A client's own task runs its [`Login`] again (in the frontend). A leaf node,
 //! route or gateway has a separate [`RevalidationTask`], so that its main task is not delayed.
 
 use std::collections::BTreeSet;

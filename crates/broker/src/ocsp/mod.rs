@@ -1,5 +1,6 @@
-//! OCSP certificate revocation checks. `staple.rs` staples the status of the server's own certificates, `peer.rs`
-//! checks the certificates of the other side, and this file queries responders.
+//! OCSP certificate revocation checks. [`staple`] staples the status of the server's own certificates, [`peer`] checks
+//! the certificates of the other side, and this module queries responders. The encoding of requests and responses and
+//! the response cache are in `natterjack_net::ocsp`.
 
 pub mod peer;
 pub mod staple;

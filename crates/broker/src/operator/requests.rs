@@ -35,7 +35,7 @@ const CACHE_RESOLVER_SUBJECTS: [&str; 3] = [
 /// Request for all accounts, which one server of a cluster answers.
 pub(super) const PACK: &str = "$SYS.REQ.CLAIMS.PACK";
 
-/// Subscribes in the system account to the requests that the resolver of `server` supports.
+/// Subscribes in the system account to the requests that the resolver supports.
 pub(crate) fn subscribe(broker: &Broker, account: &Account) {
     let Some(resolver) = broker.operator.resolver.get() else {
         return;

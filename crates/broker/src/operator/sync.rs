@@ -17,12 +17,12 @@ use crate::router::sub::{Service, Sub};
 /// Prefix of the reply subjects for JWT requests to other servers.
 const INBOX: &str = "_INBOX.CLAIMS.";
 
-/// Reply subject of `server`.
+/// This server's reply subject.
 pub(super) fn inbox(broker: &Broker) -> String {
     format!("{INBOX}{}", broker.id)
 }
 
-/// Whether `reply` is `server`'s own inbox, so that another server must respond.
+/// Whether `reply` is this server's own inbox, so that another server must respond.
 pub(super) fn is_own_inbox(broker: &Broker, reply: &[u8]) -> bool {
     let rest = reply
         .strip_prefix(INBOX.as_bytes())

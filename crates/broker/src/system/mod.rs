@@ -1,5 +1,5 @@
-//! The system account: the server's events and request handlers, including the requests that any account may send. Slow
-//! requests run in separate tasks.
+//! The system account: the server's events, and the requests that the broker answers alone, such as user info and
+//! subscriber counts. Monitoring and administration requests are in `natterjack-server`, behind [`RequestHandlers`].
 
 pub mod active_servers;
 pub mod encoding;

@@ -83,7 +83,7 @@ pub struct Gateways {
     changed: Notify,
 }
 
-/// Sets up the gateways of `server` from `options`. Call it before the first subscription.
+/// Sets up the gateways of `broker` from `options`. Call it before the first subscription.
 pub fn init(broker: &Broker, options: gateways::Gateways, tls: GatewayTls) {
     let (cluster, own) = (hash(&options.name), hash(&broker.id));
     let gateways = Arc::new(Gateways {

@@ -71,7 +71,7 @@ fn has_hint(broker: &Broker, hint: &str) -> bool {
     broker.options.jetstream.extension_hint.eq_ignore_ascii_case(hint)
 }
 
-/// Whether `server` can be part of a JetStream cluster. A server without JetStream opts in with a domain or
+/// Whether this server can be part of a JetStream cluster. A server without JetStream opts in with a domain or
 /// `extension_hint`, and only forwards requests.
 fn can_share(broker: &Broker) -> bool {
     let jetstream = &broker.options.jetstream;

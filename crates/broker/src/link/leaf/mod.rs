@@ -80,7 +80,7 @@ struct Hubs {
     tasks: Vec<(Remote, AbortHandle)>,
 }
 
-/// Sets up leaf nodes and hubs of `server` from `options`.
+/// Sets up leaf nodes and hubs of `broker` from `options`.
 pub fn init(broker: &Broker, options: leafnodes::LeafNodes, tls: Option<Endpoint>) {
     let leafs = LeafNodes {
         hubs: Mutex::new(Hubs {

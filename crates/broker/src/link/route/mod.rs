@@ -143,7 +143,7 @@ impl Cluster {
     }
 }
 
-/// Sets up the cluster of `server` from `options`. Call it before the first subscription.
+/// Sets up the cluster of `broker` from `options`. Call it before the first subscription.
 pub fn init(broker: &Broker, options: cluster::Cluster, tls: Option<Endpoint>) {
     let name = Name {
         is_dynamic: options.name.is_empty(),

@@ -1,8 +1,8 @@
 //! Connections to other servers. [`route`], [`gateway`] and [`leaf`] each have their own handshake and reconnect loop.
 //!
 //! They share [`ServerLink`] (socket, parser, keepalive and compression), the read loop that passes operations to a
-//! `LinkHandler`, the retry rules in `dial`, the TLS handshake in `tls`, and the counting and announcing of subscriptions
-//! in `interest`. [`raft_channel`] hands a connection over to `natterjack-peers`.
+//! `LinkHandler`, the retry rules in `dial`, the TLS handshake in `tls`, and the counting and announcing of
+//! subscriptions in `interest`. [`raft_channel`] hands a connection over to `natterjack-peers`.
 
 mod dial;
 pub mod gateway;

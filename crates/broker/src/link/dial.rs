@@ -1,5 +1,5 @@
-//! Retry rules that the reconnect loops share. Each protocol has its own loop, which chooses the next address and decides
-//! when to give up.
+//! Retry rules that the reconnect loops share. Each protocol has its own loop, which chooses the next address and
+//! decides when to give up.
 
 use std::io;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use crate::account::Account;
 use crate::active_config::activation;
 use crate::broker::Broker;
-use crate::conn::{Conn, Kind};
+use crate::conn::{CloseReason, Conn, Kind};
 use crate::link::ServerLink;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::sub::Sub;
@@ -192,4 +192,17 @@ pub(crate) fn open_link(
         .map(|_| broker.config.load().options.limits.write_deadline_ns);
     link.write_deadline = writes.deadline_ns.or(inherited).map(Duration::from_nanos);
     link
+}
+
+/// Logs that a gateway or leaf node connection closed; `remote` is the other server, if its name is known.
+pub(super) fn log_closed(conn: &Conn, remote: Option<&str>) {
+    let protocol = if conn.kind() == Kind::Gateway {
+        "Gateway"
+    } else {
+        "Leafnode"
+    };
+    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
+    let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
+    let (label, reason) = (conn.label(), reason.text());
+    tracing::info!("{label} - {protocol} connection closed: {reason}{remote}");
 }

@@ -8,8 +8,8 @@ use tokio::net::TcpStream;
 use super::Refused;
 use crate::conn::{CloseReason, Conn, Kind};
 
-/// Runs the handshake on `stream`, the socket of `conn`, and logs a failure. `host` is the expected name on the dialling
-/// side. `is_first` marks a leaf node connection whose handshake precedes INFO.
+/// Runs the handshake on `stream`, the socket of `conn`, and logs a failure. `host` is the expected name on the
+/// dialling side. `is_first` marks a leaf node connection whose handshake precedes INFO.
 pub(super) async fn handshake(
     conn: &Conn,
     stream: &TcpStream,

@@ -372,11 +372,3 @@ impl Gateways {
         }
     }
 }
-
-/// Logs that a connection closed; `remote` is the other server, if its name is known.
-fn log_closed(conn: &Conn, remote: Option<&str>) {
-    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
-    let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
-    let (label, reason) = (conn.label(), reason.text());
-    tracing::info!("{label} - Gateway connection closed: {reason}{remote}");
-}

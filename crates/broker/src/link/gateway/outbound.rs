@@ -14,12 +14,12 @@ use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, Interest, RouteConnect, RouteInfo, RouteOp};
 use tokio::net::TcpStream;
 
+use super::Gateways;
 use super::link::{Gateway, GatewaySub, NoInterest};
 use super::replies::hash;
-use super::{Gateways, log_closed};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::link::remote::{self, RemoteSubs};
+use crate::link::remote::{self, RemoteSubs, log_closed};
 use crate::link::{HandshakeOp, LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, unquoted};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Dispatcher;

@@ -32,6 +32,7 @@ use super::{LeafNodes, compression, extension};
 use crate::account::Account;
 use crate::broker::Broker;
 use crate::conn::{CloseReason, log_text};
+use crate::link::remote::log_closed;
 use crate::link::{HandshakeOp, Refused, ServerLink, tls};
 use crate::login::revalidate::RevalidationTask;
 use crate::login::unauthenticated::Slot;
@@ -84,7 +85,7 @@ async fn serve(broker: Arc<Broker>, leafs: Arc<LeafNodes>, io: Io, address: Sock
         Ok(terms) => drop(Box::pin(task::run(broker, leafs, link, terms, None)).await),
         Err(refused) => {
             link.refuse(refused);
-            task::log_closed(&link.conn, None);
+            log_closed(&link.conn, None);
             Box::pin(link.finish(&broker)).await;
         }
     }

@@ -24,6 +24,7 @@ use super::task::{self, DiscoveryCallback, open_link};
 use super::websocket::{HttpError, tunnel};
 use crate::broker::Broker;
 use crate::link::dial::{Attempts, dial_error_text};
+use crate::link::remote::log_closed;
 use crate::login::revalidate::RevalidationTask;
 use crate::operator;
 
@@ -303,7 +304,7 @@ impl Attempt<'_> {
             Err(refused) => {
                 self.outage.begin(broker, remote);
                 link.refuse(refused);
-                task::log_closed(&link.conn, None);
+                log_closed(&link.conn, None);
                 link.finish(broker).await;
                 Ok(delay)
             }

@@ -27,7 +27,8 @@ use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn, Kind};
 use crate::link::gateway::replies::{GatewayReply, PREFIX};
 use crate::link::raft_channel::TUNNEL_SUBJECTS;
-use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote, remote_sub_key, to_routed, unquoted};
+use crate::link::remote::{self, log_closed};
+use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, to_routed, unquoted};
 use crate::login::limits::{max_payload, max_subscriptions};
 use crate::mqtt::domain::local_only_subjects;
 use crate::router::dispatcher::{Dispatcher, Mapped};
@@ -86,17 +87,6 @@ pub(super) fn open_link(broker: &Arc<Broker>, io: Io, address: SocketAddr, timeo
     link.rtt_thresholds = block.rtt_thresholds;
     link.parser.scope = Scope::LeafNode;
     link
-}
-
-/// Logs that a connection closed; `remote` is the other server, if its name is known.
-pub(super) fn log_closed(conn: &Conn, remote: Option<&str>) {
-    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
-    let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
-    tracing::info!(
-        "{} - Leafnode connection closed: {}{remote}",
-        conn.label(),
-        reason.text()
-    );
 }
 
 /// Strips all gateway reply prefixes from `reply`, which leaves the subject that a response is delivered to.

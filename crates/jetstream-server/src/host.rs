@@ -72,7 +72,7 @@ impl Host {
 
     /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].
     pub fn start_peers(&self) -> Result<(), String> {
-        if let Some(peers) = natterjack_peers::start(&self.broker)? {
+        if let Some(peers) = natterjack_peers::start(&self.broker).map_err(|e| e.to_string())? {
             let _already_set = self.peers.set(peers);
         }
         Ok(())

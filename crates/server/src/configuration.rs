@@ -24,7 +24,7 @@ impl Source for LocalSource {
 }
 
 fn read(path: &str) -> Result<String, String> {
-    Ok(decode(&read_bytes(path)?))
+    Ok(decode(&read_bytes(path).map_err(|e| e.to_string())?))
 }
 
 /// Lists every option with its value and the source of that value.
@@ -69,7 +69,7 @@ pub(crate) fn settings(flags: &Flags, strict: bool) -> Result<Settings, String> 
         }
     }
     flags.apply_to(&mut settings)?;
-    operator::load_accounts(&mut settings)?;
+    operator::load_accounts(&mut settings).map_err(|e| e.to_string())?;
     settings.check().map_err(|e| e.to_string())?;
     Ok(settings)
 }

@@ -50,21 +50,25 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     }
     let mut updated = settings(flags, false)?;
     operator::retain_fetched_accounts(broker, &mut updated);
-    let tls = LoadedTls::new(&updated)?;
-    let staplers = ocsp::staple::enable(&updated.options, &tls).await?;
+    let tls = LoadedTls::new(&updated).map_err(|e| e.to_string())?;
+    let staplers = ocsp::staple::enable(&updated.options, &tls)
+        .await
+        .map_err(|e| e.to_string())?;
     let cluster = updated.cluster.clone();
     check_links(broker, &mut updated)?;
     let gateway_block = updated.gateways.take();
     let leafnodes = updated.leafnodes.take().unwrap_or_default();
     let leafs = broker.leafnodes.get();
-    let hubs = leafs.map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))?;
+    let hubs = leafs
+        .map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))
+        .map_err(|e| e.to_string())?;
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
     let resolver = updated.operators.resolver;
     let (mqtt, updated) = (updated.mqtt, updated.options);
     let previous = broker.config.load_full();
     let mut lines = changes(&previous.options, &updated).map_err(|e| e.to_string())?;
-    operator::check_reload(broker, trust.as_deref(), resolver.as_ref())?;
+    operator::check_reload(broker, trust.as_deref(), resolver.as_ref()).map_err(|e| e.to_string())?;
     lines.extend(previous.mqtt.changes(&mqtt).map_err(|e| e.to_string())?);
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
     lines.extend(previous.logins.changes(&logins));
@@ -119,7 +123,10 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
 /// Opens the log's new destination, which may block.
 async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(), String> {
     let configured = tokio::task::spawn_blocking(move || log::configure(&logging, &presentation));
-    configured.await.map_err(|e| e.to_string())?
+    configured
+        .await
+        .map_err(|e| e.to_string())?
+        .map_err(|e| e.to_string())
 }
 
 /// Logs the warnings of `tls`, installs its OCSP verifiers, and applies the resolver's TLS block. Must be called before
@@ -127,7 +134,7 @@ async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(
 pub(crate) fn prepare_tls(broker: &Arc<Broker>, tls: &LoadedTls) {
     tls.log_warnings();
     ocsp::peer::install_verifiers(broker, tls);
-    broker.resolver_tls.store(tls.resolver.clone());
+    broker.operator.resolver_tls.store(tls.resolver.clone());
 }
 
 /// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.

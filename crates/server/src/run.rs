@@ -122,7 +122,7 @@ pub fn main(args: &[String]) -> ExitCode {
 /// Loads the settings and the certificates that they name.
 fn load_settings(flags: &Flags, strict: bool) -> Result<(Settings, tls::LoadedTls), String> {
     let settings = settings(flags, strict)?;
-    let tls = tls::LoadedTls::new(&settings)?;
+    let tls = tls::LoadedTls::new(&settings).map_err(|e| e.to_string())?;
     Ok((settings, tls))
 }
 
@@ -276,11 +276,11 @@ async fn serve(
 /// Starts leaf nodes, gateways and routes, and reports the server ready.
 fn start_links(broker: &Arc<Broker>) -> Result<(), String> {
     // Routes announce the ports for leaf nodes and gateways, so those are bound first.
-    leaf::start(broker)?;
-    gateway::start(broker)?;
+    leaf::start(broker).map_err(|e| e.to_string())?;
+    gateway::start(broker).map_err(|e| e.to_string())?;
     broker.ready.store(true, Ordering::Release);
     tracing::info!("Server is ready");
-    route::start(broker)
+    route::start(broker).map_err(|e| e.to_string())
 }
 
 /// Writes the ports file, if configured.
@@ -300,7 +300,7 @@ fn prepare_operators(broker: &Arc<Broker>, resolver: Option<Resolver>) -> Result
     };
     broker.accounts.set_tags_from_jwts(trust);
     if let Some(resolver) = resolver {
-        operator::store_preloaded(trust, &resolver)?;
+        operator::store_preloaded(trust, &resolver).map_err(|e| e.to_string())?;
         if let Resolver::Cache(folder) = &resolver {
             tracing::info!("Managing some jwt in exclusive directory {}", folder.dir);
         }
@@ -308,7 +308,7 @@ fn prepare_operators(broker: &Arc<Broker>, resolver: Option<Resolver>) -> Result
             tracing::info!("Managing all jwt in exclusive directory {}", folder.dir);
             tokio::spawn(operator::sync_periodically(Arc::clone(broker), folder.clone()));
         }
-        let _already_set = broker.resolver.set(resolver);
+        let _already_set = broker.operator.resolver.set(resolver);
     }
     tokio::spawn(operator::expire_imports(Arc::clone(broker)));
     Ok(())
@@ -341,10 +341,10 @@ fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
             .start()
             .map_err(|reason| format!("Can't start JetStream: {reason}"))?;
     }
-    if let Some(mqtt) = mqtt::start(&server.broker)? {
+    if let Some(mqtt) = mqtt::start(&server.broker).map_err(|e| e.to_string())? {
         let _already_set = server.mqtt.set(mqtt);
     }
-    let websockets = websocket::listen(&server.broker)?;
+    let websockets = websocket::listen(&server.broker).map_err(|e| e.to_string())?;
     let (host, port) = (&server.broker.options.host, server.broker.options.port);
     let listener = listen::bind("Client", host, port)
         .map_err(|e| format!("Error listening on port: {host}:{port}, {e:?}"))?;

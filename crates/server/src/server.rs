@@ -38,7 +38,7 @@ pub(crate) struct Server {
 impl Server {
     /// Creates the server's state, without starting any task.
     pub(crate) fn new(options: Options, flags: Flags) -> Result<Arc<Self>, String> {
-        let broker = Broker::new(options, GIT_COMMIT)?;
+        let broker = Broker::new(options, GIT_COMMIT).map_err(|e| e.to_string())?;
         Ok(Arc::new(Self {
             jetstream_host: Host::new(Arc::clone(&broker)),
             broker,

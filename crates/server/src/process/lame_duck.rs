@@ -66,7 +66,7 @@ pub(crate) async fn run(server: &Arc<Server>) {
 /// Waits until no connection is left. Returns `false` if `deadline` passes first.
 async fn wait_until_empty(broker: &Broker, deadline: Instant) -> bool {
     loop {
-        let emptied = broker.last_conn_closed.notified();
+        let emptied = broker.last_conn_closed();
         if broker.connection_count() == 0 {
             return true;
         }

@@ -70,7 +70,7 @@ pub(crate) async fn stop(server: &Arc<Server>) {
     }
     let all_closed = async {
         while broker.connection_count() > 0 {
-            let _timed_out = timeout(Duration::from_millis(20), broker.last_conn_closed.notified()).await;
+            let _timed_out = timeout(Duration::from_millis(20), broker.last_conn_closed()).await;
         }
     };
     let _timed_out = timeout(CLOSE_TIMEOUT, all_closed).await;

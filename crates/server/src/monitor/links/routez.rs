@@ -74,8 +74,11 @@ fn add_permissions(to: &mut Value, import: Option<SubjectPermission>, export: Op
 /// The details of a remote subscription. Its `sid` is the key that nats-server uses for it.
 fn detailed(account: &str, sub: &Sub, route: &Route) -> Value {
     let mut entry = subsz::entry(None, sub, route.conn.id);
-    let key = natterjack_broker::link::route::interest::subject_key(sub);
-    entry["sid"] = format!("R {account} {}", String::from_utf8_lossy(&key)).into();
+    let mut sid = format!("R {account} {}", String::from_utf8_lossy(&sub.subject));
+    if let Some(queue) = &sub.queue {
+        sid = format!("{sid} {}", String::from_utf8_lossy(queue));
+    }
+    entry["sid"] = sid.into();
     entry
 }
 

@@ -175,7 +175,9 @@ fn new_host(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<A
             ..Account::default()
         })
         .collect();
-    Broker::new(options, GIT_COMMIT).map(Host::new)
+    Broker::new(options, GIT_COMMIT)
+        .map(Host::new)
+        .map_err(|e| e.to_string())
 }
 
 /// Starts JetStream in `dir`. It is disabled for all `accounts`, so that their streams stay suspended and lose no

@@ -1,7 +1,12 @@
-//! A connection to another server: socket, parser, keepalive and compression, shared by routes, gateways and leaf
-//! nodes. Operations are handled by a [`LinkHandler`].
+//! Connections to other servers. [`route`], [`gateway`] and [`leaf`] each have their own handshake and reconnect loop.
+//!
+//! They share [`ServerLink`] (socket, parser, keepalive and compression), the read loop that passes operations to a
+//! `LinkHandler`, the retry rules in `dial`, the TLS handshake in `tls`, and the counting and announcing of
+//! subscriptions in `interest`. [`raft_channel`] hands a connection over to `natterjack-peers`.
 
+mod dial;
 pub mod gateway;
+mod interest;
 pub mod leaf;
 pub(crate) mod link_counters;
 mod messages;
@@ -9,6 +14,7 @@ pub mod raft_channel;
 mod read_loop;
 mod remote;
 pub mod route;
+mod tls;
 
 use std::io;
 use std::sync::Arc;
@@ -19,6 +25,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use natterjack_config::cluster::Compression;
 use natterjack_config::link::RttThresholds;
 use natterjack_net::clock;
+use natterjack_net::listen::BindError;
 use natterjack_net::socket::io::s2::Level;
 use natterjack_net::socket::keepalive::{Due, Keepalive};
 use natterjack_net::socket::write::{Flushed, Queued};
@@ -31,8 +38,9 @@ use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn};
 use crate::login::revalidate::RevalidationTask;
 use crate::router::dispatcher::Count;
+pub use dial::dial_error_text;
 pub use messages::encode_permissions;
-pub(crate) use messages::{forward, interest_key, to_routed};
+pub(crate) use messages::{forward, remote_sub_key, to_routed};
 pub(crate) use read_loop::{LinkHandler, read_loop};
 
 /// Buffer space reserved for a read during the handshake, in bytes.
@@ -62,6 +70,15 @@ pub(crate) fn current_level(conn: &Conn, mode: Compression, thresholds: &RttThre
         }
         fixed => initial_level(fixed),
     }
+}
+
+/// The listener for routes, gateways or leaf nodes cannot be opened.
+#[derive(Debug, thiserror::Error)]
+#[error("Error listening on {kind} port: {port} - {error}")]
+pub struct ListenError {
+    kind: &'static str,
+    port: i32,
+    error: BindError,
 }
 
 /// Why a connection to another server is closed.
@@ -430,15 +447,6 @@ async fn wait_ready(conn: &Conn) -> Option<io::Result<Ready>> {
     tokio::select! {
         ready = conn.io.ready(interest) => Some(ready),
         () = conn.outbound.wake.notified() => None,
-    }
-}
-
-/// Words a connect error as nats-server does, since that is what operators search logs for.
-pub fn dial_error_text(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
-        io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
-        _ => error.to_string(),
     }
 }
 

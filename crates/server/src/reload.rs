@@ -152,7 +152,7 @@ async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(
 pub(crate) fn prepare_tls(broker: &Arc<Broker>, tls: &LoadedTls) {
     tls.log_warnings();
     ocsp::peer::install_verifiers(broker, tls);
-    broker.resolver_tls.store(tls.resolver.clone());
+    broker.operator.resolver_tls.store(tls.resolver.clone());
 }
 
 /// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.

@@ -100,7 +100,7 @@ fn prepare_operators(broker: &Arc<Broker>, resolver: Option<Resolver>) -> Result
             tracing::info!("Managing all jwt in exclusive directory {}", folder.dir);
             tokio::spawn(operator::sync_periodically(Arc::clone(broker), folder.clone()));
         }
-        let _already_set = broker.resolver.set(resolver);
+        let _already_set = broker.operator.resolver.set(resolver);
     }
     tokio::spawn(operator::expire_imports(Arc::clone(broker)));
     Ok(())

@@ -8,17 +8,19 @@ use std::time::{Duration, Instant};
 use natterjack_auth::jwt::{AccountClaims, Claims, decode, extract_token};
 use natterjack_auth::nkey::is_account;
 use natterjack_config::operator::{FETCH_TIMEOUT_NS, Resolver};
-use natterjack_net::http;
+use natterjack_net::http::{self, HttpError};
 use natterjack_subject::names::nuid;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{AcquireError, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
-use super::{change, jwt_store, sync};
+use super::change::{self, UpdateError};
+use super::{jwt_store, sync};
 use crate::broker::Broker;
 use crate::router::dispatcher::Dispatcher;
 use crate::router::message::Routed;
-use crate::router::sub::{Service, Sub};
+use crate::router::sub::Service;
+use crate::system::request::Request;
 
 /// Maximum number of accounts in one fetch, which follows imports.
 const ACCOUNTS_PER_FETCH_MAX: usize = 100;
@@ -31,8 +33,27 @@ const RESPONSES_MAX: usize = 64;
 /// How long to wait for one more response when the number of servers is unknown.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Receives the result of a fetch.
-pub(crate) type FetchHandle = watch::Receiver<Option<Result<(), String>>>;
+/// Why an account was not fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error("no account resolver defined")]
+    NoResolver,
+    #[error(transparent)]
+    Permit(#[from] AcquireError),
+    #[error("could not fetch <{url}>: {error}")]
+    Http { url: String, error: HttpError },
+    #[error("could not fetch <{url}>: timeout")]
+    HttpTimeout { url: String },
+    #[error("fetching jwt timed out")]
+    LookupTimeout,
+    #[error("account jwt not found")]
+    NotFound,
+    #[error(transparent)]
+    Update(#[from] UpdateError),
+}
+
+/// Becomes `true` when a fetch has finished.
+pub(crate) type FetchHandle = watch::Receiver<bool>;
 
 /// Running fetches.
 #[derive(Debug)]
@@ -68,11 +89,11 @@ pub async fn ensure_account(broker: &Arc<Broker>, key: &str) {
 
 /// Waits until a fetch has finished. The fetch logs its own failure.
 pub(crate) async fn wait_for_fetch(mut handle: FetchHandle) {
-    let _finished = handle.wait_for(Option::is_some).await.is_ok();
+    let _finished = handle.wait_for(|is_done| *is_done).await.is_ok();
 }
 
 fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle> {
-    let has_source = match broker.resolver.get()? {
+    let has_source = match broker.operator.resolver.get()? {
         Resolver::Url(_) => true,
         Resolver::Full(_) | Resolver::Cache(_) => {
             lookup_targets(broker).count > 0 || stored(broker, key).is_some()
@@ -82,11 +103,11 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
     if !has_source || !is_account(key) {
         return None;
     }
-    let mut running = broker.fetches.running.lock();
+    let mut running = broker.operator.fetches.running.lock();
     if let Some(handle) = running.get(key) {
         return Some(handle.clone());
     }
-    let (done, handle) = watch::channel(None);
+    let (done, handle) = watch::channel(false);
     running.insert(key.to_owned(), handle.clone());
     drop(running);
     let (broker, key) = (Arc::clone(broker), key.to_owned());
@@ -105,8 +126,8 @@ fn start(broker: &Arc<Broker>, key: &str, is_shared: bool) -> Option<FetchHandle
         if let Some(jetstream) = broker.jetstream().filter(|_| is_shared && outcome.is_ok()) {
             jetstream.on_account_fetched(&key).await;
         }
-        broker.fetches.running.lock().remove(&key);
-        let _ignored = done.send(Some(outcome));
+        broker.operator.fetches.running.lock().remove(&key);
+        let _ignored = done.send(true);
     });
     Some(handle)
 }
@@ -136,7 +157,12 @@ fn lookup_targets(broker: &Broker) -> LookupTargets {
 
 /// A valid JWT for the account `key` that was placed in the resolver's directory and is not applied yet.
 fn stored(broker: &Broker, key: &str) -> Option<String> {
-    let folder = broker.resolver.get()?.folder().filter(|_| is_account(key))?;
+    let folder = broker
+        .operator
+        .resolver
+        .get()?
+        .folder()
+        .filter(|_| is_account(key))?;
     let token = jwt_store::token(folder.dir.as_ref(), key)?;
     let trust = broker.config.load().trust.clone()?;
     let is_new = trust.tenant(key).is_none_or(|tenant| tenant.token != token);
@@ -144,14 +170,9 @@ fn stored(broker: &Broker, key: &str) -> Option<String> {
 }
 
 /// Fetches the account `key`, and those that it imports from.
-async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
-    let resolver = broker.resolver.get().ok_or("no account resolver defined")?;
-    let _permit = broker
-        .fetches
-        .permits
-        .acquire()
-        .await
-        .map_err(|error| error.to_string())?;
+async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), FetchError> {
+    let resolver = broker.operator.resolver.get().ok_or(FetchError::NoResolver)?;
+    let _permit = broker.operator.fetches.permits.acquire().await?;
     let (mut tokens, mut pending, mut seen) = (Vec::new(), vec![key.to_owned()], BTreeSet::new());
     while let Some(next) = pending.pop() {
         if tokens.len() == ACCOUNTS_PER_FETCH_MAX || !seen.insert(next.clone()) {
@@ -169,7 +190,7 @@ async fn fetch(broker: &Arc<Broker>, key: &str) -> Result<(), String> {
         pending.extend(missing_exporters(broker, &token));
         tokens.push((next, token));
     }
-    change::update(broker, &tokens, resolver.folder()).await
+    Ok(change::update(broker, &tokens, resolver.folder()).await?)
 }
 
 /// Returns the accounts that the account of `token` imports from and that are not loaded.
@@ -184,18 +205,22 @@ pub(super) fn missing_exporters(broker: &Broker, token: &str) -> Vec<String> {
         .collect()
 }
 
-async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, String> {
+async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Result<String, FetchError> {
     let timeout_ns = resolver
         .folder()
         .map_or(FETCH_TIMEOUT_NS, |folder| folder.timeout_ns);
     let time_limit = Duration::from_nanos(timeout_ns);
     if let Resolver::Url(url) = resolver {
-        let failed = |reason: &str| format!("could not fetch <{}>: {reason}", url.redacted(key));
-        let tls = broker.resolver_tls.load_full();
+        let tls = broker.operator.resolver_tls.load_full();
         let response = timeout(time_limit, http::get(url, tls.as_deref(), key, JWT_BYTES_MAX)).await;
         let body = response
-            .map_err(|_| failed("timeout"))?
-            .map_err(|reason| failed(&reason))?;
+            .map_err(|_| FetchError::HttpTimeout {
+                url: url.redacted(key),
+            })?
+            .map_err(|error| FetchError::Http {
+                url: url.redacted(key),
+                error,
+            })?;
         return Ok(extract_token(&String::from_utf8_lossy(&body)).to_owned());
     }
     if let Some(token) = stored(broker, key) {
@@ -203,7 +228,7 @@ async fn fetch_one(broker: &Arc<Broker>, resolver: &Resolver, key: &str) -> Resu
     }
     timeout(time_limit, look_up(broker, key))
         .await
-        .map_err(|_| "fetching jwt timed out".to_owned())?
+        .map_err(|_| FetchError::LookupTimeout)?
 }
 
 /// Receives the responses of other servers.
@@ -218,28 +243,16 @@ impl Service for ResponseHandler {
 }
 
 /// Asks all other servers for the account `key`. Servers without it send an empty response.
-async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
-    let not_found = || "account jwt not found".to_owned();
+async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, FetchError> {
     let system = broker
         .accounts
         .get(broker.system_account())
-        .ok_or_else(not_found)?;
+        .ok_or(FetchError::NotFound)?;
     let inbox = format!("{}.{}", sync::inbox(broker), nuid(&mut rand::random));
     let (sender, mut responses) = mpsc::channel(RESPONSES_MAX);
-    let sub = Sub::service(inbox.as_bytes(), Arc::new(ResponseHandler(sender)));
-    system.subscribe(&sub);
-    let _guard = SubGuard(&system, &sub);
     let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
-    // The dispatcher must not live across an await.
-    {
-        let mut dispatcher = Dispatcher::new(broker, &system);
-        dispatcher.route(&Routed {
-            subject: subject.as_bytes(),
-            reply: Some(inbox.as_bytes()),
-            ..Routed::default()
-        });
-        dispatcher.flush();
-    }
+    let handler = Arc::new(ResponseHandler(sender));
+    let _request = Request::send(broker, &system, subject.as_bytes(), b"", &inbox, handler);
     let targets = lookup_targets(broker);
     let mut remaining = targets.count;
     loop {
@@ -248,19 +261,10 @@ async fn look_up(broker: &Arc<Broker>, key: &str) -> Result<String, String> {
             0 => None,
             _ => responses.recv().await,
         };
-        let response = response.ok_or_else(not_found)?;
+        let response = response.ok_or(FetchError::NotFound)?;
         if !response.is_empty() {
-            return String::from_utf8(response).map_err(|_| not_found());
+            return String::from_utf8(response).map_err(|_| FetchError::NotFound);
         }
         remaining = remaining.saturating_sub(1);
-    }
-}
-
-/// Removes an internal subscription on drop.
-struct SubGuard<'a>(&'a crate::account::Account, &'a Arc<Sub>);
-
-impl Drop for SubGuard<'_> {
-    fn drop(&mut self) {
-        self.0.unsubscribe(self.1);
     }
 }

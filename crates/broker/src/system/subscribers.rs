@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use natterjack_net::clock;
 use natterjack_subject::names::nuid;
 use natterjack_subject::{is_literal, is_subset, is_valid_subject};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
 use super::active_servers;
+use super::request::Request;
 use crate::account::Account;
 use crate::account::stats::has_connections;
 use crate::router::dispatcher::Dispatcher;
@@ -154,21 +155,10 @@ fn collect(dispatcher: &Dispatcher, reply: Vec<u8>, request: &CountRequest) {
             format!("_INBOX.{}", nuid(&mut rand::random)),
             Arc::new(Sum::default()),
         );
-        let sub = Sub::service(inbox.as_bytes(), Arc::clone(&sum) as _);
-        system.subscribe(&sub);
-        // The dispatcher must not live across an await.
-        {
-            let mut dispatcher = Dispatcher::new(&broker, &system);
-            dispatcher.route(&Routed {
-                subject: NSUBS_SUBJECT,
-                reply: Some(inbox.as_bytes()),
-                body: &body,
-                ..Routed::default()
-            });
-            dispatcher.flush();
-        }
-        clock::pause(RESPONSE_TIMEOUT).await;
-        system.unsubscribe(&sub);
+        let handler = Arc::clone(&sum);
+        let request = Request::send(&broker, &system, NSUBS_SUBJECT, &body, &inbox, handler);
+        sleep(RESPONSE_TIMEOUT).await;
+        drop(request);
         let mut dispatcher = Dispatcher::new(&broker, &system);
         respond(&mut dispatcher, &reply, sum.0.load(Ordering::Relaxed));
         dispatcher.flush();

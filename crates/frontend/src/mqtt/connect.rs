@@ -9,6 +9,7 @@
 //! inactive threshold, or are deleted at the next CONNECT with that id.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use natterjack_broker::conn::CloseReason;
 use natterjack_broker::login::jwt_in_password;
@@ -16,13 +17,14 @@ use natterjack_broker::mqtt::{domain, trace};
 use natterjack_mqtt::{Connect, QoS, encode, record};
 use natterjack_subject::names::nuid;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::client::Client;
 use super::clients::ClaimError;
+use super::error::SessionError;
 use super::owner::Record;
 use super::session::{LastWill, Session};
 use super::streams::api::{ApiError, decode_message};
-use crate::mqtt::login::pause_ns;
 
 /// Delay before rejecting a client whose id was taken over a moment ago, in nanoseconds.
 const TAKEOVER_DELAY_NS: u64 = 1_000_000_000;
@@ -81,7 +83,7 @@ impl Client {
     }
 
     /// Takes the session over from any previous connection, loads and stores it, and sends CONNACK.
-    async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), String> {
+    async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), SessionError> {
         let conn = Arc::clone(&self.conn);
         let account = Arc::clone(&self.login.dispatcher().account);
         let clients = self.mqtt.clients(&account, &self.session_prefix());
@@ -90,34 +92,33 @@ impl Client {
         match clients.claim(id, &conn).await {
             Ok(()) => {}
             Err(ClaimError::RecentTakeover) => {
-                pause_ns(TAKEOVER_DELAY_NS).await;
-                return Err("connection closed".into());
+                sleep(Duration::from_nanos(TAKEOVER_DELAY_NS)).await;
+                return Err(SessionError::RecentTakeover);
             }
-            Err(ClaimError::InUse) => {
-                return Err(format!(
-                    "other session with client ID {id:?} is in the process of connecting"
-                ));
-            }
+            Err(ClaimError::InUse) => return Err(SessionError::InUse { id: id.to_owned() }),
         }
         // From here on, the end of the connection releases the session.
         let mut session = Session::new(id, connect.clean, &self.origin);
         session.will = connect.will.as_ref().map(LastWill::from);
         session.owner = self.as_owner();
-        let fail =
-            |action: &str, failure: ApiError| format!("{action} for account {:?}: {failure}", &*account.name);
+        let fail = |action, error| SessionError::Record {
+            action,
+            account: Arc::clone(&account.name),
+            error,
+        };
         self.session = Some(session);
         self.prepare_streams(&clients).await?;
         let stored = self.find_session(connect.clean).await;
-        let stored = stored.map_err(|failure| fail("loading session record", failure))?;
+        let stored = stored.map_err(|failure| fail("loading", failure))?;
         let is_id_mismatch = stored.as_ref().is_some_and(|(record, _)| record.session.id != id);
         if is_id_mismatch {
             self.refuse_connect(encode::BAD_ID);
-            return Err("stored session does not match client ID".into());
+            return Err(SessionError::IdMismatch);
         }
         let is_resumed = self.resume_or_discard(stored, connect.clean);
         self.store_new_session()
             .await
-            .map_err(|failure| fail("storing session record", failure))?;
+            .map_err(|failure| fail("storing", failure))?;
         self.keep_alive_timeout_ns = u64::from(connect.keep_alive_s) * 1_500_000_000;
         let mut out = Vec::new();
         encode::connack(&mut out, is_resumed, encode::ACCEPTED);

@@ -2,6 +2,7 @@
 //! errors.
 
 use std::future::pending;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,26 +10,49 @@ use std::time::Duration;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::leafnodes::{Proxy, Remote};
 use natterjack_config::tls::Tls;
-use natterjack_net::clock;
 use natterjack_net::dial::{self, TlsNames};
 use natterjack_net::socket::io::Io;
-use natterjack_net::tls::Endpoint;
+use natterjack_net::tls::{Endpoint, LoadError};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::LeafNodes;
 use super::solicit::Solicited;
 use super::task::{self, DiscoveryCallback, open_link};
-use super::websocket::tunnel;
+use super::websocket::{HttpError, tunnel};
 use crate::broker::Broker;
-use crate::link::dial_error_text;
+use crate::link::dial::{Attempts, dial_error_text};
+use crate::link::remote::log_closed;
 use crate::login::revalidate::RevalidationTask;
 use crate::operator;
 
 /// Most hub addresses remembered from the hub's INFO.
 const DISCOVERED_MAX: usize = 64;
+
+/// Why no connection to a hub was opened.
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error("Unable to lookup account {0} for solicited leafnode connection")]
+    UnknownAccount(String),
+    #[error("dial tcp {address}: {}", dial_error_text(.error))]
+    Connect { address: String, error: io::Error },
+    #[error(transparent)]
+    Socket(io::Error),
+    #[error("the connection is closed")]
+    Closed,
+    #[error(transparent)]
+    TlsFiles(#[from] LoadError),
+    #[error("{0}")]
+    Handshake(String),
+    #[error("failed to connect to proxy: {0}")]
+    ProxyUnreachable(Box<Self>),
+    #[error("proxy TLS handshake failed: {0}")]
+    ProxyTls(Box<Self>),
+    #[error("proxy CONNECT failed: {0}")]
+    Tunnel(#[from] HttpError),
+}
 
 /// Addresses of a hub, tried round-robin.
 #[derive(Debug)]
@@ -86,7 +110,7 @@ impl Urls {
 pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
     let tls_names = TlsNames::default();
-    let (mut failures, mut is_reconnect) = (0, false);
+    let mut attempts = Attempts::default();
     let mut outage = HubOutage::default();
     leafs.extension.await_decision(&broker, &remote).await;
     loop {
@@ -101,24 +125,19 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, r
             tls_names: &tls_names,
             outage: &mut outage,
         };
+        attempts.begin();
         let result = attempt.run(&url).await;
         let delay = match result {
             Ok(delay) => {
-                (failures, is_reconnect) = (0, true);
+                attempts.on_connected();
                 delay
             }
             Err(error) => {
                 outage.begin(&broker, &remote);
-                failures += 1;
-                if broker
-                    .config
-                    .load()
-                    .presentation
-                    .reports_failure(failures, is_reconnect)
-                {
-                    let address = url.address();
+                if attempts.should_log(&broker) {
+                    let (number, address) = (attempts.count, url.address());
                     tracing::error!(
-                        "Error trying to connect as leafnode to remote server {address:?} (attempt {failures}): {error}"
+                        "Error trying to connect as leafnode to remote server {address:?} (attempt {number}): {error}"
                     );
                 }
                 None
@@ -129,7 +148,7 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, leafs: Arc<LeafNodes>, r
             // Jitter keeps many leaf nodes from reconnecting to one hub at once.
             base + base.mul_f64(rand::random::<f64>())
         });
-        clock::pause(delay).await;
+        sleep(delay).await;
     }
 }
 
@@ -148,7 +167,7 @@ impl HubOutage {
         };
         let (broker, account) = (Arc::clone(broker), remote.local_account().to_owned());
         self.task.spawn(async move {
-            clock::pause(Duration::from_nanos(delay_ns)).await;
+            sleep(Duration::from_nanos(delay_ns)).await;
             let Some(peers) = broker.peers.get() else { return };
             let _guard = Arc::clone(peers).mark_hub_lost(&account);
             tracing::info!("Lost the hub of account {account:?}: moving its stream leaders to other servers");
@@ -161,21 +180,25 @@ impl HubOutage {
     }
 }
 
-/// Connects to `address`, waiting up to `wait_ns` nanoseconds for each of its IP addresses.
-async fn connect_tcp(address: &str, timeout_ns: u64) -> Result<(Io, SocketAddr), String> {
+/// Connects to `address`, waiting up to `timeout_ns` nanoseconds for each of its IP addresses.
+async fn connect_tcp(address: &str, timeout_ns: u64) -> Result<(Io, SocketAddr), DialError> {
     let stream = dial::connect(address, Duration::from_nanos(timeout_ns)).await;
-    let stream = stream.map_err(|error| format!("dial tcp {address}: {}", dial_error_text(&error)))?;
-    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
+    let stream = stream.map_err(|error| DialError::Connect {
+        address: address.to_owned(),
+        error,
+    })?;
+    let peer = stream.peer_addr().map_err(DialError::Socket)?;
     let _unsupported = stream.set_nodelay(true);
     Ok((Io::tcp(stream), peer))
 }
 
 /// Runs the TLS handshake with the proxy at `peer`, whose certificate must name `host`.
-async fn proxy_tls_handshake(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), String> {
+async fn proxy_tls_handshake(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), DialError> {
     let endpoint = Endpoint::for_outbound(tls)?;
-    let stream = io.socket().ok_or("the connection is closed")?;
+    let stream = io.socket().ok_or(DialError::Closed)?;
     let session = endpoint.connect(&stream, host).await;
-    let session = session.map_err(|failure| failure.text(stream.local_addr().ok(), peer))?;
+    let session =
+        session.map_err(|failure| DialError::Handshake(failure.text(stream.local_addr().ok(), peer)))?;
     io.enable_tls(session, true);
     Ok(())
 }
@@ -185,19 +208,19 @@ async fn connect_via_proxy(
     proxy: &Proxy,
     address: &str,
     default_ns: u64,
-) -> Result<(Io, SocketAddr), String> {
+) -> Result<(Io, SocketAddr), DialError> {
     let timeout_ns = match proxy.timeout_ns {
         0 => default_ns,
         own => own,
     };
     let result = connect_tcp(&proxy.address, timeout_ns).await;
-    let (io, peer) = result.map_err(|reason| format!("failed to connect to proxy: {reason}"))?;
+    let (io, peer) = result.map_err(|error| DialError::ProxyUnreachable(error.into()))?;
     if let Some(tls) = &proxy.tls {
         let result = proxy_tls_handshake(&io, tls, proxy.host(), peer).await;
-        result.map_err(|reason| format!("proxy TLS handshake failed: {reason}"))?;
+        result.map_err(|error| DialError::ProxyTls(error.into()))?;
     }
     let connected = timeout(Duration::from_nanos(timeout_ns), tunnel(&io, proxy, address)).await;
-    connected.map_err(|_| "proxy CONNECT failed: i/o timeout".to_owned())??;
+    connected.map_err(|_| HttpError::Timeout)??;
     Ok((io, peer))
 }
 
@@ -222,14 +245,12 @@ struct Attempt<'a> {
 impl Attempt<'_> {
     /// Connects to `url` and serves the connection until it closes. Returns the reconnect delay if it differs from the
     /// default.
-    async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, String> {
+    async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, DialError> {
         let (broker, remote) = (self.broker, self.remote);
         let name = remote.local_account();
         operator::ensure_account(broker, name).await;
         let Some(account) = broker.accounts.get(name) else {
-            return Err(format!(
-                "Unable to lookup account {name} for solicited leafnode connection"
-            ));
+            return Err(DialError::UnknownAccount(name.to_owned()));
         };
         let address = url.address();
         tracing::debug!("Trying to connect as leafnode to remote server on {address:?}");
@@ -283,7 +304,7 @@ impl Attempt<'_> {
             Err(refused) => {
                 self.outage.begin(broker, remote);
                 link.refuse(refused);
-                task::log_closed(&link.conn, None);
+                log_closed(&link.conn, None);
                 link.finish(broker).await;
                 Ok(delay)
             }

@@ -14,10 +14,9 @@ use std::future::pending;
 use std::time::Duration;
 
 use natterjack_config::leafnodes::Remote;
-use natterjack_net::clock;
 use natterjack_proto::leaf::{LeafConnect, LeafInfo};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::account::Account;
 use crate::broker::Broker;
@@ -72,7 +71,7 @@ fn has_hint(broker: &Broker, hint: &str) -> bool {
     broker.options.jetstream.extension_hint.eq_ignore_ascii_case(hint)
 }
 
-/// Whether `server` can be part of a JetStream cluster. A server without JetStream opts in with a domain or
+/// Whether this server can be part of a JetStream cluster. A server without JetStream opts in with a domain or
 /// `extension_hint`, and only forwards requests.
 fn can_share(broker: &Broker) -> bool {
     let jetstream = &broker.options.jetstream;
@@ -159,7 +158,7 @@ impl Extension {
         }
         let store_loaded = async {
             while is_voter(broker).is_none() {
-                clock::pause(STORE_POLL_INTERVAL).await;
+                sleep(STORE_POLL_INTERVAL).await;
             }
         };
         let _timed_out = timeout(STORE_TIMEOUT, store_loaded).await;

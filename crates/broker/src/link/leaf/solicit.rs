@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_auth::creds;
+use natterjack_auth::creds::{self, CredsError};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::leafnodes::Remote;
 use natterjack_config::tls::{Handshake, Tls};
@@ -12,6 +12,7 @@ use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_net::clock;
 use natterjack_net::dial::TlsNames;
 use natterjack_net::socket::io::s2::Level;
+use natterjack_net::tls::Failure;
 use natterjack_proto::leaf::{LeafConnect, LeafInfo};
 use natterjack_proto::ws::Dial;
 use tokio::time::timeout;
@@ -25,11 +26,22 @@ use crate::account::Account;
 use crate::active_config::tls_renewal;
 use crate::broker::Broker;
 use crate::conn::CloseReason;
-use crate::link::{HandshakeOp, Refused, ServerLink, initial_level};
+use crate::link::{HandshakeOp, Refused, ServerLink, initial_level, tls};
 use crate::router::trace::supports_tracing;
 
 /// How long to wait for the hub's response to CONNECT, in nanoseconds.
 const RESPONSE_TIMEOUT_NS: u64 = 2_000_000_000;
+
+/// Why a remote's credentials cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum CredentialsError {
+    #[error("{file}: {error}")]
+    Unreadable { file: String, error: std::io::Error },
+    #[error("{file}: {error}")]
+    Invalid { file: String, error: CredsError },
+    #[error(transparent)]
+    Seed(CredsError),
+}
 
 /// A handshake in progress.
 pub(super) struct Solicited<'a> {
@@ -70,32 +82,28 @@ impl Solicited<'_> {
     /// Runs the TLS handshake.
     async fn tls_handshake(&self, is_first: bool) -> Result<(), Refused> {
         let conn = &self.link.conn;
-        let failed = |text: String| {
-            tracing::error!("{} - TLS leafnode handshake error: {text}", conn.label());
-            Refused::silent(CloseReason::TlsHandshakeFailure)
-        };
         if self.link.has_unread() {
             // Bytes between INFO and the handshake could come from an attacker in the middle, not from the hub.
-            return Err(failed("unencrypted data received after INFO".into()));
+            tls::log_error(conn, "unencrypted data received after INFO");
+            return Err(tls::FAILED);
         }
         let Some(stream) = conn.io.socket() else {
             return Err(Refused::silent(CloseReason::ClientClosed));
         };
         let default = Tls::default();
-        let endpoint =
-            tls_renewal::remote(self.broker, self.remote.tls.as_ref().unwrap_or(&default)).map_err(failed)?;
-        tracing::debug!("{} - Starting TLS leafnode client handshake", conn.label());
+        let endpoint = tls_renewal::remote(self.broker, self.remote.tls.as_ref().unwrap_or(&default));
+        let endpoint = endpoint.map_err(|error| {
+            tls::log_error(conn, error);
+            tls::FAILED
+        })?;
         let name = self
             .tls_names
             .choose(&self.url.host, self.url.port, &self.remote.urls);
-        let session = endpoint.connect_raw(conn.io.raw(&stream), &name).await;
-        if session.as_ref().is_err_and(|failure| failure.is_name_mismatch()) {
+        let result = tls::handshake(conn, &stream, &endpoint, Some(&name), is_first).await;
+        if result.as_ref().is_err_and(Failure::is_name_mismatch) {
             self.tls_names.reject(self.url);
         }
-        let session =
-            session.map_err(|failure| failed(failure.text(stream.local_addr().ok(), conn.address)))?;
-        conn.io.enable_tls(session, is_first);
-        Ok(())
+        result.map_err(|_| tls::FAILED)
     }
 
     /// Asks the hub to upgrade to a WebSocket.
@@ -111,7 +119,7 @@ impl Solicited<'_> {
         let wait = Duration::from_nanos(remote.first_info_timeout_ns);
         let opening = match timeout(wait, websocket::open(&conn.io, &dial)).await {
             Ok(opening) => opening,
-            Err(_) => Err("i/o timeout".to_owned()),
+            Err(_) => Err(websocket::HttpError::Timeout),
         };
         let opening = opening.map_err(|reason| {
             tracing::error!(
@@ -124,7 +132,7 @@ impl Solicited<'_> {
         Ok(())
     }
 
-    fn build_connect(&self, nonce: &str) -> Result<LeafConnect, String> {
+    fn build_connect(&self, nonce: &str) -> Result<LeafConnect, CredentialsError> {
         let (broker, remote) = (self.broker, self.remote);
         let options = &broker.config.load().options;
         let cluster = broker.cluster.get().map(|cluster| cluster.name());
@@ -146,13 +154,21 @@ impl Solicited<'_> {
         connect.protocol = PROTOCOL.unsigned_abs().into();
         if !remote.credentials.is_empty() {
             let file = &remote.credentials;
-            let text = credentials::read(file).map_err(|error| format!("{file}: {error}"))?;
-            let (jwt, seed) = creds::parse(&text).map_err(|error| format!("{file}: {error}"))?;
+            let unreadable = |error| CredentialsError::Unreadable {
+                file: file.clone(),
+                error,
+            };
+            let invalid = |error| CredentialsError::Invalid {
+                file: file.clone(),
+                error,
+            };
+            let text = credentials::read(file).map_err(unreadable)?;
+            let (jwt, seed) = creds::parse(&text).map_err(invalid)?;
             connect.jwt = jwt.to_owned();
-            (_, connect.sig) = creds::sign(seed, nonce).map_err(|error| format!("{file}: {error}"))?;
+            (_, connect.sig) = creds::sign(seed, nonce).map_err(invalid)?;
         } else if let Some(seed) = &remote.nkey {
             (connect.nkey, connect.sig) =
-                creds::sign(seed.expose(), nonce).map_err(|error| error.to_string())?;
+                creds::sign(seed.expose(), nonce).map_err(CredentialsError::Seed)?;
         }
         if let Some(user) = &self.url.user {
             connect.user.clone_from(user);
@@ -199,8 +215,8 @@ impl Solicited<'_> {
         };
         let has_headers = first.headers && !self.broker.options.no_header_support;
         self.link.conn.set_headers(has_headers);
-        let mut connect = self.build_connect(&first.nonce).map_err(|text| {
-            tracing::error!("{} - {text}", self.link.conn.label());
+        let mut connect = self.build_connect(&first.nonce).map_err(|error| {
+            tracing::error!("{} - {error}", self.link.conn.label());
             Refused::silent(CloseReason::AuthenticationFailure)
         })?;
         connect.nj_extends = self.extension.requests(self.broker, self.account, &first);

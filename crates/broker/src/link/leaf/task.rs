@@ -27,7 +27,8 @@ use crate::broker::Broker;
 use crate::conn::{CloseReason, Conn, Kind};
 use crate::link::gateway::replies::{GatewayReply, PREFIX};
 use crate::link::raft_channel::TUNNEL_SUBJECTS;
-use crate::link::{LinkHandler, Refused, ServerLink, interest_key, read_loop, remote, to_routed, unquoted};
+use crate::link::remote::{self, log_closed};
+use crate::link::{LinkHandler, Refused, ServerLink, read_loop, remote_sub_key, to_routed, unquoted};
 use crate::login::limits::{max_payload, max_subscriptions};
 use crate::mqtt::domain::local_only_subjects;
 use crate::router::dispatcher::{Dispatcher, Mapped};
@@ -86,17 +87,6 @@ pub(super) fn open_link(broker: &Arc<Broker>, io: Io, address: SocketAddr, timeo
     link.rtt_thresholds = block.rtt_thresholds;
     link.parser.scope = Scope::LeafNode;
     link
-}
-
-/// Logs that a connection closed; `remote` is the other server, if its name is known.
-pub(super) fn log_closed(conn: &Conn, remote: Option<&str>) {
-    let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
-    let remote = remote.map_or_else(String::new, |name| format!(" - Remote: {name}"));
-    tracing::info!(
-        "{} - Leafnode connection closed: {}{remote}",
-        conn.label(),
-        reason.text()
-    );
 }
 
 /// Strips all gateway reply prefixes from `reply`, which leaves the subject that a response is delivered to.
@@ -301,7 +291,7 @@ impl Task {
             self.reconnect_delay = reconnect_delay_for(&text).map(|(delay, _)| delay);
             return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
         }
-        let key = interest_key(interest);
+        let key = remote_sub_key(interest);
         if let Some(sub) = self.subs.get(&key) {
             sub.set_weight(interest.weight);
             account.leafs.on_subscribe(sub);
@@ -358,7 +348,7 @@ impl Task {
     }
 
     fn on_unsub(&mut self, interest: &Interest<'_>) {
-        if let Some(sub) = self.subs.remove(&interest_key(interest)) {
+        if let Some(sub) = self.subs.remove(&remote_sub_key(interest)) {
             self.dispatcher.account.unsubscribe(&sub);
             self.leaf
                 .subscriptions

@@ -1,6 +1,7 @@
 //! The state of core NATS that all tasks share: accounts, connections, links, configuration and counters.
 
 mod connections;
+mod release;
 mod info;
 mod urls;
 

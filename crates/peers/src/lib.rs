@@ -294,14 +294,15 @@ impl Peers {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Closes all channels and unregisters all members, to simulate the end of the process.
-    #[cfg(test)]
-    fn shut_down(&self) {
+    /// Closes all channels, and drops all members and request handlers, as the end of the process would.
+    pub fn shut_down(&self) {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
         self.sessions.lock().close_where(|_| true);
         self.registrations.lock().clear();
+        let handlers = std::mem::take(&mut *self.handlers.lock());
+        drop(handlers);
     }
 
     /// This server's raft id.

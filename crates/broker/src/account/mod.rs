@@ -151,6 +151,15 @@ pub struct AccountLimits {
 }
 
 impl Account {
+    /// Drops all subscriptions, watchers and imports without notifying anybody. They refer back to accounts.
+    pub(crate) fn release(&self) {
+        // Each is dropped after its lock, since dropping a subscriber may unsubscribe.
+        let sublist = std::mem::take(&mut *self.sublist.write());
+        let watchers = std::mem::take(&mut *self.watchers.lock());
+        drop((sublist, watchers));
+        self.imports.release();
+    }
+
     /// An account without subscriptions.
     pub fn new(name: &str, cache: bool) -> Self {
         let sublist = Sublist::with_cache(cache);

@@ -47,6 +47,7 @@ impl Allowances {
 
     /// Whether limits depend on the tier.
     #[must_use]
+    #[doc(hidden)]
     pub fn has_tiers(&self) -> bool {
         !self.0.contains_key(ALL)
     }

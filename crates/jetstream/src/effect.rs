@@ -89,6 +89,7 @@ pub trait Effects {
 
     /// Accepts the waiting requests of a consumer that this server stops serving, to pass them to its successor.
     /// Returns them if they should end with a status instead.
+    #[doc(hidden)]
     fn hand_over_pulls(&mut self, _consumer: u32, pulls: WaitingPulls) -> Option<WaitingPulls> {
         Some(pulls)
     }

@@ -17,6 +17,7 @@ const ANY_POLICY: &[u8] = &[0x55, 0x1d, 32, 0];
 
 /// The role of the peer in the handshake, which the extended key usage of its whole chain must allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Purpose {
     /// The peer connected to us.
     Client,

@@ -370,12 +370,14 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     /// Time to add to a commit timeout: twice what peers recently took to store entries, and at most 10 s.
     #[must_use]
+    #[doc(hidden)]
     pub fn answer_delay(&self) -> Duration {
         self.voter.voting.lock().answer_delay()
     }
 
     /// Whether this member started with a stored vote, and so has taken part in its group before.
     #[must_use]
+    #[doc(hidden)]
     pub const fn has_restarted(&self) -> bool {
         self.has_restarted
     }
@@ -383,6 +385,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Whether the driver has been the leader, or has applied what was committed when a leader first contacted this
     /// member. Later entries do not count, or a member of a busy group would never catch up.
     #[must_use]
+    #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {
         if self.reporter.leader_term().is_some() {
             self.catch_up_to.store(0, Ordering::Relaxed);

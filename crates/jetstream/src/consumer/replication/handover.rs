@@ -21,6 +21,7 @@ use crate::effect::Effects;
 
 /// The waiting pull requests of one consumer, detached from the server that received them.
 #[derive(Debug, Clone, Default)]
+#[doc(hidden)]
 pub struct WaitingPulls(pub(crate) Vec<WaitingPull>);
 
 impl WaitingPulls {
@@ -117,6 +118,7 @@ impl WaitingPulls {
 impl Consumers {
     /// Copies the waiting requests of a consumer; `None` unless it is served here.
     #[must_use]
+    #[doc(hidden)]
     pub fn waiting_pulls(&self, id: u32) -> Option<WaitingPulls> {
         let consumer = self.get(id).filter(|consumer| !consumer.is_remote)?;
         Some(WaitingPulls(consumer.waiting.iter().cloned().collect()))
@@ -124,6 +126,7 @@ impl Consumers {
 
     /// Whether a request with this reply subject waits at a consumer.
     #[must_use]
+    #[doc(hidden)]
     pub fn has_pull(&self, id: u32, reply: &[u8]) -> bool {
         self.get(id)
             .is_some_and(|consumer| consumer.waiting.iter().any(|pull| pull.reply == reply))
@@ -169,6 +172,7 @@ impl Consumers {
     }
 
     /// Continues the requests of the consumer's previous server, ahead of newer ones of the same priority.
+    #[doc(hidden)]
     pub fn adopt_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now) {
         let Some(consumer) = self.local_mut(id) else {
             return;
@@ -183,6 +187,7 @@ impl Consumers {
     }
 
     /// Pauses a consumer's deliveries until `until_ns`, monotonic, and marks its unlogged changes as urgent.
+    #[doc(hidden)]
     pub fn pause_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
         if let Some(consumer) = self.local_mut(id) {
             consumer.hold_until = consumer.hold_until.max(until_ns);
@@ -192,6 +197,7 @@ impl Consumers {
     }
 
     /// Ends the pause of a consumer that [`Self::pause_deliveries`] began with the same `until_ns`.
+    #[doc(hidden)]
     pub fn resume_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
         if let Some(consumer) = self.local_mut(id).filter(|c| c.hold_until == until_ns) {
             consumer.hold_until = 0;

@@ -13,7 +13,7 @@ use crate::filestore::{Block, Layout};
 use crate::meta::{Assigned, Meta, Registry};
 use crate::source::{Next, RemoteSource};
 use crate::usage::Usage;
-use crate::{BatchLimits, ConsumerView, Effects, Now, StreamGroup, Ticket};
+use crate::{BatchLimits, ConsumerView, Effects, Now, Outcome, StreamGroup, Ticket};
 
 /// Former name of [`GroupAction`](crate::GroupAction).
 #[deprecated(note = "renamed to `GroupAction`")]
@@ -33,6 +33,14 @@ pub use crate::source::SourceEvent as Arrived;
 /// Former name of [`NoStreams`](crate::stream::NoStreams).
 #[deprecated(note = "renamed to `NoStreams`")]
 pub use crate::stream::NoStreams as Alone;
+
+/// Former name of [`StreamGroup`].
+#[deprecated(note = "renamed to `StreamGroup`")]
+pub type Group = StreamGroup;
+
+/// Former name of [`RemoteSource`].
+#[deprecated(note = "renamed to `RemoteSource`")]
+pub type Crossing = RemoteSource;
 
 /// Former name of [`BatchPermits`](crate::batching::BatchPermits).
 #[deprecated(note = "renamed to `BatchPermits`")]
@@ -122,6 +130,19 @@ impl Layout {
 }
 
 impl StreamGroup {
+    /// Former name of [`Self::take_completed`].
+    #[deprecated(note = "renamed to `take_completed`")]
+    pub fn take_ripe(&mut self) -> Vec<(Ticket, Outcome)> {
+        self.take_completed()
+    }
+
+    /// Former name of [`Self::is_caught_up`].
+    #[deprecated(note = "use `is_caught_up`")]
+    #[must_use]
+    pub fn is_close_to_origin(&self) -> bool {
+        self.is_caught_up()
+    }
+
     /// Former name of [`Self::notify_when_durable`].
     #[deprecated(note = "renamed to `notify_when_durable`")]
     pub fn tell_when_written(&mut self, ticket: Ticket) {

@@ -39,8 +39,4 @@ pub use group::{
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
 
 #[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{GroupAct, Grouped, Handed, SeenConsumer};
-
-/// Former name of [`StreamGroup`].
-#[deprecated(note = "renamed to `StreamGroup`")]
-pub type Group = StreamGroup;
+pub use crate::compat::{Group, GroupAct, Grouped, Handed, SeenConsumer};

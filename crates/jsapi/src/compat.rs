@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::versioning::{add_server_keys, remove_server_keys};
+use crate::versioning::{NATS_SERVER_VERSION, add_server_keys, remove_server_keys};
+
+/// Former name of [`NATS_SERVER_VERSION`].
+#[deprecated(note = "use NATS_SERVER_VERSION")]
+pub const PEER_VERSION: &str = NATS_SERVER_VERSION;
 
 /// Former name of [`add_server_keys`].
 #[deprecated(note = "renamed to `add_server_keys`")]

@@ -6,15 +6,12 @@ use crate::consumer::{AckPolicy, ConsumerConfig, PriorityPolicy};
 use crate::stream::{PersistMode, StreamConfig};
 
 #[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{clear_shown, set_shown};
+pub use crate::compat::{PEER_VERSION, clear_shown, set_shown};
 
 /// The level of this implementation.
 pub const API_LEVEL: i64 = 5;
 /// Version of nats-server whose API this is.
 pub const NATS_SERVER_VERSION: &str = "2.15.1";
-/// Former name of [`NATS_SERVER_VERSION`].
-#[deprecated(note = "use NATS_SERVER_VERSION")]
-pub const PEER_VERSION: &str = NATS_SERVER_VERSION;
 
 /// Metadata key: level the asset needs.
 pub const REQUIRED_LEVEL_KEY: &str = "_nats.req.level";

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use crate::{
-    Completion, InlineCommitter, InlineWriter, LogIndex, MemberLog, MessageRef, Store, Stray, UpkeepRequest,
+    Completion, InlineCommitter, InlineWriter, Log, LogIndex, MemberLog, MessageRef, Store, Stray,
+    UpkeepRequest,
 };
 
 /// Former name of [`IgnoreRemoved`](crate::IgnoreRemoved).
@@ -21,6 +22,10 @@ pub use crate::InlineWriter as Rounds;
 /// Former name of [`UpkeepRequest`].
 #[deprecated(note = "renamed to `UpkeepRequest`")]
 pub use crate::UpkeepRequest as Calls;
+
+/// Former name of [`Log`].
+#[deprecated(note = "renamed to `Log`")]
+pub type Group = Log;
 
 /// Former name of [`MessageRef`].
 #[deprecated(note = "renamed to `MessageRef`")]

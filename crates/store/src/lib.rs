@@ -77,8 +77,4 @@ pub use traits::{
 pub use worker::Wake;
 
 #[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Borrower, Calls, Passing, Rounds, Unheard};
-
-/// Former name of [`Log`].
-#[deprecated(note = "renamed to `Log`")]
-pub type Group = Log;
+pub use crate::compat::{Borrower, Calls, Group, Passing, Rounds, Unheard};

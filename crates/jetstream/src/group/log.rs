@@ -276,12 +276,6 @@ impl StreamGroup {
         std::mem::take(&mut self.completed)
     }
 
-    /// Former name of [`Self::take_completed`].
-    #[deprecated(note = "renamed to `take_completed`")]
-    pub fn take_ripe(&mut self) -> Vec<(Ticket, Outcome)> {
-        self.take_completed()
-    }
-
     /// Whether pub acks may be sent before the messages are applied; the publishers' next requests are handled after
     /// the apply anyway. Not with republishing, which must come first, nor near a limit, where a client could miss
     /// messages that these evict.

@@ -56,13 +56,6 @@ impl StreamGroup {
             .any(|u| u.is_mirror && u.is_caught_up())
     }
 
-    /// Former name of [`Self::is_caught_up`].
-    #[deprecated(note = "use `is_caught_up`")]
-    #[must_use]
-    pub fn is_close_to_origin(&self) -> bool {
-        self.is_caught_up()
-    }
-
     /// Stores a page of messages from the origin `key`.
     pub fn take_page(&mut self, key: &str, now: Now, page: &Page) {
         // A page may arrive after a step-down, or after the stream was sealed.

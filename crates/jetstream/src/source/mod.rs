@@ -25,15 +25,11 @@ use natterjack_subject::names::name_hash;
 pub use durable::SourcingStream;
 pub(crate) use durable::consumer_start;
 pub use external::{COPIED, RemoteSource, Request, SourceEvent, removal};
-
-/// Former name of [`RemoteSource`].
-#[deprecated(note = "renamed to `RemoteSource`")]
-pub type Crossing = RemoteSource;
 pub use upstream::{Next, Page, PageRequest, Position, Start};
 pub(crate) use upstream::{Upstream, parse_source_header};
 
 #[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{Arrived, Ask, Copier};
+pub use crate::compat::{Arrived, Ask, Copier, Crossing};
 
 /// Separates filters, and destinations, in index names.
 const LIST_SEPARATOR: &str = "\x0c";

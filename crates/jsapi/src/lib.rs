@@ -17,6 +17,7 @@
 pub mod account;
 pub mod ack;
 pub mod advisory;
+mod api;
 pub mod cluster;
 mod compat;
 pub mod consumer;
@@ -26,12 +27,9 @@ pub mod go_time;
 pub mod headers;
 pub mod json;
 pub mod pub_ack;
-pub mod request;
-pub mod response;
 pub mod stream;
-pub mod subjects;
-pub mod versioning;
 
+pub use api::{request, response, subjects, versioning};
 pub use error::ApiError;
 pub use go_time::{GoTime, Nanos};
 pub use subjects::ApiCall;

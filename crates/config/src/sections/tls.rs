@@ -1,4 +1,4 @@
-//! Reads a `tls` block, and lists the supported cipher suites and curves. The keys are in `table/tls.rs`.
+//! Reads a `tls` block, and lists the supported cipher suites and curves. The keys are in `table/tls/`.
 
 use natterjack_conf::Value;
 

@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use super::tls::ocsp;
 use super::{
-    Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, ocsp, operator,
+    Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
     presentation, server, tls, websocket,
 };
 

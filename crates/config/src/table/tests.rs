@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use natterjack_conf::NoSource;
 
+use super::tls::ocsp;
 use super::*;
 use crate::{Options, Settings, changes, load};
 

@@ -1,9 +1,9 @@
 //! Keys of the log and of the monitoring port.
 
-use super::server::file;
-use super::{Key, Reload, set, value_line};
+use super::file;
 use crate::loader::walk::listen;
 use crate::options::Options;
+use crate::table::{Key, Reload, set, value_line};
 
 pub(super) const KEYS: &[Key<Options>] = &[
     Key {

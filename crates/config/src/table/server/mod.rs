@@ -1,9 +1,11 @@
 //! Keys at the top level of the file.
 
+mod log;
+
 use natterjack_conf::Kind;
 use natterjack_jsapi::Nanos;
 
-use super::{Key, Reload, Section, change_line, log, positive, set, value_line};
+use super::{Key, Reload, Section, change_line, positive, set, value_line};
 use crate::loader::walk::listen;
 use crate::options::Options;
 use crate::reload::go_duration;

@@ -1,11 +1,13 @@
 //! Keys of `tls` blocks, and the related top-level keys.
 
+pub(crate) mod ocsp;
+
 use std::collections::BTreeSet;
 
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 
-use super::{Key, Reload, Section, ocsp};
+use super::{Key, Reload, Section};
 use crate::loader::walk::{Diagnostics, listen};
 use crate::sections::tls;
 pub(crate) use crate::security::tls::Encryption;

@@ -3,10 +3,10 @@
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
 
-use super::{Key, Reload, Section, set};
 use crate::http_url::HttpUrl;
 use crate::loader::walk::{Diagnostics, position};
 use crate::security::ocsp::{Cache, Mode, PeerCheck, Stapling};
+use crate::table::{Key, Reload, Section, set};
 
 /// Shortest time between two writes of the cache, nanoseconds.
 const SAVE_INTERVAL_MIN_NS: u64 = 1_000_000_000;

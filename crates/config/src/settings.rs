@@ -8,7 +8,7 @@ use natterjack_auth::jwt::Trust;
 use natterjack_conf::Source;
 
 use crate::check::{StartError, address_error, check_in_mode};
-use crate::loader::file;
+use crate::loader::{file, known};
 use crate::mqtt::Mqtt;
 use crate::options::Options;
 use crate::presentation::Presentation;
@@ -19,50 +19,6 @@ use crate::topology::cluster::{Cluster, Compression};
 use crate::topology::gateways::Gateways;
 use crate::topology::leafnodes::LeafNodes;
 use crate::websocket::WebSocket;
-
-/// Keys that `Options` alone does not support, but `Settings` does.
-const SUPPORTED_KEYS: [&str; 40] = [
-    "authorization.auth_callout",
-    "authorization.auth_hook",
-    "authorization.proxy_required",
-    "authorization.users.proxy_required",
-    "proxies",
-    "cluster",
-    "gateway",
-    "websocket",
-    "ws",
-    "mqtt",
-    "leafnodes",
-    "leaf",
-    "accounts.exports",
-    "accounts.imports",
-    "tls",
-    "allow_non_tls",
-    "ocsp",
-    "ocsp_cache",
-    "https",
-    "https_port",
-    "default_sentinel",
-    "trusted",
-    "trusted_keys",
-    "operator",
-    "operators",
-    "root",
-    "roots",
-    "root_operator",
-    "root_operators",
-    "resolver",
-    "account_resolver",
-    "accounts_resolver",
-    "resolver_preload",
-    "resolver_pinned_accounts",
-    "resolver_tls",
-    "log_format",
-    "http_console",
-    "http_console_messages",
-    "syslog",
-    "remote_syslog",
-];
 
 /// The complete configuration of a server: [`Options`] and all other sections.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -127,8 +83,9 @@ impl Settings {
     ) -> Result<Vec<String>, Vec<String>> {
         let (loaded, sections) = file::read(text, file, source, std::mem::take(&mut self.options))?;
         self.options = loaded.options;
-        let is_supported = |key: &str| SUPPORTED_KEYS.contains(&key);
-        self.options.unsupported.retain(|known| !is_supported(&known.key));
+        self.options
+            .unsupported
+            .retain(|entry| !known::is_supported_by_settings(&entry.key));
         if sections.cluster.is_some() {
             self.cluster = sections.cluster;
         }

@@ -1,18 +1,12 @@
-//! Top-level keys that are parsed elsewhere or ignored. They are listed so that a misspelt key is still an error.
+//! Keys that `Options` does not hold: those of `Settings`, and ignored ones. Any other key is an error.
 
 use natterjack_conf::Value;
 
 use crate::loader::walk::Diagnostics;
-use crate::table::{cluster, is_enabled, presentation};
+use crate::table::{access, cluster, is_enabled, operator, presentation, tls};
 
-/// Keys that belong to [`crate::Settings`] rather than to [`crate::Options`].
-const SETTINGS_KEYS: &[&str] = &[
-    "tls",
-    "https",
-    "https_port",
-    "allow_non_tls",
-    "ocsp",
-    "ocsp_cache",
+/// Top-level blocks that [`crate::Settings`] holds. The tables declare only the keys inside them.
+const SETTINGS_BLOCKS: [&str; 8] = [
     "cluster",
     "gateway",
     "leafnodes",
@@ -21,27 +15,27 @@ const SETTINGS_KEYS: &[&str] = &[
     "websocket",
     "ws",
     "mqtt",
-    "default_sentinel",
-    "trusted",
-    "trusted_keys",
-    "operator",
-    "operators",
-    "root",
-    "roots",
-    "root_operator",
-    "root_operators",
-    "resolver",
-    "account_resolver",
-    "accounts_resolver",
-    "resolver_preload",
-    "resolver_pinned_accounts",
-    "resolver_tls",
-    "log_format",
-    "http_console",
-    "http_console_messages",
-    "syslog",
-    "remote_syslog",
 ];
+
+/// Whether a top-level `key`, in lower case, belongs to [`crate::Settings`] rather than to [`crate::Options`].
+fn is_settings_key(key: &str) -> bool {
+    SETTINGS_BLOCKS.contains(&key)
+        || tls::TOP.supports(key)
+        || operator::TOP.supports(key)
+        || presentation::TOP.supports(key)
+        || presentation::SYSLOG.supports(key)
+}
+
+/// Whether [`crate::Settings`] supports an entry of `Options::unsupported`, such as `accounts.exports`.
+pub(crate) fn is_supported_by_settings(path: &str) -> bool {
+    match path.rsplit_once('.') {
+        None => is_settings_key(path),
+        Some(("authorization", key)) => access::AUTHORIZATION.supports(key),
+        Some(("authorization.users", key)) => access::USER.supports(key),
+        Some(("accounts", key)) => access::ACCOUNT.supports(key),
+        Some(_) => false,
+    }
+}
 
 /// The warning that a profiling option, such as `prof_port`, is ignored.
 pub(crate) fn profiler_warning(name: &str) -> String {
@@ -57,7 +51,7 @@ pub(crate) fn handle_key(key: &str, value: &Value, findings: &mut Diagnostics) -
         }
         return true;
     }
-    if !SETTINGS_KEYS.contains(&key) {
+    if !is_settings_key(key) {
         return presentation::REPORTS.has(key);
     }
     // Checked here, not where the block is read, to report errors in the order of the top-level keys.

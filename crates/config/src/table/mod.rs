@@ -99,6 +99,13 @@ impl<T> Section<T> {
         self.keys.iter().any(|key| key.names.contains(&name.as_str()))
     }
 
+    /// Whether `name`, in lower case, is one of the keys and its feature is supported.
+    pub(crate) fn supports(&self, name: &str) -> bool {
+        self.keys
+            .iter()
+            .any(|key| key.names.contains(&name) && !matches!(key.reload, Reload::Unsupported))
+    }
+
     /// Reads `value` if `name` is one of the keys, ignoring case. Returns whether it is.
     pub(crate) fn read(&self, name: &str, value: &Value, into: &mut T, f: &mut Diagnostics) -> bool {
         let name = name.to_lowercase();

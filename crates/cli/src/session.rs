@@ -229,6 +229,5 @@ pub(crate) async fn sleep(time: Duration) {
     if time.is_zero() {
         return;
     }
-    // The future never completes, so only the timeout ends the wait.
-    drop(tokio::time::timeout(time, std::future::pending::<()>()).await);
+    tokio::time::sleep(time).await;
 }

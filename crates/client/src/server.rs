@@ -263,7 +263,7 @@ impl Server {
                 let log = self.log();
                 return Err(StartError::Timeout { log });
             }
-            std::thread::park_timeout(Duration::from_millis(5));
+            std::thread::sleep(Duration::from_millis(5));
         }
     }
 

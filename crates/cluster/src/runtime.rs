@@ -1,6 +1,5 @@
 //! Time and randomness, from tokio in the server and from a seed in the simulation.
 
-use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn sleep<Rt: AsyncRuntime>(time: Duration) {
-    let _elapsed = Rt::timeout(time, pending::<()>()).await;
+    Rt::sleep(time).await;
 }
 
 /// Returns the output of `task`, or `None` if `cancel` completes first.

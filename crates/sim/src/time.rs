@@ -16,7 +16,7 @@ pub(crate) const fn us(n: u64) -> Duration {
 
 /// Sleeps in virtual time.
 pub(crate) async fn sleep(time: Duration) {
-    let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
+    SimRuntime::sleep(time).await;
 }
 
 /// Time since the run began.

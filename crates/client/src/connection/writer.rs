@@ -124,7 +124,7 @@ impl Shared {
         let mut writing = pin!(tokio::task::unconstrained(self.write_all()));
         let mut cx = Context::from_waker(Waker::noop());
         while writing.as_mut().poll(&mut cx).is_pending() && is_multi_threaded && Instant::now() < end {
-            std::thread::park_timeout(Duration::from_millis(1));
+            std::thread::sleep(Duration::from_millis(1));
         }
         // The socket stores only one waker, which may have been the connection task's, so wake that task.
         self.write_ready.notify_one();

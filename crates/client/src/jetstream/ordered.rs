@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::{Stream, stream};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::JetStream;
 use super::delivery::Delivery;
@@ -126,7 +126,7 @@ impl Ordered {
     pub async fn next(&mut self) -> Option<Result<Delivery, OrderedError>> {
         loop {
             if let Some(until) = self.retry_at {
-                drop(timeout_at(until, std::future::pending::<()>()).await);
+                sleep_until(until).await;
                 self.retry_at = None;
             }
             if self.current.is_none()

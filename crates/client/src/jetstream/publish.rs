@@ -8,7 +8,7 @@ use std::time::Duration;
 use natterjack_jsapi::headers as names;
 use natterjack_jsapi::json;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::api::api_error;
 use super::error::PublishError;
@@ -172,7 +172,7 @@ impl JetStream {
             match pending.wait().await {
                 Err(PublishError::NoStream) if left > 0 => {
                     left -= 1;
-                    drop(timeout(self.retries.1, std::future::pending::<()>()).await);
+                    sleep(self.retries.1).await;
                 }
                 other => return other,
             }

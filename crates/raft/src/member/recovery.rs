@@ -19,7 +19,6 @@
 //! a crash during recovery leaves the member recovering.
 
 use std::collections::BTreeSet;
-use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +133,7 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
             if self.is_complete(is_managed).await {
                 self.finish();
             } else {
-                let _elapsed = Rt::timeout(POLL_INTERVAL, pending::<()>()).await;
+                Rt::sleep(POLL_INTERVAL).await;
             }
         }
     }

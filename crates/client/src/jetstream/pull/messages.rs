@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::demand::Demand;
 use super::signal::{Signal, TOO_LARGE};
@@ -167,7 +167,7 @@ impl Messages {
                 }
                 None
             }
-            _ = timeout_at(deadline, std::future::pending::<()>()) => {
+            () = sleep_until(deadline) => {
                 self.demand.reset();
                 match self.retry_at.take() {
                     Some(_) => None,

@@ -16,7 +16,7 @@
 //! confirmed entry. It has no durable state.
 
 use std::collections::VecDeque;
-use std::future::{Pending, pending, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -52,7 +52,6 @@ const LAZY_BYTES_MAX: usize = 96 * 1024;
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 
 type AppendResponse<Rt> = io::Result<AppendEntriesResponse<MemberTypes<Rt>>>;
-type Delay<Rt> = <Rt as AsyncRuntime>::Timeout<(), Pending<()>>;
 pub(crate) type AppendResult<Rt> = io::Result<StreamAppendResult<MemberTypes<Rt>>>;
 
 /// A request that awaits its response.
@@ -67,7 +66,7 @@ struct InFlight<Rt: AsyncRuntime> {
 /// The next request to send, and its delay.
 struct Queued<Rt: AsyncRuntime> {
     request: AppendEntriesRequest<MemberTypes<Rt>>,
-    delay: Option<Pin<Box<Delay<Rt>>>>,
+    delay: Option<Pin<Box<Rt::Sleep>>>,
     /// Whether lazy replication delays, or has delayed, its entries.
     is_lazy: bool,
     /// The encoded request, once the delay is over.
@@ -191,7 +190,7 @@ where
                 };
                 self.queued = Some(Queued {
                     request,
-                    delay: delay.map(|delay| Box::pin(Rt::timeout(delay, pending()))),
+                    delay: delay.map(|delay| Box::pin(Rt::sleep(delay))),
                     is_lazy,
                     body: None,
                 });

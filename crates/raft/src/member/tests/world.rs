@@ -26,7 +26,7 @@ pub(super) const fn ms(n: u64) -> Duration {
 
 /// Sleeps in virtual time.
 pub(super) async fn sleep(time: Duration) {
-    let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
+    SimRuntime::sleep(time).await;
 }
 
 pub(super) fn now() -> Duration {

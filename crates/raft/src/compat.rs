@@ -5,20 +5,19 @@ mod log_store;
 pub(crate) mod machine;
 mod network;
 mod saved;
+#[cfg(feature = "jetstream")]
+pub(crate) mod stream;
 pub(crate) mod types;
 
 use std::io;
 
-use natterjack_jetstream::{Now, StreamGroup};
-use natterjack_store::{MemberLog, MsgStore, Seq};
+use natterjack_store::MemberLog;
 use openraft::AsyncRuntime;
 
-use crate::Checkpoints;
 use crate::member::{
     AppliedState, ChangeError, Elections, JournalLog, Liveness, Member, Members, NeedsSnapshot, ServerId,
     Status,
 };
-use crate::snapshot::{self, CHUNK_BYTES, Chunk, Head};
 
 /// Former name of [`Channel`](crate::member::Channel).
 #[deprecated(note = "renamed to `Channel`")]
@@ -32,9 +31,6 @@ pub use crate::member::Payload as What;
 /// Former name of [`ProposalId`](crate::member::ProposalId).
 #[deprecated(note = "renamed to `ProposalId`")]
 pub use crate::member::ProposalId as Flight;
-/// Former name of [`snapshot`].
-#[deprecated(note = "renamed to `snapshot`")]
-pub use crate::snapshot as copy;
 
 /// Former name of [`AppliedState`].
 #[deprecated(note = "renamed to `AppliedState`")]
@@ -47,39 +43,6 @@ pub type Heard = Liveness;
 /// Former name of [`NeedsSnapshot`].
 #[deprecated(note = "renamed to `NeedsSnapshot`")]
 pub type Lack = NeedsSnapshot;
-
-/// Former name of [`Chunk`].
-#[deprecated(note = "renamed to `Chunk`")]
-pub type Piece = Chunk;
-
-/// Former name of [`CHUNK_BYTES`].
-#[deprecated(note = "renamed to `CHUNK_BYTES`")]
-pub const PIECE_BYTES: usize = CHUNK_BYTES;
-
-/// Former name of [`snapshot::last_intact_seq`].
-#[deprecated(note = "renamed to `last_intact_seq`")]
-#[must_use]
-pub fn whole(store: &dyn MsgStore) -> Seq {
-    snapshot::last_intact_seq(store)
-}
-
-/// Former name of [`snapshot::install_state`].
-///
-/// # Errors
-/// As [`snapshot::install_state`].
-#[deprecated(note = "renamed to `install_state`")]
-pub fn take_over(group: &mut StreamGroup, head: &Head, now: Now) -> Result<AppliedState, String> {
-    snapshot::install_state(group, head, now)
-}
-
-impl Checkpoints {
-    /// Former name of [`Self::has_durable_checkpoint`].
-    #[deprecated(note = "renamed to `has_durable_checkpoint`")]
-    #[must_use]
-    pub const fn is_marked(&self) -> bool {
-        self.has_durable_checkpoint()
-    }
-}
 
 impl AppliedState {
     /// Former name of [`Self::sole_voter`].

@@ -2,23 +2,31 @@
 //!
 //! A *driver* is the owner of a log, for example a stream's task. It proposes entries, and this crate reports when they
 //! are committed. [`Solo`] is the log of a single server, which commits an entry once the store's journal has it.
-//! [`RaftGroup`] and [`member`] run openraft over the same journal. The crate opens no sockets.
+//! A [`Member`] of a raft group runs openraft over the same journal. The crate opens no sockets.
+//!
+//! The default feature `jetstream` adds `Replica`, `Checkpoints` and `snapshot`, which replicate a JetStream stream.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "jetstream")]
 mod checkpoints;
 mod compat;
 pub mod member;
+#[cfg(feature = "jetstream")]
 mod replica;
+#[cfg(feature = "jetstream")]
 pub mod snapshot;
 mod solo;
 
+#[cfg(feature = "jetstream")]
 pub use checkpoints::Checkpoints;
 pub use compat::group::{RaftGroup, StartError, WriteError};
 pub use compat::machine::Machine;
 pub use compat::types::{Command, NodeId, Types};
 pub use member::Member;
+#[cfg(feature = "jetstream")]
 pub use replica::Replica;
 pub use solo::{ProposeError, Solo};
 
+#[cfg(feature = "jetstream")]
 #[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::copy;
+pub use crate::compat::stream::copy;

@@ -28,7 +28,7 @@ use prost::Message;
 use crate::member::AppliedState;
 
 #[allow(deprecated, reason = "keeps the released names")]
-pub use crate::compat::{PIECE_BYTES, Piece, take_over, whole};
+pub use crate::compat::stream::{PIECE_BYTES, Piece, take_over, whole};
 
 /// Target size of a chunk, in bytes. A chunk ends with the message that reaches this size.
 pub const CHUNK_BYTES: usize = 1 << 20;

@@ -1,4 +1,5 @@
-//! Deprecated names from earlier releases.
+//! Deprecated items of earlier releases: former names, and `RaftGroup`, which [`Member`] has replaced.
+#![allow(deprecated, reason = "implements the deprecated items")]
 
 pub(crate) mod group;
 mod log_store;

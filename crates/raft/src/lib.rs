@@ -19,9 +19,6 @@ mod solo;
 
 #[cfg(feature = "jetstream")]
 pub use checkpoints::Checkpoints;
-pub use compat::group::{RaftGroup, StartError, WriteError};
-pub use compat::machine::Machine;
-pub use compat::types::{Command, NodeId, Types};
 pub use member::Member;
 #[cfg(feature = "jetstream")]
 pub use replica::Replica;
@@ -30,3 +27,9 @@ pub use solo::{ProposeError, Solo};
 #[cfg(feature = "jetstream")]
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::stream::copy;
+#[allow(deprecated, reason = "keeps the released names")]
+pub use crate::compat::{
+    group::{RaftGroup, StartError, WriteError},
+    machine::Machine,
+    types::{Command, NodeId, Types},
+};

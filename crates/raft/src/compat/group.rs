@@ -24,6 +24,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a group failed to start.
 #[derive(Debug, thiserror::Error)]
+#[deprecated(note = "part of `RaftGroup`; use `Member`")]
 pub enum StartError {
     /// The log cannot be read.
     #[error("the group's log cannot be read: {0}")]
@@ -36,9 +37,11 @@ pub enum StartError {
 /// Why a command was not committed.
 #[derive(Debug, thiserror::Error)]
 #[error("raft: {0}")]
+#[deprecated(note = "part of `RaftGroup`; use `Member`")]
 pub struct WriteError(String);
 
 /// One member of a raft group.
+#[deprecated(note = "use `Member`")]
 pub struct RaftGroup<M: Machine> {
     raft: Raft<Types, MachineAdapter<M>>,
     machine: MachineAdapter<M>,

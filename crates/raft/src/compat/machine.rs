@@ -13,6 +13,7 @@ use crate::compat::log_store::LogStore;
 use crate::compat::types::{Command, LogId, Membership, Snapshot, SnapshotMeta, Types};
 
 /// A state machine: applying the same commands in the same order gives the same state everywhere.
+#[deprecated(note = "part of `RaftGroup`; use `Member`")]
 pub trait Machine: Send + Debug + 'static {
     /// Applies a committed command and returns the response for its proposer. Cannot fail.
     fn apply(&mut self, command: &[u8]) -> Vec<u8>;

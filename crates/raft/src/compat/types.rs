@@ -7,10 +7,12 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Id of a server in a group.
+#[deprecated(note = "use `member::ServerId`")]
 pub type NodeId = u64;
 
 /// An entry's content, opaque to raft.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[deprecated(note = "part of `RaftGroup`; use `Member`")]
 pub struct Command(pub Vec<u8>);
 
 impl fmt::Display for Command {
@@ -37,6 +39,7 @@ impl<'de> Deserialize<'de> for Command {
 
 openraft::declare_raft_types!(
     /// The type configuration of [`RaftGroup`](crate::RaftGroup).
+    #[deprecated(note = "part of `RaftGroup`; use `Member`")]
     pub Types:
         D = Command,
         R = Command,

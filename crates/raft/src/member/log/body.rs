@@ -9,11 +9,10 @@ use openraft::entry::RaftPayload;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 
-use crate::compat::types::NodeId;
 use crate::member::replication::wire;
 
 /// Id of a server in a group.
-pub type ServerId = NodeId;
+pub type ServerId = u64;
 
 /// Digits of [`server_key`].
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";

@@ -137,4 +137,25 @@ mod tests {
         round_trip::<Voters>(r#"{"Voters":{"group":1}}"#);
         round_trip::<Import>(r#"{"Bring":{"account":"A","created":-1,"config":"{}"}}"#);
     }
+
+    #[test]
+    fn later_requests_keep_their_wire_format() {
+        round_trip::<Evacuated>(r#""Evacuated""#);
+        round_trip::<TakesReplicas>(r#""TakesReplicas""#);
+        round_trip::<Inspect>(r#"{"Inspect":{"group":1,"placed":2}}"#);
+        round_trip::<AcceptEpoch>(r#"{"AcceptEpoch":{"group":1,"epoch":2,"last":[3,4]}}"#);
+        round_trip::<Abandon>(r#"{"Abandon":{"group":1,"servers":[2,3]}}"#);
+        round_trip::<Recreate>(r#"{"Recreate":{"group":1,"placed":2}}"#);
+        round_trip::<ImportLastSeq>(r#"{"OwnLastSeq":{"account":"A","name":"S"}}"#);
+    }
+
+    #[test]
+    fn the_reply_to_inspect_keeps_its_wire_format() {
+        let report =
+            r#"{"Replica":{"last":[1,2],"epoch":3,"leads":true,"is_recovering":false,"voters":[[4,5]]}}"#;
+        for json in [r#""Nothing""#, r#""Incomplete""#, report] {
+            let copy: LocalCopy = serde_json::from_str(json).unwrap();
+            assert_eq!(serde_json::to_string(&copy).unwrap(), json);
+        }
+    }
 }

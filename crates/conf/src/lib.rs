@@ -42,3 +42,8 @@ pub fn fuzz_one(input: &[u8]) {
 
 #[cfg(test)]
 mod tests;
+
+/// Runs the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeExamples;

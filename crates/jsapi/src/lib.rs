@@ -39,3 +39,8 @@ pub const ERROR_TABLE: &str = include_str!("../errors.json");
 
 #[cfg(test)]
 mod tests;
+
+/// Runs the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeExamples;

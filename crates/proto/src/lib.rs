@@ -48,3 +48,8 @@ pub use errors::ServerError;
 pub use headers::Headers;
 pub use info::Info;
 pub use parse::{ClientOp, ClientParser, Delivered, ParseError, Publish, ServerOp, ServerParser, Step};
+
+/// Runs the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeExamples;

@@ -33,3 +33,8 @@ pub use crate::compat::{
     machine::Machine,
     types::{Command, NodeId, Types},
 };
+
+/// Runs the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeExamples;

@@ -78,3 +78,8 @@ pub use worker::Wake;
 
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::{Borrower, Calls, Group, Passing, Rounds, Unheard};
+
+/// Runs the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeExamples;

@@ -40,3 +40,8 @@ pub use index::SubjectIndex;
 pub use matches::{collides, is_subset, matches};
 pub use subject::{Filter, Subject, SubjectError};
 pub use token::{is_literal, is_valid_literal, is_valid_publish, is_valid_subject, token_count, tokens};
+
+/// Runs the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct ReadmeExamples;

@@ -7,10 +7,8 @@ pub(crate) mod gateways;
 pub(crate) mod jetstream;
 pub(crate) mod leafnodes;
 pub(crate) mod links;
-mod log;
 pub(crate) mod logins;
 pub(crate) mod mqtt;
-pub(crate) mod ocsp;
 pub(crate) mod operator;
 pub(crate) mod presentation;
 pub(crate) mod reference;
@@ -99,6 +97,13 @@ impl<T> Section<T> {
     pub(crate) fn has(&self, name: &str) -> bool {
         let name = name.to_lowercase();
         self.keys.iter().any(|key| key.names.contains(&name.as_str()))
+    }
+
+    /// Whether `name`, in lower case, is one of the keys and its feature is supported.
+    pub(crate) fn supports(&self, name: &str) -> bool {
+        self.keys
+            .iter()
+            .any(|key| key.names.contains(&name) && !matches!(key.reload, Reload::Unsupported))
     }
 
     /// Reads `value` if `name` is one of the keys, ignoring case. Returns whether it is.

@@ -1,8 +1,8 @@
 //! The state of core NATS that all tasks share: accounts, connections, links, configuration and counters.
 
 mod connections;
-mod release;
 mod info;
+mod release;
 mod urls;
 
 use std::net::SocketAddr;

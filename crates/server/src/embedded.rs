@@ -196,8 +196,8 @@ async fn serve(
         requires_tls: broker.config.load().tls.encryption.is_required(),
         monitoring: server.monitoring.get().copied(),
         shutdown: Arc::clone(&broker.shutdown_requested),
-#[cfg(test)]
-broker: Arc::downgrade(broker),
+        #[cfg(test)]
+        broker: Arc::downgrade(broker),
     });
     broker.shutdown_requested.notified().await;
     accepting.abort();

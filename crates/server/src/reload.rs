@@ -12,7 +12,6 @@ use natterjack_broker::active_config::{ActiveConfig, auth_timeout_ns};
 use natterjack_broker::broker::Broker;
 use natterjack_broker::link::{leaf, route};
 use natterjack_broker::{ocsp, operator};
-use natterjack_config::leafnodes::Hubs;
 use natterjack_config::options::Logging;
 use natterjack_config::presentation::Presentation;
 use natterjack_config::{Gateways, Options, Settings, changes};
@@ -64,25 +63,28 @@ pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), ReloadError> {
     }
 }
 
-async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
-    let broker = &server.broker;
+fn read_settings(server: &Server) -> Result<Settings, ReloadError> {
     if !server.config_source.has_file() {
         return Err(ReloadError::NoFile);
     }
-    let mut updated = server.config_source.settings()?;
-    operator::retain_fetched_accounts(broker, &mut updated);
+    let mut settings = server.config_source.settings()?;
+    operator::retain_fetched_accounts(&server.broker, &mut settings);
+    Ok(settings)
+}
+
+async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
+    let broker = &server.broker;
+    let mut updated = read_settings(server)?;
     let tls = LoadedTls::new(&updated).map_err(resource)?;
-    let staplers = ocsp::staple::enable(&updated.options, &tls)
-        .await
-        .map_err(resource)?;
+    let staplers = ocsp::staple::enable(&updated.options, &tls).await;
+    let staplers = staplers.map_err(resource)?;
     let cluster = updated.cluster.clone();
     check_links(broker, &mut updated)?;
     let gateway_block = updated.gateways.take();
     let leafnodes = updated.leafnodes.take().unwrap_or_default();
     let leafs = broker.leafnodes.get();
-    let hubs = leafs
-        .map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))
-        .map_err(unsupported)?;
+    let hubs = leafs.map(|leafs| leafs.changes(&leafnodes)).transpose();
+    let hubs = hubs.map_err(unsupported)?.unwrap_or_default();
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
     let resolver = updated.operators.resolver;
@@ -128,9 +130,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     remarks.iter().for_each(|line| tracing::warn!("{line}"));
     server.config_time.store(Arc::new(clock::wall()));
     write_files(server, &previous);
-    for line in lines {
-        tracing::info!("{line}");
-    }
+    lines.iter().for_each(|line| tracing::info!("{line}"));
     if jetstream_toggled {
         server.jetstream_host.restart().await;
     }

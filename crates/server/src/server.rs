@@ -54,7 +54,10 @@ impl Server {
 
     /// Frees a server whose tasks have all ended, in a process that goes on. Its parts refer to each other, so
     /// dropping it is not enough.
-    pub(crate) fn release(&self) {}
+    pub(crate) fn release(&self) {
+        self.jetstream_host.release();
+        self.broker.release();
+    }
 
     /// JetStream, if it is enabled.
     pub(crate) fn jetstream(&self) -> Option<Arc<JetStream>> {

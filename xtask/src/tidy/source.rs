@@ -6,6 +6,8 @@ use super::{Finding, parameters};
 const LINES_MAX: usize = 600;
 /// Files that may use `unsafe`: the memory map of a segment, and the allocator's set-up.
 const UNSAFE: &[&str] = &["crates/store/src/segment/map.rs", "crates/server/src/main.rs"];
+/// Tests on a simulated clock, where a sleep takes no time and cannot race.
+const SIMULATED_TIME: &str = "crates/raft/src/member/tests/";
 
 // Put together here so that this file does not break its own rules.
 const PLACES: &[&str] = &[
@@ -109,7 +111,7 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
         add("print", format!("`{word}`: write to a stream one was given"));
     }
     let has_reason = at.before.starts_with("//") || at.line.contains("// ");
-    if at.is_test && !has_reason && has_start(&code, "sleep(") {
+    if at.is_test && !has_reason && !path.starts_with(SIMULATED_TIME) && has_start(&code, "sleep(") {
         add(
             "wait",
             "a test that sleeps: wait for a condition, or give the reason in a comment".to_owned(),

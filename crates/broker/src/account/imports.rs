@@ -110,9 +110,9 @@ fn remove_shadows(shadows: Shadows) {
 
 impl Imports {
     pub(super) fn release(&self) {
- let state = std::mem::take(&mut *self.state.lock());
- drop(state);
-}
+        let state = std::mem::take(&mut *self.state.lock());
+        drop(state);
+    }
 
     /// Creates the shadows of the new subscription `sub`.
     pub(super) fn on_subscribe(&self, importer: &Account, sub: &Arc<Sub>) {

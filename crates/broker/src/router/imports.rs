@@ -63,6 +63,21 @@ pub struct ImportPath<'a> {
     shared: Option<&'a Bytes>,
 }
 
+impl<'a> ImportPath<'a> {
+    /// The path of `message` after it has passed through `service`.
+    fn through(service: &'a Arc<Service>, requester: &'a ClientInfo, message: &Routed<'a>) -> Self {
+        let previous = message.import_path;
+        Self {
+            service: Some(service),
+            requester: Some(requester),
+            previous,
+            headers_len: previous.map_or(message.headers_len, |import_path| import_path.headers_len),
+            body: previous.map_or(message.body, |import_path| import_path.body),
+            shared: previous.map_or(message.shared, |import_path| import_path.shared),
+        }
+    }
+}
+
 impl ImportPath<'_> {
     /// Whether importing `service` would create a cycle, or exceed the depth limit.
     fn would_cycle(&self, service: &Service) -> bool {
@@ -186,11 +201,8 @@ impl Dispatcher {
             return false;
         }
         // Only the requester's server applies service imports.
-        if message.is_from_route_or_gateway()
-            || message
-                .import_path
-                .is_some_and(|import_path| import_path.would_cycle(service))
-        {
+        let would_cycle = |path: &ImportPath<'_>| path.would_cycle(service);
+        if message.is_from_route_or_gateway() || message.import_path.is_some_and(would_cycle) {
             return false;
         }
         let import = &service.import;
@@ -204,8 +216,7 @@ impl Dispatcher {
         else {
             return true;
         };
-        let previous = message.import_path;
-        let original = previous.and_then(|import_path| import_path.requester);
+        let original = message.import_path.and_then(|path| path.requester);
         let requester = match original {
             None => requester_info(&self.broker, &self.account, message, service),
             Some(original) => ClientInfo {
@@ -220,14 +231,7 @@ impl Dispatcher {
         let info = request_info(&self.broker, &requester, message.from.map(Arc::as_ref));
         let (headers_len, body) = with_request_info(message, &info, crossing.dest());
         let reply = self.create_service_reply(service, message, &requester);
-        let mut import_path = ImportPath {
-            service: Some(service),
-            requester: Some(&requester),
-            previous,
-            headers_len: previous.map_or(message.headers_len, |import_path| import_path.headers_len),
-            body: previous.map_or(message.body, |import_path| import_path.body),
-            shared: previous.map_or(message.shared, |import_path| import_path.shared),
-        };
+        let mut import_path = ImportPath::through(service, &requester, message);
         let stored = crossing.stored(import_path.headers_len, import_path.body);
         if let Some(stored) = &stored {
             (import_path.headers_len, import_path.body, import_path.shared) =

@@ -162,7 +162,7 @@ pub(crate) async fn request(
     let reply = format!("_INBOX.{}", rand::random::<u64>());
     let sub = Sub::service(reply.as_bytes(), Arc::clone(&collector) as Arc<dyn Service>);
     account.account.subscribe(&sub);
-    let mut outbox = Outbox::new(&host, &account.account);
+    let mut outbox = Outbox::new(host, &account.account);
     outbox.send(
         subject.as_bytes(),
         Some(reply.as_bytes()),

@@ -210,6 +210,18 @@ impl Consumer {
         ack.encode_behind(&self.ack_prefix, out);
     }
 
+    /// The pending count for the reply subject of the next delivery.
+    fn take_pending_count(&mut self, is_first_delivery: bool) -> u64 {
+        if is_first_delivery {
+            let remaining = self.num_pending.saturating_sub(1);
+            self.held_pending
+                .take()
+                .map_or(remaining, |then| then.min(remaining))
+        } else {
+            self.num_pending
+        }
+    }
+
     /// Sends a message to the next pull request or to the deliver subject. Returns `false` if it was not sent.
     fn send_message(
         &mut self,
@@ -220,14 +232,7 @@ impl Consumer {
     ) -> bool {
         let message = &next.message;
         let is_first_delivery = next.count == 1;
-        let pending = if is_first_delivery {
-            let remaining = self.num_pending.saturating_sub(1);
-            self.held_pending
-                .take()
-                .map_or(remaining, |then| then.min(remaining))
-        } else {
-            self.num_pending
-        };
+        let pending = self.take_pending_count(is_first_delivery);
         self.write_reply(next, pending, &mut scratch.reply);
         let headers_only = self.config.headers_only;
         scratch.extra.clear();

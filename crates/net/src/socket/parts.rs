@@ -25,7 +25,7 @@ pub struct Parts<'a> {
 impl Parts<'_> {
     /// Bytes on the wire.
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.head.len() + self.sid.len() + self.tail.len() + self.body.len() + self.end.len()
     }
 }

@@ -147,24 +147,15 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         transport: T,
         inbox: Inbox,
     ) -> io::Result<Self> {
-        let Start {
-            me,
-            mark: applied_state,
-            servers,
-        } = start;
+        let Start { me, mark, servers } = start;
         // After a failed sync the member would treat unsynced entries as durable, and its peers would rely on them.
         if let Some(why) = storage.failure() {
             return Err(io::Error::other(why));
         }
-        align(storage.as_ref(), applied_state.at)?;
+        align(storage.as_ref(), mark.at)?;
         let fence = epoch::EpochFence::open(me, storage.as_ref());
-        let reporter = Arc::new(Reporter::new(
-            me,
-            storage.extent().vote,
-            applied_state.clone(),
-            inbox,
-        ));
-        let machine = Machine::new(Arc::clone(&reporter), applied_state);
+        let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));
+        let machine = Machine::new(Arc::clone(&reporter), mark);
         let has_restarted = reporter.vote().is_some();
         let voting = SharedVoting::new::<Rt>(me, reporter.vote());
         let purged = Arc::default();
@@ -177,11 +168,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
         let (min_matched, lazy_replication) = (Arc::default(), Arc::default());
-        let caller = transport.clone();
-        let call: recovery::Caller = Box::new(move |to, request| {
-            let caller = caller.clone();
-            Box::pin(async move { caller.call(to, request, Channel::Quick).await })
-        });
+        let call = recovery::caller(transport.clone());
         let owner = transport.clone();
         let is_managed = move || owner.is_recovery_managed();
         let network = Network {
@@ -205,16 +192,16 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             call,
             is_managed,
         );
-        let handles = Arc::clone(&recovery);
+        let voter = Arc::new(Voter {
+            recovery: Arc::clone(&recovery),
+            voting,
+        });
         Ok(Self {
             me,
             recovery,
             has_restarted,
             fence,
-            voter: Arc::new(Voter {
-                recovery: handles,
-                voting,
-            }),
+            voter,
             proposer: Proposer::new(raft.clone(), Arc::clone(&reporter)),
             raft,
             machine,

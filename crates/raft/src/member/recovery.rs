@@ -37,6 +37,7 @@ use super::machine::Machine;
 use super::replication::wire::{Call, LogEnd, Reply, Request, Response};
 use super::reporter::Reporter;
 use super::types::MemberTypes;
+use super::{Channel, Transport};
 
 /// Interval between checks whether recovery has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -232,4 +233,12 @@ impl<Rt: AsyncRuntime> Recovery<Rt> {
             _ => None,
         }
     }
+}
+
+/// Sends recovery's requests on the control channel of `transport`.
+pub(super) fn caller(transport: impl Transport) -> Caller {
+    Box::new(move |to, request| {
+        let transport = transport.clone();
+        Box::pin(async move { transport.call(to, request, Channel::Quick).await })
+    })
 }

@@ -20,19 +20,30 @@ async fn a_restart_finds_the_messages_and_a_shutdown_frees_the_server() {
         let server = EmbeddedServer::builder().jetstream(store.path()).start().unwrap();
         let js = jetstream(&server).await;
         if seq == 1 {
-            let config = StreamConfig { name: "S".into(), subjects: vec!["s".into()], ..Default::default() };
+            let config = StreamConfig {
+                name: "S".into(),
+                subjects: vec!["s".into()],
+                ..Default::default()
+            };
             js.create_stream(&config).await.unwrap();
         }
         assert_eq!(js.publish("s", "text").await.unwrap().seq, seq);
         let broker = server.handle.broker.clone();
         server.shutdown();
-        assert_eq!(broker.strong_count(), 0, "a reference cycle keeps the server alive");
+        assert_eq!(
+            broker.strong_count(),
+            0,
+            "a reference cycle keeps the server alive"
+        );
     }
 }
 
 #[test]
 fn dropping_closes_connections_and_listeners() {
-    let server = EmbeddedServer::builder().config("http: 127.0.0.1:-1").start().unwrap();
+    let server = EmbeddedServer::builder()
+        .config("http: 127.0.0.1:-1")
+        .start()
+        .unwrap();
     let addresses = [server.address(), server.monitoring_address().unwrap()];
     assert!(addresses[0].ip().is_loopback());
     let mut client = TcpStream::connect(addresses[0]).unwrap();
@@ -41,7 +52,10 @@ fn dropping_closes_connections_and_listeners() {
     client.read_exact(&mut [0; 4]).unwrap();
     drop(server);
     let closed = client.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(closed, Ok(_) | Err(io::ErrorKind::ConnectionReset)), "{closed:?}");
+    assert!(
+        matches!(closed, Ok(_) | Err(io::ErrorKind::ConnectionReset)),
+        "{closed:?}"
+    );
     for address in addresses {
         assert!(TcpStream::connect(address).is_err(), "{address} is still open");
     }
@@ -56,11 +70,18 @@ fn a_failed_start_names_its_cause_and_releases_the_store() {
     assert!(matches!(error, StartError::Config(_)), "{error}");
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let error = builder.clone().port(taken.local_addr().unwrap().port()).start().unwrap_err();
+    let error = builder
+        .clone()
+        .port(taken.local_addr().unwrap().port())
+        .start()
+        .unwrap_err();
     assert!(matches!(error, StartError::Listen(_)), "{error}");
 
     let _running = builder.clone().start().unwrap();
     let error = builder.start().unwrap_err();
     assert!(matches!(error, StartError::JetStream(_)), "{error}");
-    assert!(error.to_string().contains("is in use by another server"), "{error}");
+    assert!(
+        error.to_string().contains("is in use by another server"),
+        "{error}"
+    );
 }

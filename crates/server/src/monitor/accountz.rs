@@ -13,6 +13,7 @@ use natterjack_broker::system;
 use natterjack_jsapi::GoTime;
 use natterjack_net::clock;
 use natterjack_net::format::extend;
+use natterjack_subject::transform::Mapping;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
@@ -95,19 +96,7 @@ pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, HttpError> {
     });
     extend(&mut detail, fields);
     if let Some(mappings) = account.mappings() {
-        let listed = mappings.iter().map(|mapping| {
-            let to = mapping.destinations().iter().map(|weighted| {
-                let subject = String::from_utf8_lossy(weighted.transform.destination());
-                let mut entry = json!({"subject": subject, "weight": weighted.weight});
-                if !weighted.cluster.is_empty() {
-                    entry["cluster"] = weighted.cluster.clone().into();
-                }
-                entry
-            });
-            let source = String::from_utf8_lossy(mapping.source()).into_owned();
-            (source, to.collect::<Value>())
-        });
-        detail.insert("mappings".into(), Value::Object(listed.collect()));
+        detail.insert("mappings".into(), mappings_json(&mappings));
     }
     let exports = account.imports.with_state(|exports, _, _| {
         exports
@@ -136,6 +125,22 @@ pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, HttpError> {
     let stats = subsz::stats(&account);
     detail.insert("sublist_stats".into(), subsz::stats_json(&stats));
     Ok(detail.into())
+}
+
+fn mappings_json(mappings: &[Mapping]) -> Value {
+    let listed = mappings.iter().map(|mapping| {
+        let to = mapping.destinations().iter().map(|weighted| {
+            let subject = String::from_utf8_lossy(weighted.transform.destination());
+            let mut entry = json!({"subject": subject, "weight": weighted.weight});
+            if !weighted.cluster.is_empty() {
+                entry["cluster"] = weighted.cluster.clone().into();
+            }
+            entry
+        });
+        let source = String::from_utf8_lossy(mapping.source()).into_owned();
+        (source, to.collect::<Value>())
+    });
+    Value::Object(listed.collect())
 }
 
 fn put_claims(detail: &mut Map<String, Value>, tenant: &Tenant) {

@@ -31,6 +31,18 @@ struct Include {
     leader_only: bool,
 }
 
+impl Include {
+    fn parse(query: &Query) -> Result<Self, HttpError> {
+        Ok(Self {
+            streams: query.flag("streams")? || query.flag("consumers")?,
+            consumers: query.flag("consumers")?,
+            config: query.flag("config")?,
+            raft: query.flag("raft")?,
+            leader_only: query.flag("stream-leader-only")?,
+        })
+    }
+}
+
 /// A clustered stream: the meta group that assigned it, and its raft group.
 #[derive(Clone, Copy)]
 struct Clustered<'a> {
@@ -259,13 +271,7 @@ pub(crate) fn is_filtered_by_leader_only(server: &Server, query: &Query) -> Resu
 /// Builds `/jsz`.
 pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, HttpError> {
     let broker = &server.broker;
-    let include = Include {
-        streams: query.flag("streams")? || query.flag("consumers")?,
-        consumers: query.flag("consumers")?,
-        config: query.flag("config")?,
-        raft: query.flag("raft")?,
-        leader_only: query.flag("stream-leader-only")?,
-    };
+    let include = Include::parse(query)?;
     if is_filtered_by_leader_only(server, query)? {
         return Err(bad_request(NOT_LEADER.to_owned()));
     }

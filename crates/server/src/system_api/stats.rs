@@ -67,6 +67,27 @@ fn route_stats(route: &Route) -> Value {
     })
 }
 
+fn jetstream_stats(server: &Server) -> Option<Value> {
+    let broker = &server.broker;
+    let (mut config, stats) = varz::jetstream(server)?;
+    if let Some(config) = config.as_object_mut() {
+        config.shift_remove("store_dir");
+    }
+    let limits = varz::jetstream_limits(broker);
+    let mut all = json!({"config": config, "stats": stats});
+    if let Some(mut meta) = varz::meta(server) {
+        meta["name"] = "_meta_".into();
+        // Only the leader lists the replicas, so that aggregating all responses counts each once.
+        let is_leader = meta["leader"] == *broker.name;
+        if let Some(meta) = meta.as_object_mut().filter(|_| !is_leader) {
+            meta.shift_remove("replicas");
+        }
+        all["meta"] = meta;
+    }
+    all["limits"] = limits;
+    Some(all)
+}
+
 /// Statistics of the server.
 pub(super) fn statsz(server: &Server) -> Value {
     let broker = &server.broker;
@@ -122,23 +143,8 @@ pub(super) fn statsz(server: &Server) -> Value {
         fields.insert("gateways".into(), gateways.into());
     }
     fields.insert("active_servers".into(), active_servers::count(broker).into());
-    if let Some((mut config, stats)) = varz::jetstream(server) {
-        if let Some(config) = config.as_object_mut() {
-            config.shift_remove("store_dir");
-        }
-        let limits = varz::jetstream_limits(broker);
-        let mut all = json!({"config": config, "stats": stats});
-        if let Some(mut meta) = varz::meta(server) {
-            meta["name"] = "_meta_".into();
-            // Only the leader lists the replicas, so that aggregating all responses counts each once.
-            let is_leader = meta["leader"] == *broker.name;
-            if let Some(meta) = meta.as_object_mut().filter(|_| !is_leader) {
-                meta.shift_remove("replicas");
-            }
-            all["meta"] = meta;
-        }
-        all["limits"] = limits;
-        fields.insert("jetstream".into(), all);
+    if let Some(jetstream) = jetstream_stats(server) {
+        fields.insert("jetstream".into(), jetstream);
     }
     fields.insert("gomaxprocs".into(), cores.into());
     json!({"server": server_info(broker), "statsz": fields})

@@ -149,14 +149,10 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     contents.retain(|id, _| !recovered.unused.contains(id));
     recovered.report_losses(found.last().map_or(0, |f| f.file), &ids, &scan, claim);
     let hard_states = found.iter().filter(|item| item.frame.kind == Kind::HardState);
-    recovered.hard_states = hard_states
-        .map(|item| {
-            (
-                item.frame.group,
-                hard_state_of(&item.frame, item.file, Bytes::new()),
-            )
-        })
-        .collect();
+    for item in hard_states {
+        let state = hard_state_of(&item.frame, item.file, Bytes::new());
+        recovered.hard_states.insert(item.frame.group, state);
+    }
     for item in found {
         recovered.add_frame(&item, synced, &mut contents);
     }

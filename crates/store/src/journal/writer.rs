@@ -28,10 +28,6 @@ use crate::disk::{DiskFile, ZEROS, is_full, is_transient, page_remainder};
 use crate::ids::{GroupId, LogIndex};
 use crate::seeded;
 
-/// Maximum number of entries per round.
-const ROUND_FRAMES_MAX: usize = 4096;
-/// Maximum bytes per round, unless a single entry is larger.
-const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Minimum size of a synced round for direct I/O. At 45 KiB that takes two thirds of the time and half of the CPU time;
 /// a page or two gain nothing.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
@@ -583,21 +579,6 @@ fn fail(pending: Vec<Pending>, why: &AppendError) {
     for item in pending {
         (item.done)(Err(why.clone()));
     }
-}
-
-/// Leaves the entries of one round in `pending`, and returns the rest.
-pub(super) fn split_round(pending: &mut Vec<Pending>) -> Vec<Pending> {
-    let mut bytes = 0;
-    let fits = pending
-        .iter()
-        .take(ROUND_FRAMES_MAX)
-        .take_while(|p| {
-            let first = bytes == 0;
-            bytes += body_bytes(&p.body).len() + BODY_AT;
-            first || bytes <= ROUND_BYTES_MAX
-        })
-        .count();
-    pending.split_off(fits)
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ impl Default for FetchOptions {
 }
 
 impl FetchOptions {
-    fn to_request(&self) -> Result<PullRequest, PullError> {
+    fn pull_request(&self) -> Result<PullRequest, PullError> {
         if self.max_messages == 0 || self.max_bytes == Some(0) {
             return Err(PullError::Invalid(
                 "the batch limits must be greater than zero".into(),
@@ -127,7 +127,7 @@ impl PullConsumer {
     /// # Errors
     /// As [`fetch_bytes`](Self::fetch_bytes).
     pub async fn fetch_with(&self, options: &FetchOptions) -> Result<Vec<Delivery>, PullError> {
-        let request = options.to_request()?;
+        let request = options.pull_request()?;
         let (inbox, mut subscription) = self.open_inbox(request.batch)?;
         self.send_pull(&inbox, request).await?;
         let deadline = Instant::now() + request.expires + EXPIRY_GRACE;

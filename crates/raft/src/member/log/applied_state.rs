@@ -38,7 +38,7 @@ impl AppliedState {
 
     /// Appends this value as a trailer to `state`, the driver's part of a checkpoint.
     pub fn encode(&self, state: &mut Vec<u8>) {
-        let trailer = wire::encode_applied_state(self);
+        let trailer = wire::stored::encode_applied_state(self);
         let len = u32::try_from(trailer.len()).unwrap_or(u32::MAX);
         state.extend_from_slice(&trailer);
         state.extend_from_slice(&len.to_le_bytes());
@@ -63,7 +63,7 @@ impl AppliedState {
         let (rest, len) = rest.split_last_chunk::<4>().ok_or_else(damaged)?;
         let len = usize::try_from(u32::from_le_bytes(*len)).map_err(io::Error::other)?;
         let start = rest.len().checked_sub(len).ok_or_else(damaged)?;
-        let applied_state = wire::decode_applied_state(state.slice(start..rest.len()))?;
+        let applied_state = wire::stored::decode_applied_state(state.slice(start..rest.len()))?;
         Ok((state.slice(..start), Some(applied_state)))
     }
 }

@@ -87,11 +87,14 @@ impl JournalLog {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_as(log: MemberLog, is_sole: bool) -> io::Result<Arc<Self>> {
-        let read = log.vote().map(|vote| wire::decode_vote(&vote)).transpose();
+        let read = log
+            .vote()
+            .map(|vote| wire::stored::decode_vote(&vote))
+            .transpose();
         let (vote, is_recovering) = match (read, log.damage()) {
             (read, Some(_)) => {
                 let vote = read.ok().flatten().and_then(|(vote, _)| vote);
-                log.renew(wire::encode_vote(vote, true).into(), is_sole)?;
+                log.renew(wire::stored::encode_vote(vote, true).into(), is_sole)?;
                 (vote, true)
             }
             (read, None) => read?.unwrap_or_default(),
@@ -131,7 +134,7 @@ impl JournalLog {
     fn update_vote(&self, change: impl FnOnce(&mut StoredVote), done: Done) {
         let mut stored = self.stored.lock();
         change(&mut stored);
-        let bytes = wire::encode_vote(stored.vote, stored.is_recovering);
+        let bytes = wire::stored::encode_vote(stored.vote, stored.is_recovering);
         self.log.save_vote(bytes.into(), completion(done));
     }
 

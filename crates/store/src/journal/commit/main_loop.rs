@@ -5,11 +5,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::layout::body_bytes;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::erase::Erasure;
-use crate::journal::writer::{Writer, split_round};
+use crate::journal::frame::BODY_AT;
+use crate::journal::writer::Writer;
 use crate::journal::{Pending, Queue, SyncMode};
 
+/// Maximum bytes per round, unless a single entry is larger.
+const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum number of entries per round.
+const ROUND_FRAMES_MAX: usize = 4096;
 /// Longest time a relaxed entry stays unsynced.
 const RELAXED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying replica entries that were deferred on a full disk.
@@ -203,4 +209,19 @@ impl Writer {
             Vec::new()
         };
     }
+}
+
+/// Leaves the entries of one round in `pending`, and returns the rest.
+fn split_round(pending: &mut Vec<Pending>) -> Vec<Pending> {
+    let mut bytes = 0;
+    let fits = pending
+        .iter()
+        .take(ROUND_FRAMES_MAX)
+        .take_while(|p| {
+            let first = bytes == 0;
+            bytes += body_bytes(&p.body).len() + BODY_AT;
+            first || bytes <= ROUND_BYTES_MAX
+        })
+        .count();
+    pending.split_off(fits)
 }

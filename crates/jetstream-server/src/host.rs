@@ -12,8 +12,9 @@ use natterjack_config::Options;
 use natterjack_peers::Peers;
 use tokio::task::spawn_blocking;
 
+use super::JetStream;
 use super::timings::Timings;
-use super::{JetStream, banner};
+use crate::instance::banner;
 
 #[derive(Debug)]
 pub struct Host {

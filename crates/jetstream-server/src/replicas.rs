@@ -19,10 +19,11 @@ use natterjack_store::{GroupId, MemberLog, MsgStore};
 use super::JetStream;
 use super::account::JsAccount;
 use super::stream::Stream;
-use super::stream_task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use crate::account::limits;
+use crate::instance::streams::stream_options;
 use crate::storage::strays;
 use crate::stream::outbox::Outbox;
+use crate::stream::task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use crate::time;
 use group_network::{GroupNetwork, PeerNetwork};
 
@@ -85,7 +86,7 @@ impl Stream {
     }
 
     /// Whether this replica may not vote, because its disk may have lost data.
-    pub(super) fn is_recovering(&self) -> bool {
+    pub(crate) fn is_recovering(&self) -> bool {
         self.member().is_some_and(|member| member.is_recovering())
     }
 
@@ -95,14 +96,14 @@ impl Stream {
     }
 
     /// The local members of the stream's group and of its consumers' groups.
-    pub(super) fn all_members(&self) -> Vec<Arc<Member>> {
+    pub(crate) fn all_members(&self) -> Vec<Arc<Member>> {
         let groups = self.consumer_groups.lock();
         let consumer_members = groups.iter().filter_map(|group| group.member.clone());
         consumer_members.chain(self.member()).collect()
     }
 
     /// Status of the local member of a consumer's `own_group`, or else of the stream's member.
-    pub(super) fn consumer_raft_status(&self, own_group: Option<&ConsumerGroupInfo>) -> Status {
+    pub(crate) fn consumer_raft_status(&self, own_group: Option<&ConsumerGroupInfo>) -> Status {
         let member = own_group.and_then(|own_group| own_group.member.as_ref());
         member.map_or_else(|| self.raft_status(), |member| member.status())
     }
@@ -133,7 +134,7 @@ fn report_damage(assignment: &Assignment, why: &str, is_only_replica: bool) {
 
 impl JsAccount {
     /// Starts a local replica, from stored data or empty, and adds its stream to the account.
-    pub(super) async fn start_replica(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
+    pub(crate) async fn start_replica(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
         let peers = self.jetstream.host.peers().ok_or("this server has no cluster")?;
         let network = PeerNetwork {
             servers: opening.servers.clone(),
@@ -236,7 +237,7 @@ impl JetStream {
             self.update_catalog(LocalEntry::Host(group, source.id())).await?;
         }
         let (mut options, is_new) = (
-            super::stream_options(assignment.config.storage),
+            stream_options(assignment.config.storage),
             matches!(source, Source::New(_)),
         );
         if is_new {
@@ -256,7 +257,7 @@ impl JetStream {
     }
 
     /// Raft group ids of the stream replicas in the catalog.
-    pub(super) fn stored_replicas(&self) -> Vec<u64> {
+    pub(crate) fn stored_replicas(&self) -> Vec<u64> {
         self.catalog.read(|catalog| {
             catalog
                 .replicas()
@@ -268,4 +269,4 @@ impl JetStream {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -1,5 +1,6 @@
 //! The storage directory and its lock, and the disk and memory limits that derive from the machine.
 
+pub(crate) mod catalog;
 pub mod inline_commit;
 pub(crate) mod maintenance;
 pub mod misplaced;
@@ -21,7 +22,7 @@ const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
 /// The `jetstream` folder in the configured `store_dir`, or in the system's temporary directory.
-pub(super) fn folder(options: &Options) -> PathBuf {
+pub(crate) fn folder(options: &Options) -> PathBuf {
     let base = options.storage().map_or_else(
         || std::env::temp_dir().join("nats"),
         |folder| Path::new(folder).to_owned(),
@@ -30,7 +31,7 @@ pub(super) fn folder(options: &Options) -> PathBuf {
 }
 
 /// Creates the folder if needed, and locks it for this process. Errors use nats-server's texts where it has them.
-pub(super) fn lock(folder: &Path) -> Result<File, String> {
+pub(crate) fn lock(folder: &Path) -> Result<File, String> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
         Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
@@ -125,7 +126,7 @@ fn disk_usage(folder: &Path) -> u64 {
 
 /// Bytes to reserve for when the disk of `folder` is full. To free deleted messages, a busy stream must first copy up
 /// to 12 MiB from memory to segments. Small disks reserve less.
-pub(super) fn reserve_bytes(folder: &Path) -> u64 {
+pub(crate) fn reserve_bytes(folder: &Path) -> u64 {
     (disk_size(folder).unwrap_or(0) / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
 
@@ -135,7 +136,7 @@ fn disk_size(folder: &Path) -> Option<u64> {
 }
 
 /// Number of full journal files above which streams must checkpoint. On a small disk they take up an eighth of it.
-pub(super) fn journal_files_max(folder: &Path) -> usize {
+pub(crate) fn journal_files_max(folder: &Path) -> usize {
     let default = natterjack_store::StoreOptions::default();
     let files =
         disk_size(folder).and_then(|size| usize::try_from(size / 8 / default.journal_file_bytes).ok());
@@ -143,14 +144,14 @@ pub(super) fn journal_files_max(folder: &Path) -> usize {
 }
 
 /// Whether free space is so low that retaining the raft log for an offline peer could fill the disk.
-pub(super) fn is_short_of_space(folder: &Path) -> bool {
+pub(crate) fn is_short_of_space(folder: &Path) -> bool {
     const FREE_BYTES_MIN: u64 = 2 << 30;
     rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
 }
 
 /// The memory and file storage limits. They default to 75% of the machine's memory, and to 75% of the disk space that
 /// is free or already used by the store.
-pub(super) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
+pub(crate) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
     let configured = &options.jetstream;
     let memory = configured
         .max_memory_bytes
@@ -192,7 +193,7 @@ fn parse_go_bytes(text: &str) -> Option<u64> {
 const BUDGET_DIVISOR: u64 = 16;
 
 /// Memory budget for the indexes of all file streams, bytes.
-pub(super) fn memory_budget(options: &Options) -> usize {
+pub(crate) fn memory_budget(options: &Options) -> usize {
     let configured = options.jetstream.memory_budget_bytes;
     let budget = configured.unwrap_or_else(|| {
         let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

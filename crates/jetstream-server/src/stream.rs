@@ -2,11 +2,11 @@
 //! published.
 
 mod backlog;
-mod consumer_routing;
 pub(crate) mod inbox;
 mod message_trace;
 pub(crate) mod outbox;
 pub(crate) mod subscriptions;
+pub(crate) mod task;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -28,10 +28,10 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, oneshot};
 
 use super::meta::ChangedConsumers;
-use super::stream_task::{ConsumerGroupInfo, StreamTask};
 use crate::time;
 use backlog::Backlog;
 use inbox::{Call, Inbox, Item, QueueLimits};
+use task::{ConsumerGroupInfo, StreamTask};
 
 /// Inbox size above which publishers are throttled.
 const INBOX_BYTES: usize = 4 * 1024 * 1024;
@@ -39,9 +39,9 @@ const INBOX_BYTES: usize = 4 * 1024 * 1024;
 /// What the stream's subscriptions need to know about a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumerRoute {
-    pub(super) expects_acks: bool,
+    pub(crate) expects_acks: bool,
     /// Whether this server serves the consumer.
-    pub(super) is_local: bool,
+    pub(crate) is_local: bool,
 }
 
 /// Shared handle of a stream. Its [`StreamTask`] owns the stream's state.
@@ -52,62 +52,62 @@ pub struct Stream {
     pub(crate) group: GroupId,
     pub created: GoTime,
     /// The `<domain>.<account hash>` tokens of v2 ack and flow control subjects.
-    pub(super) ack_v2_prefix: String,
+    pub(crate) ack_v2_prefix: String,
     /// The config as it is stored.
     pub(crate) config: RwLock<Arc<StreamConfig>>,
     /// The consumers by name.
     pub consumers: RwLock<HashMap<Box<[u8]>, ConsumerRoute>>,
     /// Whether the consumer names have changed since they were last recorded for the other servers.
-    pub(super) consumer_names_changed: AtomicBool,
-    pub(super) changed_consumers: Mutex<ChangedConsumers>,
+    pub(crate) consumer_names_changed: AtomicBool,
+    pub(crate) changed_consumers: Mutex<ChangedConsumers>,
     /// Whether other servers serve some of the consumers.
-    pub(super) has_remote_consumers: AtomicBool,
+    pub(crate) has_remote_consumers: AtomicBool,
     /// The raft groups of the consumers that have their own.
     pub consumer_groups: Mutex<Vec<ConsumerGroupInfo>>,
-    pub(super) inbox: Mailbox<Inbox>,
-    pub(super) backlog: Backlog,
+    pub(crate) inbox: Mailbox<Inbox>,
+    pub(crate) backlog: Backlog,
     /// Wakes the task when a background job of the stream's store has ended.
-    pub(super) job_ended: Notify,
-    pub(super) queue_limits: QueueLimits,
-    pub(super) subs: Mutex<Vec<Arc<Sub>>>,
+    pub(crate) job_ended: Notify,
+    pub(crate) queue_limits: QueueLimits,
+    pub(crate) subs: Mutex<Vec<Arc<Sub>>>,
     /// The state as of the task's last round.
     pub state: Mutex<StreamState>,
     /// Whether the store has verified its data, so that `state` reports all damaged messages.
-    pub(super) is_verified: AtomicBool,
+    pub(crate) is_verified: AtomicBool,
     /// Whether this is the stream's only replica and may have lost an unknown number of messages.
-    pub(super) has_gap: AtomicBool,
+    pub(crate) has_gap: AtomicBool,
     /// Whether messages were acknowledged since `state` was published.
-    pub(super) is_state_stale: AtomicBool,
+    pub(crate) is_state_stale: AtomicBool,
     /// Number of messages received so far.
     pub(crate) published: AtomicU64,
     /// Notifies local mirrors and sources of new messages.
-    pub(super) new_messages: Notify,
+    pub(crate) new_messages: Notify,
     /// Keys of the origins that have a running copy task.
-    pub(super) active_origins: Mutex<HashSet<String>>,
+    pub(crate) active_origins: Mutex<HashSet<String>>,
     /// For a mirror: whether it has caught up with its origin.
-    pub(super) is_caught_up: AtomicBool,
+    pub(crate) is_caught_up: AtomicBool,
     /// Whether this replica is too far behind its leader to answer direct gets.
-    pub(super) is_lagging: AtomicBool,
+    pub(crate) is_lagging: AtomicBool,
     /// Whether the stream belongs to a raft group of the cluster.
-    pub(super) is_replica: bool,
+    pub(crate) is_replica: bool,
     /// The local member of that raft group.
-    pub(super) member: Mutex<Option<Arc<Member>>>,
+    pub(crate) member: Mutex<Option<Arc<Member>>>,
     /// The snapshot that this replica is installing from a peer.
-    pub(super) pending_snapshot: Mutex<Option<NeedsSnapshot>>,
+    pub(crate) pending_snapshot: Mutex<Option<NeedsSnapshot>>,
     /// The term in which this server leads; 0 on a follower and for a standalone stream.
-    pub(super) leader_term: AtomicU64,
+    pub(crate) leader_term: AtomicU64,
     /// Held during a leadership handover.
-    pub(super) handover: tokio::sync::Mutex<()>,
+    pub(crate) handover: tokio::sync::Mutex<()>,
     /// Whether this leader has stopped accepting messages for a handover.
-    pub(super) is_draining: AtomicBool,
+    pub(crate) is_draining: AtomicBool,
     /// Whether consumers are moving, so that the task also needs the pulls and acks for remotely served consumers.
-    pub(super) has_moving_consumers: AtomicBool,
+    pub(crate) has_moving_consumers: AtomicBool,
     /// Number of consumers whose waiting pulls are being offered to a successor.
-    pub(super) pull_offers: AtomicUsize,
+    pub(crate) pull_offers: AtomicUsize,
 }
 
 impl Stream {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: StreamConfig,
         assignment: &Assignment,
         is_replica: bool,
@@ -155,18 +155,18 @@ impl Stream {
     }
 
     /// Queues `call` to run in the stream's task, in order with all other events.
-    pub(super) fn submit(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
+    pub(crate) fn submit(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
         let call: Call = Box::new(call);
         self.inbox.push(0, |inbox| inbox.items.push(Item::Call(call)));
     }
 
     /// Like [`Self::submit`], but `read` also waits for the in-flight messages that a client may expect to see.
-    pub(super) fn submit_read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
+    pub(crate) fn submit_read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
         self.submit(move |task| task.read(read));
     }
 
     /// Runs `call` in the stream's task and waits for its result. Returns `None` if the task has ended.
-    pub(super) async fn execute<T: Send + 'static>(
+    pub(crate) async fn execute<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> Option<T> {
@@ -174,7 +174,7 @@ impl Stream {
     }
 
     /// Queues `call` immediately, and returns a receiver for its result.
-    pub(super) fn submit_with_result<T: Send + 'static>(
+    pub(crate) fn submit_with_result<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -186,7 +186,7 @@ impl Stream {
     }
 
     /// Like [`Self::submit_read`], but waits for the result.
-    pub(super) async fn execute_read<T: Send + 'static>(
+    pub(crate) async fn execute_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> Option<T> {
@@ -199,7 +199,7 @@ impl Stream {
 
     /// Like [`Self::execute_read`], but a follower first waits until it has applied `entry`, up to the timeout of
     /// direct gets.
-    pub(super) async fn execute_after<T: Send + 'static>(
+    pub(crate) async fn execute_after<T: Send + 'static>(
         &self,
         entry: LogIndex,
         read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
@@ -221,7 +221,7 @@ impl Stream {
     }
 
     /// Whether other servers serve some of the consumers.
-    pub(super) fn has_remote_consumers(&self) -> bool {
+    pub(crate) fn has_remote_consumers(&self) -> bool {
         self.has_remote_consumers.load(Ordering::Relaxed)
     }
 
@@ -313,9 +313,9 @@ impl Stream {
 
 /// Notifies a stream's task that the interest in a deliver subject may have changed.
 #[derive(Debug)]
-pub(super) struct InterestWatcher {
-    pub(super) stream: Arc<Stream>,
-    pub(super) consumer: u32,
+pub(crate) struct InterestWatcher {
+    pub(crate) stream: Arc<Stream>,
+    pub(crate) consumer: u32,
 }
 
 impl Watcher for InterestWatcher {

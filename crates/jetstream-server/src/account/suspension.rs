@@ -10,8 +10,8 @@ use natterjack_jsapi::stream::Storage;
 
 use super::JsAccount;
 use crate::source::upstream;
+use crate::stream::task::StreamTask;
 use crate::stream::{Stream, subscriptions};
-use crate::stream_task::StreamTask;
 use crate::time;
 
 /// Interval at which the mirror and source tasks of a suspended stream check whether it has resumed.

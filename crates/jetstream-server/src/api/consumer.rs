@@ -11,7 +11,7 @@ use natterjack_subject::names::random_name;
 use super::calls::CreateNames;
 use super::list::page;
 use super::{Request, StreamApiRequest};
-use crate::stream_task::{ServedBy, StreamTask};
+use crate::stream::task::{ServedBy, StreamTask};
 use crate::time;
 
 /// Names per page.

@@ -6,7 +6,7 @@ use natterjack_jsapi::response::{self, StoredMessage};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 
 use super::{Request, StreamApiRequest};
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 /// Parses a STREAM.MSG.GET request, and runs the checks that need no stream.
 pub(super) fn parse_msg_get(request: &Request, strict: bool) -> Result<MsgGet, ApiError> {

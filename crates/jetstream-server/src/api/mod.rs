@@ -45,8 +45,8 @@ pub(super) use self::template::subscribe_all as subscribe_templates;
 use super::account::JsAccount;
 use super::meta::MetaGroup;
 use super::stream::Stream;
-use super::stream_task::StreamTask;
 use crate::stream::outbox::Outbox;
+use crate::stream::task::StreamTask;
 use cluster::{election, moves};
 
 /// Calls that the streams' own subscriptions handle.

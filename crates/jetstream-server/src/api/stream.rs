@@ -15,7 +15,7 @@ use natterjack_net::spawn::run_blocking;
 use natterjack_subject::Filter;
 
 use super::{ApiTask, Request, StreamApiRequest, audit};
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 use crate::time;
 
 /// Maximum number of deleted sequences in a response. nats-server has no limit; this many fit in the largest message.

@@ -2,6 +2,7 @@
 //! stream once it is complete. `natterjack-jetstream` defines the archive format.
 
 use std::fs::File;
+use std::future::Future;
 use std::io::{BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -254,7 +255,7 @@ pub(crate) async fn append_messages(stream: &Arc<Stream>, mut messages: Vec<Entr
 
 async fn try_execute<T: Send + 'static>(
     stream: &Arc<Stream>,
-    call: impl FnOnce(&mut crate::stream_task::StreamTask) -> Result<T, ApiError> + Send + 'static,
+    call: impl FnOnce(&mut crate::stream::task::StreamTask) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
     stream
         .execute(call)

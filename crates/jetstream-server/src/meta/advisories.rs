@@ -16,7 +16,7 @@ use super::super::host::publish_advisory;
 use super::super::stream::Stream;
 use super::cluster_info::{consumer_replica_count, peer_infos};
 use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
+use crate::reconcile::local_replicas::OpenReplica;
 use crate::stream::outbox::Outbox;
 
 /// Subject of the advisory about a new meta leader, in the system account.
@@ -27,7 +27,7 @@ fn event(kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Vec<u8> {
 }
 
 /// Announces that a stream has lost all or part of its only copy, in its account and in the system account.
-pub(super) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
+pub(crate) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
     let subject = format!("{ADVISORY_PREFIX}STREAM.DATA_LOST.{}", stream.config.name);
     let body = event("stream_data_lost", |o| {
         o.text("account", &stream.account);
@@ -124,7 +124,7 @@ fn announce_consumer(
 }
 
 /// Announces that this server became the leader of a replicated stream.
-pub(super) fn stream_elected(meta: &MetaGroup, replica: &OpenReplica) {
+pub(crate) fn stream_elected(meta: &MetaGroup, replica: &OpenReplica) {
     let asset = Asset {
         stream: &replica.stream,
         consumer: None,
@@ -152,7 +152,7 @@ pub(crate) fn consumer_quorum_lost(meta: &MetaGroup, outbox: &mut Outbox, stream
 }
 
 /// Announces the lost quorum of a stream, and of its replicated consumers unless their own group still has one.
-pub(super) async fn quorum_lost(meta: &MetaGroup, replica: &OpenReplica) {
+pub(crate) async fn quorum_lost(meta: &MetaGroup, replica: &OpenReplica) {
     let stream = &replica.stream;
     let consumers = stream.known_consumers().await;
     let (account, name) = (&replica.account.account.name, &stream.name);
@@ -198,7 +198,7 @@ fn announce_server_event(
 }
 
 /// Announces that this server was removed from the cluster.
-pub(super) fn removed(meta: &MetaGroup) {
+pub(crate) fn removed(meta: &MetaGroup) {
     announce_server_event(meta, "REMOVED", "server_removed", |_| {});
 }
 
@@ -211,7 +211,7 @@ pub(crate) fn rescued(meta: &MetaGroup, before: u64, after: u64) {
 }
 
 /// Logs a change of the meta leader. The new leader also publishes the advisory.
-pub(super) fn meta_elected(meta: &MetaGroup, jetstream: &Arc<JetStream>) {
+pub(crate) fn meta_elected(meta: &MetaGroup, jetstream: &Arc<JetStream>) {
     let Some(leader) = meta.take_new_leader() else {
         return;
     };

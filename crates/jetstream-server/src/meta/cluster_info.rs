@@ -22,11 +22,11 @@ use natterjack_store::LogIndex;
 use natterjack_subject::names::name_hash;
 
 use super::super::stream::Stream;
-use super::super::stream_task::ServedBy;
 use super::durables;
 use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
 use super::requests::StreamChange;
+use crate::reconcile::local_replicas::OpenReplica;
+use crate::stream::task::ServedBy;
 use crate::time;
 
 /// Time since a peer was last seen after which it is not reported as `current`.
@@ -394,7 +394,7 @@ impl MetaGroup {
     }
 
     /// Whether this server leads the stream, and has applied or rejected its assigned config.
-    pub(super) fn has_assigned_config(&self, group: u64, replica: &OpenReplica) -> bool {
+    pub(crate) fn has_assigned_config(&self, group: u64, replica: &OpenReplica) -> bool {
         let config = replica.stream.config();
         let is_same = |assigned: &Arc<Assigned>| {
             same(&assigned.config, &config) || replica.refused_version == assigned.version
@@ -404,7 +404,7 @@ impl MetaGroup {
 }
 
 /// Encodes a stream's info for STREAM.LIST.
-pub(super) async fn stream_list_entry(meta: &MetaGroup, group: u64, stream: &Stream) -> Option<Vec<u8>> {
+pub(crate) async fn stream_list_entry(meta: &MetaGroup, group: u64, stream: &Stream) -> Option<Vec<u8>> {
     let info = stream.execute_read(|task| {
         let mut info = task.group.info(time::now());
         info.config = task.group.stream().config().clone();
@@ -415,7 +415,7 @@ pub(super) async fn stream_list_entry(meta: &MetaGroup, group: u64, stream: &Str
 }
 
 /// Encodes the response to a request that created or changed a stream.
-pub(super) async fn stream_response(
+pub(crate) async fn stream_response(
     meta: &MetaGroup,
     group: u64,
     stream: &Stream,

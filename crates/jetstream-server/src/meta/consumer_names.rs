@@ -73,7 +73,7 @@ pub(crate) struct ConsumerNames {
 }
 
 impl ConsumerNames {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             incarnation: rand::random(),
             names: Mutex::default(),
@@ -173,7 +173,7 @@ impl ConsumerNames {
 
 impl MetaGroup {
     /// Handles [`requests::ChangedNames`].
-    pub(super) fn consumer_name_updates(&self, since: Cursor) -> NameUpdates {
+    pub(crate) fn consumer_name_updates(&self, since: Cursor) -> NameUpdates {
         let mut updates = self.consumer_names.updates_since(since);
         // The records of a former leader must not overwrite those of its successor.
         updates.streams.retain(|(group, _)| {
@@ -239,7 +239,7 @@ impl MetaGroup {
 }
 
 /// Records and fetches consumer names until JetStream shuts down.
-pub(super) async fn sync_loop(meta: Weak<MetaGroup>) {
+pub(crate) async fn sync_loop(meta: Weak<MetaGroup>) {
     let (mut cursors, mut checked) = (HashMap::new(), 0);
     loop {
         clock::pause(SYNC_INTERVAL).await;

@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
 use super::requests::RecordDurables;
-use crate::stream_task::StreamTask;
+use crate::reconcile::local_replicas::OpenReplica;
+use crate::stream::task::StreamTask;
 use crate::time;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -48,7 +48,7 @@ impl ChangedConsumers {
     }
 }
 
-pub(super) async fn run(meta: Weak<MetaGroup>) {
+pub(crate) async fn run(meta: Weak<MetaGroup>) {
     loop {
         clock::pause(INTERVAL).await;
         let Some(meta) = meta.upgrade() else { return };
@@ -57,7 +57,7 @@ pub(super) async fn run(meta: Weak<MetaGroup>) {
 }
 
 /// Whether a stream was recreated, and its leader has not recreated the recorded consumers yet.
-pub(super) fn are_missing(registry: &Registry, group: u64) -> bool {
+pub(crate) fn are_missing(registry: &Registry, group: u64) -> bool {
     registry
         .durables(group)
         .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
@@ -98,7 +98,7 @@ async fn recreate_consumer(replica: &OpenReplica, name: String, config: Consumer
 
 impl MetaGroup {
     /// Updates the records of the streams that this server leads.
-    pub(super) async fn record_durables(&self) {
+    pub(crate) async fn record_durables(&self) {
         let _guard = self.durables_lock.lock().await;
         if !self.has_caught_up() || !self.is_current() {
             return;

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 
 use super::advisories;
 use super::consumer_names::ConsumerNames;
-use super::local_replicas::LocalReplicas;
 use crate::JetStream;
 use crate::host::Host;
+use crate::reconcile::local_replicas::LocalReplicas;
 use crate::replicas::group_network::PeerNetwork;
 
 /// Time after start-up during which a missing meta leader is not reported.
@@ -30,13 +30,13 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct MetaGroup {
     state: MetaState,
     jetstream: Weak<JetStream>,
-    pub(super) host: Arc<Host>,
+    pub(crate) host: Arc<Host>,
     pub peers: Arc<Peers>,
     pub local_replicas: LocalReplicas,
     /// Cached consumer names, for streams that go offline.
     pub(crate) consumer_names: Arc<ConsumerNames>,
     /// Serialises the recording of durable consumers.
-    pub(super) durables_lock: tokio::sync::Mutex<()>,
+    pub(crate) durables_lock: tokio::sync::Mutex<()>,
     /// The meta leader at the last poll.
     last_leader: Mutex<Option<ServerId>>,
     leaderless_since: Mutex<Option<Instant>>,
@@ -55,7 +55,7 @@ impl MetaGroup {
     ///
     /// # Errors
     /// The log or the snapshot cannot be read.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         jetstream: &Arc<JetStream>,
         peers: Arc<Peers>,
     ) -> io::Result<(Arc<Self>, meta::Events)> {
@@ -82,7 +82,7 @@ impl MetaGroup {
         self.local_replicas.clear();
     }
 
-    pub(super) fn jetstream(&self) -> Result<Arc<JetStream>, &'static str> {
+    pub(crate) fn jetstream(&self) -> Result<Arc<JetStream>, &'static str> {
         self.jetstream.upgrade().ok_or("JetStream is not running")
     }
 
@@ -102,7 +102,7 @@ impl MetaGroup {
     }
 
     /// Returns the meta leader if it has changed since the last call.
-    pub(super) fn take_new_leader(&self) -> Option<ServerId> {
+    pub(crate) fn take_new_leader(&self) -> Option<ServerId> {
         let leader = self.status().leader;
         let previous = std::mem::replace(&mut *self.last_leader.lock(), leader);
         leader.filter(|_| previous != leader)
@@ -142,7 +142,7 @@ impl MetaGroup {
     }
 
     /// Announces new leaders, recovered replicas and lost quorums, and hands over what this server should not lead.
-    pub(super) async fn poll_changes(&self) {
+    pub(crate) async fn poll_changes(&self) {
         let Ok(jetstream) = self.jetstream() else { return };
         for replica in self.local_replicas.take_newly_elected(clock::wall()) {
             advisories::stream_elected(self, &replica);

@@ -13,6 +13,7 @@
 //!
 //! Every wait has a timeout. A crash at any step is handled as an ordinary loss of the leader.
 
+use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,8 +35,8 @@ use tokio::time::timeout;
 
 use super::group::MetaGroup;
 use super::requests;
+use crate::stream::task::{ServedBy, StreamTask};
 use crate::stream::{Stream, subscriptions};
-use crate::stream_task::{ServedBy, StreamTask};
 use crate::time;
 
 /// Time for an interest change to take effect on other servers, in addition to a round trip.
@@ -273,7 +274,7 @@ impl MetaGroup {
     }
 
     /// Asks the leader of `stream` to take back the consumers that this follower serves.
-    pub(super) async fn return_consumers(&self, group: u64, stream: &Stream) {
+    pub(crate) async fn return_consumers(&self, group: u64, stream: &Stream) {
         if stream.execute(|task| task.group.serves_as_follower()).await == Some(true)
             && let Some(leader) = stream.raft_status().leader
         {
@@ -282,7 +283,7 @@ impl MetaGroup {
     }
 
     /// Waits until the pulls that waited on this server have been adopted by successors, or ended.
-    pub(super) async fn await_pull_offers(stream: &Stream) {
+    pub(crate) async fn await_pull_offers(stream: &Stream) {
         stream.execute(StreamTask::offer_pulls).await;
         while stream.pull_offers.load(Ordering::Acquire) > 0 {
             clock::pause(POLL_INTERVAL).await;
@@ -324,7 +325,7 @@ impl MetaGroup {
     }
 
     /// Handles a handover request from server `from` about stream `group`.
-    pub(super) async fn on_handover(
+    pub(crate) async fn on_handover(
         &self,
         from: ServerId,
         group: u64,

@@ -112,7 +112,7 @@ impl MetaGroup {
     ///
     /// # Errors
     /// As for [`Self::hand_over`].
-    pub(super) async fn hand_over_to(
+    pub(crate) async fn hand_over_to(
         &self,
         member: &Member,
         peers: &[Peer],
@@ -144,7 +144,7 @@ impl MetaGroup {
     }
 
     /// Hands over all leaderships of this server, so that publishers see a short pause instead of an election timeout.
-    pub(super) async fn hand_over_all(&self) {
+    pub(crate) async fn hand_over_all(&self) {
         let (replicas, peers) = (self.local_replicas.all(), &self.peers.all());
         let streams = replicas.iter().map(|(group, replica)| async move {
             if replica.has_successors() {

@@ -11,10 +11,10 @@ use natterjack_raft::member::ServerId;
 use natterjack_store::LogIndex;
 
 use super::super::api;
-use super::super::stream_task::StreamTask;
 use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
 use super::requests::ConsumerRequest;
+use crate::reconcile::local_replicas::OpenReplica;
+use crate::stream::task::StreamTask;
 
 /// Sends `report` about stream `group` to its `leader`, without waiting for the reply. The stream resends reports that
 /// get lost.
@@ -34,7 +34,7 @@ pub(crate) fn send_report(peers: &Arc<Peers>, topic: Topic, group: u64, leader: 
 impl MetaGroup {
     /// Registers a handler that passes the reports of `topic` to `on_report`, in the task of a stream that this server
     /// leads.
-    pub(super) fn register_report_handler(
+    pub(crate) fn register_report_handler(
         self: &Arc<Self>,
         topic: Topic,
         on_report: fn(&mut StreamTask, ServerId, &[u8]),
@@ -62,7 +62,7 @@ impl MetaGroup {
     }
 
     /// Handles a forwarded API request about a consumer that this server serves.
-    pub(super) async fn handle_consumer_request(&self, request: ConsumerRequest) -> Option<String> {
+    pub(crate) async fn handle_consumer_request(&self, request: ConsumerRequest) -> Option<String> {
         let ConsumerRequest {
             group,
             consumer,
@@ -78,7 +78,7 @@ impl MetaGroup {
     }
 
     /// Starts to transfer the leadership of a consumer's own raft group to `to`.
-    pub(super) fn yield_consumer(&self, group: u64, consumer: u32, to: ServerId) {
+    pub(crate) fn yield_consumer(&self, group: u64, consumer: u32, to: ServerId) {
         if let Some(replica) = self.local_replicas.get(group) {
             replica
                 .stream
@@ -87,7 +87,7 @@ impl MetaGroup {
     }
 
     /// Returns the names and infos of the consumers `names`, once this replica has applied log index `applied`.
-    pub(super) async fn local_consumer_infos(
+    pub(crate) async fn local_consumer_infos(
         &self,
         group: u64,
         names: Vec<String>,
@@ -106,7 +106,7 @@ impl MetaGroup {
 
     /// For the streams that this server leads, takes back the consumers whose server is offline, is no longer a peer,
     /// or has lost the account's hub.
-    pub(super) fn recall_consumers(&self) {
+    pub(crate) fn recall_consumers(&self) {
         let mut peers = None;
         for (_, replica) in self.local_replicas.all() {
             if !replica.stream.has_remote_consumers() || !replica.leads() {

@@ -27,10 +27,10 @@ use tokio::time::timeout;
 use super::super::JetStream;
 use super::cluster_info;
 use super::consumer_names::{Cursor, NameUpdates};
-use super::divergence::ReplicaDigest;
 use super::group::MetaGroup;
 use super::handover::HandoverRequest;
-use super::local_replicas::OpenReplica;
+use crate::reconcile::divergence::ReplicaDigest;
+use crate::reconcile::local_replicas::OpenReplica;
 
 /// Initial interval of polling for the effect of a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -144,7 +144,7 @@ impl MetaGroup {
     }
 
     /// Registers the handlers for RPCs and snapshot requests from other servers.
-    pub(super) fn register_handlers(self: &Arc<Self>) {
+    pub(crate) fn register_handlers(self: &Arc<Self>) {
         let (weak, peers) = (Arc::downgrade(self), Arc::downgrade(&self.peers));
         self.peers.register_handler(
             Topic::Meta,

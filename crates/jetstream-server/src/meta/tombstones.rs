@@ -16,8 +16,8 @@ use natterjack_net::clock;
 use tokio::sync::oneshot;
 
 use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
 use super::requests;
+use crate::reconcile::local_replicas::OpenReplica;
 
 /// Delay before the tombstones are checked again, while the local meta state catches up with the meta leader's.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -49,7 +49,7 @@ impl MetaGroup {
     }
 
     /// Commits an entry that adds or drops tombstones, on the meta leader. Returns whether the entry took effect.
-    pub(super) async fn commit_tombstone_entry(&self, entry: &Entry) -> Option<bool> {
+    pub(crate) async fn commit_tombstone_entry(&self, entry: &Entry) -> Option<bool> {
         // A server of an earlier version would stop applying the meta log at this entry.
         if self
             .peers
@@ -64,13 +64,13 @@ impl MetaGroup {
     }
 
     /// Handles [`requests::Tombstones`]. Returns `None` unless this server is the meta leader.
-    pub(super) fn tombstones(&self, group: u64) -> Option<BTreeMap<String, u64>> {
+    pub(crate) fn tombstones(&self, group: u64) -> Option<BTreeMap<String, u64>> {
         let tombstones = self.read(|registry| registry.tombstones(group).cloned());
         self.is_leader().then(|| tombstones.unwrap_or_default())
     }
 
     /// Deletes the tombstoned consumers of stream `group`, which `replica` leads, and then drops their tombstones.
-    pub(super) async fn apply_tombstones(&self, group: u64, replica: &OpenReplica) -> Result<(), String> {
+    pub(crate) async fn apply_tombstones(&self, group: u64, replica: &OpenReplica) -> Result<(), String> {
         // Ask the meta leader: after a restart, the local meta state may have a stale tombstone for a name that was
         // reused.
         let tombstones: Option<BTreeMap<String, u64>> =

@@ -18,10 +18,10 @@ use tokio::time::timeout;
 
 use super::super::JetStream;
 use super::super::account::JsAccount;
-use super::super::stream_task::StreamTask;
 use super::UsageReport;
 use super::group::MetaGroup;
 use super::requests::{self, AccountUsage, AccountsUsage};
+use crate::stream::task::StreamTask;
 
 /// Interval at which the sizes of remote streams are fetched.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl MetaGroup {
             let stream = self
                 .local_replicas
                 .get(group)
-                .filter(super::local_replicas::OpenReplica::leads)?
+                .filter(crate::reconcile::local_replicas::OpenReplica::leads)?
                 .stream;
             let bytes = stream.state.lock().bytes;
             let consumers = stream.consumers.read().len() as u64;
@@ -75,7 +75,7 @@ impl MetaGroup {
     }
 
     /// Usage of the streams that this server leads for the account `name`.
-    pub(super) async fn account_usage(&self, jetstream: &JetStream, name: &str) -> UsageReport {
+    pub(crate) async fn account_usage(&self, jetstream: &JetStream, name: &str) -> UsageReport {
         let Some(account) = jetstream.account(name) else {
             return UsageReport::default();
         };
@@ -97,7 +97,7 @@ impl MetaGroup {
     }
 
     /// The same for several accounts, without consumer tiers, which monitoring does not show.
-    pub(super) fn accounts_usage(&self, jetstream: &JetStream, names: &[String]) -> Vec<UsageReport> {
+    pub(crate) fn accounts_usage(&self, jetstream: &JetStream, names: &[String]) -> Vec<UsageReport> {
         let usage = |name: &String| jetstream.account(name).map(|account| self.led_usage(&account));
         names.iter().map(|name| usage(name).unwrap_or_default()).collect()
     }
@@ -195,7 +195,7 @@ impl MetaGroup {
     }
 
     /// Group ids and sizes of the streams that this server leads for accounts with storage limits.
-    pub(super) fn led_stream_sizes(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn led_stream_sizes(&self) -> Vec<(u64, u64)> {
         let replicas = self.local_replicas.all().into_iter();
         let led = replicas.filter(|(_, replica)| has_storage_limits(&replica.account) && replica.leads());
         led.map(|(group, replica)| (group, replica.stream.state.lock().bytes))
@@ -217,7 +217,7 @@ impl MetaGroup {
 }
 
 /// Charges the sizes of remote streams to their accounts until JetStream shuts down.
-pub(super) async fn sync_loop(meta: Weak<MetaGroup>, jetstream: Weak<JetStream>) {
+pub(crate) async fn sync_loop(meta: Weak<MetaGroup>, jetstream: Weak<JetStream>) {
     // Size and charge of each stream. A stream without a leader keeps its last known size.
     let mut counted: HashMap<u64, (u64, Charge)> = HashMap::new();
     loop {

@@ -18,7 +18,7 @@ use crate::replicas::stored_replicas::read_entries_after;
 use crate::source::upstream;
 use crate::storage::strays;
 use crate::stream::subscriptions;
-use crate::stream_task::{Ended, Log};
+use crate::stream::task::{Ended, Log};
 use crate::{JetStream, time};
 
 impl JsAccount {

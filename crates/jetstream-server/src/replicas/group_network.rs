@@ -13,7 +13,7 @@ use natterjack_raft::member::{AppliedState, Inbox, JournalLog, ServerId, Start};
 
 use crate::meta;
 use crate::stream::Stream;
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 /// What a stream's task needs from its raft group's network, in addition to [`Network`].
 pub(crate) trait GroupNetwork: Network {

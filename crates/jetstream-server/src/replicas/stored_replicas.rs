@@ -10,6 +10,7 @@ use natterjack_jsapi::stream::Storage;
 use natterjack_raft::member::{AppliedState, JournalLog, LogStorage as _};
 use natterjack_store::{Committed, EntryBody, GroupId, LogBody, LogIndex, MemberLog, MsgStore};
 
+use crate::instance::streams::stream_options;
 use crate::migration::StoredStream;
 use crate::storage::strays;
 use crate::{JetStream, time};
@@ -186,7 +187,7 @@ impl JetStream {
             });
             let opened = self
                 .store
-                .open_member_stream(local, &crate::stream_options(Storage::File));
+                .open_member_stream(local, &stream_options(Storage::File));
             let read = opened
                 .map_err(|error| error.to_string())
                 .and_then(|(log, store)| read_replica(log, store, assigned_stream));

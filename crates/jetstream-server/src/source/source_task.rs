@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::account::JsAccount;
 use crate::stream::Stream;
 use crate::stream::outbox::Outbox;
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 use crate::time;
 
 /// Time without deliveries or heartbeats after which the consumer is recreated. Also the timeout for the API response.

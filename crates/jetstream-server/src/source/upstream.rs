@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::source_task::{OriginRequest, SourceTask};
 use crate::account::JsAccount;
 use crate::stream::Stream;
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 use crate::time;
 
 /// Number of filters from which reading a page may take milliseconds.

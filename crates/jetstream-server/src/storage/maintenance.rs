@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::JetStream;
 use crate::host::publish_advisory;
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Duration of a journal write after which the disk counts as hung.

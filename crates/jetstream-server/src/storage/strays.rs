@@ -17,6 +17,7 @@ use tokio::task::spawn_blocking;
 
 use crate::JetStream;
 use crate::account::JsAccount;
+use crate::instance::streams::stream_options;
 
 /// Encodes the label of a standalone stream's folder.
 pub(crate) fn label(assignment: &Assignment) -> bytes::Bytes {
@@ -98,9 +99,7 @@ impl JetStream {
         if let Some(why) = find_conflict(&account, &assignment) {
             return Err(why);
         }
-        let opened = self
-            .store
-            .adopt_stream(stray, &crate::stream_options(Storage::File));
+        let opened = self.store.adopt_stream(stray, &stream_options(Storage::File));
         let (log, store) = opened.map_err(|e| e.to_string())?;
         let (stream, task) = self.replay_stream(&account, &assignment, log, store);
         let messages = format_count(stream.state.lock().messages);

@@ -8,7 +8,7 @@ use natterjack_net::clock;
 use natterjack_net::mailbox::MailboxQueue;
 use natterjack_store::{AppendError, Buffer};
 
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 /// Body size from which a shared body is referenced instead of copied.
 const SHARE_BYTES_MIN: usize = 8 * 1024;

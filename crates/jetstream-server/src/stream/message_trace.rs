@@ -12,7 +12,7 @@ use natterjack_proto::Headers;
 use natterjack_proto::quote::quote;
 
 use super::Stream;
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 use crate::time;
 
 /// The error text for a duplicate message in a trace.

@@ -16,7 +16,7 @@ use natterjack_subject::sublist::MatchSet;
 
 use super::inbox::{BufferedMessage, Inbox, Item, weight};
 use super::{Stream, message_trace};
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 /// Queue group of direct gets.
 const DIRECT_QUEUE: &[u8] = b"_sys_";

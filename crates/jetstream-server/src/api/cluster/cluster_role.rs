@@ -12,7 +12,7 @@ use super::clustered::PendingResponse;
 use crate::api::calls::StreamCall;
 use crate::api::{ApiTask, Request, StreamApiRequest};
 use crate::meta::MetaGroup;
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 /// Delay of a response that is sent in place of a leader, so that a real leader's response arrives first.
 const FALLBACK_DELAY: Duration = Duration::from_millis(500);

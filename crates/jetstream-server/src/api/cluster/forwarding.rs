@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::account::JsAccount;
 use crate::api::{Request, StreamApiRequest, audit};
 use crate::meta::{ConsumerRequest, MetaGroup, requests};
-use crate::stream_task::{ServedBy, StreamTask};
+use crate::stream::task::{ServedBy, StreamTask};
 use crate::time;
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);

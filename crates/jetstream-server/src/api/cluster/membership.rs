@@ -14,7 +14,7 @@ use crate::account::JsAccount;
 use crate::api::{ApiTask, Request};
 use crate::meta::{MetaGroup, StreamChange, consumer_replica_count, consumer_servers, requests};
 use crate::stream::Stream;
-use crate::stream_task::ServedBy;
+use crate::stream::task::ServedBy;
 
 impl ApiTask {
     /// Handles the calls that change a leader or peers. Returns `false` for other calls.

@@ -5,7 +5,7 @@ use natterjack_raft::member::ProposalId;
 use natterjack_store::EntryBody;
 
 use super::*;
-use crate::meta::divergence::tests::start_cluster;
+use crate::reconcile::divergence::tests::start_cluster;
 use crate::replicas::tests::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

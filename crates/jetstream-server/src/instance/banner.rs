@@ -6,7 +6,7 @@ use natterjack_config::options::Cipher;
 use natterjack_config::size;
 use natterjack_jsapi::versioning::API_LEVEL;
 
-use super::JetStream;
+use crate::JetStream;
 
 /// Logs JetStream's limits and store directory.
 pub(crate) fn log_jetstream(jetstream: &JetStream) {

@@ -8,15 +8,15 @@ use futures_util::future::join_all;
 use natterjack_peers::Peer;
 use tokio::time::timeout;
 
-use super::group::MetaGroup;
 use super::local_replicas::OpenReplica;
+use crate::meta::group::MetaGroup;
 
 /// Timeout for the handovers of one poll. The next poll retries the rest.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MetaGroup {
     /// Hands over the streams of the accounts that have lost their hub on this server.
-    pub(super) async fn hand_over_lost_hub_streams(&self) {
+    pub(crate) async fn hand_over_lost_hub_streams(&self) {
         let lost = self.peers.lost_hubs();
         if lost.is_empty() {
             return;
@@ -36,7 +36,7 @@ impl MetaGroup {
 }
 
 /// The servers on which `account` has not lost its hub.
-pub(super) fn peers_with_hub(peers: &[Peer], account: &str) -> Vec<Peer> {
+pub(crate) fn peers_with_hub(peers: &[Peer], account: &str) -> Vec<Peer> {
     let connected = peers.iter().filter(|peer| !peer.lost_hubs.contains(account));
     connected.cloned().collect()
 }

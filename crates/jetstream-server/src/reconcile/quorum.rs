@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use natterjack_cluster::assignment::responder_for_move;
 use natterjack_cluster::membership::quorum::responder;
 
-use super::advisories;
-use super::group::MetaGroup;
 use super::local_replicas::OpenReplica;
+use crate::meta::advisories;
+use crate::meta::group::MetaGroup;
 
 /// Time without a quorum before requests get errors, since a peer may just be restarting.
 const GRACE_PERIOD: Duration = Duration::from_secs(4);
@@ -32,7 +32,7 @@ impl QuorumLoss {
     }
 
     /// Whether the loss has lasted long enough to respond with errors.
-    pub(super) fn is_past_grace(&self, now: Instant) -> bool {
+    pub(crate) fn is_past_grace(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= GRACE_PERIOD
     }
 
@@ -48,7 +48,7 @@ impl QuorumLoss {
 
 impl MetaGroup {
     /// Finds the streams without a quorum that this server responds for, and publishes their advisories.
-    pub(super) async fn check_quorums(&self) {
+    pub(crate) async fn check_quorums(&self) {
         let online = self.peers.online_servers();
         let mut without_quorum = BTreeSet::new();
         // Skip the scan, which may cover thousands of groups, while all servers are online.

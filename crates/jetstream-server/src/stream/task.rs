@@ -6,18 +6,17 @@
 //! acknowledged only when its entry is committed.
 
 mod backlog;
-mod checkpoints;
 mod consumer_creation;
 mod consumer_groups;
+mod consumer_routing;
 mod direct_get;
-mod follower_reads;
-mod lease;
 mod log;
 mod overload;
 mod pulls;
 mod reads;
 mod remote_consumers;
 mod replication;
+mod upkeep;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -37,14 +36,14 @@ use tokio::time::timeout;
 use self::consumer_creation::CreationQueue;
 pub(crate) use self::consumer_groups::ConsumerGroupInfo;
 use self::consumer_groups::ConsumerGroups;
-use self::follower_reads::DeferredGets;
-use self::lease::LeaseWaiters;
-pub(super) use self::log::Log;
+pub(crate) use self::log::Log;
 use self::pulls::Pulls;
 use self::reads::DeferredRead;
-pub(super) use self::remote_consumers::ServedBy;
-pub(super) use self::replication::Replication;
-use super::stream::Stream;
+use self::reads::follower::DeferredGets;
+use self::reads::lease::LeaseWaiters;
+pub(crate) use self::remote_consumers::ServedBy;
+pub(crate) use self::replication::Replication;
+use super::Stream;
 use crate::stream::inbox::{BufferedMessage, Inbox, Item};
 use crate::stream::outbox::Outbox;
 use crate::time;
@@ -58,13 +57,13 @@ const OVERLOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const FLOW_TOKENS: usize = 5;
 
 /// Receives the outcome of a proposed command.
-pub(super) type Continuation = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
+pub(crate) type Continuation = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
 
 /// The state of a stream's task.
 pub(crate) struct StreamTask {
-    pub(super) stream: Arc<Stream>,
-    pub(super) group: StreamGroup,
-    pub(super) outbox: Outbox,
+    pub(crate) stream: Arc<Stream>,
+    pub(crate) group: StreamGroup,
+    pub(crate) outbox: Outbox,
     log: Log,
     in_flight: VecDeque<LogIndex>,
     continuations: HashMap<Ticket, Continuation>,
@@ -76,29 +75,29 @@ pub(crate) struct StreamTask {
     consumer_groups: ConsumerGroups,
     pulls: Pulls,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
-    pub(super) fast_batches: Vec<u8>,
+    pub(crate) fast_batches: Vec<u8>,
     /// The watched deliver subjects, by consumer.
-    pub(super) watched: HashMap<u32, Vec<u8>>,
+    pub(crate) watched: HashMap<u32, Vec<u8>>,
     upkeep_at: u64,
     last_upkeep_at: u64,
     /// Earliest time at which rejected messages are logged again.
     next_overload_log_at: u64,
     wants_checkpoint: bool,
     /// Whether JetStream is disabled for the account, or is shutting down.
-    pub(super) is_disabled: bool,
+    pub(crate) is_disabled: bool,
     /// Whether this is a replica that does not lead the stream.
-    pub(super) is_follower: bool,
+    pub(crate) is_follower: bool,
     ended: Option<oneshot::Sender<Ended>>,
 }
 
 /// What is left of a stream when its task has ended.
-pub(super) struct Ended {
-    pub(super) group: StreamGroup,
-    pub(super) log: Log,
+pub(crate) struct Ended {
+    pub(crate) group: StreamGroup,
+    pub(crate) log: Log,
 }
 
 impl StreamTask {
-    pub(super) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
+    pub(crate) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut outbox: Outbox) -> Self {
         let is_follower = matches!(log, Log::Member(_));
         stream.is_lagging.store(is_follower, Ordering::Relaxed);
         outbox.moved_pulls = is_follower.then(Vec::new);
@@ -133,7 +132,7 @@ impl StreamTask {
     }
 
     /// Runs rounds until [`Self::end`] is called.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut spare = Inbox::default();
         let mut backlog = VecDeque::new();
         loop {
@@ -188,7 +187,7 @@ impl StreamTask {
     }
 
     /// Ends the task after this round, and sends its state and log to `ended`.
-    pub(super) fn end(&mut self, ended: oneshot::Sender<Ended>) {
+    pub(crate) fn end(&mut self, ended: oneshot::Sender<Ended>) {
         self.stop_offering_pulls();
         self.release_gets(u64::MAX);
         self.run_all_reads();
@@ -197,7 +196,7 @@ impl StreamTask {
         self.leave_groups();
     }
 
-    pub(super) fn watch_key(&self, consumer: u32) -> u64 {
+    pub(crate) fn watch_key(&self, consumer: u32) -> u64 {
         u64::from(self.stream.group.0) << 32 | u64::from(consumer)
     }
 
@@ -268,7 +267,7 @@ impl StreamTask {
         has_more || is_overloaded
     }
 
-    pub(super) fn publish_state(&self) {
+    pub(crate) fn publish_state(&self) {
         let state = self.group.state();
         let last = state.last_seq;
         let previous = std::mem::replace(&mut *self.stream.state.lock(), state);
@@ -301,7 +300,7 @@ impl StreamTask {
     }
 
     /// Stores a page of messages from an origin.
-    pub(super) fn store_page(&mut self, key: &str, page: &natterjack_jetstream::source::Page) {
+    pub(crate) fn store_page(&mut self, key: &str, page: &natterjack_jetstream::source::Page) {
         self.group.take_page(key, time::now(), page);
         let is_caught_up = self.group.is_caught_up();
         let previous = self.stream.is_caught_up.swap(is_caught_up, Ordering::Relaxed);
@@ -436,7 +435,7 @@ impl StreamTask {
     }
 
     /// Proposes a command, and passes its outcome to `continuation`.
-    pub(super) fn propose(
+    pub(crate) fn propose(
         &mut self,
         command: natterjack_jetstream::Command,
         continuation: impl FnOnce(&mut Self, Outcome) + Send + 'static,
@@ -450,7 +449,7 @@ impl StreamTask {
     }
 
     /// Creates a ticket whose outcome is passed to `continuation`.
-    pub(super) fn ticket(
+    pub(crate) fn ticket(
         &mut self,
         continuation: impl FnOnce(&mut Self, Outcome) + Send + 'static,
     ) -> Ticket {

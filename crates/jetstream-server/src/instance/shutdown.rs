@@ -1,12 +1,12 @@
-//! Shuts JetStream down while the rest of the server keeps running.
+//! Stops JetStream, with the server or while the rest of the server keeps running.
 
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::JetStream;
-use super::stream::Stream;
-use crate::stream::subscriptions;
+use crate::JetStream;
+use crate::stream::task::StreamTask;
+use crate::stream::{Stream, subscriptions};
 
 impl JetStream {
     /// Stops JetStream and releases its subscriptions, tasks and directory lock, so that it can be started again.
@@ -43,6 +43,30 @@ impl JetStream {
         // Accounts refer back to JetStream, so this breaks a reference cycle.
         self.accounts.lock().clear();
         drop(self.lock.lock().take());
+    }
+
+    /// Stops all streams and raft members, makes everything durable, and closes the store.
+    pub async fn stop(&self) {
+        let streams: Vec<Arc<Stream>> = self.accounts().iter().flat_map(|a| a.all_streams()).collect();
+        // Stop the streams concurrently.
+        let stopping: Vec<oneshot::Receiver<()>> = streams
+            .iter()
+            .map(|stream| stream.submit_with_result(StreamTask::stop))
+            .collect();
+        for stopped in stopping {
+            // An error only means that the stream's task has ended already.
+            drop(stopped.await);
+        }
+        // Stop the members first, so that raft requests that still arrive do not reach a closed store.
+        let members = streams.iter().flat_map(|stream| stream.all_members());
+        let stopping: Vec<_> = members.map(|member| async move { member.stop().await }).collect();
+        futures_util::future::join_all(stopping).await;
+        self.catalog.save();
+        if let Some(meta) = self.meta_group() {
+            meta.stop().await;
+        }
+        let store = self.store.clone();
+        let _joined = tokio::task::spawn_blocking(move || store.shutdown()).await;
     }
 }
 

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use natterjack_net::clock;
 use natterjack_store::LogIndex;
 
-use super::{Log, StreamTask};
 use crate::stream::inbox::Call;
+use crate::stream::task::{Log, StreamTask};
 
 /// How long a get is deferred at most. Without a quorum the last entries are never committed.
 const DEFER_TIMEOUT_NS: u64 = 50_000_000;
@@ -25,11 +25,11 @@ struct DeferredGet {
 
 /// The reads that a follower has deferred, oldest first.
 #[derive(Default)]
-pub(super) struct DeferredGets(VecDeque<DeferredGet>);
+pub(crate) struct DeferredGets(VecDeque<DeferredGet>);
 
 impl DeferredGets {
     /// When the oldest read times out and is answered anyway.
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
+    pub(crate) fn deadline_ns(&self) -> Option<u64> {
         self.0.front().map(|deferred| deferred.deadline_ns)
     }
 }
@@ -68,7 +68,7 @@ impl StreamTask {
 
     /// Runs the deferred reads whose entry is applied or that have timed out. After a timeout, a follower that lacks
     /// committed entries leaves further direct gets to its peers.
-    pub(super) fn release_gets(&mut self, now_ns: u64) {
+    pub(crate) fn release_gets(&mut self, now_ns: u64) {
         let Log::Member(replication) = &self.log else {
             return;
         };
@@ -96,7 +96,7 @@ impl StreamTask {
     }
 
     /// Unsubscribes from direct gets while this replica lags, and subscribes again afterwards.
-    pub(super) fn set_lagging(&self, is_lagging: bool) {
+    pub(crate) fn set_lagging(&self, is_lagging: bool) {
         if self.stream.is_lagging.swap(is_lagging, Ordering::Relaxed) != is_lagging {
             self.update_subscriptions();
         }

@@ -2,6 +2,9 @@
 //! message, and then read that message immediately. Such a read is deferred until the message is stored. Likewise, a
 //! read after an ack that removes messages waits for the removal. No other read is deferred.
 
+pub(super) mod follower;
+pub(super) mod lease;
+
 use natterjack_jetstream::StreamGroup;
 use natterjack_store::Seq;
 

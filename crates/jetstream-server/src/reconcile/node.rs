@@ -21,10 +21,10 @@ use natterjack_raft::member::ServerId;
 use natterjack_store::GroupId;
 use tokio::net::lookup_host;
 
-use super::advisories;
 use super::divergence::compare;
-use super::group::MetaGroup;
 use super::local_replicas::OpenReplica;
+use crate::meta::advisories;
+use crate::meta::group::MetaGroup;
 
 /// Whether a configured route points to this server, as it does when all servers share one route list.
 async fn is_self_route(route: &RouteUrl, port: u16) -> bool {

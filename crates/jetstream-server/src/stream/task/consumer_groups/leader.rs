@@ -10,9 +10,10 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 
-use super::{ClusterContext, StreamTask};
+use super::ClusterContext;
 use crate::meta::{QuorumLoss, consumer_quorum_lost};
 use crate::stream::inbox::Call;
+use crate::stream::task::StreamTask;
 
 /// How long a request waits for a consumer group to close. Its client has timed out by then.
 const PARK_TIMEOUT_NS: u64 = 10_000_000_000;

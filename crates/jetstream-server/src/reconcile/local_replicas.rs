@@ -20,9 +20,9 @@ use parking_lot::Mutex;
 use super::super::account::JsAccount;
 use super::super::replicas::Role;
 use super::super::stream::Stream;
-use super::super::stream_task::StreamTask;
 use super::divergence::ReplicaDigest;
 use super::quorum::QuorumLoss;
+use crate::stream::task::StreamTask;
 
 /// Maximum delay between attempts to repair a replica.
 const REPAIR_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -42,9 +42,9 @@ fn repair_delay(failures: u32) -> Duration {
 #[derive(Debug, Clone)]
 pub struct OpenReplica {
     pub stream: Arc<Stream>,
-    pub(super) account: Arc<JsAccount>,
+    pub(crate) account: Arc<JsAccount>,
     /// Version of the assigned config that the stream rejected, so that it is not retried forever.
-    pub(super) refused_version: u64,
+    pub(crate) refused_version: u64,
     /// Earliest time for the next repair attempt.
     next_repair_at: Option<Instant>,
     failed_repairs: u32,
@@ -85,23 +85,23 @@ impl OpenReplica {
     }
 
     /// Whether this server leads the stream's raft group, and so must commit the next membership before it leaves.
-    pub(super) fn leads_raft_group(&self) -> bool {
+    pub(crate) fn leads_raft_group(&self) -> bool {
         self.stream.is_replica && self.stream.is_leader()
     }
 
     /// Whether this server leads a group that has other members.
-    pub(super) fn has_successors(&self) -> bool {
+    pub(crate) fn has_successors(&self) -> bool {
         self.leads_raft_group() && self.stream.raft_status().members.all().len() > 1
     }
 
     /// Whether a server other than `me` is known to lead the stream. A newly elected leader counts as a follower of
     /// itself until it has caught up.
-    pub(super) fn is_led_elsewhere(&self, me: ServerId) -> bool {
+    pub(crate) fn is_led_elsewhere(&self, me: ServerId) -> bool {
         matches!(self.stream.role(), Role::Follower { leader: Some(leader) } if leader != me)
     }
 
     /// Whether this replica has damaged messages that a peer may still have.
-    pub(super) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         self.stream.state.lock().lost.is_some() && self.stream.raft_status().members.all().len() > 1
     }
 
@@ -116,12 +116,12 @@ impl OpenReplica {
     }
 
     /// Whether the replica's state differs from that of the majority.
-    pub(super) fn is_diverged(&self) -> bool {
+    pub(crate) fn is_diverged(&self) -> bool {
         self.diverged == Some(true)
     }
 
     /// The replica's digest; `None` while it is suspended or has applied nothing.
-    pub(super) async fn digest(&self) -> Option<ReplicaDigest> {
+    pub(crate) async fn digest(&self) -> Option<ReplicaDigest> {
         self.stream.execute(StreamTask::replica_digest).await?
     }
 
@@ -229,7 +229,7 @@ impl LocalReplicas {
         all.map(|(group, replica)| (*group, replica.clone())).collect()
     }
 
-    pub(super) fn insert(&self, group: u64, account: &Arc<JsAccount>, stream: Arc<Stream>) {
+    pub(crate) fn insert(&self, group: u64, account: &Arc<JsAccount>, stream: Arc<Stream>) {
         // Recovery may finish before the first poll, and must still be logged.
         let was_recovering = stream.is_recovering();
         let mut table = self.0.lock();
@@ -253,11 +253,11 @@ impl LocalReplicas {
     }
 
     /// Removes all replicas, when JetStream shuts down.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         *self.0.lock() = ReplicaTable::default();
     }
 
-    pub(super) fn remove(&self, group: u64) {
+    pub(crate) fn remove(&self, group: u64) {
         let mut table = self.0.lock();
         if let Some(replica) = table.by_group.remove(&group) {
             table.group_by_local_id.remove(&replica.stream.group);
@@ -265,14 +265,14 @@ impl LocalReplicas {
     }
 
     /// Records that the stream rejected this version of its config.
-    pub(super) fn mark_config_refused(&self, group: u64, version: u64) {
+    pub(crate) fn mark_config_refused(&self, group: u64, version: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.refused_version = version;
         }
     }
 
     /// Delays the next repair attempt after a failure, with exponential backoff.
-    pub(super) fn delay_repair(&self, group: u64) {
+    pub(crate) fn delay_repair(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.next_repair_at = Some(Instant::now() + repair_delay(replica.failed_repairs));
             replica.failed_repairs = replica.failed_repairs.saturating_add(1);
@@ -280,7 +280,7 @@ impl LocalReplicas {
     }
 
     /// Marks a replica as diverged. Returns `false` and changes nothing if it has diverged before.
-    pub(super) fn mark_diverged(&self, group: u64) -> bool {
+    pub(crate) fn mark_diverged(&self, group: u64) -> bool {
         let mut table = self.0.lock();
         let replica = table.by_group.get_mut(&group);
         let is_first = |replica: &&mut OpenReplica| replica.diverged.is_none();
@@ -292,7 +292,7 @@ impl LocalReplicas {
     }
 
     /// Records that a replica was replaced with a peer's snapshot.
-    pub(super) fn mark_repaired(&self, group: u64) {
+    pub(crate) fn mark_repaired(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.diverged = replica.diverged.map(|_| false);
         }
@@ -300,7 +300,7 @@ impl LocalReplicas {
 
     /// Returns some groups to compare: those that have changed since their last comparison, but not during
     /// [`QUIET_PERIOD`].
-    pub(super) fn take_due_comparisons(&self) -> Vec<u64> {
+    pub(crate) fn take_due_comparisons(&self) -> Vec<u64> {
         let table = &mut *self.0.lock();
         if table.to_compare.is_empty() && table.last_scan.is_none_or(|at| at.elapsed() > QUIET_PERIOD) {
             table.last_scan = Some(Instant::now());
@@ -319,7 +319,7 @@ impl LocalReplicas {
 
     /// Records that this server responds for exactly these `groups` without a quorum. Returns the replicas whose
     /// advisory is due.
-    pub(super) fn update_quorum_losses(&self, groups: &BTreeSet<u64>, now: Instant) -> Vec<OpenReplica> {
+    pub(crate) fn update_quorum_losses(&self, groups: &BTreeSet<u64>, now: Instant) -> Vec<OpenReplica> {
         let mut due = Vec::new();
         for (group, replica) in &mut self.0.lock().by_group {
             if !groups.contains(group) {
@@ -337,7 +337,7 @@ impl LocalReplicas {
 
     /// Returns the start time of the move that meta log entry `placed` ordered, which is `now` at the first call for
     /// that entry.
-    pub(super) fn moving_since(&self, group: u64, placed: u64, now: GoTime) -> GoTime {
+    pub(crate) fn moving_since(&self, group: u64, placed: u64, now: GoTime) -> GoTime {
         let mut table = self.0.lock();
         let Some(replica) = table.by_group.get_mut(&group) else {
             return now;
@@ -347,13 +347,13 @@ impl LocalReplicas {
     }
 
     /// Whether all replicas are intact.
-    pub(super) fn are_intact(&self) -> bool {
+    pub(crate) fn are_intact(&self) -> bool {
         let mut replicas = self.all().into_iter();
         replicas.all(|(_, replica)| replica.is_intact())
     }
 
     /// Returns the replicas that have finished recovery since the last call.
-    pub(super) fn take_recovered(&self) -> Vec<OpenReplica> {
+    pub(crate) fn take_recovered(&self) -> Vec<OpenReplica> {
         let mut table = self.0.lock();
         let all = table.by_group.values_mut();
         all.filter_map(|replica| {
@@ -365,7 +365,7 @@ impl LocalReplicas {
     }
 
     /// Updates the recorded leader terms. Returns the replicas that have become the leader since the last call.
-    pub(super) fn take_newly_elected(&self, at: GoTime) -> Vec<OpenReplica> {
+    pub(crate) fn take_newly_elected(&self, at: GoTime) -> Vec<OpenReplica> {
         let mut elected = Vec::new();
         for replica in self.0.lock().by_group.values_mut() {
             let term = replica.stream.leader_term.load(Ordering::Acquire);

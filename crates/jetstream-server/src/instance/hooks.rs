@@ -8,7 +8,7 @@ use natterjack_broker::hooks::{JetStreamHooks, ReplicatedStream};
 use natterjack_jetstream::meta::{Assigned, Registry};
 use natterjack_subject::is_subset;
 
-use super::JetStream;
+use crate::JetStream;
 
 fn can_fail_over(registry: &Registry, stream: &Assigned) -> bool {
     stream.members.len() > 1 || registry.origin(stream.group).is_some()

@@ -10,10 +10,11 @@ use natterjack_net::clock;
 use natterjack_raft::Member;
 use natterjack_store::Health;
 
-use super::{ClusterContext, ConsumerGroups, StreamTask};
+use super::{ClusterContext, ConsumerGroups};
 use crate::replicas::consumer_logs::OpenedLog;
 use crate::replicas::group_network::{self, PeerNetwork};
 use crate::stream::Stream;
+use crate::stream::task::StreamTask;
 
 /// Delay before another attempt to start a group's first local member.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;

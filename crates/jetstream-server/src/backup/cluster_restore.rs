@@ -24,10 +24,10 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::super::account::JsAccount;
-use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
-use super::requests::{self, StreamChange};
 use crate::backup::restore::{RestoreTarget, restore_archive};
+use crate::meta::group::MetaGroup;
+use crate::meta::requests::{self, StreamChange};
+use crate::reconcile::local_replicas::OpenReplica;
 
 /// Timeout for the new stream to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -179,7 +179,7 @@ impl ArchiveChunk {
 
 impl MetaGroup {
     /// Registers the handler that stores archive chunks in the streams that this server leads.
-    pub(super) fn register_restore_handler(self: &Arc<Self>) {
+    pub(crate) fn register_restore_handler(self: &Arc<Self>) {
         let meta = Arc::downgrade(self);
         let handler = move |_from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
             let meta = Weak::clone(&meta);

@@ -11,7 +11,7 @@ use tokio::net::TcpSocket;
 use super::*;
 use crate::Host;
 use crate::replicas::tests::{request, wait_until};
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
 
 #[test]
 fn a_replica_that_differs_from_a_majority_has_diverged() {

@@ -10,8 +10,8 @@ use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
 use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_net::clock;
 
-use super::{ConsumerRoute, InterestWatcher};
-use crate::stream_task::StreamTask;
+use crate::stream::task::StreamTask;
+use crate::stream::{ConsumerRoute, InterestWatcher};
 use crate::time;
 
 impl StreamTask {

@@ -7,8 +7,8 @@ use natterjack_cluster::Node as _;
 use natterjack_jsapi::{ApiError, errors, request};
 use natterjack_raft::member::{ServerId, server_key};
 
-use super::advisories;
-use super::group::MetaGroup;
+use crate::meta::advisories;
+use crate::meta::group::MetaGroup;
 
 impl MetaGroup {
     /// Finds the meta group member that a request names. `peer_id` takes precedence over `peer`.
@@ -26,7 +26,7 @@ impl MetaGroup {
     }
 
     /// Logs and announces that this server was removed, once.
-    pub(super) fn on_removed(&self) {
+    pub(crate) fn on_removed(&self) {
         if self.peers.set_removed() {
             tracing::error!("JetStream being DISABLED, our server was removed from the cluster");
             advisories::removed(self);
@@ -34,7 +34,7 @@ impl MetaGroup {
     }
 
     /// Disables JetStream once this server is removed and has no replicas left.
-    pub(super) fn disable_if_removed(&self) {
+    pub(crate) fn disable_if_removed(&self) {
         if self.peers.is_removed() && self.stored().is_empty() {
             Arc::clone(&self.host).disable_in_background();
         }

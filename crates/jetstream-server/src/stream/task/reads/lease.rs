@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use natterjack_net::clock;
 
-use super::{Log, StreamTask};
 use crate::stream::inbox::Call;
+use crate::stream::task::{Log, StreamTask};
 
 /// Maximum number of reads that wait for a lease. Further ones are dropped, and clients retry them.
 const READS_MAX: usize = 10_000;
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Reads that wait for a lease, with their arrival times, oldest first. A renewal is in progress whenever this is not
 /// empty.
 #[derive(Default)]
-pub(super) struct LeaseWaiters {
+pub(crate) struct LeaseWaiters {
     reads: VecDeque<(Instant, Call)>,
 }
 

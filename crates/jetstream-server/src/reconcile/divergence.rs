@@ -4,9 +4,9 @@
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::group::MetaGroup;
 use super::local_replicas::OpenReplica;
-use super::requests;
+use crate::meta::group::MetaGroup;
+use crate::meta::requests;
 
 /// The digest of a replica's state at one log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ fn is_diverged(local: ReplicaDigest, others: &[ReplicaDigest], replicas: usize) 
 }
 
 /// Compares the local replica with its peers, and marks it for repair if it has diverged.
-pub(super) async fn compare(meta: &MetaGroup, group_id: u64, replica: &OpenReplica) {
+pub(crate) async fn compare(meta: &MetaGroup, group_id: u64, replica: &OpenReplica) {
     let members = replica.stream.raft_status().members.all();
     let others = members.iter().filter(|id| **id != meta.peers.me());
     let request = requests::ReplicaContent { group: group_id };
@@ -50,4 +50,4 @@ pub(super) async fn compare(meta: &MetaGroup, group_id: u64, replica: &OpenRepli
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -1,0 +1,141 @@
+//! The JetStream instance of a server: its store, its catalog and its accounts.
+
+pub(crate) mod banner;
+mod hooks;
+mod shutdown;
+mod startup;
+pub(crate) mod streams;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use natterjack_broker::account::Account;
+use natterjack_broker::router::sub::Sub;
+use natterjack_jetstream::BatchLimits;
+use natterjack_jetstream::meta::{Assigned, Assignment, LocalEntry};
+use natterjack_jetstream::usage::Usage;
+use natterjack_store::{GroupId, Health, Store};
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use crate::account::JsAccount;
+use crate::host::Host;
+use crate::meta::group::MetaGroup;
+use crate::storage::catalog::CatalogLog;
+
+/// The JetStream instance of a server.
+#[derive(Debug)]
+pub struct JetStream {
+    pub host: Arc<Host>,
+    /// Root directory of the store.
+    pub folder: PathBuf,
+    pub(crate) store: Store,
+    /// Bytes used by all streams: file storage, then memory storage.
+    pub(crate) usage: [Arc<Usage>; 2],
+    pub(crate) batch_limits: Mutex<BatchLimits>,
+    pub(crate) catalog: Arc<CatalogLog>,
+    /// The cluster's meta group. Set once its state has been read; never on a standalone server.
+    pub(crate) meta_group: OnceLock<Arc<MetaGroup>>,
+    /// Streams from before this server joined its cluster that the meta group has not imported yet.
+    pub(crate) pending_imports: Mutex<Vec<Assignment>>,
+    pub(crate) next_group_id: AtomicU32,
+    accounts: Mutex<BTreeMap<Arc<str>, Arc<JsAccount>>>,
+    background: Mutex<Background>,
+    lock: Mutex<Option<File>>,
+}
+
+/// Background tasks and API subscriptions, which end when JetStream shuts down.
+#[derive(Debug, Default)]
+struct Background {
+    tasks: Vec<JoinHandle<()>>,
+    subs: Vec<(Arc<Account>, Arc<Sub>)>,
+}
+
+impl JetStream {
+    /// Whether JetStream runs in clustered mode.
+    pub fn is_clustered(&self) -> bool {
+        let cluster = self.host.broker.cluster.get();
+        cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.broker.extends_hub()
+    }
+
+    /// The meta group, once its state has been read.
+    pub fn meta_group(&self) -> Option<&Arc<MetaGroup>> {
+        self.meta_group.get()
+    }
+
+    /// Registers `task` to be aborted when JetStream shuts down.
+    pub(crate) fn track_task(&self, task: JoinHandle<()>) {
+        self.background.lock().tasks.push(task);
+    }
+
+    /// Records the assigned config, so that new streams are validated against it.
+    pub(crate) fn record_assignment(&self, assigned: &Assigned) {
+        if let Some(account) = self.account(&assigned.account) {
+            let config = Arc::new(assigned.config.clone());
+            account.assigned_configs.write().insert(assigned.group, config);
+        }
+    }
+
+    /// Removes the config of a deleted stream from that validation.
+    pub(crate) fn remove_assignment(&self, assigned: &Assigned) {
+        if let Some(account) = self.account(&assigned.account) {
+            account.assigned_configs.write().remove(&assigned.config.name);
+        }
+    }
+
+    /// Limit of file storage for streams, bytes.
+    pub fn store_max(&self) -> u64 {
+        self.usage[0].max()
+    }
+
+    /// Limit of memory storage for streams, bytes.
+    pub fn memory_max(&self) -> u64 {
+        self.usage[1].max()
+    }
+
+    /// Allocates the store id of a new stream or log.
+    pub(crate) fn allocate_group_id(&self) -> GroupId {
+        GroupId(self.next_group_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Durably applies a change to the catalog.
+    pub(crate) async fn update_catalog(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
+        self.catalog.change(change.into()).await
+    }
+
+    pub fn account(&self, name: &str) -> Option<Arc<JsAccount>> {
+        self.accounts.lock().get(name).cloned()
+    }
+
+    pub fn accounts(&self) -> Vec<Arc<JsAccount>> {
+        self.accounts.lock().values().cloned().collect()
+    }
+
+    /// Waits until the published state of every stream includes all acknowledged messages.
+    pub async fn wait_for_state(&self) {
+        for account in self.accounts() {
+            account.wait_for_state().await;
+        }
+    }
+
+    pub fn health(&self) -> Health {
+        self.store.health()
+    }
+
+    pub fn journal_stats(&self) -> natterjack_store::JournalStats {
+        self.store.journal_stats()
+    }
+
+    /// Statistics of the store's background work.
+    pub fn store_stats(&self) -> natterjack_store::StoreStats {
+        self.store.stats()
+    }
+
+    /// How much of the memory budget the file streams use.
+    pub fn memory_use(&self) -> natterjack_store::MemoryUse {
+        self.store.memory_use()
+    }
+}

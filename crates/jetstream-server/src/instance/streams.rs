@@ -1,0 +1,139 @@
+//! Creates and opens standalone streams in the store, and builds their tasks.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use natterjack_jetstream::meta::Assignment;
+use natterjack_jetstream::{Silent, StreamGroup};
+use natterjack_jsapi::stream::Storage as ApiStorage;
+use natterjack_net::format::format_count;
+use natterjack_net::spawn::spawn_critical;
+use natterjack_raft::Solo;
+use natterjack_store::{MsgStore, Storage, StreamOptions};
+
+use super::JetStream;
+use crate::account::{JsAccount, limits};
+use crate::storage::strays;
+use crate::stream::Stream;
+use crate::stream::task::{Log, StreamTask};
+use crate::time;
+
+pub(crate) fn stream_options(storage: ApiStorage) -> StreamOptions {
+    StreamOptions {
+        storage: match storage {
+            ApiStorage::File => Storage::File,
+            ApiStorage::Memory => Storage::Memory,
+        },
+        ..StreamOptions::default()
+    }
+}
+
+impl JetStream {
+    /// Opens a stored stream, starts its task and adds it to its account.
+    pub(crate) fn recover_stream(
+        self: &Arc<Self>,
+        account: &JsAccount,
+        assignment: &Assignment,
+    ) -> Result<(), String> {
+        let (account_name, name) = (&assignment.account, &assignment.config.name);
+        tracing::info!("  Starting restore for stream '{account_name} > {name}'");
+        let started_at = std::time::Instant::now();
+        let (stream, task) = self.open_stream(account, assignment)?;
+        let messages = format_count(stream.state.lock().messages);
+        let elapsed_ms = started_at.elapsed().as_millis();
+        tracing::info!(
+            "  Restored {messages} messages for stream '{account_name} > {name}' in {elapsed_ms}ms"
+        );
+        spawn_critical("A stream", task.run());
+        account.add_stream(stream);
+        Ok(())
+    }
+
+    /// Creates a stream in the store. `label` identifies the stream in its folder.
+    pub(crate) fn create_stream(
+        self: &Arc<Self>,
+        account: &JsAccount,
+        assignment: &Assignment,
+        label: Bytes,
+    ) -> Result<(Arc<Stream>, StreamTask), String> {
+        let options = StreamOptions {
+            label,
+            ..stream_options(assignment.config.storage)
+        };
+        let (log, store) = self
+            .store
+            .create_stream(assignment.group, &options)
+            .map_err(|e| e.to_string())?;
+        let log = match assignment.config.storage {
+            ApiStorage::File => Solo::durable(log),
+            ApiStorage::Memory => Solo::volatile(),
+        };
+        let names = account.subject_names(&assignment.config.name);
+        let group = StreamGroup::new(assignment.config.clone(), assignment.created, store, names);
+        Ok(self.build_stream_task(account, assignment, group, log))
+    }
+
+    /// Opens a stream that exists in the store.
+    fn open_stream(
+        self: &Arc<Self>,
+        account: &JsAccount,
+        assignment: &Assignment,
+    ) -> Result<(Arc<Stream>, StreamTask), String> {
+        let options = stream_options(assignment.config.storage);
+        let opened = self.store.open_stream(assignment.group, &options);
+        let (log, store) = opened.map_err(|e| e.to_string())?;
+        Ok(self.replay_stream(account, assignment, log, store))
+    }
+
+    /// Rebuilds a stream's state from its last checkpoint and the log entries after it.
+    pub(crate) fn replay_stream(
+        self: &Arc<Self>,
+        account: &JsAccount,
+        assignment: &Assignment,
+        mut log: natterjack_store::Log,
+        store: Box<dyn MsgStore>,
+    ) -> (Arc<Stream>, StreamTask) {
+        let now = time::now();
+        let saved = log.checkpoint().cloned();
+        let checkpoint = saved.as_ref().map(|(at, state)| (*at, state.as_ref()));
+        let names = account.subject_names(&assignment.config.name);
+        let (config, created) = (assignment.config.clone(), assignment.created);
+        let mut group = StreamGroup::restore(config, created, store, names, checkpoint, now);
+        for entry in log.replay() {
+            group.replay(&entry, now, &mut Silent);
+        }
+        group.restored(now);
+        if group.label().is_empty() {
+            // Earlier versions wrote no label.
+            group.store().set_label(strays::label(assignment));
+            strays::relabel(&mut group);
+        }
+        self.build_stream_task(account, assignment, group, Solo::durable(log))
+    }
+
+    fn build_stream_task(
+        self: &Arc<Self>,
+        account: &JsAccount,
+        assignment: &Assignment,
+        group: StreamGroup,
+        log: Solo,
+    ) -> (Arc<Stream>, StreamTask) {
+        let mut group = group;
+        self.apply_limits(account, &mut group);
+        let stream = Arc::new(Stream::new(
+            group.stream().config().clone(),
+            assignment,
+            false,
+            account.ack_v2_prefix(),
+            limits::queue_limits(self.host.options()),
+        ));
+        let task = StreamTask::new(&stream, group, Log::Solo(log), account.outbox());
+        (stream, task)
+    }
+
+    /// Applies the batch limits and the storage limits to a stream.
+    pub(crate) fn apply_limits(&self, account: &JsAccount, group: &mut StreamGroup) {
+        group.set_batch_limits(self.batch_limits.lock().clone());
+        group.set_charge(account.charge(group.stream().config()));
+    }
+}

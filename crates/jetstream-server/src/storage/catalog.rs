@@ -1,0 +1,235 @@
+//! The catalog of the streams and replicas in the store.
+//!
+//! The catalog is local to one server. It lists the standalone streams and templates, and maps the raft group of each
+//! local replica to its id in the store. A change is logged durably before it is applied. Checkpoints of the whole
+//! catalog let the store free old journal files. After a crash, the catalog is the last checkpoint plus the log entries
+//! after it; replaying an entry that the checkpoint already includes changes nothing.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use natterjack_jetstream::meta::{Change, LocalEntry, META_GROUP, Meta};
+use natterjack_raft::Solo;
+use natterjack_store::{AppendError, EntryBody, LogIndex, Store};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// Number of changes after which the catalog is checkpointed.
+const CHECKPOINT_CHANGES: u64 = 1_000;
+
+/// Age of the oldest unsaved change at which the catalog is checkpointed.
+const CHECKPOINT_AGE: Duration = Duration::from_secs(60);
+
+/// The catalog and its log.
+#[derive(Debug)]
+pub(crate) struct CatalogLog {
+    log: Solo,
+    state: Mutex<CatalogState>,
+}
+
+#[derive(Debug)]
+struct CatalogState {
+    catalog: Meta,
+    /// Changes that were proposed but are not durable yet.
+    in_flight: BTreeSet<LogIndex>,
+    /// The highest index that was applied or has failed.
+    last_completed: LogIndex,
+    /// Number of changes since the last checkpoint. `unsaved_since` is the time of the first.
+    unsaved_changes: u64,
+    unsaved_since: Option<Instant>,
+}
+
+impl CatalogState {
+    /// The index up to which every change was applied or has failed. Some later changes may be applied too, which is
+    /// safe because replaying them changes nothing.
+    fn completed_index(&self) -> LogIndex {
+        let first = self.in_flight.first();
+        first.map_or(self.last_completed, |index| LogIndex(index.0 - 1))
+    }
+
+    fn complete(&mut self, index: LogIndex) {
+        self.in_flight.remove(&index);
+        self.last_completed = self.last_completed.max(index);
+        self.unsaved_changes += 1;
+        self.unsaved_since.get_or_insert_with(Instant::now);
+    }
+
+    fn is_checkpoint_due(&self, pins_journal: bool) -> bool {
+        let is_old = self
+            .unsaved_since
+            .is_some_and(|since| since.elapsed() >= CHECKPOINT_AGE);
+        self.unsaved_changes >= CHECKPOINT_CHANGES || is_old || (pins_journal && self.unsaved_changes > 0)
+    }
+}
+
+impl CatalogLog {
+    /// Reads the catalog from its checkpoint and log.
+    ///
+    /// # Errors
+    /// An I/O error of the store.
+    pub(crate) fn open(store: &Store) -> std::io::Result<Self> {
+        let mut log = store.group(META_GROUP)?;
+        let checkpoint = log.checkpoint();
+        let mut catalog = checkpoint
+            .and_then(|(_, bytes)| Meta::decode(bytes))
+            .unwrap_or_default();
+        let (mut unsaved_changes, last_completed) = (0, log.last_index());
+        for entry in log.replay() {
+            unsaved_changes += 1;
+            if let EntryBody::Command(bytes) = &entry.body
+                && let Some(entry) = LocalEntry::decode(bytes)
+            {
+                catalog.apply_entry(entry);
+            }
+        }
+        Ok(Self {
+            log: Solo::durable(log),
+            state: Mutex::new(CatalogState {
+                catalog,
+                in_flight: BTreeSet::new(),
+                last_completed,
+                unsaved_changes,
+                unsaved_since: (unsaved_changes > 0).then(Instant::now),
+            }),
+        })
+    }
+
+    /// The store id for the next stream.
+    pub(crate) fn next_group(&self) -> u32 {
+        self.read(Meta::next_group).0
+    }
+
+    /// Calls `reader` with the catalog locked.
+    pub(crate) fn read<T>(&self, reader: impl FnOnce(&Meta) -> T) -> T {
+        reader(&self.state.lock().catalog)
+    }
+
+    /// Applies a change without logging it. Only for changes that every restart repeats.
+    pub(crate) fn apply_unlogged(&self, change: Change) {
+        self.state.lock().catalog.apply(change);
+    }
+
+    /// Logs and applies a change, and blocks the thread until it is durable. For use at start-up.
+    pub(crate) fn change_blocking(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
+        let change = change.into();
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        let done = Box::new(move |result: Result<(), AppendError>| drop(sender.send(result)));
+        let proposed = self.log.propose(EntryBody::Command(change.encode()), false, done);
+        let index = proposed.map_err(|e| e.to_string())?;
+        let outcome = receiver.recv();
+        let mut state = self.state.lock();
+        state.complete(index);
+        outcome.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        state.catalog.apply_entry(change);
+        Ok(())
+    }
+
+    /// Logs a change, and applies it once it is durable.
+    pub(crate) async fn change(&self, change: LocalEntry) -> Result<(), String> {
+        let (sender, receiver) = oneshot::channel();
+        let body = EntryBody::Command(change.encode());
+        let done = Box::new(move |result: Result<(), AppendError>| {
+            let _receiver_dropped = sender.send(result.map_err(|e| e.to_string()));
+        });
+        let index = {
+            let mut state = self.state.lock();
+            let index = self.log.propose(body, false, done).map_err(|e| e.to_string())?;
+            state.in_flight.insert(index);
+            index
+        };
+        let outcome = receiver.await;
+        let mut state = self.state.lock();
+        state.complete(index);
+        outcome.map_err(|e| e.to_string())??;
+        state.catalog.apply_entry(change);
+        if state.is_checkpoint_due(false) {
+            self.write_checkpoint(&mut state);
+        }
+        Ok(())
+    }
+
+    /// Writes a checkpoint if the catalog has changed since the last one.
+    pub(crate) fn save(&self) {
+        let mut state = self.state.lock();
+        if state.unsaved_changes > 0 {
+            self.write_checkpoint(&mut state);
+        }
+    }
+
+    /// Writes a checkpoint if the changes are many or old, or keep a journal file from being freed.
+    pub(crate) fn save_if_due(&self) {
+        let mut state = self.state.lock();
+        if state.is_checkpoint_due(self.log.is_pinning()) {
+            self.write_checkpoint(&mut state);
+        }
+    }
+
+    fn write_checkpoint(&self, state: &mut CatalogState) {
+        self.log.save(state.completed_index(), &state.catalog.encode());
+        (state.unsaved_changes, state.unsaved_since) = (0, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use natterjack_jetstream::meta::Assignment;
+    use natterjack_store::disk::sim::SimDisk;
+    use natterjack_store::{GroupId, StoreOptions};
+
+    use super::*;
+
+    fn open(disk: &SimDisk) -> (Store, CatalogLog) {
+        let disk = Arc::new(disk.clone());
+        let store = Store::open(disk, std::path::Path::new("/s"), &StoreOptions::default()).unwrap();
+        let log = CatalogLog::open(&store).unwrap();
+        (store, log)
+    }
+
+    fn create(group: u32) -> Change {
+        Change::Create(Box::new(Assignment {
+            account: "$G".into(),
+            group: GroupId(group),
+            created: natterjack_jsapi::GoTime(1),
+            config: natterjack_jsapi::stream::StreamConfig::default(),
+            template: String::new(),
+        }))
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_with_changes_in_flight_loses_none() {
+        let disk = SimDisk::default();
+        let (store, log) = open(&disk);
+        for group in [2, 3] {
+            log.change(create(group).into()).await.unwrap();
+        }
+        {
+            let mut state = log.state.lock();
+            // Simulate that the second change completed before the first.
+            state.in_flight.insert(LogIndex(1));
+            assert_eq!(state.completed_index(), LogIndex(0));
+            state.catalog.apply(Change::Delete(GroupId(2)));
+            log.write_checkpoint(&mut state);
+            assert!(!state.is_checkpoint_due(true));
+        }
+        store.shutdown();
+        let (store, log) = open(&disk);
+        let groups: Vec<u32> = log.read(|catalog| catalog.streams().map(|s| s.group.0).collect());
+        assert_eq!((groups, log.next_group()), (vec![2, 3], 4));
+        store.shutdown();
+    }
+
+    #[test]
+    fn a_checkpoint_is_due_when_the_catalog_pins_the_journal() {
+        let disk = SimDisk::default();
+        let (store, log) = open(&disk);
+        let mut state = log.state.lock();
+        assert!(!state.is_checkpoint_due(true));
+        state.complete(LogIndex(1));
+        assert!(state.is_checkpoint_due(true) && !state.is_checkpoint_due(false));
+        state.unsaved_changes = CHECKPOINT_CHANGES;
+        assert!(state.is_checkpoint_due(false));
+        store.shutdown();
+    }
+}

@@ -38,7 +38,7 @@ use super::api::RequestQueue;
 use super::stream::Stream;
 use crate::backup::restore;
 use crate::source::upstream;
-use crate::storage::strays;
+use crate::storage::{StorageError, strays};
 use crate::stream::outbox::Outbox;
 use crate::stream::subscriptions;
 use crate::time;
@@ -304,7 +304,11 @@ impl JsAccount {
     }
 
     /// Creates a standalone stream from a validated config. `template` names the template that creates it, or is empty.
-    pub(super) async fn create_stream(&self, config: StreamConfig, template: &str) -> Result<(), String> {
+    pub(super) async fn create_stream(
+        &self,
+        config: StreamConfig,
+        template: &str,
+    ) -> Result<(), StorageError> {
         let assignment = Assignment {
             account: self.account.name.to_string(),
             group: self.jetstream.allocate_group_id(),
@@ -450,7 +454,7 @@ impl JsAccount {
     }
 
     /// Deletes a stream with all its data.
-    pub(super) async fn delete_stream(&self, stream: &Arc<Stream>) -> Result<(), String> {
+    pub(super) async fn delete_stream(&self, stream: &Arc<Stream>) -> Result<(), StorageError> {
         self.jetstream
             .update_catalog(Change::Delete(stream.group))
             .await?;

@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::JetStream;
 use super::timings::Timings;
-use crate::instance::banner;
+use crate::instance::{StartError, banner};
 
 #[derive(Debug)]
 pub struct Host {
@@ -72,15 +72,16 @@ impl Host {
     }
 
     /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].
-    pub fn start_peers(&self) -> Result<(), String> {
-        if let Some(peers) = natterjack_peers::start(&self.broker)? {
+    pub fn start_peers(&self) -> Result<(), StartError> {
+        let started = natterjack_peers::start(&self.broker);
+        if let Some(peers) = started.map_err(|error| StartError::Peers(error.into()))? {
             let _already_set = self.peers.set(peers);
         }
         Ok(())
     }
 
     /// Starts JetStream with the current configuration. Blocks while streams are recovered from disk.
-    pub fn start(self: &Arc<Self>) -> Result<(), String> {
+    pub fn start(self: &Arc<Self>) -> Result<(), StartError> {
         tracing::info!("Starting JetStream");
         let started_at = Instant::now();
         if self.broker.config.load().options.storage().is_none() {
@@ -104,7 +105,7 @@ impl Host {
             tracing::info!("Restarting JetStream");
             let host = Arc::clone(self);
             let result = spawn_blocking(move || host.start()).await;
-            let Err(error) = result.unwrap_or_else(|e| Err(e.to_string())) else {
+            let Err(error) = result.unwrap_or_else(|e| Err(e.into())) else {
                 return;
             };
             tracing::warn!("Can't start JetStream: {error}");

@@ -36,5 +36,5 @@ pub mod timings;
 
 pub use account::JsAccount;
 pub use host::Host;
-pub use instance::JetStream;
+pub use instance::{JetStream, StartError};
 pub use meta::{MetaGroup, consumer_group_name, peer_infos};

@@ -1,6 +1,7 @@
 //! JetStream's side of the `import` and `export` commands: fills and reads streams while all of them are suspended. The
 //! commands read and write nats-server's files.
 
+mod error;
 pub mod messages;
 pub mod nats_store;
 
@@ -22,6 +23,7 @@ use super::account::JsAccount;
 use super::stream::Stream;
 use crate::backup::restore::{append_messages, wait_until_durable};
 use crate::time;
+pub use error::NatsStoreError;
 
 /// Messages that are passed to the stream's task at a time.
 const BATCH_MESSAGES: usize = 256;

@@ -2,6 +2,7 @@
 
 pub(crate) mod consumer_logs;
 mod disposal;
+mod error;
 pub(crate) mod group_network;
 pub mod stored_replicas;
 
@@ -25,6 +26,7 @@ use crate::storage::strays;
 use crate::stream::outbox::Outbox;
 use crate::stream::task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use crate::time;
+pub(crate) use error::ReplicaError;
 use group_network::{GroupNetwork, PeerNetwork};
 
 /// This server's role for a stream.
@@ -134,8 +136,11 @@ fn report_damage(assignment: &Assignment, why: &str, is_only_replica: bool) {
 
 impl JsAccount {
     /// Starts a local replica, from stored data or empty, and adds its stream to the account.
-    pub(crate) async fn start_replica(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
-        let peers = self.jetstream.host.peers().ok_or("this server has no cluster")?;
+    pub(crate) async fn start_replica(
+        self: &Arc<Self>,
+        opening: &Opening,
+    ) -> Result<Arc<Stream>, ReplicaError> {
+        let peers = self.jetstream.host.peers().ok_or(ReplicaError::NoCluster)?;
         let network = PeerNetwork {
             servers: opening.servers.clone(),
             ..PeerNetwork::new(peers, opening.assigned.group)
@@ -147,7 +152,7 @@ impl JsAccount {
         self: &Arc<Self>,
         opening: &Opening,
         network: Arc<dyn GroupNetwork>,
-    ) -> Result<Arc<Stream>, String> {
+    ) -> Result<Arc<Stream>, ReplicaError> {
         let (jetstream, assigned) = (&self.jetstream, &opening.assigned);
         let mut assignment = Assignment {
             account: assigned.account.clone(),
@@ -171,7 +176,7 @@ impl JsAccount {
             bootstrap_members: forms,
             damage,
             is_rebuilt,
-        } = loaded.map_err(|e| e.to_string())?;
+        } = loaded?;
         if let Some(why) = damage {
             report_damage(&assignment, why, opening.is_sole());
         }
@@ -195,7 +200,7 @@ impl JsAccount {
             applied_state,
             group_network::event_sink(&stream, StreamTask::on_raft_event),
         );
-        let driver = ReplicaDriver::new(raft.await.map_err(|e| e.to_string())?, &mut group, opening.me);
+        let driver = ReplicaDriver::new(raft.await?, &mut group, opening.me);
         let member = Arc::clone(driver.member());
         *stream.member.lock() = Some(Arc::clone(&member));
         let replication = Replication {
@@ -226,7 +231,7 @@ impl JetStream {
         &self,
         opening: &Opening,
         assignment: &mut Assignment,
-    ) -> Result<(Source, MemberLog, Box<dyn MsgStore>), String> {
+    ) -> Result<(Source, MemberLog, Box<dyn MsgStore>), ReplicaError> {
         let group = opening.assigned.group;
         let stored = self.catalog.read(|catalog| catalog.replica(group));
         let source = opening
@@ -243,15 +248,15 @@ impl JetStream {
         if is_new {
             options.label = strays::replica_label(group, assignment);
         }
-        let (log, messages) = run_blocking(!is_new, || opening.open_files(&self.store, source, &options))
-            .map_err(|e| e.to_string())?;
+        let (log, messages) = run_blocking(!is_new, || opening.open_files(&self.store, source, &options))?;
         if let Some((Some(_), stored)) = strays::read_label(messages.label())
             && !strays::is_same_stream(&stored, assignment)
         {
-            return Err(format!(
-                "folder {:08x} has stream '{} > {}' of another cluster: stop this server and move its store away",
-                assignment.group.0, stored.account, stored.config.name
-            ));
+            return Err(ReplicaError::ForeignFolder {
+                folder: assignment.group,
+                account: stored.account,
+                stream: stored.config.name,
+            });
         }
         Ok((source, log, messages))
     }

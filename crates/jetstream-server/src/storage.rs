@@ -1,6 +1,7 @@
 //! The storage directory and its lock, and the disk and memory limits that derive from the machine.
 
 pub(crate) mod catalog;
+mod error;
 pub mod inline_commit;
 pub(crate) mod maintenance;
 pub mod misplaced;
@@ -14,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
 use natterjack_store::{Cipher, Encryption, Key};
-use rustix::io::Errno;
+
+pub use error::{DirectoryError, StorageError};
 
 /// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
 const RESERVE_DIVISOR: u64 = 32;
@@ -30,12 +32,12 @@ pub(crate) fn folder(options: &Options) -> PathBuf {
     base.join("jetstream")
 }
 
-/// Creates the folder if needed, and locks it for this process. Errors use nats-server's texts where it has them.
-pub(crate) fn lock(folder: &Path) -> Result<File, String> {
+/// Creates the folder if needed, and locks it for this process.
+pub(crate) fn lock(folder: &Path) -> Result<File, DirectoryError> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
         Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
-        _ => return Err("storage directory is not a directory".into()),
+        _ => return Err(DirectoryError::NotADirectory),
     }
     let path = folder.join("LOCK");
     let file = File::options()
@@ -44,17 +46,13 @@ pub(crate) fn lock(folder: &Path) -> Result<File, String> {
         .write(true)
         .open(&path)
         .map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                "storage directory is not writable".to_owned()
-            }
-            _ => format!("{}: {error}", path.display()),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => DirectoryError::NotWritable,
+            _ => DirectoryError::Io { path, error },
         })?;
     let name = folder.display();
     match file.try_lock() {
         Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            return Err(format!("storage directory {name} is in use by another server"));
-        }
+        Err(TryLockError::WouldBlock) => return Err(DirectoryError::InUse(folder.to_owned())),
         Err(TryLockError::Error(error)) => tracing::warn!(
             "Storage directory {name} is on a file system without locks ({error}): make sure that no other server uses it"
         ),
@@ -64,35 +62,26 @@ pub(crate) fn lock(folder: &Path) -> Result<File, String> {
 }
 
 /// Syncs the directory itself. The store depends on that, but some file systems do not support it.
-fn sync_folder(folder: &Path) -> Result<(), String> {
-    let name = folder.display();
+fn sync_folder(folder: &Path) -> Result<(), DirectoryError> {
+    let path = folder.to_owned();
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput | ErrorKind::Unsupported => format!(
-            "storage directory {name} is on a file system that cannot sync folders ({error}): messages could be lost there"
-        ),
-        _ => format!("{name}: {error}"),
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => DirectoryError::CannotSync { path, error },
+        _ => DirectoryError::Io { path, error },
     })
 }
 
-fn create_folder(folder: &Path) -> Result<(), String> {
+fn create_folder(folder: &Path) -> Result<(), DirectoryError> {
     std::fs::create_dir_all(folder).map_err(|error| {
-        let why = match error.kind() {
-            ErrorKind::NotFound => "no such file or directory".to_owned(),
-            _ if error.raw_os_error() == Some(Errno::PERM.raw_os_error()) => {
-                "operation not permitted".to_owned()
-            }
-            ErrorKind::PermissionDenied => "permission denied".to_owned(),
-            ErrorKind::ReadOnlyFilesystem => "read-only file system".to_owned(),
-            ErrorKind::NotADirectory => return "storage directory is not a directory".to_owned(),
-            _ => error.to_string(),
-        };
+        if error.kind() == ErrorKind::NotADirectory {
+            return DirectoryError::NotADirectory;
+        }
         // Report the outermost missing folder, which is the one that could not be created.
         let missing = folder.ancestors().take_while(|path| !path.exists()).last();
-        format!(
-            "could not create storage directory - mkdir {}: {why}",
-            missing.unwrap_or(folder).display()
-        )
+        DirectoryError::CannotCreate {
+            path: missing.unwrap_or(folder).to_owned(),
+            error,
+        }
     })
 }
 
@@ -242,8 +231,8 @@ mod tests {
     #[test]
     fn a_file_system_without_folder_sync_is_reported() {
         let error = sync_folder(Path::new("/proc/self")).unwrap_err();
-        assert!(error.contains("cannot sync folders"), "{error}");
-        assert_eq!(sync_folder(&std::env::temp_dir()), Ok(()));
+        assert!(error.to_string().contains("cannot sync folders"), "{error}");
+        sync_folder(&std::env::temp_dir()).unwrap();
     }
 
     #[test]

@@ -335,7 +335,10 @@ fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
         {
             return Err("Not allowed to enable JetStream on the system account".into());
         }
-        server.jetstream_host.start_peers()?;
+        server
+            .jetstream_host
+            .start_peers()
+            .map_err(|error| error.to_string())?;
         server
             .jetstream_host
             .start()

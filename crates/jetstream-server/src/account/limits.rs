@@ -14,6 +14,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 
+use crate::instance::StartError;
 use crate::stream::inbox::QueueLimits;
 use crate::{JetStream, JsAccount};
 
@@ -100,7 +101,7 @@ impl Sum for Reservation {
     }
 }
 
-fn insufficient_resources_text(error: &ApiError) -> String {
+pub(crate) fn insufficient_resources_text(error: &ApiError) -> String {
     format!(
         "Error enabling jetstream on configured accounts: {} ({})",
         error.description, error.err_code
@@ -127,17 +128,14 @@ impl JetStream {
     }
 
     /// Checks that the server has the resources that all its accounts reserve.
-    ///
-    /// # Errors
-    /// A message for the log.
-    pub(crate) fn check_account_reservations(&self) -> Result<(), String> {
+    pub(crate) fn check_account_reservations(&self) -> Result<(), StartError> {
         let accounts = self.accounts();
         let allowances = accounts
             .iter()
             .filter_map(|a| self.allowances_of(&a.account.name));
         let reserved = allowances.map(|a| Reservation::of(&a)).sum();
         self.check_reservation(reserved)
-            .map_err(|error| insufficient_resources_text(&error))
+            .map_err(StartError::InsufficientResources)
     }
 
     /// Applies the limits of the reloaded configuration.

@@ -17,10 +17,24 @@ use natterjack_net::mailbox::Mailbox;
 use super::list::page;
 use super::{ApiTask, Request, RequestQueue, audit};
 use crate::account::JsAccount;
+use crate::storage::StorageError;
 use crate::stream::subscriptions;
 
 /// Names per page.
 const NAMES_MAX: u64 = 1024;
+
+/// Why a template did not create a stream.
+#[derive(Debug, thiserror::Error)]
+enum TemplateError {
+    #[error("template not found")]
+    NotFound,
+    #[error("at limit")]
+    AtLimit,
+    #[error("{}", .0.description)]
+    Rejected(ApiError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
 
 /// A message on a template's subject that had no stream yet.
 #[derive(Debug)]
@@ -224,11 +238,11 @@ impl ApiTask {
         subscriptions::publish(&stream, &message, &mut self.outbox.dispatcher);
     }
 
-    async fn create_from_template(&mut self, template: &str, subject: &str) -> Result<(), String> {
-        let definition = self.account.template(template).ok_or("template not found")?;
+    async fn create_from_template(&mut self, template: &str, subject: &str) -> Result<(), TemplateError> {
+        let definition = self.account.template(template).ok_or(TemplateError::NotFound)?;
         let stream_count = self.account.template_streams(template).len() as u64;
         if stream_count >= definition.max_streams {
-            return Err("at limit".to_owned());
+            return Err(TemplateError::AtLimit);
         }
         let config = stream_of(&definition, subject);
         let name = config.name.clone();
@@ -236,15 +250,17 @@ impl ApiTask {
             config,
             pedantic: false,
         };
-        let describe = |error: ApiError| error.description.into_owned();
+
         let checked = {
             let configs = self.account.configs();
-            check_create(&name, &params, &configs.context(false)).map_err(describe)?
+            check_create(&name, &params, &configs.context(false)).map_err(TemplateError::Rejected)?
         };
         let Create::New(config) = checked else {
             return Ok(());
         };
-        self.account.check_resources(&config).map_err(describe)?;
+        self.account
+            .check_resources(&config)
+            .map_err(TemplateError::Rejected)?;
         self.account.create_stream(config, template).await?;
         audit::stream_action(&mut self.outbox, &self.account, &name, "CREATED", "create");
         Ok(())

@@ -12,7 +12,7 @@ use natterjack_jsapi::json::GoJson as _;
 use natterjack_jsapi::stream::StreamState;
 use natterjack_store::{Disk as _, OsDisk};
 
-use crate::migration::{messages, nats_store};
+use crate::migration::{NatsStoreError, messages, nats_store};
 use crate::time;
 
 const TAR_BLOCK_BYTES: usize = 512;
@@ -25,6 +25,22 @@ const HEADER_BYTES_MAX: u64 = 64 * 1024;
 const FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Disk space that a file and its folder may take beyond the content.
 const FILE_OVERHEAD_BYTES: u64 = 8 * 1024;
+
+/// Why a backup cannot be converted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConvertError {
+    #[error("error processing backup: {0}")]
+    Extract(io::Error),
+    /// Describes the first damage that was found.
+    #[error("the backup is damaged: {0}")]
+    DamagedMessages(String),
+    #[error("the backup is damaged: consumer {name}: {why}")]
+    DamagedConsumer { name: String, why: NatsStoreError },
+    #[error(transparent)]
+    Unreadable(#[from] NatsStoreError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
 
 /// A reader that reports end of file once its allowance of bytes is used up.
 struct LimitedReader<'a, R>(R, &'a Cell<u64>);
@@ -48,7 +64,7 @@ fn is_tar(path: &Path) -> bool {
 }
 
 /// Replaces the backup in `path` with an archive if it is a tar file. Temporary files have `path` as their name prefix.
-pub(crate) fn convert(path: &Path) -> Result<(), String> {
+pub(crate) fn convert(path: &Path) -> Result<(), ConvertError> {
     if !is_tar(path) {
         return Ok(());
     }
@@ -58,9 +74,9 @@ pub(crate) fn convert(path: &Path) -> Result<(), String> {
     let budget = path.parent().and_then(|store| OsDisk.free_bytes(store));
     let converted = decompressed(path)
         .and_then(|tar| extract(tar, &files, budget.map_or(u64::MAX, |free| free / 2)))
-        .map_err(|error| format!("error processing backup: {error}"))
+        .map_err(ConvertError::Extract)
         .and_then(|()| pack(&files, &archive))
-        .and_then(|()| fs::rename(&archive, path).map_err(|error| error.to_string()));
+        .and_then(|()| Ok(fs::rename(&archive, path)?));
     // The next start removes any leftovers.
     let _ignored = fs::remove_dir_all(&scratch);
     converted
@@ -96,12 +112,18 @@ fn extract(tar: impl Read, folder: &Path, mut budget: u64) -> io::Result<()> {
 }
 
 /// Writes the stream in `files` as an archive. Fails on any damage, since a restore cannot report what it skipped.
-fn pack(files: &Path, archive: &Path) -> Result<(), String> {
-    let meta = fs::read(files.join("meta.inf")).map_err(|error| format!("meta.inf: {error}"))?;
-    let stream = StreamMeta::read(&meta)?.config.name;
+fn pack(files: &Path, archive: &Path) -> Result<(), ConvertError> {
+    let meta = fs::read(files.join("meta.inf")).map_err(|error| NatsStoreError::File {
+        name: "meta.inf",
+        error,
+    })?;
+    let stream = StreamMeta::read(&meta)
+        .map_err(NatsStoreError::InvalidMeta)?
+        .config
+        .name;
     // Backups are never encrypted.
     let (keys, now) = (Keys::new("", &[]), time::now());
-    let mut out = File::create(archive).map_err(|error| error.to_string())?;
+    let mut out = File::create(archive)?;
     let mut packer = Packer::default();
     let mut add = |entries: Vec<Entry>| {
         for entry in entries {
@@ -112,15 +134,15 @@ fn pack(files: &Path, archive: &Path) -> Result<(), String> {
                 &entry.payload,
             );
         }
-        out.write_all(&packer.take()).map_err(|error| error.to_string())
+        out.write_all(&packer.take())
     };
     let read = messages::read(files, &stream, &keys, &mut add)?;
-    let (consumers, damaged) = nats_store::consumers(files, &stream, &keys);
+    let (consumers, mut damaged) = nats_store::consumers(files, &stream, &keys);
     if let Some(damage) = read.damage.first() {
-        return Err(format!("the backup is damaged: {damage}"));
+        return Err(ConvertError::DamagedMessages(damage.clone()));
     }
-    if let Some((name, why)) = damaged.first_key_value() {
-        return Err(format!("the backup is damaged: consumer {name}: {why}"));
+    if let Some((name, why)) = damaged.pop_first() {
+        return Err(ConvertError::DamagedConsumer { name, why });
     }
     let state = StreamState {
         last_seq: read.last_seq,
@@ -138,7 +160,7 @@ fn pack(files: &Path, archive: &Path) -> Result<(), String> {
             &meta.archived(&state, now),
         );
     }
-    out.write_all(&packer.finish()).map_err(|error| error.to_string())
+    Ok(out.write_all(&packer.finish())?)
 }
 
 #[cfg(test)]

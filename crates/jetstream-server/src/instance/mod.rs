@@ -1,6 +1,7 @@
 //! The JetStream instance of a server: its store, its catalog and its accounts.
 
 pub(crate) mod banner;
+mod error;
 mod hooks;
 mod shutdown;
 mod startup;
@@ -24,7 +25,9 @@ use tokio::task::JoinHandle;
 use crate::account::JsAccount;
 use crate::host::Host;
 use crate::meta::group::MetaGroup;
+use crate::storage::StorageError;
 use crate::storage::catalog::CatalogLog;
+pub use error::StartError;
 
 /// The JetStream instance of a server.
 #[derive(Debug)]
@@ -102,7 +105,7 @@ impl JetStream {
     }
 
     /// Durably applies a change to the catalog.
-    pub(crate) async fn update_catalog(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
+    pub(crate) async fn update_catalog(&self, change: impl Into<LocalEntry>) -> Result<(), StorageError> {
         self.catalog.change(change.into()).await
     }
 

@@ -19,21 +19,23 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::JetStream;
+use super::error::StartError;
 use crate::account::{JsAccount, dynamic_accounts, limits};
 use crate::api;
 use crate::backup::restore;
 use crate::host::Host;
 use crate::storage::catalog::CatalogLog;
 use crate::storage::{
-    self, encryption, folder, inline_commit, lock, maintenance, memory_budget, reserve_bytes, resource_limits,
+    self, StorageError, encryption, folder, inline_commit, lock, maintenance, memory_budget, reserve_bytes,
+    resource_limits,
 };
 
 impl JetStream {
     /// Locks the storage directory, and opens the store and the catalog.
     ///
     /// # Errors
-    /// A message for the log, if the directory cannot be used.
-    pub fn open(host: Arc<Host>) -> Result<Arc<Self>, String> {
+    /// The directory cannot be used.
+    pub fn open(host: Arc<Host>) -> Result<Arc<Self>, StartError> {
         let folder = folder(&host.broker.config.load_full().options);
         let lock = lock(&folder)?;
         restore::remove_staging_files(&folder);
@@ -49,8 +51,8 @@ impl JetStream {
             journal_files_max: storage::journal_files_max(&folder),
             ..StoreOptions::default()
         };
-        let store = Store::open(Arc::new(OsDisk), &folder, &settings).map_err(|e| e.to_string())?;
-        let catalog = CatalogLog::open(&store).map_err(|e| e.to_string())?;
+        let store = Store::open(Arc::new(OsDisk), &folder, &settings)?;
+        let catalog = CatalogLog::open(&store)?;
         let (memory_max, store_max) = resource_limits(&host.broker.config.load_full().options, &folder);
         // The journal may hold entries of a stream that is not in the catalog, if a stop interrupted its restore.
         let next_group_id = AtomicU32::new(catalog.next_group().max(store.next_group().0));
@@ -75,8 +77,8 @@ impl JetStream {
     /// Adds the accounts, recovers the streams or joins the cluster, and starts the API.
     ///
     /// # Errors
-    /// A message for the log, if the store cannot be read or a stream's folder belongs to another stream.
-    pub fn start(self: &Arc<Self>) -> Result<(), String> {
+    /// The store cannot be read or a stream's folder belongs to another stream.
+    pub fn start(self: &Arc<Self>) -> Result<(), StartError> {
         self.check_misplaced()?;
         inline_commit::start(&self.store);
         for account in self.host.broker.accounts.all() {
@@ -143,7 +145,7 @@ impl JetStream {
         background.tasks.push(task);
     }
 
-    fn recover_streams(self: &Arc<Self>) -> Result<(), String> {
+    fn recover_streams(self: &Arc<Self>) -> Result<(), StorageError> {
         let assignments = self
             .catalog
             .read(|catalog| catalog.streams().cloned().collect::<Vec<_>>());
@@ -159,7 +161,7 @@ impl JetStream {
                  restore the block, or migrate them with `export` and `import`"
             );
         }
-        let folders = self.store.streams().map_err(|e| e.to_string())?;
+        let folders = self.store.streams()?;
         for assignment in assignments {
             // Memory streams do not survive a restart.
             if assignment.config.storage == ApiStorage::Memory {
@@ -187,6 +189,6 @@ impl JetStream {
             self.recover_stream(&account, &assignment)?;
         }
         self.adopt_strays(&mut retained)?;
-        self.store.retain(&retained).map_err(|e| e.to_string())
+        Ok(self.store.retain(&retained)?)
     }
 }

@@ -13,7 +13,7 @@ use natterjack_store::{MsgStore, Storage, StreamOptions};
 
 use super::JetStream;
 use crate::account::{JsAccount, limits};
-use crate::storage::strays;
+use crate::storage::{StorageError, strays};
 use crate::stream::Stream;
 use crate::stream::task::{Log, StreamTask};
 use crate::time;
@@ -34,7 +34,7 @@ impl JetStream {
         self: &Arc<Self>,
         account: &JsAccount,
         assignment: &Assignment,
-    ) -> Result<(), String> {
+    ) -> Result<(), StorageError> {
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         tracing::info!("  Starting restore for stream '{account_name} > {name}'");
         let started_at = std::time::Instant::now();
@@ -55,15 +55,12 @@ impl JetStream {
         account: &JsAccount,
         assignment: &Assignment,
         label: Bytes,
-    ) -> Result<(Arc<Stream>, StreamTask), String> {
+    ) -> Result<(Arc<Stream>, StreamTask), StorageError> {
         let options = StreamOptions {
             label,
             ..stream_options(assignment.config.storage)
         };
-        let (log, store) = self
-            .store
-            .create_stream(assignment.group, &options)
-            .map_err(|e| e.to_string())?;
+        let (log, store) = self.store.create_stream(assignment.group, &options)?;
         let log = match assignment.config.storage {
             ApiStorage::File => Solo::durable(log),
             ApiStorage::Memory => Solo::volatile(),
@@ -78,10 +75,10 @@ impl JetStream {
         self: &Arc<Self>,
         account: &JsAccount,
         assignment: &Assignment,
-    ) -> Result<(Arc<Stream>, StreamTask), String> {
+    ) -> Result<(Arc<Stream>, StreamTask), StorageError> {
         let options = stream_options(assignment.config.storage);
         let opened = self.store.open_stream(assignment.group, &options);
-        let (log, store) = opened.map_err(|e| e.to_string())?;
+        let (log, store) = opened?;
         Ok(self.replay_stream(account, assignment, log, store))
     }
 

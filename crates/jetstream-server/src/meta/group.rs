@@ -19,6 +19,7 @@ use super::consumer_names::ConsumerNames;
 use crate::JetStream;
 use crate::host::Host;
 use crate::reconcile::local_replicas::LocalReplicas;
+use crate::replicas::ReplicaError;
 use crate::replicas::group_network::PeerNetwork;
 
 /// Time after start-up during which a missing meta leader is not reported.
@@ -82,8 +83,8 @@ impl MetaGroup {
         self.local_replicas.clear();
     }
 
-    pub(crate) fn jetstream(&self) -> Result<Arc<JetStream>, &'static str> {
-        self.jetstream.upgrade().ok_or("JetStream is not running")
+    pub(crate) fn jetstream(&self) -> Result<Arc<JetStream>, ReplicaError> {
+        self.jetstream.upgrade().ok_or(ReplicaError::NotRunning)
     }
 
     pub fn cluster_name(&self) -> String {

@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::group::MetaGroup;
 use super::requests;
 use crate::reconcile::local_replicas::OpenReplica;
+use crate::replicas::ReplicaError;
 
 /// Delay before the tombstones are checked again, while the local meta state catches up with the meta leader's.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -70,7 +71,11 @@ impl MetaGroup {
     }
 
     /// Deletes the tombstoned consumers of stream `group`, which `replica` leads, and then drops their tombstones.
-    pub(crate) async fn apply_tombstones(&self, group: u64, replica: &OpenReplica) -> Result<(), String> {
+    pub(crate) async fn apply_tombstones(
+        &self,
+        group: u64,
+        replica: &OpenReplica,
+    ) -> Result<(), ReplicaError> {
         // Ask the meta leader: after a restart, the local meta state may have a stale tombstone for a name that was
         // reused.
         let tombstones: Option<BTreeMap<String, u64>> =
@@ -88,8 +93,8 @@ impl MetaGroup {
                     }),
                     None => drop(sender.send(Outcome::Done)),
                 });
-            if let Outcome::Failed(why) = outcome.await.map_err(|_| "its leader has changed")? {
-                return Err(why);
+            if let Outcome::Failed(why) = outcome.await.map_err(|_| ReplicaError::LeaderChanged)? {
+                return Err(ReplicaError::CommandFailed(why));
             }
         }
         if let Some(upto) = upto {

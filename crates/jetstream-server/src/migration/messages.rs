@@ -1,13 +1,14 @@
 //! Reads the messages of a stream from a nats-server store directory, block by block. Skips and reports damaged
 //! messages.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use natterjack_jetstream::archive::Entry;
 use natterjack_jetstream::filestore::{Block, Found, Index, Keys, Layout, Message, Walk};
 use natterjack_subject::is_valid_literal;
 
+use super::error::NatsStoreError;
 use super::nats_store;
 
 /// Maximum number of damaged sequence ranges that are reported individually.
@@ -34,15 +35,15 @@ struct Blocks<'a> {
 }
 
 impl Blocks<'_> {
-    fn read(&self, number: u32, name: &str) -> Result<Block, String> {
-        let mut file = fs::read(self.folder.join(name)).map_err(|error| error.to_string())?;
+    fn read(&self, number: u32, name: &str) -> Result<Block, NatsStoreError> {
+        let mut file = fs::read(self.folder.join(name))?;
         let key_name = format!("{}:{number}", self.stream);
         if let Some(key) =
             nats_store::file_key(self.keys, &self.folder.join(format!("{number}.key")), &key_name)?
         {
-            file = key.open_block(file).ok_or("it cannot be decrypted")?;
+            file = key.open_block(file).ok_or(NatsStoreError::UndecryptableBlock)?;
         }
-        Block::open(self.stream, number, file).map_err(|error| error.to_string())
+        Block::open(self.stream, number, file).map_err(NatsStoreError::BadBlock)
     }
 
     /// Reads a block, or records it as damaged.
@@ -96,9 +97,9 @@ pub fn read(
     folder: &Path,
     stream: &str,
     keys: &Keys,
-    on_block: &mut dyn FnMut(Vec<Entry>) -> Result<(), String>,
-) -> Result<ReadSummary, String> {
-    let numbers = nats_store::blocks(folder).map_err(|error| format!("msgs: {error}"))?;
+    on_block: &mut dyn FnMut(Vec<Entry>) -> io::Result<()>,
+) -> Result<ReadSummary, NatsStoreError> {
+    let numbers = nats_store::blocks(folder).map_err(|error| NatsStoreError::File { name: "msgs", error })?;
     let mut blocks = Blocks {
         stream,
         folder: folder.join("msgs"),
@@ -123,7 +124,7 @@ pub fn read(
     for number in numbers {
         let mut entries = Vec::new();
         let block = blocks.open(number);
-        let mut found = |found: Found<'_>| -> Result<(), String> {
+        let mut found = |found: Found<'_>| -> Result<(), NatsStoreError> {
             match found {
                 Found::Message(message) if is_valid_literal(message.subject) => entries.push(entry(&message)),
                 Found::Message(Message { seq, .. }) => missing.push((seq, seq)),
@@ -135,7 +136,7 @@ pub fn read(
         read.messages += entries.len() as u64;
         on_block(entries)?;
     }
-    let layout = walk.end(&mut |found| -> Result<(), String> {
+    let layout = walk.end(&mut |found| -> Result<(), NatsStoreError> {
         if let Found::Lost { first, last } = found {
             missing.push((first, last));
         }

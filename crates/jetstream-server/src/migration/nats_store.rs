@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
 use natterjack_config::options::{Options, Secret};
 use natterjack_jetstream::filestore::{
     Checksums, ConsumerMeta, ConsumerState, FileKey, Keys, SourcesState, StreamMeta,
 };
+
+use super::error::NatsStoreError;
 
 /// A stream's directory in the store.
 #[derive(Debug)]
@@ -20,7 +21,7 @@ pub struct StreamDir {
     /// The account's keys, in case the files are encrypted.
     pub keys: Keys,
     /// The stream's config, or why it cannot be read.
-    pub meta: Result<StreamMeta, String>,
+    pub meta: Result<StreamMeta, NatsStoreError>,
 }
 
 impl StreamDir {
@@ -56,30 +57,36 @@ fn name(path: &Path) -> String {
 
 /// Decrypts the key `file` of the stream, consumer or block `name`. Returns `None` if there is no such file, and so no
 /// encryption.
-pub(super) fn file_key(keys: &Keys, file: &Path, name: &str) -> Result<Option<FileKey>, String> {
+pub(super) fn file_key(keys: &Keys, file: &Path, name: &str) -> Result<Option<FileKey>, NatsStoreError> {
     let file = match fs::read(file) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(error.into()),
     };
     let key = keys.open(name, &file);
-    let why = "it is encrypted, and no key fits: name nats-server's configuration with -c";
-    key.map(Some).ok_or_else(|| why.into())
+    key.map(Some).ok_or(NatsStoreError::NoKey)
 }
 
 /// The content of a `meta.inf`, and the key for the files next to it.
 type MetaFile = (Vec<u8>, Option<FileKey>);
 
 /// Reads, verifies and decrypts the `meta.inf` in `folder`. `key_name` is the name that its key was derived for.
-fn read_meta(folder: &Path, sums: &Checksums, keys: &Keys, key_name: &str) -> Result<MetaFile, String> {
-    let read = |name: &str| fs::read(folder.join(name)).map_err(|error| format!("{name}: {error}"));
+fn read_meta(
+    folder: &Path,
+    sums: &Checksums,
+    keys: &Keys,
+    key_name: &str,
+) -> Result<MetaFile, NatsStoreError> {
+    let read = |name: &'static str| {
+        fs::read(folder.join(name)).map_err(|error| NatsStoreError::File { name, error })
+    };
     let (file, sum) = (read("meta.inf")?, read("meta.sum")?);
     if sums.written(&file).as_bytes() != sum {
-        return Err("meta.inf is damaged".into());
+        return Err(NatsStoreError::Damaged("meta.inf"));
     }
     match file_key(keys, &folder.join("meta.key"), key_name)? {
         Some(key) => {
-            let file = key.open(&file).ok_or("meta.inf cannot be decrypted")?;
+            let file = key.open(&file).ok_or(NatsStoreError::UndecryptableMeta)?;
             Ok((file, Some(key)))
         }
         None => Ok((file, None)),
@@ -107,10 +114,11 @@ pub fn streams(root: &Path, options: &Options) -> Vec<StreamDir> {
         for folder in subfolders(&account.join("streams")) {
             let stream = name(&folder);
             let meta = read_meta(&folder, &Checksums::of_stream(&stream), &keys, &stream);
-            let meta = meta.and_then(|(file, _)| StreamMeta::read(&file));
+            let meta =
+                meta.and_then(|(file, _)| StreamMeta::read(&file).map_err(NatsStoreError::InvalidMeta));
             let meta = meta.and_then(|meta| match meta.config.name == stream {
                 true => Ok(meta),
-                false => Err(format!("it is named {:?} in meta.inf", meta.config.name)),
+                false => Err(NatsStoreError::Misnamed(meta.config.name)),
             });
             found.push(StreamDir {
                 account: name(&account),
@@ -128,13 +136,17 @@ pub fn consumers(
     folder: &Path,
     stream: &str,
     keys: &Keys,
-) -> (Vec<(ConsumerMeta, ConsumerState)>, BTreeMap<String, String>) {
+) -> (
+    Vec<(ConsumerMeta, ConsumerState)>,
+    BTreeMap<String, NatsStoreError>,
+) {
     let (mut consumers, mut damage) = (Vec::new(), BTreeMap::new());
     for folder in subfolders(&folder.join("obs")) {
         let consumer = name(&folder);
         let sums = Checksums::of_consumer(stream, &consumer);
         let meta = read_meta(&folder, &sums, keys, &format!("{stream}.{consumer}"));
-        let (meta, key) = match meta.and_then(|(file, key)| Ok((ConsumerMeta::read(&file)?, key))) {
+        let parse = |file: &[u8]| ConsumerMeta::read(file).map_err(NatsStoreError::InvalidMeta);
+        let (meta, key) = match meta.and_then(|(file, key)| Ok((parse(&file)?, key))) {
             Ok(read) => read,
             Err(why) => {
                 damage.insert(consumer, why);
@@ -152,7 +164,7 @@ pub fn consumers(
         };
         match state {
             Some(state) => consumers.push((meta, state)),
-            None => drop(damage.insert(consumer, "o.dat is damaged".into())),
+            None => drop(damage.insert(consumer, NatsStoreError::Damaged("o.dat"))),
         }
     }
     (consumers, damage)
@@ -160,11 +172,14 @@ pub fn consumers(
 
 /// Reads a stream's positions in its sources. The file exists only for a stream with sources, and may be missing after
 /// a crash.
-pub fn sources(folder: &Path) -> Result<SourcesState, String> {
+pub fn sources(folder: &Path) -> Result<SourcesState, NatsStoreError> {
     match fs::read(folder.join("sources.db")) {
-        Ok(file) => SourcesState::read(&file).ok_or_else(|| "sources.db is damaged".to_owned()),
+        Ok(file) => SourcesState::read(&file).ok_or(NatsStoreError::Damaged("sources.db")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SourcesState::default()),
-        Err(error) => Err(format!("sources.db: {error}")),
+        Err(error) => Err(NatsStoreError::File {
+            name: "sources.db",
+            error,
+        }),
     }
 }
 

@@ -14,6 +14,7 @@ use natterjack_net::spawn::spawn_critical;
 use natterjack_peers::{Peers, Topic};
 
 use super::JetStream;
+use crate::instance::StartError;
 use crate::meta::group::MetaGroup;
 use crate::meta::{consumer_names, durables, usage};
 
@@ -51,20 +52,14 @@ async fn start_meta_group(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
 
 impl JetStream {
     /// Starts clustered mode, in which this server runs the replicas that the meta group assigns to it.
-    ///
-    /// # Errors
-    /// A message for the log.
-    pub(crate) fn join_cluster(self: &Arc<Self>) -> Result<(), String> {
+    pub(crate) fn join_cluster(self: &Arc<Self>) -> Result<(), StartError> {
         let cluster = self.host.broker.cluster.get();
         if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) && !self.host.broker.extends_hub()
         {
-            return Err(
-                "JetStream cluster requires configured routes or solicited leafnode for the system account"
-                    .into(),
-            );
+            return Err(StartError::NoRoutes);
         }
         self.find_standalone_streams()?;
-        let peers = self.host.peers().ok_or("the other servers cannot be reached")?;
+        let peers = self.host.peers().ok_or(StartError::NoPeers)?;
         tracing::info!("Creating JetStream metadata controller");
         self.track_task(tokio::spawn(start_meta_group(
             Arc::clone(self),

@@ -1,11 +1,13 @@
 //! Implements [`Node`], through which the control plane in `natterjack-cluster` acts on this server.
 
 use std::collections::BTreeSet;
+use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use natterjack_cluster::meta::MetaState;
 use natterjack_cluster::reconcile::{Opening, cleanup};
@@ -25,6 +27,7 @@ use super::divergence::compare;
 use super::local_replicas::OpenReplica;
 use crate::meta::advisories;
 use crate::meta::group::MetaGroup;
+use crate::replicas::ReplicaError;
 
 /// Whether a configured route points to this server, as it does when all servers share one route list.
 async fn is_self_route(route: &RouteUrl, port: u16) -> bool {
@@ -160,17 +163,7 @@ impl Node for MetaGroup {
     }
 
     fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
-            let assigned = &opening.assigned;
-            let account = self.jetstream()?.account(&assigned.account);
-            let account = account.ok_or_else(|| format!("account {:?} is not loaded", assigned.account))?;
-            let stream = account.start_replica(&opening).await?;
-            if stream.has_gap.load(Ordering::Relaxed) {
-                advisories::data_lost(self, assigned, "files of its only replica are missing or damaged");
-            }
-            self.local_replicas.insert(assigned.group, &account, stream);
-            Ok(())
-        })
+        job(open_replica(self, opening))
     }
 
     fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()> {
@@ -187,7 +180,7 @@ impl Node for MetaGroup {
 
     fn dispose_stored(&self, group: u64) -> BoxFuture<'_, Result<(), String>> {
         let decide = move |created| self.read(|registry| cleanup::disposal(registry, group, created));
-        Box::pin(async move { self.jetstream()?.dispose_stored(group, decide).await })
+        job(async move { self.jetstream()?.dispose_stored(group, decide).await })
     }
 
     fn transfer_stream_leadership(
@@ -207,7 +200,7 @@ impl Node for MetaGroup {
     }
 
     fn run_task(&self, group: u64, replica: OpenReplica, task: Task) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
+        job(async move {
             match task {
                 Task::Configure(assigned) => apply_assigned_config(self, &replica, &assigned).await?,
                 Task::ApplyTombstones => self.apply_tombstones(group, &replica).await?,
@@ -228,8 +221,27 @@ impl Node for MetaGroup {
     }
 
     fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.jetstream()?.finish_import(&stream).await })
+        job(async move { Ok(self.jetstream()?.finish_import(&stream).await?) })
     }
+}
+
+/// Boxes a job for the reconciler, which only logs its error.
+fn job<'a>(
+    work: impl Future<Output = Result<(), ReplicaError>> + Send + 'a,
+) -> BoxFuture<'a, Result<(), String>> {
+    Box::pin(work.map_err(|error| error.to_string()))
+}
+
+async fn open_replica(meta: &MetaGroup, opening: Opening) -> Result<(), ReplicaError> {
+    let assigned = &opening.assigned;
+    let account = meta.jetstream()?.account(&assigned.account);
+    let account = account.ok_or_else(|| ReplicaError::AccountNotLoaded(assigned.account.clone()))?;
+    let stream = account.start_replica(&opening).await?;
+    if stream.has_gap.load(Ordering::Relaxed) {
+        advisories::data_lost(meta, assigned, "files of its only replica are missing or damaged");
+    }
+    meta.local_replicas.insert(assigned.group, &account, stream);
+    Ok(())
 }
 
 /// Applies the assigned config. Runs on the stream's leader.
@@ -237,7 +249,7 @@ async fn apply_assigned_config(
     meta: &MetaGroup,
     replica: &OpenReplica,
     assigned: &Assigned,
-) -> Result<(), String> {
+) -> Result<(), ReplicaError> {
     let (config, term) = (assigned.config.clone(), replica.raft_status().term);
     let Err(error) = replica
         .account
@@ -251,7 +263,7 @@ async fn apply_assigned_config(
         meta.local_replicas
             .mark_config_refused(assigned.group, assigned.version);
     }
-    Err(error.description.into_owned())
+    Err(ReplicaError::ConfigRejected(error))
 }
 
 #[cfg(test)]

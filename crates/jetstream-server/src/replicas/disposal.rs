@@ -13,6 +13,7 @@ use natterjack_raft::member::AppliedState;
 use natterjack_store::{Committed, GroupId, MemberLog, StreamOptions};
 use tokio::sync::oneshot;
 
+use super::error::ReplicaError;
 use crate::account::JsAccount;
 use crate::replicas::stored_replicas::read_entries_after;
 use crate::source::upstream;
@@ -70,14 +71,14 @@ impl JetStream {
         &self,
         group_id: u64,
         decide: impl FnOnce(Option<GoTime>) -> Disposal,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplicaError> {
         let Some(local) = self.catalog.read(|local| local.replica(group_id)) else {
             return Ok(());
         };
         let opened = run_blocking(true, || {
             self.store.open_member_stream(local, &StreamOptions::default())
         });
-        let (log, messages) = opened.map_err(|e| e.to_string())?;
+        let (log, messages) = opened?;
         let checkpoint = log
             .checkpoint()
             .and_then(|(at, state)| Some((*at, AppliedState::decode(state).ok()?.0)));
@@ -118,7 +119,7 @@ impl JetStream {
         mut group: StreamGroup,
         log: &MemberLog,
         disposal: Disposal,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplicaError> {
         for group_id in self.consumer_logs(group_id) {
             self.remove_consumer_log(group_id).await;
         }
@@ -129,10 +130,10 @@ impl JetStream {
             drop(group);
             run_blocking(true, || {
                 self.store.flush();
-                let stray = self.store.stray(local).map_err(|e| e.to_string())?;
+                let stray = self.store.stray(local)?;
                 self.quarantine(&stray, "the cluster has continued without this copy")
             })?;
-            return self.update_catalog(LocalEntry::Unhost(group_id)).await;
+            return Ok(self.update_catalog(LocalEntry::Unhost(group_id)).await?);
         }
         let recorded = match self.disown(local).await {
             Ok(()) => self.update_catalog(LocalEntry::Unhost(group_id)).await,
@@ -141,15 +142,15 @@ impl JetStream {
         // Delete the data even if recording failed, since the cause may be a full disk.
         log.release();
         group.into_store().destroy();
-        recorded
+        Ok(recorded?)
     }
 }
 
 /// Applies the rest of `log` and writes a checkpoint, so that the stream's folder has all messages without the journal.
-async fn checkpoint_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), String> {
+async fn checkpoint_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), ReplicaError> {
     let applied = group.applied();
     let mut replay = |index, body| group.replay(&Committed { index, body }, time::now(), &mut Silent);
-    run_blocking(true, || read_entries_after(log, applied, &mut replay)).map_err(|e| e.to_string())?;
+    run_blocking(true, || read_entries_after(log, applied, &mut replay))?;
     let (applied, state) = (group.applied(), bytes::Bytes::from(group.checkpoint()));
     await_saved::<TokioRuntime, _>(|| {
         let store = group.store();
@@ -161,4 +162,5 @@ async fn checkpoint_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), 
         ready(Some(is_saved))
     })
     .await
+    .map_err(|error| ReplicaError::Checkpoint(error.into()))
 }

@@ -10,6 +10,7 @@ use natterjack_jsapi::stream::Storage;
 use natterjack_raft::member::{AppliedState, JournalLog, LogStorage as _};
 use natterjack_store::{Committed, EntryBody, GroupId, LogBody, LogIndex, MemberLog, MsgStore};
 
+use super::error::ReplicaError;
 use crate::instance::streams::stream_options;
 use crate::migration::StoredStream;
 use crate::storage::strays;
@@ -91,15 +92,15 @@ fn read_replica(
     log: MemberLog,
     store: Box<dyn MsgStore>,
     assigned_stream: Option<Assignment>,
-) -> Result<StoredReplica, String> {
+) -> Result<StoredReplica, ReplicaError> {
     let label = strays::read_label(store.label()).map(|(_, assignment)| assignment);
-    let found = assigned_stream.or(label).ok_or("its stream is unknown")?;
+    let found = assigned_stream.or(label).ok_or(ReplicaError::UnknownStream)?;
     let now = time::now();
     let checkpoint = log.checkpoint().cloned();
     let split = checkpoint
         .as_ref()
-        .map(|(at, state)| Ok((*at, AppliedState::decode(state)?)));
-    let split = split.transpose().map_err(|error: io::Error| error.to_string())?;
+        .map(|(at, state)| io::Result::Ok((*at, AppliedState::decode(state)?)));
+    let split = split.transpose()?;
     let (state, applied_state) = match split {
         Some((at, (state, applied_state))) => (Some((at, state)), applied_state.unwrap_or_default()),
         None => (None, AppliedState::default()),
@@ -125,8 +126,8 @@ fn read_replica(
             }
             group.replay(&Committed { index, body }, now, &mut Silent);
         };
-        read_entries_after(&log, at.max(purged), &mut apply).map_err(|error| error.to_string())?;
-        let log = JournalLog::open(log).map_err(|error| error.to_string())?;
+        read_entries_after(&log, at.max(purged), &mut apply)?;
+        let log = JournalLog::open(log)?;
         if log.doubts() {
             gap = Some("its server had lost data, and had not recovered it yet".into());
         }
@@ -189,7 +190,7 @@ impl JetStream {
                 .store
                 .open_member_stream(local, &stream_options(Storage::File));
             let read = opened
-                .map_err(|error| error.to_string())
+                .map_err(ReplicaError::from)
                 .and_then(|(log, store)| read_replica(log, store, assigned_stream));
             match read {
                 Ok(replica) => found.local.push(replica),

@@ -14,6 +14,8 @@ use natterjack_store::{AppendError, EntryBody, LogIndex, Store};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::error::StorageError;
+
 /// Number of changes after which the catalog is checkpointed.
 const CHECKPOINT_CHANGES: u64 = 1_000;
 
@@ -110,37 +112,37 @@ impl CatalogLog {
     }
 
     /// Logs and applies a change, and blocks the thread until it is durable. For use at start-up.
-    pub(crate) fn change_blocking(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
+    pub(crate) fn change_blocking(&self, change: impl Into<LocalEntry>) -> Result<(), StorageError> {
         let change = change.into();
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let done = Box::new(move |result: Result<(), AppendError>| drop(sender.send(result)));
         let proposed = self.log.propose(EntryBody::Command(change.encode()), false, done);
-        let index = proposed.map_err(|e| e.to_string())?;
+        let index = proposed?;
         let outcome = receiver.recv();
         let mut state = self.state.lock();
         state.complete(index);
-        outcome.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        outcome??;
         state.catalog.apply_entry(change);
         Ok(())
     }
 
     /// Logs a change, and applies it once it is durable.
-    pub(crate) async fn change(&self, change: LocalEntry) -> Result<(), String> {
+    pub(crate) async fn change(&self, change: LocalEntry) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
         let body = EntryBody::Command(change.encode());
         let done = Box::new(move |result: Result<(), AppendError>| {
-            let _receiver_dropped = sender.send(result.map_err(|e| e.to_string()));
+            let _receiver_dropped = sender.send(result);
         });
         let index = {
             let mut state = self.state.lock();
-            let index = self.log.propose(body, false, done).map_err(|e| e.to_string())?;
+            let index = self.log.propose(body, false, done)?;
             state.in_flight.insert(index);
             index
         };
         let outcome = receiver.await;
         let mut state = self.state.lock();
         state.complete(index);
-        outcome.map_err(|e| e.to_string())??;
+        outcome??;
         state.catalog.apply_entry(change);
         if state.is_checkpoint_due(false) {
             self.write_checkpoint(&mut state);

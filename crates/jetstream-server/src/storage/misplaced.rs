@@ -12,6 +12,7 @@ use natterjack_store::{OsDisk, read_plain_label, stream_folder};
 
 use super::strays;
 use crate::JetStream;
+use crate::instance::StartError;
 
 /// A cataloged stream's folder whose label names a different stream.
 #[derive(Debug)]
@@ -59,24 +60,32 @@ pub fn find(root: &Path, catalog: &Meta) -> Vec<Misplaced> {
     file_streams(catalog).filter_map(check).collect()
 }
 
+/// Tells the operator how to fix each folder. `free_id` is the first unused store id.
+pub(crate) fn describe_fixes(found: &[Misplaced], free_id: u64) -> String {
+    let describe_fix = |(n, misplaced): (usize, &Misplaced)| {
+        format!(
+            "{misplaced}: put the folder of {:?} back, or rename this one to {:08x}, which recovers {:?} and leaves the expected stream with only its messages in the journal",
+            misplaced.expected.config.name,
+            free_id + n as u64,
+            misplaced.labelled.config.name
+        )
+    };
+    let lines: Vec<String> = found.iter().enumerate().map(describe_fix).collect();
+    lines.join("; ")
+}
+
 impl JetStream {
-    /// Fails with a message for the log if a folder is misplaced. The folder is not quarantined automatically, since it
+    /// Fails if a folder is misplaced. The folder is not quarantined automatically, since it
     /// may hold files of both streams.
-    pub(crate) fn check_misplaced(&self) -> Result<(), String> {
+    pub(crate) fn check_misplaced(&self) -> Result<(), StartError> {
         let found = self.catalog.read(|catalog| find(&self.folder, catalog));
         if found.is_empty() {
             return Ok(());
         }
         let free_id = u64::from(self.next_group_id.load(Ordering::Relaxed));
-        let describe_fix = |(n, misplaced): (usize, &Misplaced)| {
-            format!(
-                "{misplaced}: put the folder of {:?} back, or rename this one to {:08x}, which recovers {:?} and leaves the expected stream with only its messages in the journal",
-                misplaced.expected.config.name,
-                free_id + n as u64,
-                misplaced.labelled.config.name
-            )
-        };
-        let lines: Vec<String> = found.iter().enumerate().map(describe_fix).collect();
-        Err(lines.join("; "))
+        Err(StartError::Misplaced {
+            folders: found,
+            free_id,
+        })
     }
 }

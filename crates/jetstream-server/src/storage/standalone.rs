@@ -7,6 +7,7 @@ use natterjack_net::spawn::run_blocking;
 use natterjack_raft::member::AppliedState;
 use natterjack_store::{GroupId, Stray};
 
+use super::error::StorageError;
 use super::strays;
 use crate::JetStream;
 
@@ -14,8 +15,8 @@ impl JetStream {
     /// Collects the stored standalone streams as pending imports. Quarantines the folders that cannot be identified.
     ///
     /// # Errors
-    /// A message for the log, if the store cannot be read.
-    pub(crate) fn find_standalone_streams(&self) -> Result<(), String> {
+    /// The store cannot be read.
+    pub(crate) fn find_standalone_streams(&self) -> Result<(), StorageError> {
         let cataloged: Vec<Assignment> = self.catalog.read(|catalog| catalog.streams().cloned().collect());
         let mut known = vec![META_GROUP];
         // A stream that is cataloged as both standalone and a replica was being imported when the server stopped.
@@ -25,7 +26,7 @@ impl JetStream {
             .read(|catalog| catalog.replicas().map(|(_, local)| local).collect());
         known.extend(replicas.iter().filter(|local| !is_cataloged(local)));
         let mut pending = Vec::new();
-        for stray in self.store.strays(&known).map_err(|e| e.to_string())? {
+        for stray in self.store.strays(&known)? {
             if let Some(group) = self.uncataloged_replica_group(&stray) {
                 // The catalog has lost this replica. List it again, and it catches up from its peers.
                 self.catalog.change_blocking(LocalEntry::Host(group, stray.id))?;
@@ -37,7 +38,7 @@ impl JetStream {
             }
             match self.identify_stray(&stray) {
                 Ok(assignment) => pending.push(assignment),
-                Err(why) => self.quarantine(&stray, &why)?,
+                Err(why) => self.quarantine(&stray, &why.to_string())?,
             }
         }
         for in_memory in cataloged
@@ -58,7 +59,7 @@ impl JetStream {
         });
         *self.pending_imports.lock() = pending;
         // The journal may still have entries of removed replicas, which would pin its files forever.
-        self.store.retain(&retained).map_err(|e| e.to_string())
+        Ok(self.store.retain(&retained)?)
     }
 
     /// Returns the raft group id of a stray folder, if it is a replica that the catalog lacks.
@@ -89,7 +90,7 @@ impl JetStream {
     }
 
     /// Removes a pending import from the catalog, once the meta group has durably assigned the stream.
-    pub(crate) async fn finish_import(&self, pending: &Assignment) -> Result<(), String> {
+    pub(crate) async fn finish_import(&self, pending: &Assignment) -> Result<(), StorageError> {
         self.update_catalog(Change::Delete(pending.group)).await?;
         self.pending_imports
             .lock()

@@ -15,9 +15,31 @@ use natterjack_store::{GroupId, Stray};
 use natterjack_subject::collides;
 use tokio::task::spawn_blocking;
 
+use super::error::StorageError;
 use crate::JetStream;
 use crate::account::JsAccount;
 use crate::instance::streams::stream_options;
+
+/// Why a stray stream cannot be adopted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StrayError {
+    #[error("its stream is unknown")]
+    UnknownStream,
+    #[error("the account of stream {0:?} is unknown")]
+    UnknownAccount(String),
+    #[error("its account {0:?} is not loaded")]
+    AccountNotLoaded(String),
+    #[error("another stream is named {0:?}")]
+    NameTaken(String),
+    #[error("subject {subject:?} of stream {stream:?} is taken by stream {other:?}")]
+    SubjectTaken {
+        subject: String,
+        stream: String,
+        other: String,
+    },
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
 
 /// Encodes the label of a standalone stream's folder.
 pub(crate) fn label(assignment: &Assignment) -> bytes::Bytes {
@@ -59,22 +81,22 @@ pub(crate) fn relabel(group: &mut StreamGroup) {
 
 impl JetStream {
     /// Adopts or quarantines each stored stream that is not in `known`, and adds the adopted ones to `known`.
-    pub(crate) fn adopt_strays(self: &Arc<Self>, known: &mut Vec<GroupId>) -> Result<(), String> {
-        for stray in self.store.strays(known).map_err(|e| e.to_string())? {
+    pub(crate) fn adopt_strays(self: &Arc<Self>, known: &mut Vec<GroupId>) -> Result<(), StorageError> {
+        for stray in self.store.strays(known)? {
             match self.adopt_stray(&stray) {
                 Ok(name) => {
                     known.push(stray.id);
                     tracing::warn!("Stream {name} was in the store but not in the catalog: it is adopted");
                 }
-                Err(why) => self.quarantine(&stray, &why)?,
+                Err(why) => self.quarantine(&stray, &why.to_string())?,
             }
         }
         Ok(())
     }
 
     /// Quarantines a stray stream that cannot be adopted, and logs why.
-    pub(crate) fn quarantine(&self, stray: &Stray, why: &str) -> Result<(), String> {
-        let destination = self.store.quarantine(stray, why).map_err(|e| e.to_string())?;
+    pub(crate) fn quarantine(&self, stray: &Stray, why: &str) -> Result<(), StorageError> {
+        let destination = self.store.quarantine(stray, why)?;
         if let Some(destination) = destination {
             let name = self.identify_stray(stray).map_or_else(
                 |_| "without a name".to_owned(),
@@ -90,17 +112,17 @@ impl JetStream {
     }
 
     /// Opens a stray stream and adds it to the catalog. Returns a description for the log.
-    fn adopt_stray(self: &Arc<Self>, stray: &Stray) -> Result<String, String> {
+    fn adopt_stray(self: &Arc<Self>, stray: &Stray) -> Result<String, StrayError> {
         let assignment = self.identify_stray(stray)?;
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         let account = self
             .account(account_name)
-            .ok_or_else(|| format!("its account {account_name:?} is not loaded"))?;
+            .ok_or_else(|| StrayError::AccountNotLoaded(account_name.clone()))?;
         if let Some(why) = find_conflict(&account, &assignment) {
             return Err(why);
         }
         let opened = self.store.adopt_stream(stray, &stream_options(Storage::File));
-        let (log, store) = opened.map_err(|e| e.to_string())?;
+        let (log, store) = opened?;
         let (stream, task) = self.replay_stream(&account, &assignment, log, store);
         let messages = format_count(stream.state.lock().messages);
         let text = format!("'{account_name} > {name}' with {messages} messages");
@@ -114,7 +136,7 @@ impl JetStream {
     }
 
     /// Identifies a stray stream from its label and checkpoint.
-    pub(super) fn identify_stray(&self, stray: &Stray) -> Result<Assignment, String> {
+    pub(super) fn identify_stray(&self, stray: &Stray) -> Result<Assignment, StrayError> {
         let saved = stray
             .checkpoint
             .as_ref()
@@ -126,12 +148,12 @@ impl JetStream {
             }
             return Ok(assignment);
         }
-        let (config, created) = saved.ok_or("its stream is unknown")?;
+        let (config, created) = saved.ok_or(StrayError::UnknownStream)?;
         // Earlier versions wrote no label. With a single account, the stream must belong to it.
         let accounts = self.accounts();
         let mut enabled = accounts.iter().filter(|account| account.is_enabled());
         let (Some(account), None) = (enabled.next(), enabled.next()) else {
-            return Err(format!("the account of stream {:?} is unknown", config.name));
+            return Err(StrayError::UnknownAccount(config.name));
         };
         Ok(Assignment {
             account: account.account.name.to_string(),
@@ -144,19 +166,19 @@ impl JetStream {
 
     /// Durably marks a stream as deleted or incomplete, so that the next start removes its files instead of adopting
     /// them.
-    pub(crate) async fn disown(&self, group: GroupId) -> Result<(), String> {
+    pub(crate) async fn disown(&self, group: GroupId) -> Result<(), StorageError> {
         let store = self.store.clone();
         let result = spawn_blocking(move || store.disown(group)).await;
-        result.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+        Ok(result??)
     }
 }
 
-/// Describes the name or subject conflict that prevents adding a stream to the account, if there is one.
-fn find_conflict(account: &JsAccount, assignment: &Assignment) -> Option<String> {
+/// Finds the name or subject conflict that prevents adding a stream to the account, if there is one.
+fn find_conflict(account: &JsAccount, assignment: &Assignment) -> Option<StrayError> {
     let config = &assignment.config;
     for other in account.all_streams() {
         if other.name == config.name {
-            return Some(format!("another stream is named {:?}", config.name));
+            return Some(StrayError::NameTaken(config.name.clone()));
         }
         let other_config = other.config();
         let subjects = config.subjects.iter();
@@ -169,10 +191,11 @@ fn find_conflict(account: &JsAccount, assignment: &Assignment) -> Option<String>
         if let Some((subject, _)) =
             pairs.find(|(subject, other_subject)| collides(subject.as_bytes(), other_subject.as_bytes()))
         {
-            return Some(format!(
-                "subject {subject:?} of stream {:?} is taken by stream {:?}",
-                config.name, other.name
-            ));
+            return Some(StrayError::SubjectTaken {
+                subject: subject.clone(),
+                stream: config.name.clone(),
+                other: other.name.clone(),
+            });
         }
     }
     None

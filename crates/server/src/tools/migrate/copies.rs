@@ -31,8 +31,9 @@ struct CopySummary {
 impl CopySummary {
     /// Reads the whole copy, and verifies every message.
     fn read(copy: &StreamDir) -> Result<Self, String> {
-        let meta = copy.meta.as_ref().map_err(Clone::clone)?;
-        let read = messages::read(&copy.folder, &meta.config.name, &copy.keys, &mut |_| Ok(()))?;
+        let meta = copy.meta.as_ref().map_err(ToString::to_string)?;
+        let read = messages::read(&copy.folder, &meta.config.name, &copy.keys, &mut |_| Ok(()))
+            .map_err(|error| error.to_string())?;
         Ok(Self {
             created_ns: meta.created.0,
             last_seq: read.last_seq,

@@ -113,7 +113,9 @@ impl<'a> Export<'a> {
     async fn write_replicas(&mut self, from: &Path, options: Options) -> Result<(), String> {
         let host = new_host(from, options, Vec::new())?;
         let jetstream = spawn_blocking(move || JetStream::open(host)).await;
-        let jetstream = jetstream.map_err(|error| error.to_string())??;
+        let jetstream = jetstream
+            .map_err(|error| error.to_string())?
+            .map_err(|error| error.to_string())?;
         let reader = Arc::clone(&jetstream);
         let found = spawn_blocking(move || reader.read_replicas()).await;
         let result = match found.map_err(io::Error::other).flatten() {

@@ -164,13 +164,14 @@ fn read_stream(
     others: &[StreamDir],
     items: &mpsc::Sender<ImportItem>,
 ) -> Result<(messages::ReadSummary, usize), String> {
-    let refused = |_| "it was refused".to_owned();
+    let refused = |_| std::io::Error::other("it was refused");
     let mut send = |entries| {
         items
             .blocking_send(ImportItem::Messages(entries))
             .map_err(refused)
     };
-    let mut read = messages::read(folder, &config.name, keys, &mut send)?;
+    let mut read =
+        messages::read(folder, &config.name, keys, &mut send).map_err(|error| error.to_string())?;
     let (mut consumers, mut damage) = nats_store::consumers(folder, &config.name, keys);
     for other in others {
         let (more, more_damage) = nats_store::consumers(&other.folder, &config.name, keys);
@@ -198,7 +199,9 @@ fn read_stream(
         consumers,
         sources,
     };
-    items.blocking_send(end).map_err(refused)?;
+    items
+        .blocking_send(end)
+        .map_err(|error| refused(error).to_string())?;
     Ok((read, consumer_count))
 }
 

@@ -184,7 +184,9 @@ async fn start_host(dir: &Path, options: Options, accounts: Vec<String>) -> Resu
     let host = new_host(dir, options, accounts)?;
     let starting = Arc::clone(&host);
     let started = spawn_blocking(move || starting.start()).await;
-    started.map_err(|error| error.to_string())??;
+    started
+        .map_err(|error| error.to_string())?
+        .map_err(|error| error.to_string())?;
     Ok(host)
 }
 

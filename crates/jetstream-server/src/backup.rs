@@ -1,7 +1,7 @@
 //! Sends a stream snapshot to a client in chunks, with a window of unacknowledged bytes. `natterjack-jetstream` defines
 //! the archive format.
 
-mod cluster_restore;
+pub(crate) mod cluster_restore;
 mod legacy_backup;
 pub(crate) mod restore;
 

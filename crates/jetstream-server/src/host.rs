@@ -139,8 +139,8 @@ impl Host {
             return;
         };
         tracing::info!("Initiating JetStream Shutdown...");
-        if let Some(group) = jetstream.meta_group() {
-            group.prepare_shutdown().await;
+        if let Some(node) = jetstream.cluster_node() {
+            node.leadership().prepare_shutdown().await;
         }
         jetstream.stop().await;
         *stopped = true;

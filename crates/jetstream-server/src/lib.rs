@@ -5,7 +5,7 @@
 //! - Each account has one task that handles its `$JS.API` requests (`api`).
 //! - The catalog (`storage::catalog`) durably lists the streams and replicas stored on this server. In a cluster, the `MetaGroup`
 //!   holds the stream assignments, and the reconciler of `natterjack-cluster` opens and closes local replicas to match
-//!   them.
+//!   them. It acts on the [`ClusterNode`] (`reconcile`), which also hands out a type for each job in `meta`.
 //!
 //! The stream and consumer logic itself is in `natterjack-jetstream`. The rest of the server is reached through
 //! [`Host`].
@@ -38,3 +38,4 @@ pub use account::JsAccount;
 pub use host::Host;
 pub use instance::{JetStream, StartError};
 pub use meta::{MetaGroup, consumer_group_name, peer_infos};
+pub use reconcile::node::ClusterNode;

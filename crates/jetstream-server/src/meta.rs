@@ -4,19 +4,19 @@
 //! peers.
 
 pub(crate) mod advisories;
-mod cluster_info;
+pub(crate) mod assignments;
+pub(crate) mod cluster_info;
 pub(crate) mod consumer_names;
 pub(crate) mod durables;
 pub(crate) mod group;
-mod handover;
-mod leadership;
-mod remote_consumers;
+pub(crate) mod handover;
+pub(crate) mod leadership;
+pub(crate) mod remote_consumers;
 pub(crate) mod requests;
-mod tombstones;
+pub(crate) mod router;
+pub(crate) mod tombstones;
 pub(crate) mod usage;
 
-pub(crate) use crate::reconcile::divergence::ReplicaDigest;
-pub(crate) use crate::reconcile::quorum::QuorumLoss;
 pub(crate) use advisories::{consumer_elected, consumer_quorum_lost, rescued};
 pub use cluster_info::{consumer_group_name, peer_infos};
 pub(crate) use cluster_info::{consumer_replica_count, consumer_servers};

@@ -14,7 +14,8 @@ use natterjack_net::spawn::run_blocking;
 use tokio::time::timeout;
 
 use crate::JetStream;
-use crate::meta::{MetaGroup, requests};
+use crate::meta::requests;
+use crate::reconcile::node::ClusterNode;
 
 /// Interval of the checks for missing accounts, and the first retry delay after a failed fetch. That delay doubles up
 /// to [`RETRY_DELAY_MAX`].
@@ -31,8 +32,8 @@ impl JetStream {
             return;
         }
         let account = self.add_account(account, None);
-        if let Some(meta) = self.meta_group() {
-            meta.read(|registry| {
+        if let Some(node) = self.cluster_node() {
+            node.meta.read(|registry| {
                 registry
                     .of_account(&name)
                     .for_each(|assigned| self.record_assignment(assigned))
@@ -62,18 +63,18 @@ impl JetStream {
 
     /// Asks the other servers to fetch the account `name`, since any of them may have to handle its first request.
     pub async fn prefetch_account_on_peers(&self, name: &str) {
-        let Some(meta) = self.meta_group() else { return };
+        let Some(node) = self.cluster_node() else { return };
         let request = requests::FetchAccount {
             account: name.to_owned(),
         };
-        let others = meta
+        let others = node
             .peers
             .online_servers()
             .into_iter()
-            .filter(|id| *id != meta.peers.me());
+            .filter(|id| *id != node.peers.me());
         let _timed_out = timeout(
             PREFETCH_TIMEOUT,
-            join_all(others.map(|id| meta.send_request(id, &request))),
+            join_all(others.map(|id| node.send_request(id, &request))),
         )
         .await;
     }
@@ -83,9 +84,9 @@ impl JetStream {
         let mut needed: BTreeSet<String> = self
             .catalog
             .read(|catalog| catalog.streams().map(|s| s.account.clone()).collect());
-        if let Some(meta) = self.meta_group() {
-            let me = meta.peers.me();
-            meta.read(|registry| {
+        if let Some(node) = self.cluster_node() {
+            let me = node.peers.me();
+            node.meta.read(|registry| {
                 let local = registry
                     .streams()
                     .filter(|assigned| assigned.members.contains(&me));
@@ -97,9 +98,9 @@ impl JetStream {
 }
 
 /// Accounts that have JetStream enabled on any online server.
-async fn cluster_accounts(meta: &MetaGroup) -> BTreeSet<String> {
-    let servers = meta.peers.online_servers().into_iter();
-    let calls = servers.map(|id| meta.send_request(id, &requests::Accounts));
+async fn cluster_accounts(node: &ClusterNode) -> BTreeSet<String> {
+    let servers = node.peers.online_servers().into_iter();
+    let calls = servers.map(|id| node.send_request(id, &requests::Accounts));
     join_all(calls).await.into_iter().flatten().flatten().collect()
 }
 
@@ -112,8 +113,8 @@ pub(crate) async fn fetch_loop(jetstream: Weak<JetStream>) {
         let Some(jetstream) = jetstream.upgrade() else {
             return;
         };
-        match jetstream.meta_group().filter(|meta| meta.is_leader()) {
-            Some(meta) if cluster_wide.is_none() => cluster_wide = Some(cluster_accounts(meta).await),
+        match jetstream.cluster_node().filter(|node| node.meta.is_leader()) {
+            Some(node) if cluster_wide.is_none() => cluster_wide = Some(cluster_accounts(node).await),
             Some(_) => {}
             None => cluster_wide = None,
         }

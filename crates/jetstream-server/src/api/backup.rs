@@ -13,6 +13,7 @@ use natterjack_subject::is_valid_literal;
 
 use super::{ApiTask, Request, audit};
 use crate::account::JsAccount;
+use crate::backup::cluster_restore::ClusterRestore;
 use crate::backup::restore::{self, ArchiveReceiver};
 use crate::backup::{self, Packing, SnapshotOptions};
 use crate::time;
@@ -122,8 +123,8 @@ async fn receive_and_restore(
     };
     let mut outbox = account.outbox();
     let name = config.name.clone();
-    let result = match account.jetstream.meta_group() {
-        Some(meta) => meta.restore_stream(account, config, received.path).await,
+    let result = match account.jetstream.cluster_node() {
+        Some(node) => ClusterRestore { node, account }.run(config, received.path).await,
         None => account.restore_stream(config, received.path).await.map(|info| {
             let mut out = Vec::new();
             response::record(&mut out, "stream_create_response", &info);

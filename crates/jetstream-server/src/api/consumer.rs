@@ -184,7 +184,7 @@ impl StreamApiRequest {
         let admitted = task
             .group
             .admit_consumer(params, &limits, name, time::now(), &task.outbox);
-        let is_clustered = self.account.jetstream.meta_group().is_some();
+        let is_clustered = self.account.jetstream.cluster_node().is_some();
         match admitted {
             // The stream does not know that it is clustered, and mistakes one replica for a standalone server.
             Err(error)
@@ -209,13 +209,13 @@ impl StreamApiRequest {
     /// Encodes a consumer info response, with the consumer's raft group in clustered mode.
     fn info_response(&self, task: &mut StreamTask, id: u32, info: ConsumerInfo) -> Vec<u8> {
         let mut out = Vec::new();
-        match self.account.jetstream.meta_group() {
-            Some(meta) => {
+        match self.account.jetstream.cluster_node() {
+            Some(node) => {
                 let served_by = task.served_by(id);
                 response::record(
                     &mut out,
                     self.kind,
-                    &meta.consumer_info(&task.stream, info, served_by),
+                    &node.view().consumer_info(&task.stream, info, served_by),
                 );
             }
             None => response::record(&mut out, self.kind, &info),
@@ -276,8 +276,8 @@ impl StreamApiRequest {
     pub(super) fn list_from_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let known = task.group.consumer_views(time::now());
         let mut all: Vec<String> = known.into_iter().map(|known| known.info.name).collect();
-        if let (Some(meta), Some(group)) = (self.account.jetstream.meta_group(), task.group_id()) {
-            all.retain(|name| !meta.has_tombstone(group, name));
+        if let (Some(node), Some(group)) = (self.account.jetstream.cluster_node(), task.group_id()) {
+            all.retain(|name| !node.meta.has_tombstone(group, name));
         }
         all.sort_unstable();
         list_without_leader(&self.request, self.kind, &all, self.account.is_strict())
@@ -290,8 +290,8 @@ impl StreamApiRequest {
         };
         let all: Vec<u32> = task.group.consumers().list().map(|(_, id)| id).collect();
         let (paging, ids) = page(&all, params.offset, CONSUMERS_MAX);
-        if let Some(meta) = self.account.jetstream.meta_group().cloned() {
-            return self.gather_consumer_list(task, &meta, paging, &ids);
+        if let Some(node) = self.account.jetstream.cluster_node().cloned() {
+            return self.gather_consumer_list(task, &node, paging, &ids);
         }
         let now = time::now();
         let infos: Vec<ConsumerInfo> = ids
@@ -428,12 +428,12 @@ impl StreamApiRequest {
             .consumer_info(id, time::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut out = Vec::new();
-        match self.account.jetstream.meta_group() {
-            Some(meta) => {
+        match self.account.jetstream.cluster_node() {
+            Some(node) => {
                 let served_by = task.served_by(id);
                 response::reset(
                     &mut out,
-                    &meta.consumer_info(&task.stream, info, served_by),
+                    &node.view().consumer_info(&task.stream, info, served_by),
                     next_seq,
                 );
             }

@@ -43,8 +43,8 @@ use self::queue::{Limits, Work};
 use self::request_headers::{copied_seq, stream_identity};
 pub(super) use self::template::subscribe_all as subscribe_templates;
 use super::account::JsAccount;
-use super::meta::MetaGroup;
 use super::stream::Stream;
+use crate::reconcile::node::ClusterNode;
 use crate::stream::outbox::Outbox;
 use crate::stream::task::StreamTask;
 use cluster::{election, moves};
@@ -220,7 +220,12 @@ impl ApiTask {
     }
 
     /// Handles a call that this server is responsible for. `meta` is `None` on a standalone server.
-    async fn handle_locally(&mut self, request: &Request, call: &ApiCall<'_>, meta: Option<&Arc<MetaGroup>>) {
+    async fn handle_locally(
+        &mut self,
+        request: &Request,
+        call: &ApiCall<'_>,
+        node: Option<&Arc<ClusterNode>>,
+    ) {
         let kind = call.response();
         // In nats-server the consumer itself subscribes to its reset, so there is no response without JetStream.
         let is_reset = matches!(call, ApiCall::ConsumerReset { .. });
@@ -235,9 +240,9 @@ impl ApiTask {
             } else if !is_reset {
                 self.respond_error(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);
             }
-        } else if let Some(meta) = meta {
-            let is_handled = self.handle_as_meta_leader(meta, request, call).await
-                || self.handle_membership_call(meta, request, call).await;
+        } else if let Some(node) = node {
+            let is_handled = self.handle_as_meta_leader(node, request, call).await
+                || self.handle_membership_call(node, request, call).await;
             if !is_handled {
                 self.dispatch(request, call).await;
             }

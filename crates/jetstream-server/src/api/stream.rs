@@ -166,11 +166,14 @@ impl StreamApiRequest {
         }
         let mut out = Vec::new();
         let jetstream = &self.account.jetstream;
-        if let Some(meta) = jetstream.meta_group() {
-            let group_info =
-                meta.stream_group_info(meta.local_replicas.group_of(&task.stream).unwrap_or_default());
+        if let Some(node) = jetstream.cluster_node() {
+            let group_info = node
+                .view()
+                .stream_group_info(node.local_replicas.group_of(&task.stream).unwrap_or_default());
             let client_cluster = self.request.origin_cluster.as_deref();
-            info.alternates = meta.alternates(&self.account.account.name, &task.stream.name, client_cluster);
+            info.alternates =
+                node.view()
+                    .alternates(&self.account.account.name, &task.stream.name, client_cluster);
             for alternate in &mut info.alternates {
                 alternate.domain.clone_from(&info.domain);
             }

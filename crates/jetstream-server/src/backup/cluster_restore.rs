@@ -25,9 +25,9 @@ use prost::Message;
 
 use super::super::account::JsAccount;
 use crate::backup::restore::{RestoreTarget, restore_archive};
-use crate::meta::group::MetaGroup;
 use crate::meta::requests::{self, StreamChange};
 use crate::reconcile::local_replicas::OpenReplica;
+use crate::reconcile::node::ClusterNode;
 
 /// Timeout for the new stream to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ struct ChunkReply {
 
 /// The stream being restored, on whichever server leads it.
 struct RemoteTarget<'a> {
-    meta: &'a MetaGroup,
+    node: &'a ClusterNode,
     assigned: Arc<Assigned>,
     leader: Mutex<Option<ServerId>>,
 }
@@ -91,14 +91,14 @@ impl RemoteTarget<'_> {
             let known_leader = *self.leader.lock();
             let servers: Vec<ServerId> = match known_leader {
                 Some(leader) => vec![leader],
-                None => by_preference(self.meta, &self.assigned, self.assigned.preferred),
+                None => by_preference(self.node, &self.assigned, self.assigned.preferred),
             };
             for server in servers {
                 let request = PeerRequest {
                     topic: Topic::Restore,
                     body: body.clone(),
                 };
-                let Ok(encoded_reply) = self.meta.peers.request(server, request).await else {
+                let Ok(encoded_reply) = self.node.peers.request(server, request).await else {
                     continue;
                 };
                 *self.leader.lock() = Some(server);
@@ -177,41 +177,42 @@ impl ArchiveChunk {
     }
 }
 
-impl MetaGroup {
-    /// Registers the handler that stores archive chunks in the streams that this server leads.
-    pub(crate) fn register_restore_handler(self: &Arc<Self>) {
-        let meta = Arc::downgrade(self);
-        let handler = move |_from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
-            let meta = Weak::clone(&meta);
-            Box::pin(async move {
-                let chunk = ArchiveChunk::decode(body).map_err(io::Error::other)?;
-                let meta = meta.upgrade();
-                let replica =
-                    meta.and_then(|meta| meta.local_replicas.get(chunk.group).filter(OpenReplica::leads));
-                let replica =
-                    replica.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
-                let mut error = Vec::new();
-                if let Err(why) = chunk.apply_to(&replica).await {
-                    why.encode(&mut error);
-                }
-                let error = String::from_utf8_lossy(&error).into_owned();
-                Ok(ChunkReply { error }.encode_to_vec().into())
-            })
-        };
-        self.peers.register_handler(Topic::Restore, Box::new(handler));
-    }
+/// Registers the handler that stores archive chunks in the streams that this server leads.
+pub(crate) fn register_restore_handler(node: &Arc<ClusterNode>) {
+    let weak = Arc::downgrade(node);
+    let handler = move |_from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
+        let node = Weak::clone(&weak);
+        Box::pin(async move {
+            let chunk = ArchiveChunk::decode(body).map_err(io::Error::other)?;
+            let node = node.upgrade();
+            let replica =
+                node.and_then(|node| node.local_replicas.get(chunk.group).filter(OpenReplica::leads));
+            let replica = replica.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
+            let mut error = Vec::new();
+            if let Err(why) = chunk.apply_to(&replica).await {
+                why.encode(&mut error);
+            }
+            let error = String::from_utf8_lossy(&error).into_owned();
+            Ok(ChunkReply { error }.encode_to_vec().into())
+        })
+    };
+    node.peers.register_handler(Topic::Restore, Box::new(handler));
+}
 
+/// Restores a stream into an account, on the meta leader.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterRestore<'a> {
+    pub(crate) node: &'a ClusterNode,
+    pub(crate) account: &'a JsAccount,
+}
+
+impl ClusterRestore<'_> {
     /// Restores a stream from the archive in `path`. Returns the API response.
     ///
     /// # Errors
     /// Why the restore failed. The partly restored stream is deleted.
-    pub(crate) async fn restore_stream(
-        &self,
-        account: &JsAccount,
-        config: StreamConfig,
-        path: PathBuf,
-    ) -> Result<Vec<u8>, ApiError> {
-        let members = placement::choose_near(self, None, None, &config).await?;
+    pub(crate) async fn run(self, config: StreamConfig, path: PathBuf) -> Result<Vec<u8>, ApiError> {
+        let members = placement::choose_near(self.node, None, None, &config).await?;
         let inactive = StreamConfig {
             subjects: Vec::new(),
             mirror: None,
@@ -219,14 +220,18 @@ impl MetaGroup {
             sealed: false,
             ..config.clone()
         };
-        let assigned = Assigned::new(&account.account.name, clock::wall(), inactive, &members);
+        let assigned = Assigned::new(&self.account.account.name, clock::wall(), inactive, &members);
         let create = Entry::Create(Box::new(assigned));
         let group = self
+            .node
+            .meta
             .commit(&create, errors::STREAM_NAME_EXIST_RESTORE_FAILED)
             .await?;
-        let result = self.fill_and_activate(account, group, config, path).await;
+        let result = self.fill_and_activate(group, config, path).await;
         if result.is_err() {
             let _ignored = self
+                .node
+                .meta
                 .commit(&Entry::Delete { group }, errors::STREAM_NOT_FOUND)
                 .await;
         }
@@ -234,21 +239,22 @@ impl MetaGroup {
     }
 
     async fn fill_and_activate(
-        &self,
-        account: &JsAccount,
+        self,
+
         group_id: u64,
         config: StreamConfig,
         path: PathBuf,
     ) -> Result<Vec<u8>, ApiError> {
-        let assigned = self.read(|registry| registry.group(group_id).cloned());
+        let assigned = self.node.meta.read(|registry| registry.group(group_id).cloned());
         let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
         let target = RemoteTarget {
-            meta: self,
+            node: self.node,
             assigned: Arc::clone(&assigned),
             leader: Mutex::default(),
         };
         restore_archive(&target, path).await?;
-        if account
+        if self
+            .account
             .configs()
             .streams()
             .overlaps(&config.subjects, &config.name)
@@ -260,9 +266,13 @@ impl MetaGroup {
             seen: assigned.version,
             config: Box::new(config),
         };
-        let index = self.commit(&configure, errors::CLUSTER_NOT_AVAIL).await?;
+        let index = self
+            .node
+            .meta
+            .commit(&configure, errors::CLUSTER_NOT_AVAIL)
+            .await?;
         let request = requests::SendInfo {
-            account: account.account.name.to_string(),
+            account: self.account.account.name.to_string(),
             reply: String::new(),
             group: group_id,
             index,
@@ -270,7 +280,7 @@ impl MetaGroup {
         };
         let leader = *target.leader.lock();
         let reply = match leader {
-            Some(leader) => self.send_request(leader, &request).await.flatten(),
+            Some(leader) => self.node.send_request(leader, &request).await.flatten(),
             None => None,
         };
         reply.map(String::into_bytes).ok_or(errors::CLUSTER_NOT_AVAIL)

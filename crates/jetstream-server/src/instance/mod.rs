@@ -25,6 +25,7 @@ use tokio::task::JoinHandle;
 use crate::account::JsAccount;
 use crate::host::Host;
 use crate::meta::group::MetaGroup;
+use crate::reconcile::node::ClusterNode;
 use crate::storage::StorageError;
 use crate::storage::catalog::CatalogLog;
 pub use error::StartError;
@@ -40,8 +41,8 @@ pub struct JetStream {
     pub(crate) usage: [Arc<Usage>; 2],
     pub(crate) batch_limits: Mutex<BatchLimits>,
     pub(crate) catalog: Arc<CatalogLog>,
-    /// The cluster's meta group. Set once its state has been read; never on a standalone server.
-    pub(crate) meta_group: OnceLock<Arc<MetaGroup>>,
+    /// Set once the meta state has been read; never on a standalone server.
+    pub(crate) cluster_node: OnceLock<Arc<ClusterNode>>,
     /// Streams from before this server joined its cluster that the meta group has not imported yet.
     pub(crate) pending_imports: Mutex<Vec<Assignment>>,
     pub(crate) next_group_id: AtomicU32,
@@ -64,9 +65,14 @@ impl JetStream {
         cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.broker.extends_hub()
     }
 
+    /// This server's part in its cluster, once the meta state has been read.
+    pub fn cluster_node(&self) -> Option<&Arc<ClusterNode>> {
+        self.cluster_node.get()
+    }
+
     /// The meta group, once its state has been read.
-    pub fn meta_group(&self) -> Option<&Arc<MetaGroup>> {
-        self.meta_group.get()
+    pub fn meta_group(&self) -> Option<&MetaGroup> {
+        self.cluster_node().map(|node| &node.meta)
     }
 
     /// Registers `task` to be aborted when JetStream shuts down.

@@ -62,8 +62,8 @@ impl JetStream {
         let stopping: Vec<_> = members.map(|member| async move { member.stop().await }).collect();
         futures_util::future::join_all(stopping).await;
         self.catalog.save();
-        if let Some(meta) = self.meta_group() {
-            meta.stop().await;
+        if let Some(node) = self.cluster_node() {
+            node.stop().await;
         }
         let store = self.store.clone();
         let _joined = tokio::task::spawn_blocking(move || store.shutdown()).await;

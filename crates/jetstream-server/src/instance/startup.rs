@@ -66,7 +66,7 @@ impl JetStream {
             host,
             next_group_id,
             catalog: Arc::new(catalog),
-            meta_group: OnceLock::new(),
+            cluster_node: OnceLock::new(),
             pending_imports: Mutex::default(),
             accounts: Mutex::default(),
             background: Mutex::default(),

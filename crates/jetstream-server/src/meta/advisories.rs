@@ -8,15 +8,15 @@ use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
 use natterjack_jsapi::cluster::PeerInfo;
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_net::clock;
-use natterjack_raft::member::{Members, server_key};
+use natterjack_raft::member::{Members, ServerId, server_key};
 use natterjack_subject::names::nuid;
 
 use super::super::JetStream;
 use super::super::host::publish_advisory;
 use super::super::stream::Stream;
 use super::cluster_info::{consumer_replica_count, peer_infos};
-use super::group::MetaGroup;
 use crate::reconcile::local_replicas::OpenReplica;
+use crate::reconcile::node::ClusterNode;
 use crate::stream::outbox::Outbox;
 
 /// Subject of the advisory about a new meta leader, in the system account.
@@ -27,20 +27,20 @@ fn event(kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Vec<u8> {
 }
 
 /// Announces that a stream has lost all or part of its only copy, in its account and in the system account.
-pub(crate) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
+pub(crate) fn data_lost(node: &ClusterNode, stream: &Assigned, reason: &str) {
     let subject = format!("{ADVISORY_PREFIX}STREAM.DATA_LOST.{}", stream.config.name);
     let body = event("stream_data_lost", |o| {
         o.text("account", &stream.account);
         o.text("stream", &stream.config.name);
         o.text("reason", reason);
-        o.omit("domain", &meta.host.options().jetstream.domain);
+        o.omit("domain", &node.host.options().jetstream.domain);
     });
-    if let Some(account) = meta.host.broker.accounts.get(&stream.account) {
-        let mut outbox = Outbox::new(&meta.host, &account);
+    if let Some(account) = node.host.broker.accounts.get(&stream.account) {
+        let mut outbox = Outbox::new(&node.host, &account);
         outbox.advisory(subject.as_bytes(), &body);
         outbox.dispatcher.flush();
     }
-    publish_advisory(&meta.host, &subject, || body);
+    publish_advisory(&node.host, &subject, || body);
 }
 
 /// An event of a stream's or consumer's raft group.
@@ -61,8 +61,8 @@ struct Asset<'a> {
 
 impl Asset<'_> {
     /// Publishes an advisory in the stream's account, and a copy with the account's name in the system account.
-    fn announce(&self, meta: &MetaGroup, outbox: &mut Outbox, advisory_kind: AdvisoryKind) {
-        let (account, host) = (Arc::clone(&outbox.dispatcher.account), &meta.host);
+    fn announce(&self, node: &ClusterNode, outbox: &mut Outbox, advisory_kind: AdvisoryKind) {
+        let (account, host) = (Arc::clone(&outbox.dispatcher.account), &node.host);
         let (asset_type, name) = match self.consumer {
             Some(consumer) => ("CONSUMER", format!("{}.{consumer}", self.stream.name)),
             None => ("STREAM", self.stream.name.clone()),
@@ -95,14 +95,14 @@ impl Asset<'_> {
     }
 }
 
-fn replicas_of(meta: &MetaGroup, stream: &Stream) -> Vec<PeerInfo> {
+fn replicas_of(node: &ClusterNode, stream: &Stream) -> Vec<PeerInfo> {
     let status = stream.raft_status();
-    peer_infos(status.members.all(), None, &status, &meta.peers.all())
+    peer_infos(status.members.all(), None, &status, &node.peers.all())
 }
 
 /// Publishes a consumer advisory. It lists the peers of the consumer's own raft group, or else those of the stream.
 fn announce_consumer(
-    meta: &MetaGroup,
+    node: &ClusterNode,
     outbox: &mut Outbox,
     stream: &Stream,
     name: &str,
@@ -111,48 +111,48 @@ fn announce_consumer(
     let servers = match stream.consumer_group(name) {
         Some(own_group) => {
             let status = stream.consumer_raft_status(Some(&own_group));
-            peer_infos(own_group.servers, None, &status, &meta.peers.all())
+            peer_infos(own_group.servers, None, &status, &node.peers.all())
         }
-        None => replicas_of(meta, stream),
+        None => replicas_of(node, stream),
     };
     let asset = Asset {
         stream,
         consumer: Some(name),
         replicas: &servers,
     };
-    asset.announce(meta, outbox, advisory_kind);
+    asset.announce(node, outbox, advisory_kind);
 }
 
 /// Announces that this server became the leader of a replicated stream.
-pub(crate) fn stream_elected(meta: &MetaGroup, replica: &OpenReplica) {
+pub(crate) fn stream_elected(node: &ClusterNode, replica: &OpenReplica) {
     let asset = Asset {
         stream: &replica.stream,
         consumer: None,
-        replicas: &replicas_of(meta, &replica.stream),
+        replicas: &replicas_of(node, &replica.stream),
     };
     if asset.replicas.len() > 1 {
         let mut outbox = replica.account.outbox();
-        asset.announce(meta, &mut outbox, AdvisoryKind::Elected);
+        asset.announce(node, &mut outbox, AdvisoryKind::Elected);
         outbox.dispatcher.flush();
     }
 }
 
 /// Announces that this server now serves a consumer of `stream`.
-pub(crate) fn consumer_elected(meta: &MetaGroup, outbox: &mut Outbox, stream: &Stream, name: &str) {
+pub(crate) fn consumer_elected(node: &ClusterNode, outbox: &mut Outbox, stream: &Stream, name: &str) {
     let (account, stream_name) = (&outbox.dispatcher.account.name, &stream.name);
     tracing::info!("JetStream cluster new consumer leader for '{account} > {stream_name} > {name}'");
-    announce_consumer(meta, outbox, stream, name, AdvisoryKind::Elected);
+    announce_consumer(node, outbox, stream, name, AdvisoryKind::Elected);
 }
 
 /// Announces that a consumer of `stream` has lost its quorum.
-pub(crate) fn consumer_quorum_lost(meta: &MetaGroup, outbox: &mut Outbox, stream: &Stream, name: &str) {
+pub(crate) fn consumer_quorum_lost(node: &ClusterNode, outbox: &mut Outbox, stream: &Stream, name: &str) {
     let (account, stream_name) = (&outbox.dispatcher.account.name, &stream.name);
     tracing::warn!("JetStream cluster consumer '{account} > {stream_name} > {name}' has NO quorum, stalled.");
-    announce_consumer(meta, outbox, stream, name, AdvisoryKind::QuorumLost);
+    announce_consumer(node, outbox, stream, name, AdvisoryKind::QuorumLost);
 }
 
 /// Announces the lost quorum of a stream, and of its replicated consumers unless their own group still has one.
-pub(crate) async fn quorum_lost(meta: &MetaGroup, replica: &OpenReplica) {
+pub(crate) async fn quorum_lost(node: &ClusterNode, replica: &OpenReplica) {
     let stream = &replica.stream;
     let consumers = stream.known_consumers().await;
     let (account, name) = (&replica.account.account.name, &stream.name);
@@ -160,19 +160,19 @@ pub(crate) async fn quorum_lost(meta: &MetaGroup, replica: &OpenReplica) {
     let asset = Asset {
         stream,
         consumer: None,
-        replicas: &replicas_of(meta, stream),
+        replicas: &replicas_of(node, stream),
     };
     tracing::warn!("JetStream cluster stream '{account} > {name}' has NO quorum, stalled");
-    asset.announce(meta, &mut outbox, AdvisoryKind::QuorumLost);
+    asset.announce(node, &mut outbox, AdvisoryKind::QuorumLost);
     let retention = stream.config().retention;
-    let online = meta.peers.online_servers();
+    let online = node.peers.online_servers();
     for consumer in &consumers {
         let own_group = stream
             .consumer_group(&consumer.info.name)
             .map(|own_group| Members::voting(own_group.servers));
         let has_quorum = own_group.is_some_and(|own_group| own_group.has_quorum(|id| online.contains(&id)));
         if consumer_replica_count(&consumer.info.config, retention, asset.replicas.len()) > 1 && !has_quorum {
-            consumer_quorum_lost(meta, &mut outbox, stream, &consumer.info.name);
+            consumer_quorum_lost(node, &mut outbox, stream, &consumer.info.name);
         }
     }
     outbox.dispatcher.flush();
@@ -180,59 +180,56 @@ pub(crate) async fn quorum_lost(meta: &MetaGroup, replica: &OpenReplica) {
 
 /// Publishes an advisory about this server in the system account.
 fn announce_server_event(
-    meta: &MetaGroup,
+    node: &ClusterNode,
     subject: &str,
     kind: &str,
     extra_fields: impl FnOnce(&mut ObjectWriter<'_>),
 ) {
-    let host = &meta.host;
+    let host = &node.host;
     publish_advisory(host, &format!("{ADVISORY_PREFIX}SERVER.{subject}"), || {
         event(kind, |o| {
             o.text("server", host.name());
             o.text("server_id", &host.broker.id);
             extra_fields(o);
-            o.text("cluster", &meta.cluster_name());
+            o.text("cluster", &node.meta.cluster_name());
             o.omit("domain", &host.options().jetstream.domain);
         })
     });
 }
 
 /// Announces that this server was removed from the cluster.
-pub(crate) fn removed(meta: &MetaGroup) {
-    announce_server_event(meta, "REMOVED", "server_removed", |_| {});
+pub(crate) fn removed(node: &ClusterNode) {
+    announce_server_event(node, "REMOVED", "server_removed", |_| {});
 }
 
 /// Announces that a rescue has lowered this server's quorum from `before` to `after`.
-pub(crate) fn rescued(meta: &MetaGroup, before: u64, after: u64) {
-    announce_server_event(meta, "META_RESCUE", "meta_rescue", |o| {
+pub(crate) fn rescued(node: &ClusterNode, before: u64, after: u64) {
+    announce_server_event(node, "META_RESCUE", "meta_rescue", |o| {
         o.field("prev_quorum", &before);
         o.field("new_quorum", &after);
     });
 }
 
 /// Logs a change of the meta leader. The new leader also publishes the advisory.
-pub(crate) fn meta_elected(meta: &MetaGroup, jetstream: &Arc<JetStream>) {
-    let Some(leader) = meta.take_new_leader() else {
-        return;
-    };
-    let peers = meta.peers.all();
-    if leader != meta.peers.me() {
+pub(crate) fn meta_elected(node: &ClusterNode, jetstream: &Arc<JetStream>, leader: ServerId) {
+    let peers = node.peers.all();
+    if leader != node.peers.me() {
         let known = peers.iter().find(|peer| peer.id == leader);
         let (name, cluster) = known.map_or_else(
-            || (server_key(leader), meta.cluster_name()),
+            || (server_key(leader), node.meta.cluster_name()),
             |peer| (peer.name.clone(), peer.cluster.clone()),
         );
         tracing::info!("JetStream cluster new metadata leader: {name}/{cluster}");
         return;
     }
     tracing::info!("Self is new JetStream cluster metadata leader");
-    let status = meta.status();
+    let status = node.meta.status();
     publish_advisory(&jetstream.host, DOMAIN_LEADER_SUBJECT, || {
         let members = peer_infos(status.members.all(), None, &status, &peers);
         event("domain_leader_elected", |o| {
             o.text("leader", &server_key(leader));
             o.list("replicas", &members);
-            o.text("cluster", &meta.cluster_name());
+            o.text("cluster", &node.meta.cluster_name());
             o.omit("domain", &jetstream.host.options().jetstream.domain);
         })
     });

@@ -1,9 +1,7 @@
-//! Builds the `cluster` part of stream and consumer infos (leader, peers, lag, moves in progress), and the replica
-//! checks of `/healthz`.
+//! Builds the `cluster` part of stream and consumer infos (leader, peers, lag, moves in progress).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use natterjack_jetstream::meta::Assigned;
@@ -22,10 +20,11 @@ use natterjack_store::LogIndex;
 use natterjack_subject::names::name_hash;
 
 use super::super::stream::Stream;
-use super::durables;
 use super::group::MetaGroup;
 use super::requests::StreamChange;
-use crate::reconcile::local_replicas::OpenReplica;
+use crate::host::Host;
+use crate::reconcile::local_replicas::{LocalReplicas, OpenReplica};
+use crate::reconcile::node::ClusterNode;
 use crate::stream::task::ServedBy;
 use crate::time;
 
@@ -118,13 +117,21 @@ pub fn consumer_group_name(stream: u64, name: &str, is_in_memory: bool, replica_
     format!("C-R{replica_count}{storage}-{hash}")
 }
 
-impl MetaGroup {
+/// Describes the cluster's streams and consumers as this server sees them.
+#[derive(Clone, Copy)]
+pub struct ClusterView<'a> {
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) local_replicas: &'a LocalReplicas,
+    pub(crate) host: &'a Host,
+}
+
+impl ClusterView<'_> {
     /// The `cluster` field of the info of a stream with a local replica.
-    pub fn stream_group_info(&self, group: u64) -> GroupInfo {
-        let assigned = self.read(|registry| registry.group(group).cloned());
+    pub fn stream_group_info(self, group: u64) -> GroupInfo {
+        let assigned = self.meta.read(|registry| registry.group(group).cloned());
         let replica = self.local_replicas.get(group);
         let mut info = GroupInfo::default();
-        info.name = self.cluster_name();
+        info.name = self.meta.cluster_name();
         info.leader = self.host.name().to_owned();
         let (Some(assigned), Some(replica)) = (assigned, replica) else {
             return info;
@@ -155,26 +162,28 @@ impl MetaGroup {
     }
 
     /// The leader of a stream, as far as this server knows.
-    fn leader_of(&self, replica: &OpenReplica, status: &Status) -> Option<ServerId> {
+    fn leader_of(self, replica: &OpenReplica, status: &Status) -> Option<ServerId> {
         if replica.leads() {
-            return Some(self.peers.me());
+            return Some(self.meta.peers.me());
         }
         // A member remembers its last leader until there is a new one, so check for a quorum.
-        let online = self.peers.online_servers();
+        let online = self.meta.peers.online_servers();
         let has_quorum = status.members.has_quorum(|id| online.contains(&id));
         status.leader.filter(|_| has_quorum)
     }
 
     /// Progress of a move or a change of the replica count; `None` once exactly the assigned peers vote.
-    fn desired_state(&self, assigned: &Assigned, status: &Status) -> Option<Desired> {
+    fn desired_state(self, assigned: &Assigned, status: &Status) -> Option<Desired> {
         let members = &status.members;
-        let origin = self.read(|registry| registry.origin(assigned.group).cloned());
+        let origin = self
+            .meta
+            .read(|registry| registry.origin(assigned.group).cloned());
         let origin = origin.filter(|_| !members.are_voting(&assigned.members))?;
-        let peers = self.peers.all();
+        let peers = self.meta.peers.all();
         let joining = assigned.members.iter().find(|id| !members.is_voter(**id));
         let leaving = members.all().difference(&assigned.members).next().copied();
         let (kind, description) = match (joining, leaving) {
-            (Some(id), _) if !self.peers.is_online(*id) => {
+            (Some(id), _) if !self.meta.peers.is_online(*id) => {
                 ("quorum", "waiting for quorum to add peer".to_owned())
             }
             (Some(_), _) => (
@@ -193,7 +202,7 @@ impl MetaGroup {
             created: self
                 .local_replicas
                 .moving_since(assigned.group, assigned.placed, clock::wall()),
-            name: first.map_or_else(|| self.cluster_name(), |peer| peer.cluster.clone()),
+            name: first.map_or_else(|| self.meta.cluster_name(), |peer| peer.cluster.clone()),
             replicas: desired_peers.collect(),
             origin: DesiredOrigin {
                 placement: origin.config.placement,
@@ -207,7 +216,7 @@ impl MetaGroup {
     }
 
     /// The list entry of a stream whose peers are all offline. The meta state has only its config.
-    pub(crate) fn offline_stream_info(&self, assigned: &Assigned) -> Vec<u8> {
+    pub(crate) fn offline_stream_info(self, assigned: &Assigned) -> Vec<u8> {
         let info = StreamInfo {
             config: assigned.config.clone(),
             created: assigned.created,
@@ -216,15 +225,15 @@ impl MetaGroup {
         };
         let members = assigned.members.iter().copied();
         let mut group = GroupInfo::default();
-        group.name = self.cluster_name();
+        group.name = self.meta.cluster_name();
         group.raft_group = assigned.raft_group();
-        group.replicas = peer_infos(members, None, &Status::default(), &self.peers.all());
+        group.replicas = peer_infos(members, None, &Status::default(), &self.meta.peers.all());
         json::to_vec(&InGroup::new(info, &group))
     }
 
     /// Lists the stream `name` and its mirrors, with those in `client_cluster` first. Empty if it has no mirrors.
     pub(crate) fn alternates(
-        &self,
+        self,
         account: &str,
         name: &str,
         client_cluster: Option<&str>,
@@ -233,7 +242,7 @@ impl MetaGroup {
             let mirrored = config.mirror.as_ref().map(|origin| &*origin.name);
             config.name == name || mirrored == Some(name)
         };
-        let streams: Vec<Arc<Assigned>> = self.read(|registry| {
+        let streams: Vec<Arc<Assigned>> = self.meta.read(|registry| {
             let in_account = registry.of_account(account);
             in_account
                 .filter(|assigned| has_same_messages(&assigned.config))
@@ -243,46 +252,41 @@ impl MetaGroup {
         if streams.len() < 2 {
             return Vec::new();
         }
-        let peers = self.peers.all();
+        let peers = self.meta.peers.all();
         let alternate = |assigned: &Arc<Assigned>| {
             let peer = peers.iter().find(|peer| assigned.members.contains(&peer.id));
             StreamAlternate {
                 name: assigned.config.name.clone(),
-                cluster: peer.map_or_else(|| self.cluster_name(), |peer| peer.cluster.clone()),
+                cluster: peer.map_or_else(|| self.meta.cluster_name(), |peer| peer.cluster.clone()),
                 ..StreamAlternate::default()
             }
         };
         let mut alternates: Vec<_> = streams.iter().map(alternate).collect();
-        let client_cluster = client_cluster.map_or_else(|| self.cluster_name(), str::to_owned);
+        let client_cluster = client_cluster.map_or_else(|| self.meta.cluster_name(), str::to_owned);
         alternates.sort_by_key(|alternate| alternate.cluster != client_cluster);
         alternates
     }
 
     fn fill_group_info(
-        &self,
+        self,
         info: &mut GroupInfo,
         servers: BTreeSet<ServerId>,
         status: &Status,
         leader: Option<ServerId>,
     ) {
-        let peers = self.peers.all();
+        let peers = self.meta.peers.all();
         info.leader = leader.map_or_else(String::new, |leader| server_name(&peers, leader));
         info.system_account = true;
         info.traffic_account = self.host.broker.system_account().to_owned();
-        let except = leader.map(|_| self.peers.me());
+        let except = leader.map(|_| self.meta.peers.me());
         info.replicas = peer_infos(servers, except, status, &peers);
     }
 
     /// The `cluster` field of a consumer's info.
-    fn consumer_group_info(
-        &self,
-        group: u64,
-        consumer: &ConsumerInfo,
-        leader: Option<ServerId>,
-    ) -> GroupInfo {
+    fn consumer_group_info(self, group: u64, consumer: &ConsumerInfo, leader: Option<ServerId>) -> GroupInfo {
         let mut info = GroupInfo::default();
-        info.name = self.cluster_name();
-        let assigned = self.read(|registry| registry.group(group).cloned());
+        info.name = self.meta.cluster_name();
+        let assigned = self.meta.read(|registry| registry.group(group).cloned());
         let (Some(assigned), Some(replica)) = (assigned, self.local_replicas.get(group)) else {
             self.host.name().clone_into(&mut info.leader);
             return info;
@@ -293,7 +297,8 @@ impl MetaGroup {
             assigned.members.len(),
         );
         if replica_count <= 1 {
-            info.leader = leader.map_or_else(String::new, |leader| server_name(&self.peers.all(), leader));
+            info.leader =
+                leader.map_or_else(String::new, |leader| server_name(&self.meta.peers.all(), leader));
             return info;
         }
         let own_group = replica.stream.consumer_group(&consumer.name);
@@ -310,14 +315,14 @@ impl MetaGroup {
 
     /// Adds the `cluster` field to a consumer's info.
     pub(crate) fn consumer_info(
-        &self,
+        self,
         stream: &Stream,
         info: ConsumerInfo,
         served_by: ServedBy,
     ) -> InGroup<ConsumerInfo> {
         let group = self.local_replicas.group_of(stream).unwrap_or_default();
         let (leader, since) = match served_by {
-            ServedBy::Local(since) => (Some(self.peers.me()), Some(since)),
+            ServedBy::Local(since) => (Some(self.meta.peers.me()), Some(since)),
             ServedBy::Remote(_) | ServedBy::Nobody => (None, None),
         };
         let mut group_info = self.consumer_group_info(group, &info, leader);
@@ -328,7 +333,7 @@ impl MetaGroup {
     }
 
     /// The `cluster` field of a consumer as this server knows it, regardless of which server serves it.
-    pub fn known_consumer_group_info(&self, group: u64, consumer: &ConsumerView) -> GroupInfo {
+    pub fn known_consumer_group_info(self, group: u64, consumer: &ConsumerView) -> GroupInfo {
         let stream_leader = |replica: OpenReplica| self.leader_of(&replica, &replica.stream.raft_status());
         let leader = consumer
             .server
@@ -336,87 +341,33 @@ impl MetaGroup {
         self.consumer_group_info(group, &consumer.info, leader)
     }
 
-    /// Number of replicated streams that are assigned to this server.
-    pub fn replicated_stream_count(&self) -> usize {
-        let me = self.peers.me();
-        self.read(|registry| {
-            let local = registry.streams().filter(|a| a.members.contains(&me));
-            local.filter(|a| a.members.len() > 1).count()
-        })
-    }
-
-    /// Whether the meta group has a leader and a quorum that are online, as far as this server knows.
-    pub fn is_current(&self) -> bool {
-        let status = self.status();
-        let online = self.peers.online_servers();
-        let is_online = |id: ServerId| online.contains(&id);
-        status.leader.is_some_and(is_online) && status.members.has_quorum(is_online)
-    }
-
-    /// Finds a stream assigned to this server whose replica is missing, catching up or has failed. Returns its account,
-    /// its name and the reason.
-    pub fn unhealthy_stream(&self) -> Option<(String, String, String)> {
-        let me = self.peers.me();
-        self.read(|registry| {
-            registry
-                .streams()
-                .filter(|assigned| assigned.members.contains(&me))
-                .find_map(|assigned| {
-                    let why = match self.local_replicas.get(assigned.group) {
-                        None => "stream not found".to_owned(),
-                        Some(replica) if replica.stream.needed_snapshot().is_some() => {
-                            "stream catching up".to_owned()
-                        }
-                        Some(_) if durables::are_missing(registry, assigned.group) => {
-                            "consumers being restored".to_owned()
-                        }
-                        Some(replica) => match replica.stream.raft_status() {
-                            status if status.doubts => "stream catching up".to_owned(),
-                            Status {
-                                failure: Some(why), ..
-                            } => format!("node write error: {why}"),
-                            _ => replica.stream.catch_up_reason()?,
-                        },
-                    };
-                    Some((assigned.account.clone(), assigned.config.name.clone(), why))
-                })
-        })
-    }
-
-    /// Account and name of a stream whose only replica is here and may have lost messages.
-    pub fn stream_with_gap(&self) -> Option<(String, String)> {
-        let mut local = self.local_replicas.all().into_iter();
-        let (group_id, _) = local.find(|(_, replica)| replica.stream.has_gap.load(Ordering::Relaxed))?;
-        self.read(|registry| {
-            let assigned = registry.group(group_id)?;
-            Some((assigned.account.clone(), assigned.config.name.clone()))
-        })
-    }
-
     /// Whether this server leads the stream, and has applied or rejected its assigned config.
-    pub(crate) fn has_assigned_config(&self, group: u64, replica: &OpenReplica) -> bool {
+    pub(crate) fn has_assigned_config(self, group: u64, replica: &OpenReplica) -> bool {
         let config = replica.stream.config();
         let is_same = |assigned: &Arc<Assigned>| {
             same(&assigned.config, &config) || replica.refused_version == assigned.version
         };
-        replica.leads() && self.read(|registry| registry.group(group).is_some_and(is_same))
+        replica.leads()
+            && self
+                .meta
+                .read(|registry| registry.group(group).is_some_and(is_same))
     }
 }
 
 /// Encodes a stream's info for STREAM.LIST.
-pub(crate) async fn stream_list_entry(meta: &MetaGroup, group: u64, stream: &Stream) -> Option<Vec<u8>> {
+pub(crate) async fn stream_list_entry(node: &ClusterNode, group: u64, stream: &Stream) -> Option<Vec<u8>> {
     let info = stream.execute_read(|task| {
         let mut info = task.group.info(time::now());
         info.config = task.group.stream().config().clone();
         info
     });
-    let info = InGroup::new(info.await?, &meta.stream_group_info(group));
+    let info = InGroup::new(info.await?, &node.view().stream_group_info(group));
     Some(json::to_vec(&info))
 }
 
 /// Encodes the response to a request that created or changed a stream.
 pub(crate) async fn stream_response(
-    meta: &MetaGroup,
+    node: &ClusterNode,
     group: u64,
     stream: &Stream,
     change: StreamChange,
@@ -426,7 +377,7 @@ pub(crate) async fn stream_response(
         // nats-server omits the domain here.
         info.domain.clear();
     }
-    let info = InGroup::new(info, &meta.stream_group_info(group));
+    let info = InGroup::new(info, &node.view().stream_group_info(group));
     let mut out = Vec::new();
     match change {
         StreamChange::Created => response::created(&mut out, &info),

@@ -15,8 +15,8 @@ use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::group::MetaGroup;
 use super::requests;
+use crate::reconcile::node::ClusterNode;
 
 /// Interval of recording and polling.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -169,15 +169,13 @@ impl ConsumerNames {
         }
         updates.upto
     }
-}
 
-impl MetaGroup {
     /// Handles [`requests::ChangedNames`].
-    pub(crate) fn consumer_name_updates(&self, since: Cursor) -> NameUpdates {
-        let mut updates = self.consumer_names.updates_since(since);
+    pub(crate) fn led_updates_since(&self, node: &ClusterNode, since: Cursor) -> NameUpdates {
+        let mut updates = self.updates_since(since);
         // The records of a former leader must not overwrite those of its successor.
         updates.streams.retain(|(group, _)| {
-            self.local_replicas
+            node.local_replicas
                 .get(*group)
                 .is_some_and(|replica| replica.leads())
         });
@@ -185,22 +183,18 @@ impl MetaGroup {
     }
 
     /// Records the consumer names of the streams that this server leads, where they have changed.
-    fn record_consumer_names(&self) {
-        let mut led = self.local_replicas.all();
+    fn record_led(self: &Arc<Self>, node: &ClusterNode) {
+        let mut led = node.local_replicas.all();
         led.retain(|(_, replica)| replica.leads());
         let is_led = |group: &u64| led.binary_search_by_key(group, |(id, _)| *id).is_ok();
-        self.consumer_names
-            .names
-            .lock()
-            .led
-            .retain(|group, _| is_led(group));
+        self.names.lock().led.retain(|group, _| is_led(group));
         let now = Instant::now();
         for (group, replica) in led {
             let has_changed = &replica.stream.consumer_names_changed;
-            if !self.consumer_names.is_due(group, now) || !has_changed.swap(false, Ordering::Relaxed) {
+            if !self.is_due(group, now) || !has_changed.swap(false, Ordering::Relaxed) {
                 continue;
             }
-            let names = Arc::clone(&self.consumer_names);
+            let names = Arc::clone(self);
             replica.stream.submit(move |task| {
                 if !task.is_follower {
                     names.record(group, task.group.consumers().list().map(|(name, _)| name), now);
@@ -210,16 +204,16 @@ impl MetaGroup {
     }
 
     /// Fetches the updates of all other online servers.
-    async fn fetch_consumer_names(&self, cursors: &mut HashMap<ServerId, Cursor>) {
-        let mut others = self.peers.online_servers();
-        others.remove(&self.peers.me());
+    async fn fetch(&self, node: &ClusterNode, cursors: &mut HashMap<ServerId, Cursor>) {
+        let mut others = node.peers.online_servers();
+        others.remove(&node.peers.me());
         let calls = others.into_iter().map(|server| {
             let since = cursors.get(&server).copied().unwrap_or_default();
             async move {
-                let updates = self
+                let updates = node
                     .send_request(server, &requests::ChangedNames { since })
                     .await?;
-                Some((server, self.consumer_names.apply(updates)))
+                Some((server, self.apply(updates)))
             }
         });
         let advanced = join_all(calls).await;
@@ -228,10 +222,11 @@ impl MetaGroup {
 
     /// Drops the names of deleted streams. Group ids above `applied` are kept: the local meta state has not seen their
     /// creation yet.
-    fn prune_consumer_names(&self, applied: u64) {
-        let mut deleted: Vec<u64> = self.consumer_names.names.lock().fetched.keys().copied().collect();
-        self.read(|registry| deleted.retain(|group| *group <= applied && registry.group(*group).is_none()));
-        let fetched = &mut self.consumer_names.names.lock().fetched;
+    fn prune(&self, node: &ClusterNode, applied: u64) {
+        let mut deleted: Vec<u64> = self.names.lock().fetched.keys().copied().collect();
+        node.meta
+            .read(|registry| deleted.retain(|group| *group <= applied && registry.group(*group).is_none()));
+        let fetched = &mut self.names.lock().fetched;
         for group in deleted {
             fetched.remove(&group);
         }
@@ -239,16 +234,16 @@ impl MetaGroup {
 }
 
 /// Records and fetches consumer names until JetStream shuts down.
-pub(crate) async fn sync_loop(meta: Weak<MetaGroup>) {
+pub(crate) async fn sync_loop(node: Weak<ClusterNode>) {
     let (mut cursors, mut checked) = (HashMap::new(), 0);
     loop {
         clock::pause(SYNC_INTERVAL).await;
-        let Some(meta) = meta.upgrade() else { return };
-        meta.record_consumer_names();
-        meta.fetch_consumer_names(&mut cursors).await;
-        let applied = meta.applied();
+        let Some(node) = node.upgrade() else { return };
+        node.consumer_names.record_led(&node);
+        node.consumer_names.fetch(&node, &mut cursors).await;
+        let applied = node.meta.applied();
         if std::mem::replace(&mut checked, applied) != applied {
-            meta.prune_consumer_names(applied);
+            node.consumer_names.prune(&node, applied);
         }
     }
 }

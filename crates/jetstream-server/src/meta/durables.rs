@@ -16,9 +16,9 @@ use natterjack_net::clock;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::group::MetaGroup;
 use super::requests::RecordDurables;
 use crate::reconcile::local_replicas::OpenReplica;
+use crate::reconcile::node::ClusterNode;
 use crate::stream::task::StreamTask;
 use crate::time;
 
@@ -48,11 +48,11 @@ impl ChangedConsumers {
     }
 }
 
-pub(crate) async fn run(meta: Weak<MetaGroup>) {
+pub(crate) async fn run(node: Weak<ClusterNode>) {
     loop {
         clock::pause(INTERVAL).await;
-        let Some(meta) = meta.upgrade() else { return };
-        meta.record_durables().await;
+        let Some(node) = node.upgrade() else { return };
+        node.durables.record(&node).await;
     }
 }
 
@@ -96,14 +96,21 @@ async fn recreate_consumer(replica: &OpenReplica, name: String, config: Consumer
         .is_ok_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
 }
 
-impl MetaGroup {
+/// Records the durable consumers of the streams that this server leads.
+#[derive(Debug, Default)]
+pub(crate) struct DurableRecorder {
+    /// Serialises the recording.
+    lock: tokio::sync::Mutex<()>,
+}
+
+impl DurableRecorder {
     /// Updates the records of the streams that this server leads.
-    pub(crate) async fn record_durables(&self) {
-        let _guard = self.durables_lock.lock().await;
-        if !self.has_caught_up() || !self.is_current() {
+    pub(crate) async fn record(&self, node: &ClusterNode) {
+        let _guard = self.lock.lock().await;
+        if !node.meta.has_caught_up() || !node.meta.is_current() {
             return;
         }
-        let mut led = self.local_replicas.all();
+        let mut led = node.local_replicas.all();
         led.retain(|(_, replica)| {
             replica.leads() && *replica.stream.changed_consumers.lock() != ChangedConsumers::default()
         });
@@ -117,7 +124,8 @@ impl MetaGroup {
                 )
             };
             let is_done = self
-                .record_stream_durables(
+                .record_stream(
+                    node,
                     group,
                     &replica,
                     ChangedConsumers {
@@ -137,8 +145,9 @@ impl MetaGroup {
             .await;
     }
 
-    async fn record_stream_durables(
+    async fn record_stream(
         &self,
+        node: &ClusterNode,
         group: u64,
         replica: &OpenReplica,
         changed: ChangedConsumers,
@@ -148,7 +157,7 @@ impl MetaGroup {
             all_changed,
             are_lost,
         } = changed;
-        let recorded: BTreeMap<String, (u64, String)> = self.read(|registry| {
+        let recorded: BTreeMap<String, (u64, String)> = node.meta.read(|registry| {
             let all = registry.durables(group).into_iter().flatten();
             all.filter(|(name, _)| all_changed || are_lost || names.contains(*name))
                 .map(|(name, record)| (name.clone(), record.clone()))
@@ -157,9 +166,9 @@ impl MetaGroup {
         if recorded.is_empty() && replica.stream.config().num_replicas > 1 {
             return Some(());
         }
-        let lost = recorded
-            .iter()
-            .filter(|(name, (index, _))| (are_lost || *index < group) && !self.has_tombstone(group, name));
+        let lost = recorded.iter().filter(|(name, (index, _))| {
+            (are_lost || *index < group) && !node.meta.has_tombstone(group, name)
+        });
         let restoring: Vec<_> = lost
             .filter_map(|(name, (_, config))| {
                 Some(recreate_consumer(
@@ -192,14 +201,16 @@ impl MetaGroup {
         });
         for changes in changes.chunks(CONSUMERS_PER_ENTRY) {
             let index = ask_meta_leader(
-                self,
+                node,
                 &RecordDurables {
                     group,
                     changes: changes.to_vec(),
                 },
             )
             .await?;
-            timeout(EFFECT_TIMEOUT, self.wait_applied(index)).await.ok()?;
+            timeout(EFFECT_TIMEOUT, node.meta.wait_applied(index))
+                .await
+                .ok()?;
         }
         Some(())
     }

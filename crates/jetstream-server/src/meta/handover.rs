@@ -33,8 +33,8 @@ use natterjack_raft::member::ServerId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::group::MetaGroup;
 use super::requests;
+use crate::reconcile::node::ClusterNode;
 use crate::stream::task::{ServedBy, StreamTask};
 use crate::stream::{Stream, subscriptions};
 use crate::time;
@@ -166,13 +166,19 @@ impl Drop for ResubscribeGuard<'_> {
     }
 }
 
-impl MetaGroup {
+/// Carries out the handover of a stream or consumer, on both sides.
+#[derive(Clone, Copy)]
+pub(crate) struct Handovers<'a> {
+    pub(crate) node: &'a ClusterNode,
+}
+
+impl Handovers<'_> {
     /// Drains `stream` and transfers its leadership to one of `peers`.
     ///
     /// # Errors
-    /// As for [`Self::hand_over`]. This server then remains the leader.
+    /// As for `Leadership::hand_over`. This server then remains the leader.
     pub(crate) async fn hand_over_stream(
-        &self,
+        self,
         stream: &Arc<Stream>,
         peers: &[Peer],
         placement: Option<&Placement>,
@@ -182,30 +188,37 @@ impl MetaGroup {
             return Ok(());
         };
         let voters = member.status().members.all();
-        let Some(&successor) = successors(peers, self.peers.me(), &voters, placement)?.first() else {
-            return self.hand_over_to(&member, peers, placement).await;
+        let Some(&successor) = successors(peers, self.node.peers.me(), &voters, placement)?.first() else {
+            return self
+                .node
+                .leadership()
+                .hand_over_to(&member, peers, placement)
+                .await;
         };
         self.drain_successor(stream, successor).await;
         let (pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
         stream
             .execute(|task| subscriptions::withdraw(&task.stream, &task.outbox.dispatcher.account))
             .await;
-        let round_trip = self.send_request(successor, &MetaMembers);
+        let round_trip = self.node.send_request(successor, &MetaMembers);
         let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
         clock::pause(INTEREST_DELAY).await;
         stream.is_draining.store(true, Ordering::Release);
         stream.execute(|task| task.update_subscriptions()).await;
         pause.drain().await;
         self.share_fast_batches(stream).await;
-        self.hand_over_to(&member, peers, placement).await?;
+        self.node
+            .leadership()
+            .hand_over_to(&member, peers, placement)
+            .await?;
         wait_until(|| async { !stream.is_leader() }).await;
         Ok(())
     }
 
     /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
-    async fn share_fast_batches(&self, stream: &Stream) {
+    async fn share_fast_batches(self, stream: &Stream) {
         let batches = stream.execute(|task| task.group.fast_batches()).await.flatten();
-        if let Some((batches, group)) = batches.zip(self.local_replicas.group_of(stream)) {
+        if let Some((batches, group)) = batches.zip(self.node.local_replicas.group_of(stream)) {
             self.broadcast_handover(group, HandoverRequest::FastBatches(Base64Bytes::new(&batches)))
                 .await;
         }
@@ -213,8 +226,8 @@ impl MetaGroup {
 
     /// Asks `successor` to commit the deliveries of the consumers that it serves. Once elected, it restores them from
     /// the log.
-    async fn drain_successor(&self, stream: &Stream, successor: ServerId) {
-        let Some(group) = self.local_replicas.group_of(stream) else {
+    async fn drain_successor(self, stream: &Stream, successor: ServerId) {
+        let Some(group) = self.node.local_replicas.group_of(stream) else {
             return;
         };
         let served = consumers_at(stream, successor).await.into_iter();
@@ -225,18 +238,18 @@ impl MetaGroup {
     }
 
     /// Waits up to `limit` until `stream` has a leader.
-    pub(crate) async fn await_stream_leader(&self, stream: &Stream, limit: Duration) {
-        let group = self.local_replicas.group_of(stream);
-        let assigned = group.and_then(|group| self.read(|registry| registry.group(group).cloned()));
+    pub(crate) async fn await_stream_leader(self, stream: &Stream, limit: Duration) {
+        let group = self.node.local_replicas.group_of(stream);
+        let assigned = group.and_then(|group| self.node.meta.read(|registry| registry.group(group).cloned()));
         if let Some(assigned) = assigned {
             let group = assigned.group;
-            await_leader(self, &assigned, &Voters { group }, limit).await;
+            await_leader(self.node, &assigned, &Voters { group }, limit).await;
         }
     }
 
     /// Moves consumer `id` of a stream that this server leads to `successor`, and waits until that server serves it.
-    pub(crate) async fn move_consumer(&self, stream: &Arc<Stream>, id: u32, successor: ServerId) {
-        let Some(group) = self.local_replicas.group_of(stream) else {
+    pub(crate) async fn move_consumer(self, stream: &Arc<Stream>, id: u32, successor: ServerId) {
+        let Some(group) = self.node.local_replicas.group_of(stream) else {
             return;
         };
         let current = stream.execute(move |task| {
@@ -262,7 +275,7 @@ impl MetaGroup {
                 to: successor,
             };
             // As in nats-server, a successful step-down does not guarantee a different leader.
-            let _no_reply = self.send_request(server, &message).await;
+            let _no_reply = self.node.send_request(server, &message).await;
         }
         let replay =
             |missed| self.send_handover(successor, group, HandoverRequest::Replay { consumer: id, missed });
@@ -274,7 +287,7 @@ impl MetaGroup {
     }
 
     /// Asks the leader of `stream` to take back the consumers that this follower serves.
-    pub(crate) async fn return_consumers(&self, group: u64, stream: &Stream) {
+    pub(crate) async fn return_consumers(self, group: u64, stream: &Stream) {
         if stream.execute(|task| task.group.serves_as_follower()).await == Some(true)
             && let Some(leader) = stream.raft_status().leader
         {
@@ -291,47 +304,47 @@ impl MetaGroup {
     }
 
     /// Sends copies of waiting pulls to the other peers of a stream.
-    pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Base64Bytes)>) {
+    pub(crate) async fn share_pulls(self, group: u64, copies: Vec<(u32, Base64Bytes)>) {
         self.broadcast_handover(group, HandoverRequest::Copies(copies))
             .await;
     }
 
     /// Offers `pulls` to all peers until one of them serves their consumer. Returns whether a peer adopted them in
     /// time.
-    pub(crate) async fn offer_pulls(&self, group: u64, consumer: u32, pulls: &WaitingPulls) -> bool {
-        let Some(assigned) = self.read(|registry| registry.group(group).cloned()) else {
+    pub(crate) async fn offer_pulls(self, group: u64, consumer: u32, pulls: &WaitingPulls) -> bool {
+        let Some(assigned) = self.node.meta.read(|registry| registry.group(group).cloned()) else {
             return false;
         };
         let pulls = Base64Bytes::new(&pulls.encode(time::now()));
         let request = HandoverRequest::Offer { consumer, pulls };
         let message = requests::Handover { group, request };
-        let adopted = await_leader(self, &assigned, &message, OFFER_TIMEOUT);
+        let adopted = await_leader(self.node, &assigned, &message, OFFER_TIMEOUT);
         adopted.await.is_some()
     }
 
     /// Sends `request` to all other peers of a stream.
-    async fn broadcast_handover(&self, group: u64, request: HandoverRequest) {
-        let assigned = self.read(|registry| registry.group(group).cloned());
-        let servers = assigned.map(|a| servers_of(self, &a)).into_iter().flatten();
-        let others = servers.filter(|id| *id != self.peers.me());
+    async fn broadcast_handover(self, group: u64, request: HandoverRequest) {
+        let assigned = self.node.meta.read(|registry| registry.group(group).cloned());
+        let servers = assigned.map(|a| servers_of(self.node, &a)).into_iter().flatten();
+        let others = servers.filter(|id| *id != self.node.peers.me());
         join_all(others.map(|id| self.send_handover(id, group, request.clone()))).await;
     }
 
     /// Sends `request` to `server`, and returns whether it was carried out in time.
-    async fn send_handover(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
+    async fn send_handover(self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
         let message = requests::Handover { group, request };
-        let reply = timeout(STEP_TIMEOUT, self.send_request(server, &message)).await;
+        let reply = timeout(STEP_TIMEOUT, self.node.send_request(server, &message)).await;
         reply.is_ok_and(|reply| reply == Some(Some(true)))
     }
 
     /// Handles a handover request from server `from` about stream `group`.
     pub(crate) async fn on_handover(
-        &self,
+        self,
         from: ServerId,
         group: u64,
         request: HandoverRequest,
     ) -> Option<bool> {
-        let stream = self.local_replicas.get(group)?.stream;
+        let stream = self.node.local_replicas.get(group)?.stream;
         match request {
             HandoverRequest::Copies(copies) => {
                 stream.submit(move |task| task.store_pull_copies(from, &copies))
@@ -363,7 +376,7 @@ impl MetaGroup {
             }
             HandoverRequest::Recall => {
                 let recalled = consumers_at(&stream, from).await.into_iter();
-                join_all(recalled.map(|id| self.move_consumer(&stream, id, self.peers.me()))).await;
+                join_all(recalled.map(|id| self.move_consumer(&stream, id, self.node.peers.me()))).await;
             }
         }
         Some(true)

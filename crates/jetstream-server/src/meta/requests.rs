@@ -1,39 +1,18 @@
-//! RPCs between servers about streams and consumers, and their handlers. All other RPCs belong to the control plane in
-//! `natterjack-cluster`.
+//! RPCs between servers about streams and consumers; `router` handles them. All other RPCs belong to the control
+//! plane in `natterjack-cluster`.
 //!
 //! Requests travel as JSON. The quoted names, the field names and the variant names are the wire format and must not
 //! change.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use natterjack_broker::operator;
-use natterjack_cluster::reconcile::recovery::LocalCopy;
-use natterjack_cluster::reconcile::snapshots;
-use natterjack_cluster::rpc::{self, EFFECT_TIMEOUT, Envelope, Inspect, Rpc};
-use natterjack_cluster::{dispatch, requests};
-use natterjack_jetstream::meta::Entry;
-use natterjack_jsapi::stream::StreamConfig;
-use natterjack_jsapi::{ApiError, json};
-use natterjack_net::clock;
-use natterjack_peers::Topic;
+use natterjack_cluster::requests;
 use natterjack_raft::member::ServerId;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
-use super::super::JetStream;
-use super::cluster_info;
 use super::consumer_names::{Cursor, NameUpdates};
-use super::group::MetaGroup;
 use super::handover::HandoverRequest;
 use crate::reconcile::divergence::ReplicaDigest;
-use crate::reconcile::local_replicas::OpenReplica;
-
-/// Initial interval of polling for the effect of a request.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 requests! {
     /// Asks a stream's leader to send the stream info to the client at `reply`, once meta log entry `index` has taken
@@ -108,155 +87,6 @@ pub(crate) struct UsageReport {
     /// with that count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) other_tiers: Vec<(u64, i64, u64)>,
-}
-
-/// Polls `check` at growing intervals until it returns a value or [`EFFECT_TIMEOUT`] has passed.
-async fn poll_until<T>(mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let started_at = Instant::now();
-    while started_at.elapsed() < EFFECT_TIMEOUT {
-        if let Some(found) = check() {
-            return Some(found);
-        }
-        let wait = POLL_INTERVAL.max(started_at.elapsed() / 8);
-        clock::pause(wait).await;
-    }
-    None
-}
-
-/// Sends a response to a client. It follows the same route as the stream's interest, so the client can publish
-/// immediately.
-fn respond_to_client(jetstream: &JetStream, account: &str, reply: &str, response: &str) {
-    if let Some(account) = jetstream.account(account) {
-        let mut outbox = account.outbox();
-        outbox.send_response(reply.as_bytes(), response.as_bytes());
-        outbox.dispatcher.flush();
-    }
-}
-
-fn not_running() -> io::Error {
-    io::Error::other("JetStream is not running")
-}
-
-impl MetaGroup {
-    /// Sends an RPC to `server`, which may be this server. Returns `None` if there is no reply.
-    pub(crate) async fn send_request<R: Rpc>(&self, server: ServerId, request: &R) -> Option<R::Reply> {
-        rpc::ask(self, server, request).await
-    }
-
-    /// Registers the handlers for RPCs and snapshot requests from other servers.
-    pub(crate) fn register_handlers(self: &Arc<Self>) {
-        let (weak, peers) = (Arc::downgrade(self), Arc::downgrade(&self.peers));
-        self.peers.register_handler(
-            Topic::Meta,
-            Box::new(move |from, body| {
-                let (meta, is_removed) = (
-                    weak.upgrade(),
-                    peers.upgrade().is_some_and(|peers| peers.is_removed()),
-                );
-                Box::pin(async move {
-                    let request = Envelope::decode(&body)?;
-                    match meta {
-                        Some(meta) => meta.handle_request(from, request).await,
-                        // A removed server stops only after it has handed over all replicas. Report that, so that no
-                        // recovery waits for it.
-                        None if is_removed && request.is::<Inspect>() => {
-                            rpc::encode_reply::<Inspect>(&Some(LocalCopy::Nothing))
-                        }
-                        None => Err(not_running()),
-                    }
-                })
-            }),
-        );
-        let weak = Arc::downgrade(self);
-        self.peers.register_handler(
-            Topic::Snapshot,
-            Box::new(move |_, body| {
-                let meta = weak.upgrade();
-                Box::pin(async move { snapshots::answer(&*meta.ok_or_else(not_running)?, body).await })
-            }),
-        );
-    }
-
-    async fn handle_request(&self, from: ServerId, request: Envelope) -> io::Result<Bytes> {
-        let jetstream = self.jetstream().map_err(io::Error::other)?;
-        dispatch!(request {
-            SendInfo(r) => self.info_when_applied(r.group, r.index, r.change).await.inspect(|info| respond_to_client(&jetstream, &r.account, &r.reply, info)),
-            AwaitDeleted(r) => self.wait_for_removal(r.group, r.index).await,
-            CheckConfig(r) => self.validate_config(r.group, &r.config).await,
-            StreamInfos(r) => self.stream_infos(r.groups).await,
-            AccountUsage(r) => self.account_usage(&jetstream, &r.account).await,
-            AccountsUsage(r) => self.accounts_usage(&jetstream, &r.accounts),
-            ConsumerRequest(r) => self.handle_consumer_request(r).await,
-            ConsumerInfos(r) => self.local_consumer_infos(r.group, r.names, r.applied).await,
-            Handover(r) => self.on_handover(from, r.group, r.request).await,
-            YieldConsumer(r) => self.yield_consumer(r.group, r.consumer, r.to),
-            AddTombstone(r) => self.commit_tombstone_entry(&Entry::Doom { group: r.group, consumer: r.consumer }).await,
-            Tombstones(r) => self.tombstones(r.group),
-            DropTombstones(r) => self.commit_tombstone_entry(&Entry::Bury { group: r.group, upto: r.upto }).await,
-            RecordDurables(r) => self.propose(&Entry::Durables { group: r.group, changes: r.changes }).await.map(|(index, _)| index),
-            ChangedNames(r) => self.consumer_name_updates(r.since),
-            ReplicaContent(r) => self.replica_digest(r.group).await,
-            StreamSizes(_) => self.led_stream_sizes(),
-            FetchAccount(r) => operator::ensure_account(&self.host.broker, &r.account).await,
-            Accounts(_) => jetstream.enabled_accounts(),
-        });
-        rpc::answer(self, from, request).await
-    }
-
-    /// Waits until the local replica of `group`, which meta log entry `index` deleted, is closed.
-    async fn wait_for_removal(&self, group: u64, index: u64) -> bool {
-        self.wait_applied(index).await;
-        let removed = poll_until(|| self.local_replicas.get(group).is_none().then_some(())).await;
-        removed.is_some()
-    }
-
-    async fn stream_infos(&self, groups: Vec<u64>) -> Vec<(u64, String)> {
-        let mut infos = Vec::new();
-        for group in groups {
-            let responds = |replica: &OpenReplica| replica.leads() || replica.responds_without_quorum();
-            if let Some(replica) = self.local_replicas.get(group).filter(responds)
-                && let Some(info) = cluster_info::stream_list_entry(self, group, &replica.stream).await
-            {
-                infos.push((group, String::from_utf8_lossy(&info).into_owned()));
-            }
-        }
-        infos
-    }
-
-    async fn replica_digest(&self, group: u64) -> Option<ReplicaDigest> {
-        self.local_replicas.get(group)?.digest().await
-    }
-
-    /// Returns the stream's info once meta log entry `index` has taken effect, if this server leads the stream.
-    async fn info_when_applied(&self, group: u64, index: u64, change: StreamChange) -> Option<String> {
-        let check = || match self.local_replicas.get(group)? {
-            replica if self.has_assigned_config(group, &replica) => Some(Some(replica)),
-            replica if replica.is_led_elsewhere(self.peers.me()) => Some(None),
-            _ => None,
-        };
-        let ready = async {
-            self.wait_applied(index).await;
-            poll_until(check).await
-        };
-        let replica = timeout(EFFECT_TIMEOUT, ready).await.ok()???;
-        let out = cluster_info::stream_response(self, group, &replica.stream, change).await?;
-        String::from_utf8(out).ok()
-    }
-
-    async fn validate_config(&self, group: u64, config: &str) -> Option<String> {
-        let replica = self.local_replicas.get(group).filter(OpenReplica::leads)?;
-        let config: StreamConfig = json::from_slice(config.as_bytes()).ok()?;
-        let checked = replica
-            .stream
-            .execute(move |task| task.group.check_consumers(&config))
-            .await?;
-        let encode_error = |error: ApiError| {
-            let mut out = Vec::new();
-            error.encode(&mut out);
-            String::from_utf8_lossy(&out).into_owned()
-        };
-        Some(checked.err().map_or_else(String::new, encode_error))
-    }
 }
 
 #[cfg(test)]

@@ -15,34 +15,31 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::clock;
 use tokio::sync::oneshot;
 
-use super::group::MetaGroup;
 use super::requests;
 use crate::reconcile::local_replicas::OpenReplica;
+use crate::reconcile::node::ClusterNode;
 use crate::replicas::ReplicaError;
 
 /// Delay before the tombstones are checked again, while the local meta state catches up with the meta leader's.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl MetaGroup {
-    /// Whether the consumer `name` of stream `group` counts as deleted, although the stream may still have it.
-    pub(crate) fn has_tombstone(&self, group: u64, name: &str) -> bool {
-        self.read(|registry| {
-            registry
-                .tombstones(group)
-                .is_some_and(|tombstones| tombstones.contains_key(name))
-        })
-    }
+/// Adds, lists and applies the tombstones of consumers.
+#[derive(Clone, Copy)]
+pub(crate) struct ConsumerTombstones<'a> {
+    pub(crate) node: &'a ClusterNode,
+}
 
+impl ConsumerTombstones<'_> {
     /// Deletes the consumer `name` of the leaderless stream `group` by adding a tombstone.
     ///
     /// # Errors
     /// 10014 if the tombstone exists already, and 10008 if no meta leader commits it.
-    pub(crate) async fn add_tombstone(&self, group: u64, name: String) -> Result<(), ApiError> {
+    pub(crate) async fn add(self, group: u64, name: String) -> Result<(), ApiError> {
         let request = requests::AddTombstone {
             group,
             consumer: name,
         };
-        match ask_meta_leader(self, &request).await {
+        match ask_meta_leader(self.node, &request).await {
             Some(true) => Ok(()),
             Some(false) => Err(errors::CONSUMER_NOT_FOUND),
             None => Err(errors::CLUSTER_NOT_AVAIL),
@@ -50,9 +47,10 @@ impl MetaGroup {
     }
 
     /// Commits an entry that adds or drops tombstones, on the meta leader. Returns whether the entry took effect.
-    pub(crate) async fn commit_tombstone_entry(&self, entry: &Entry) -> Option<bool> {
+    pub(crate) async fn commit_entry(self, entry: &Entry) -> Option<bool> {
         // A server of an earlier version would stop applying the meta log at this entry.
         if self
+            .node
             .peers
             .all()
             .iter()
@@ -60,26 +58,25 @@ impl MetaGroup {
         {
             return None;
         }
-        let (_, applied) = self.propose(entry).await?;
+        let (_, applied) = self.node.meta.propose(entry).await?;
         Some(applied == Applied::Done)
     }
 
     /// Handles [`requests::Tombstones`]. Returns `None` unless this server is the meta leader.
-    pub(crate) fn tombstones(&self, group: u64) -> Option<BTreeMap<String, u64>> {
-        let tombstones = self.read(|registry| registry.tombstones(group).cloned());
-        self.is_leader().then(|| tombstones.unwrap_or_default())
+    pub(crate) fn list(self, group: u64) -> Option<BTreeMap<String, u64>> {
+        let tombstones = self
+            .node
+            .meta
+            .read(|registry| registry.tombstones(group).cloned());
+        self.node.meta.is_leader().then(|| tombstones.unwrap_or_default())
     }
 
     /// Deletes the tombstoned consumers of stream `group`, which `replica` leads, and then drops their tombstones.
-    pub(crate) async fn apply_tombstones(
-        &self,
-        group: u64,
-        replica: &OpenReplica,
-    ) -> Result<(), ReplicaError> {
+    pub(crate) async fn apply(self, group: u64, replica: &OpenReplica) -> Result<(), ReplicaError> {
         // Ask the meta leader: after a restart, the local meta state may have a stale tombstone for a name that was
         // reused.
         let tombstones: Option<BTreeMap<String, u64>> =
-            ask_meta_leader(self, &requests::Tombstones { group }).await;
+            ask_meta_leader(self.node, &requests::Tombstones { group }).await;
         let tombstones = tombstones.unwrap_or_default();
         let upto = tombstones.values().max().copied();
         for name in tombstones.into_keys() {
@@ -99,7 +96,7 @@ impl MetaGroup {
         }
         if let Some(upto) = upto {
             let _retried_later: Option<bool> =
-                ask_meta_leader(self, &requests::DropTombstones { group, upto }).await;
+                ask_meta_leader(self.node, &requests::DropTombstones { group, upto }).await;
         }
         clock::pause(RETRY_DELAY).await;
         Ok(())

@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use super::super::JetStream;
 use super::super::account::JsAccount;
 use super::UsageReport;
-use super::group::MetaGroup;
 use super::requests::{self, AccountUsage, AccountsUsage};
+use crate::reconcile::node::ClusterNode;
 use crate::stream::task::StreamTask;
 
 /// Interval at which the sizes of remote streams are fetched.
@@ -47,15 +47,22 @@ fn other_tiers(task: &mut StreamTask) -> BTreeMap<i64, u64> {
     counts
 }
 
-impl MetaGroup {
+/// Reports the usage of this server's streams, and sums the reports of all servers.
+#[derive(Clone, Copy)]
+pub struct UsageReports<'a> {
+    pub(crate) node: &'a ClusterNode,
+}
+
+impl UsageReports<'_> {
     /// Usage of the streams of `account` that this server leads, without `other_tiers`.
-    fn led_usage(&self, account: &JsAccount) -> UsageReport {
-        let groups: Vec<u64> = self.read(|registry| {
+    fn led_usage(self, account: &JsAccount) -> UsageReport {
+        let groups: Vec<u64> = self.node.meta.read(|registry| {
             let in_account = registry.of_account(&account.account.name);
             in_account.map(|assigned| assigned.group).collect()
         });
         let led = groups.into_iter().filter_map(|group| {
             let stream = self
+                .node
                 .local_replicas
                 .get(group)
                 .filter(crate::reconcile::local_replicas::OpenReplica::leads)?
@@ -75,7 +82,7 @@ impl MetaGroup {
     }
 
     /// Usage of the streams that this server leads for the account `name`.
-    pub(crate) async fn account_usage(&self, jetstream: &JetStream, name: &str) -> UsageReport {
+    pub(crate) async fn account_usage(self, jetstream: &JetStream, name: &str) -> UsageReport {
         let Some(account) = jetstream.account(name) else {
             return UsageReport::default();
         };
@@ -84,7 +91,7 @@ impl MetaGroup {
             return usage;
         }
         for (group, ..) in usage.streams.iter().filter(|(.., consumers)| *consumers > 0) {
-            if let Some(replica) = self.local_replicas.get(*group)
+            if let Some(replica) = self.node.local_replicas.get(*group)
                 && let Some(counts) = replica.stream.execute(other_tiers).await
             {
                 let counts = counts
@@ -97,30 +104,30 @@ impl MetaGroup {
     }
 
     /// The same for several accounts, without consumer tiers, which monitoring does not show.
-    pub(crate) fn accounts_usage(&self, jetstream: &JetStream, names: &[String]) -> Vec<UsageReport> {
+    pub(crate) fn accounts_usage(self, jetstream: &JetStream, names: &[String]) -> Vec<UsageReport> {
         let usage = |name: &String| jetstream.account(name).map(|account| self.led_usage(&account));
         names.iter().map(|name| usage(name).unwrap_or_default()).collect()
     }
 
     /// The usage of `account` on all servers, and its limits.
-    pub(crate) async fn account_info(&self, account: &JsAccount) -> AccountInfo {
+    pub(crate) async fn account_info(self, account: &JsAccount) -> AccountInfo {
         let request = AccountUsage {
             account: account.account.name.to_string(),
         };
-        let peers = self.peers.all();
-        let calls = peers.iter().map(|peer| self.send_request(peer.id, &request));
+        let peers = self.node.peers.all();
+        let calls = peers.iter().map(|peer| self.node.send_request(peer.id, &request));
         let usage: Vec<UsageReport> = join_all(calls).await.into_iter().flatten().collect();
         self.sum_usage(account, &usage.iter().collect::<Vec<_>>())
     }
 
     /// The same for a monitoring endpoint: sends one request per server, with a short timeout.
-    pub async fn account_infos(&self, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
+    pub async fn account_infos(self, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
         let request = AccountsUsage {
             accounts: accounts.iter().map(|one| one.account.name.to_string()).collect(),
         };
-        let peers = self.peers.all();
+        let peers = self.node.peers.all();
         let online = peers.iter().filter(|peer| peer.is_online && !accounts.is_empty());
-        let calls = online.map(|peer| timeout(MONITORING_TIMEOUT, self.send_request(peer.id, &request)));
+        let calls = online.map(|peer| timeout(MONITORING_TIMEOUT, self.node.send_request(peer.id, &request)));
         let replies: Vec<Vec<UsageReport>> = join_all(calls).await.into_iter().flatten().flatten().collect();
         let info = |(n, account): (usize, &Arc<JsAccount>)| {
             let usage: Vec<&UsageReport> = replies.iter().filter_map(|reply| reply.get(n)).collect();
@@ -130,25 +137,32 @@ impl MetaGroup {
     }
 
     /// Bytes and consumers of a stream whose leader did not reply, as far as this server knows them.
-    fn last_known_usage(&self, group: u64) -> (u64, u64) {
+    fn last_known_usage(self, group: u64) -> (u64, u64) {
         let bytes = self
+            .node
             .local_replicas
             .get(group)
             .map_or(0, |replica| replica.stream.state.lock().bytes);
-        let deleted = self.read(|registry| registry.tombstones(group).map_or(0, BTreeMap::len));
+        let deleted = self
+            .node
+            .meta
+            .read(|registry| registry.tombstones(group).map_or(0, BTreeMap::len));
         (
             bytes,
-            self.consumer_names.count(group).saturating_sub(deleted as u64),
+            self.node
+                .consumer_names
+                .count(group)
+                .saturating_sub(deleted as u64),
         )
     }
 
-    fn sum_usage(&self, account: &JsAccount, usage: &[&UsageReport]) -> AccountInfo {
+    fn sum_usage(self, account: &JsAccount, usage: &[&UsageReport]) -> AccountInfo {
         let led: BTreeMap<u64, (u64, u64)> = usage
             .iter()
             .flat_map(|usage| &usage.streams)
             .map(|(group, bytes, consumers)| (*group, (*bytes, *consumers)))
             .collect();
-        let streams: BTreeMap<u64, Arc<Assigned>> = self.read(|registry| {
+        let streams: BTreeMap<u64, Arc<Assigned>> = self.node.meta.read(|registry| {
             let in_account = registry.of_account(&account.account.name);
             in_account
                 .map(|assigned| (assigned.group, Arc::clone(assigned)))
@@ -195,37 +209,37 @@ impl MetaGroup {
     }
 
     /// Group ids and sizes of the streams that this server leads for accounts with storage limits.
-    pub(crate) fn led_stream_sizes(&self) -> Vec<(u64, u64)> {
-        let replicas = self.local_replicas.all().into_iter();
+    pub(crate) fn led_stream_sizes(self) -> Vec<(u64, u64)> {
+        let replicas = self.node.local_replicas.all().into_iter();
         let led = replicas.filter(|(_, replica)| has_storage_limits(&replica.account) && replica.leads());
         led.map(|(group, replica)| (group, replica.stream.state.lock().bytes))
             .collect()
     }
 
     /// The streams without a local replica, for accounts with storage limits.
-    fn remote_limited_streams(&self, jetstream: &JetStream) -> Vec<(Arc<JsAccount>, Arc<Assigned>)> {
+    fn remote_limited_streams(self, jetstream: &JetStream) -> Vec<(Arc<JsAccount>, Arc<Assigned>)> {
         let mut found = Vec::new();
         for account in jetstream.accounts().into_iter().filter(|a| has_storage_limits(a)) {
-            self.read(|registry| {
+            self.node.meta.read(|registry| {
                 let in_account = registry.of_account(&account.account.name);
                 found.extend(in_account.map(|assigned| (Arc::clone(&account), Arc::clone(assigned))));
             });
         }
-        found.retain(|(_, assigned)| self.local_replicas.get(assigned.group).is_none());
+        found.retain(|(_, assigned)| self.node.local_replicas.get(assigned.group).is_none());
         found
     }
 }
 
 /// Charges the sizes of remote streams to their accounts until JetStream shuts down.
-pub(crate) async fn sync_loop(meta: Weak<MetaGroup>, jetstream: Weak<JetStream>) {
+pub(crate) async fn sync_loop(node: Weak<ClusterNode>, jetstream: Weak<JetStream>) {
     // Size and charge of each stream. A stream without a leader keeps its last known size.
     let mut counted: HashMap<u64, (u64, Charge)> = HashMap::new();
     loop {
         clock::pause(SYNC_INTERVAL).await;
-        let (Some(meta), Some(jetstream)) = (meta.upgrade(), jetstream.upgrade()) else {
+        let (Some(node), Some(jetstream)) = (node.upgrade(), jetstream.upgrade()) else {
             return;
         };
-        let streams = meta.remote_limited_streams(&jetstream);
+        let streams = node.usage().remote_limited_streams(&jetstream);
         let mut servers: Vec<u64> = streams
             .iter()
             .flat_map(|(_, a)| a.members.iter().copied())
@@ -234,7 +248,7 @@ pub(crate) async fn sync_loop(meta: Weak<MetaGroup>, jetstream: Weak<JetStream>)
         servers.dedup();
         let calls = servers
             .iter()
-            .map(|id| meta.send_request(*id, &requests::StreamSizes));
+            .map(|id| node.send_request(*id, &requests::StreamSizes));
         let sizes: HashMap<u64, u64> = join_all(calls).await.into_iter().flatten().flatten().collect();
         let mut previous = std::mem::take(&mut counted);
         for (account, assigned) in streams {

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::local_replicas::OpenReplica;
-use crate::meta::group::MetaGroup;
+use super::node::ClusterNode;
 use crate::meta::requests;
 
 /// The digest of a replica's state at one log index.
@@ -25,11 +25,11 @@ fn is_diverged(local: ReplicaDigest, others: &[ReplicaDigest], replicas: usize) 
 }
 
 /// Compares the local replica with its peers, and marks it for repair if it has diverged.
-pub(crate) async fn compare(meta: &MetaGroup, group_id: u64, replica: &OpenReplica) {
+pub(crate) async fn compare(node: &ClusterNode, group_id: u64, replica: &OpenReplica) {
     let members = replica.stream.raft_status().members.all();
-    let others = members.iter().filter(|id| **id != meta.peers.me());
+    let others = members.iter().filter(|id| **id != node.peers.me());
     let request = requests::ReplicaContent { group: group_id };
-    let calls = others.map(|id| meta.send_request(*id, &request));
+    let calls = others.map(|id| node.send_request(*id, &request));
     let others: Vec<ReplicaDigest> = join_all(calls).await.into_iter().flatten().flatten().collect();
     let Some(local) = replica.digest().await else {
         return;
@@ -38,7 +38,7 @@ pub(crate) async fn compare(meta: &MetaGroup, group_id: u64, replica: &OpenRepli
         return;
     }
     let name = &replica.stream.name;
-    if meta.local_replicas.mark_diverged(group_id) {
+    if node.local_replicas.mark_diverged(group_id) {
         tracing::error!(
             "The replica of stream {name:?} has diverged from its peers, and is replaced with a peer's snapshot"
         );

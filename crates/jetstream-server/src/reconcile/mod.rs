@@ -2,52 +2,54 @@
 //! periodic checks of both.
 
 pub(crate) mod divergence;
+pub(crate) mod health;
 pub(crate) mod local_replicas;
-mod lost_hubs;
-mod node;
+mod monitor;
+pub(crate) mod node;
+mod node_impl;
 pub(crate) mod quorum;
-mod removal;
 
 use std::sync::Arc;
 
 use natterjack_net::spawn::spawn_critical;
 use natterjack_peers::{Peers, Topic};
 
+use self::node::ClusterNode;
 use super::JetStream;
+use crate::backup::cluster_restore;
 use crate::instance::StartError;
-use crate::meta::group::MetaGroup;
-use crate::meta::{consumer_names, durables, usage};
+use crate::meta::{consumer_names, durables, router, usage};
 
 /// Starts the meta group's local member, its request handlers, and the control plane's background tasks.
-async fn start_meta_group(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
+async fn start_node(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     jetstream.remove_orphaned_logs().await;
-    let (meta, events) = match MetaGroup::start(&jetstream, peers).await {
+    let (node, events) = match ClusterNode::start(&jetstream, peers).await {
         Ok(started) => started,
         Err(error) => {
             tracing::error!("JetStream meta layer is not running: {error}");
             return;
         }
     };
-    meta.register_handlers();
-    meta.register_restore_handler();
-    meta.register_report_handler(Topic::ConsumerReport, |task, from, report| {
+    router::register_handlers(&node);
+    cluster_restore::register_restore_handler(&node);
+    router::register_report_handler(&node, Topic::ConsumerReport, |task, from, report| {
         task.on_report(from, report)
     });
-    meta.register_report_handler(Topic::GroupSummary, |task, _, summary| {
+    router::register_report_handler(&node, Topic::GroupSummary, |task, _, summary| {
         task.group.on_summary(summary)
     });
-    for (name, task) in natterjack_cluster::tasks(&meta, events) {
+    for (name, task) in natterjack_cluster::tasks(&node, events) {
         jetstream.track_task(spawn_critical(name, task));
     }
     jetstream.track_task(spawn_critical(
         "The task that records durable consumers",
-        durables::run(Arc::downgrade(&meta)),
+        durables::run(Arc::downgrade(&node)),
     ));
-    let usage_task = usage::sync_loop(Arc::downgrade(&meta), Arc::downgrade(&jetstream));
+    let usage_task = usage::sync_loop(Arc::downgrade(&node), Arc::downgrade(&jetstream));
     jetstream.track_task(spawn_critical("The task that syncs account usage", usage_task));
-    let names_task = consumer_names::sync_loop(Arc::downgrade(&meta));
+    let names_task = consumer_names::sync_loop(Arc::downgrade(&node));
     jetstream.track_task(spawn_critical("The task that syncs consumer names", names_task));
-    let _already_set = jetstream.meta_group.set(meta);
+    let _already_set = jetstream.cluster_node.set(node);
 }
 
 impl JetStream {
@@ -61,10 +63,7 @@ impl JetStream {
         self.find_standalone_streams()?;
         let peers = self.host.peers().ok_or(StartError::NoPeers)?;
         tracing::info!("Creating JetStream metadata controller");
-        self.track_task(tokio::spawn(start_meta_group(
-            Arc::clone(self),
-            Arc::clone(peers),
-        )));
+        self.track_task(tokio::spawn(start_node(Arc::clone(self), Arc::clone(peers))));
         Ok(())
     }
 }

@@ -1,279 +1,131 @@
-//! Implements [`Node`], through which the control plane in `natterjack-cluster` acts on this server.
+//! This server as a node of the cluster. It owns the state of the cluster's jobs, and hands out the type for each job.
 
-use std::collections::BTreeSet;
-use std::future::Future;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
-use futures_util::TryFutureExt as _;
-use futures_util::future::BoxFuture;
-use natterjack_cluster::meta::MetaState;
-use natterjack_cluster::reconcile::{Opening, cleanup};
-use natterjack_cluster::runtime::TokioRuntime;
-use natterjack_cluster::{Disposal, LocalReplica as _, Node, Notice, Peer, Service, Settings, Task};
-use natterjack_config::cluster::RouteUrl;
-use natterjack_jetstream::meta::{Assigned, Assignment};
-use natterjack_jsapi::GoTime;
+use natterjack_cluster::rpc::{self, Rpc};
+use natterjack_cluster::{assignment, meta};
+use natterjack_jetstream::meta::Assigned;
 use natterjack_net::clock;
-use natterjack_net::spawn::run_blocking;
-use natterjack_peers::{PeerRequest, Topic};
+use natterjack_peers::Peers;
 use natterjack_raft::member::ServerId;
-use natterjack_store::GroupId;
-use tokio::net::lookup_host;
 
-use super::divergence::compare;
-use super::local_replicas::OpenReplica;
-use crate::meta::advisories;
+use super::health::ReplicaHealth;
+use super::local_replicas::LocalReplicas;
+use super::monitor::Monitor;
+use crate::host::Host;
+use crate::instance::JetStream;
+use crate::meta::assignments::Assignments;
+use crate::meta::cluster_info::ClusterView;
+use crate::meta::consumer_names::ConsumerNames;
+use crate::meta::durables::DurableRecorder;
 use crate::meta::group::MetaGroup;
+use crate::meta::handover::Handovers;
+use crate::meta::leadership::Leadership;
+use crate::meta::remote_consumers::RemoteConsumers;
+use crate::meta::tombstones::ConsumerTombstones;
+use crate::meta::usage::UsageReports;
 use crate::replicas::ReplicaError;
 
-/// Whether a configured route points to this server, as it does when all servers share one route list.
-async fn is_self_route(route: &RouteUrl, port: u16) -> bool {
-    if route.port != port {
-        return false;
-    }
-    let Ok(mut found) = lookup_host((route.host.as_str(), port)).await else {
-        return false;
-    };
-    // Binding succeeds only for an address of this machine.
-    found.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+/// This server's part in a cluster. The control plane in `natterjack-cluster` acts on it as a
+/// [`Node`](natterjack_cluster::Node).
+#[derive(Debug)]
+pub struct ClusterNode {
+    pub meta: MetaGroup,
+    pub peers: Arc<Peers>,
+    pub local_replicas: LocalReplicas,
+    pub(crate) host: Arc<Host>,
+    jetstream: Weak<JetStream>,
+    /// Cached consumer names, for streams that go offline.
+    pub(crate) consumer_names: Arc<ConsumerNames>,
+    pub(crate) durables: DurableRecorder,
+    pub(super) monitor: Monitor,
 }
 
-impl Node for MetaGroup {
-    type Rt = TokioRuntime;
-    type Replica = OpenReplica;
-
-    fn meta(&self) -> &MetaState {
-        self
+impl ClusterNode {
+    /// Opens the meta group, and joins it.
+    ///
+    /// # Errors
+    /// The meta state cannot be read.
+    pub(super) async fn start(
+        jetstream: &Arc<JetStream>,
+        peers: Arc<Peers>,
+    ) -> io::Result<(Arc<Self>, meta::Events)> {
+        let (meta, events) = MetaGroup::open(&jetstream.store, Arc::clone(&peers)).await?;
+        let node = Arc::new(Self {
+            meta,
+            peers,
+            local_replicas: LocalReplicas::default(),
+            host: Arc::clone(&jetstream.host),
+            jetstream: Arc::downgrade(jetstream),
+            consumer_names: Arc::new(ConsumerNames::new()),
+            durables: DurableRecorder::default(),
+            monitor: Monitor::default(),
+        });
+        meta::join(&*node);
+        Ok((node, events))
     }
 
-    fn settings(&self) -> Settings {
-        let options = &self.host.options().jetstream;
-        Settings {
-            cluster: self.cluster_name(),
-            gateways: self.host.clusters(),
-            unique_tag: options.unique_tag.clone(),
-            max_ha_assets: usize::try_from(options.max_ha_assets).unwrap_or(0),
-            capacity: self.jetstream().map_or((0, 0), |jetstream| {
-                (jetstream.store_max(), jetstream.memory_max())
-            }),
+    pub(crate) async fn stop(&self) {
+        self.meta.shut_down(clock::wall()).await;
+        self.local_replicas.clear();
+    }
+
+    pub(crate) fn jetstream(&self) -> Result<Arc<JetStream>, ReplicaError> {
+        self.jetstream.upgrade().ok_or(ReplicaError::NotRunning)
+    }
+
+    /// The JetStream domain, which all members share.
+    pub(crate) fn domain(&self) -> &str {
+        &self.host.options().jetstream.domain
+    }
+
+    /// Sends an RPC to `server`, which may be this server. Returns `None` if there is no reply.
+    pub(crate) async fn send_request<R: Rpc>(&self, server: ServerId, request: &R) -> Option<R::Reply> {
+        rpc::ask(self, server, request).await
+    }
+
+    /// Whether all peers of a stream are known to be offline.
+    pub(crate) fn is_offline(&self, assigned: &Assigned) -> bool {
+        assignment::is_offline(self, assigned)
+    }
+
+    pub fn view(&self) -> ClusterView<'_> {
+        ClusterView {
+            meta: &self.meta,
+            local_replicas: &self.local_replicas,
+            host: &self.host,
         }
     }
 
-    fn wall_clock(&self) -> GoTime {
-        clock::wall()
-    }
-
-    fn can_write(&self) -> bool {
-        !self.peers.cannot_write()
-    }
-
-    fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T {
-        run_blocking(true, work)
-    }
-
-    fn notify(&self, notice: Notice<'_>) {
-        let Ok(jetstream) = self.jetstream() else { return };
-        match notice {
-            Notice::Assigned(assigned) => jetstream.record_assignment(assigned),
-            Notice::Unassigned(assigned) => jetstream.remove_assignment(assigned),
-            Notice::ClusterId(id) => self.peers.set_cluster_id(id),
-            Notice::Removed => self.on_removed(),
-            Notice::Recreated(assigned) => {
-                advisories::data_lost(self, assigned, "no server of the cluster has its data")
-            }
-            Notice::SnapshotInstalled(group) => self.local_replicas.mark_repaired(group),
-            Notice::RepairFailed(group) => self.local_replicas.delay_repair(group),
-            // `poll` publishes the advisories about new leaders.
-            Notice::Elected(_) | Notice::Promoting(..) => {}
+    pub const fn health(&self) -> ReplicaHealth<'_> {
+        ReplicaHealth {
+            meta: &self.meta,
+            local_replicas: &self.local_replicas,
         }
     }
 
-    fn poll(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.poll_changes())
+    pub(crate) const fn handovers(&self) -> Handovers<'_> {
+        Handovers { node: self }
     }
 
-    fn peers(&self) -> Vec<Peer> {
-        self.peers.all()
+    pub(crate) const fn leadership(&self) -> Leadership<'_> {
+        Leadership { node: self }
     }
 
-    fn is_online(&self, server: ServerId) -> bool {
-        self.peers.is_online(server)
+    pub(crate) const fn assignments(&self) -> Assignments<'_> {
+        Assignments { node: self }
     }
 
-    fn claims_leadership(&self, server: ServerId, group: u64) -> bool {
-        self.peers.claims_lead(server, group)
+    pub(crate) const fn remote_consumers(&self) -> RemoteConsumers<'_> {
+        RemoteConsumers { node: self }
     }
 
-    fn routed(&self) -> BoxFuture<'_, (usize, usize)> {
-        Box::pin(async {
-            let (mut routed, mut without_jetstream) = (0, 0);
-            let Some(cluster) = self.host.broker.cluster.get() else {
-                return (0, 0);
-            };
-            let port = cluster.listening.get().map_or(0, SocketAddr::port);
-            for route in cluster.configured_routes() {
-                if !is_self_route(&route, port).await {
-                    routed += 1;
-                    without_jetstream += usize::from(cluster.has_no_jetstream(&route));
-                }
-            }
-            (routed, without_jetstream)
-        })
+    pub(crate) const fn tombstones(&self) -> ConsumerTombstones<'_> {
+        ConsumerTombstones { node: self }
     }
 
-    fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>> {
-        let topic = match service {
-            Service::Requests => Topic::Meta,
-            Service::Snapshots => Topic::Snapshot,
-        };
-        Box::pin(self.peers.request(to, PeerRequest { topic, body }))
-    }
-
-    fn is_rescuing(&self) -> bool {
-        self.peers.is_rescuing()
-    }
-
-    fn unresponsive(&self) -> BTreeSet<ServerId> {
-        self.peers.silent_servers()
-    }
-
-    fn set_lost(&self, lost: BTreeSet<ServerId>) {
-        self.peers.set_lost(lost);
-    }
-
-    fn replica(&self, group: u64) -> Option<OpenReplica> {
-        self.local_replicas.get(group)
-    }
-
-    fn replicas(&self) -> Vec<(u64, OpenReplica)> {
-        self.local_replicas.all()
-    }
-
-    fn stored(&self) -> Vec<u64> {
-        self.jetstream()
-            .map(|jetstream| jetstream.stored_replicas())
-            .unwrap_or_default()
-    }
-
-    fn local_id(&self, group: u64) -> Option<GroupId> {
-        self.jetstream().ok()?.catalog.read(|local| local.replica(group))
-    }
-
-    fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>> {
-        job(open_replica(self, opening))
-    }
-
-    fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(replica) = self.local_replicas.get(group) {
-                replica
-                    .account
-                    .close_replica(group, &replica.stream.name, disposal)
-                    .await;
-                self.local_replicas.remove(group);
-            }
-        })
-    }
-
-    fn dispose_stored(&self, group: u64) -> BoxFuture<'_, Result<(), String>> {
-        let decide = move |created| self.read(|registry| cleanup::disposal(registry, group, created));
-        job(async move { self.jetstream()?.dispose_stored(group, decide).await })
-    }
-
-    fn transfer_stream_leadership(
-        &self,
-        replica: OpenReplica,
-        peers: Vec<Peer>,
-    ) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move {
-            self.hand_over_stream(&replica.stream, &peers, None)
-                .await
-                .map_err(|e| e.description.into_owned())
-        })
-    }
-
-    fn due_comparisons(&self) -> Vec<u64> {
-        self.local_replicas.take_due_comparisons()
-    }
-
-    fn run_task(&self, group: u64, replica: OpenReplica, task: Task) -> BoxFuture<'_, Result<(), String>> {
-        job(async move {
-            match task {
-                Task::Configure(assigned) => apply_assigned_config(self, &replica, &assigned).await?,
-                Task::ApplyTombstones => self.apply_tombstones(group, &replica).await?,
-                Task::Compare => compare(self, group, &replica).await,
-            }
-            Ok(())
-        })
-    }
-
-    fn imports(&self) -> Vec<Assignment> {
-        self.jetstream()
-            .map(|jetstream| jetstream.pending_imports())
-            .unwrap_or_default()
-    }
-
-    fn import_last_seq(&self, account: &str, name: &str) -> Option<u64> {
-        self.jetstream().ok()?.pending_import_last_seq(account, name)
-    }
-
-    fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>> {
-        job(async move { Ok(self.jetstream()?.finish_import(&stream).await?) })
-    }
-}
-
-/// Boxes a job for the reconciler, which only logs its error.
-fn job<'a>(
-    work: impl Future<Output = Result<(), ReplicaError>> + Send + 'a,
-) -> BoxFuture<'a, Result<(), String>> {
-    Box::pin(work.map_err(|error| error.to_string()))
-}
-
-async fn open_replica(meta: &MetaGroup, opening: Opening) -> Result<(), ReplicaError> {
-    let assigned = &opening.assigned;
-    let account = meta.jetstream()?.account(&assigned.account);
-    let account = account.ok_or_else(|| ReplicaError::AccountNotLoaded(assigned.account.clone()))?;
-    let stream = account.start_replica(&opening).await?;
-    if stream.has_gap.load(Ordering::Relaxed) {
-        advisories::data_lost(meta, assigned, "files of its only replica are missing or damaged");
-    }
-    meta.local_replicas.insert(assigned.group, &account, stream);
-    Ok(())
-}
-
-/// Applies the assigned config. Runs on the stream's leader.
-async fn apply_assigned_config(
-    meta: &MetaGroup,
-    replica: &OpenReplica,
-    assigned: &Assigned,
-) -> Result<(), ReplicaError> {
-    let (config, term) = (assigned.config.clone(), replica.raft_status().term);
-    let Err(error) = replica
-        .account
-        .update_stream(&replica.stream, config, false)
-        .await
-    else {
-        return Ok(());
-    };
-    // If the leader changed meanwhile, the error was not a rejection and the config is retried.
-    if replica.is_leader() && replica.raft_status().term == term {
-        meta.local_replicas
-            .mark_config_refused(assigned.group, assigned.version);
-    }
-    Err(ReplicaError::ConfigRejected(error))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_route_to_this_server_is_recognised() {
-        let route = |text: &str| RouteUrl::parse(text).unwrap();
-        assert!(is_self_route(&route("nats://127.0.0.1:7001"), 7001).await);
-        assert!(!is_self_route(&route("nats://127.0.0.1:7002"), 7001).await);
+    pub const fn usage(&self) -> UsageReports<'_> {
+        UsageReports { node: self }
     }
 }

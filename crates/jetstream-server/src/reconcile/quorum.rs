@@ -1,15 +1,7 @@
-//! Detects streams that have lost their quorum. The first of the remaining peers becomes the stream's responder: it
-//! answers API requests in place of a leader, and publishes the advisories.
+//! The timing of a lost quorum. The first of a stream's remaining peers becomes its responder: it answers API requests
+//! in place of a leader, and publishes the advisories.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-
-use natterjack_cluster::assignment::responder_for_move;
-use natterjack_cluster::membership::quorum::responder;
-
-use super::local_replicas::OpenReplica;
-use crate::meta::advisories;
-use crate::meta::group::MetaGroup;
 
 /// Time without a quorum before requests get errors, since a peer may just be restarting.
 const GRACE_PERIOD: Duration = Duration::from_secs(4);
@@ -43,36 +35,6 @@ impl QuorumLoss {
             self.last_advisory = now;
         }
         is_due
-    }
-}
-
-impl MetaGroup {
-    /// Finds the streams without a quorum that this server responds for, and publishes their advisories.
-    pub(crate) async fn check_quorums(&self) {
-        let online = self.peers.online_servers();
-        let mut without_quorum = BTreeSet::new();
-        // Skip the scan, which may cover thousands of groups, while all servers are online.
-        if !self.status().members.all().is_subset(&online) || self.peers.all().len() > online.len() {
-            let is_responder = |group, replica: &OpenReplica| {
-                let status = replica.stream.raft_status();
-                let responder = if status.members.all().is_empty() && status.leader.is_none() {
-                    responder_for_move(self, group, &online)
-                } else {
-                    responder(&status.members, &online)
-                };
-                !replica.leads() && responder == Some(self.peers.me())
-            };
-            let replicas = self.local_replicas.all().into_iter();
-            without_quorum.extend(
-                replicas.filter_map(|(group, replica)| is_responder(group, &replica).then_some(group)),
-            );
-        }
-        for replica in self
-            .local_replicas
-            .update_quorum_losses(&without_quorum, Instant::now())
-        {
-            advisories::quorum_lost(self, &replica).await;
-        }
     }
 }
 

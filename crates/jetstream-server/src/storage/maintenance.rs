@@ -57,8 +57,8 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
             return;
         };
         jetstream.catalog.save_if_due();
-        if let Some(meta) = jetstream.meta_group() {
-            meta.save_if_due(clock::wall());
+        if let Some(node) = jetstream.cluster_node() {
+            node.meta.save_if_due(clock::wall());
         }
         jetstream.request_upkeep();
         let is_hung = jetstream.store.writing_for() > HANG_THRESHOLD;
@@ -67,8 +67,9 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
         }
         reporter.log_hang(is_hung);
         reporter.log_store_events(&jetstream);
-        if let Some(meta) = jetstream.meta_group() {
-            meta.clear_repaired_damage(&jetstream, reporter.damage_count);
+        if let Some(node) = jetstream.cluster_node() {
+            node.health()
+                .clear_repaired_damage(&jetstream, reporter.damage_count);
         }
     }
 }

@@ -47,9 +47,10 @@ fn check_cluster(jetstream: &JetStream, meta_only: bool) -> Result<(), Unhealthy
         return Ok(());
     }
     let unavailable = |text: &str| unhealthy(StatusCode::SERVICE_UNAVAILABLE, "JETSTREAM", text);
-    let Some(group) = jetstream.meta_group() else {
+    let Some(node) = jetstream.cluster_node() else {
         return unavailable("JetStream is still recovering meta layer");
     };
+    let group = &node.meta;
     let status = group.status();
     if let Some(reason) = &status.failure {
         return unavailable(&format!("JetStream meta layer write error: {reason}"));
@@ -63,7 +64,7 @@ fn check_cluster(jetstream: &JetStream, meta_only: bool) -> Result<(), Unhealthy
     if !group.is_current() || !group.has_caught_up() {
         return unavailable("JetStream is not current with the meta leader");
     }
-    match group.unhealthy_stream() {
+    match node.health().unhealthy_stream() {
         Some((account, stream, reason)) if !meta_only => unhealthy(
             StatusCode::SERVICE_UNAVAILABLE,
             "STREAM",
@@ -75,7 +76,10 @@ fn check_cluster(jetstream: &JetStream, meta_only: bool) -> Result<(), Unhealthy
 
 /// Checks that streams without a replica on another server have lost no messages.
 fn check_single_replicas(jetstream: &JetStream) -> Result<(), Unhealthy> {
-    let Some((account, stream)) = jetstream.meta_group().and_then(|group| group.stream_with_gap()) else {
+    let Some((account, stream)) = jetstream
+        .cluster_node()
+        .and_then(|node| node.health().stream_with_gap())
+    else {
         return Ok(());
     };
     let text = format!("JetStream stream '{account} > {stream}' is incomplete: messages may be lost");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use natterjack_broker::broker::Broker;
 use natterjack_jetstream_server::stream::Stream;
-use natterjack_jetstream_server::{JsAccount, MetaGroup, peer_infos};
+use natterjack_jetstream_server::{ClusterNode, JsAccount, MetaGroup, peer_infos};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::cluster::InGroup;
@@ -34,7 +34,7 @@ struct Include {
 /// A clustered stream: the meta group that assigned it, and its raft group.
 #[derive(Clone, Copy)]
 struct Clustered<'a> {
-    meta: &'a MetaGroup,
+    node: &'a ClusterNode,
     /// Number of the stream's raft group.
     group: u64,
 }
@@ -48,8 +48,8 @@ async fn consumers(stream: &Stream, clustered: Option<Clustered<'_>>, include: I
             consumer.info.num_pending = 0;
         }
         let mut entry = to_json(&consumer.info);
-        if let Some(Clustered { meta, group }) = clustered {
-            let mut cluster = meta.known_consumer_group_info(group, &consumer);
+        if let Some(Clustered { node, group }) = clustered {
+            let mut cluster = node.view().known_consumer_group_info(group, &consumer);
             if !cluster.raft_group.is_empty() {
                 cluster.leader_since = since;
                 raft_groups.push(json!({"name": consumer.info.name, "raft_group": cluster.raft_group}));
@@ -79,14 +79,11 @@ async fn stream(server: &Server, stream: &Stream, include: Include) -> Value {
     });
     let jetstream = server.jetstream();
     let (mut raft_group, mut clustered) = (None, None);
-    if let Some(group) = jetstream.as_ref().and_then(|jetstream| jetstream.meta_group()) {
-        let number = group.local_replicas.group_of(stream).unwrap_or_default();
-        clustered = Some(Clustered {
-            meta: group,
-            group: number,
-        });
-        detail["cluster"] = to_json(&group.stream_group_info(number));
-        let assigned = group.read(|registry| registry.group(number).cloned());
+    if let Some(node) = jetstream.as_ref().and_then(|jetstream| jetstream.cluster_node()) {
+        let number = node.local_replicas.group_of(stream).unwrap_or_default();
+        clustered = Some(Clustered { node, group: number });
+        detail["cluster"] = to_json(&node.view().stream_group_info(number));
+        let assigned = node.meta.read(|registry| registry.group(number).cloned());
         raft_group = assigned
             .filter(|_| include.raft)
             .map(|assigned| assigned.raft_group());
@@ -117,8 +114,8 @@ async fn stream(server: &Server, stream: &Stream, include: Include) -> Value {
 /// The usage of `accounts`. In a cluster it is that of all servers, to which their limits apply.
 async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
     let jetstream = server.jetstream();
-    match jetstream.as_ref().and_then(|jetstream| jetstream.meta_group()) {
-        Some(group) => group.account_infos(accounts).await,
+    match jetstream.as_ref().and_then(|jetstream| jetstream.cluster_node()) {
+        Some(node) => node.usage().account_infos(accounts).await,
         None => accounts.iter().map(|account| account.info()).collect(),
     }
 }

@@ -1,7 +1,7 @@
 //! `/raftz`: the raft groups with a member on this server, as those members see them.
 
 use hyper::StatusCode;
-use natterjack_jetstream_server::{MetaGroup, consumer_group_name};
+use natterjack_jetstream_server::{ClusterNode, consumer_group_name};
 use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_net::format::extend;
 use natterjack_peers::Peer;
@@ -106,17 +106,17 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
     page
 }
 
-fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
-    let (me, peers) = (meta.peers.me(), meta.peers.all());
+fn groups(node: &ClusterNode, account: &str, system: &str) -> Map<String, Value> {
+    let (me, peers) = (node.peers.me(), node.peers.all());
     if account == system {
-        let status = meta.status();
-        let mut page = group(me, &status, meta.leader_since(), &peers, system);
-        add_applied(&mut page, &status, &meta.member());
+        let status = node.meta.status();
+        let mut page = group(me, &status, node.meta.leader_since(), &peers, system);
+        add_applied(&mut page, &status, &node.meta.member());
         return Map::from_iter([(META_NAME.to_owned(), page)]);
     }
-    let replicas = meta.local_replicas.all().into_iter();
+    let replicas = node.local_replicas.all().into_iter();
     let of_account = replicas.filter_map(|(number, replica)| {
-        let assigned = meta.read(|registry| registry.group(number).cloned())?;
+        let assigned = node.meta.read(|registry| registry.group(number).cloned())?;
         let status = Status {
             // The member is stopped during a snapshot transfer, so only the stream knows of the transfer.
             lacks: replica.stream.needed_snapshot(),
@@ -132,16 +132,18 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
             (assigned.raft_group(), page)
         })
     });
-    of_account.chain(consumer_groups(meta, account, system)).collect()
+    of_account.chain(consumer_groups(node, account, system)).collect()
 }
 
 /// The raft groups of those consumers of `account` that have their own.
-fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String, Value)> {
-    let (me, peers) = (meta.peers.me(), meta.peers.all());
-    let is_wanted =
-        |number| meta.read(|registry| registry.group(number).is_some_and(|a| a.account == account));
+fn consumer_groups(node: &ClusterNode, account: &str, system: &str) -> Vec<(String, Value)> {
+    let (me, peers) = (node.peers.me(), node.peers.all());
+    let is_wanted = |number| {
+        node.meta
+            .read(|registry| registry.group(number).is_some_and(|a| a.account == account))
+    };
     let mut pages = Vec::new();
-    for (number, replica) in meta
+    for (number, replica) in node
         .local_replicas
         .all()
         .into_iter()
@@ -167,7 +169,7 @@ pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
     let account = account.unwrap_or(system);
     let found = server
         .jetstream()
-        .and_then(|jetstream| Some(groups(jetstream.meta_group()?, account, system)));
+        .and_then(|jetstream| Some(groups(jetstream.cluster_node()?, account, system)));
     let Some(mut found) = found else {
         return (StatusCode::NOT_FOUND, json!({}));
     };

@@ -144,7 +144,7 @@ pub(crate) fn jetstream(server: &Server) -> Option<(Value, Value)> {
         "reserved_memory": total.reserved_memory,
         "reserved_storage": total.reserved_storage,
         "accounts": accounts.iter().filter(|a| a.is_enabled()).count(),
-        "ha_assets": jetstream.meta_group().map_or(0, |group| 1 + group.replicated_stream_count()),
+        "ha_assets": jetstream.cluster_node().map_or(0, |node| 1 + node.health().replicated_stream_count()),
         "api": to_json(&api),
     });
     Some((config, stats))

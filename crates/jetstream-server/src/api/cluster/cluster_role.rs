@@ -11,15 +11,15 @@ use natterjack_net::clock;
 use super::clustered::PendingResponse;
 use crate::api::calls::StreamCall;
 use crate::api::{ApiTask, Request, StreamApiRequest};
-use crate::meta::MetaGroup;
+use crate::reconcile::node::ClusterNode;
 use crate::stream::task::StreamTask;
 
 /// Delay of a response that is sent in place of a leader, so that a real leader's response arrives first.
 const FALLBACK_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs `respond` after [`FALLBACK_DELAY`], or immediately if no other server is online.
-fn respond_after_delay(meta: &MetaGroup, respond: impl FnOnce() + Send + 'static) {
-    if meta.peers.online_servers().len() == 1 {
+fn respond_after_delay(node: &ClusterNode, respond: impl FnOnce() + Send + 'static) {
+    if node.peers.online_servers().len() == 1 {
         return respond();
     }
     tokio::spawn(async move {
@@ -32,14 +32,14 @@ impl ApiTask {
     /// Responds to a call if this server is responsible for it, and otherwise defers or ignores it.
     pub(crate) async fn handle_in_cluster(&mut self, request: &Request, call: &ApiCall<'_>) {
         // Until the meta state is read, the responsible server is unknown.
-        let Some(meta) = self.account.jetstream.meta_group().cloned() else {
+        let Some(node) = self.account.jetstream.cluster_node().cloned() else {
             return;
         };
         let account = &self.account.account.name;
         let assigned = responsible_stream(call)
-            .and_then(|name| meta.read(|registry| registry.stream(account, name).cloned()));
+            .and_then(|name| node.meta.read(|registry| registry.stream(account, name).cloned()));
         let group_id = assigned.as_ref().map_or(0, |assigned| assigned.group);
-        let replica = meta
+        let replica = node
             .local_replicas
             .get(group_id)
             .filter(|replica| replica.leads() || replica.has_lost_quorum());
@@ -47,35 +47,35 @@ impl ApiTask {
             Some(replica) if replica.responds_without_quorum() => GroupStatus::NoQuorum,
             Some(replica) if replica.has_lost_quorum() => GroupStatus::AwaitsMove,
             Some(_) => GroupStatus::Leads,
-            None if meta.is_offline(&assigned) => GroupStatus::Offline,
+            None if node.is_offline(&assigned) => GroupStatus::Offline,
             None => GroupStatus::LedElsewhere,
         });
         let meta_standing = match () {
-            () if meta.peers.is_removed() => GroupStatus::LedElsewhere,
-            () if meta.lacks_leader() => GroupStatus::NoQuorum,
-            () if meta.is_leader() => GroupStatus::Leads,
+            () if node.peers.is_removed() => GroupStatus::LedElsewhere,
+            () if node.meta.lacks_leader() => GroupStatus::NoQuorum,
+            () if node.meta.is_leader() => GroupStatus::Leads,
             () => GroupStatus::LedElsewhere,
         };
         let replica = replica.map(|replica| replica.stream);
         match role(call, meta_standing, stream, |name| {
-            meta.has_tombstone(group_id, name)
+            node.meta.has_tombstone(group_id, name)
         }) {
             // Stay silent if this server's store belongs to another cluster: its errors would race the working
             // cluster's responses.
-            _ if meta.lacks_leader() && meta.cluster_conflict().is_some() => {}
-            Role::Answer => self.handle_locally(request, call, Some(&meta)).await,
-            Role::Silent => self.defer(&meta, request, call),
+            _ if node.meta.lacks_leader() && node.meta.cluster_conflict().is_some() => {}
+            Role::Answer => self.handle_locally(request, call, Some(&node)).await,
+            Role::Silent => self.defer(&node, request, call),
             Role::Refuse(error) => {
-                let pending = PendingResponse::new(&self.account, &meta, request, call.response());
-                respond_after_delay(&meta, move || pending.respond_error(&error));
+                let pending = PendingResponse::new(&self.account, &node, request, call.response());
+                respond_after_delay(&node, move || pending.respond_error(&error));
             }
             Role::ListConsumerNames => {
-                let pending = PendingResponse::new(&self.account, &meta, request, call.response());
-                respond_after_delay(&meta, move || pending.list_offline_consumers(group_id));
+                let pending = PendingResponse::new(&self.account, &node, request, call.response());
+                respond_after_delay(&node, move || pending.list_offline_consumers(group_id));
             }
             Role::DeleteConsumer(consumer) => {
-                let pending = PendingResponse::new(&self.account, &meta, request, call.response());
-                respond_after_delay(&meta, move || {
+                let pending = PendingResponse::new(&self.account, &node, request, call.response());
+                respond_after_delay(&node, move || {
                     drop(tokio::spawn(
                         pending.tombstone_consumer(group_id, consumer, replica),
                     ))
@@ -92,7 +92,7 @@ impl ApiTask {
                 };
                 let respond =
                     move |task: &mut StreamTask| stream_request.respond_from_replica(&stream_call, task);
-                respond_after_delay(&meta, move || stream.submit(respond));
+                respond_after_delay(&node, move || stream.submit(respond));
             }
         }
     }

@@ -24,7 +24,8 @@ use tokio::time::timeout;
 use crate::account::JsAccount;
 use crate::api::list::{STREAMS_MAX, page};
 use crate::api::{ApiTask, Request, audit, consumer, encode_error};
-use crate::meta::{MetaGroup, StreamChange, requests};
+use crate::meta::{StreamChange, requests};
+use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
 
 /// Timeout for another server's stream infos.
@@ -35,7 +36,7 @@ pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 /// An API request that is answered outside the API task, usually after waiting for other servers.
 pub(crate) struct PendingResponse {
     account: Arc<JsAccount>,
-    meta: Arc<MetaGroup>,
+    node: Arc<ClusterNode>,
     request: Request,
     kind: &'static str,
 }
@@ -43,13 +44,13 @@ pub(crate) struct PendingResponse {
 impl PendingResponse {
     pub(super) fn new(
         account: &Arc<JsAccount>,
-        meta: &Arc<MetaGroup>,
+        node: &Arc<ClusterNode>,
         request: &Request,
         kind: &'static str,
     ) -> Self {
         Self {
             account: Arc::clone(account),
-            meta: Arc::clone(meta),
+            node: Arc::clone(node),
             request: request.clone(),
             kind,
         }
@@ -72,20 +73,20 @@ impl PendingResponse {
     /// The server of this cluster on which the requester subscribes to the response.
     fn requester_server(&self) -> Option<ServerId> {
         if self.request.conn.is_some() {
-            return Some(self.meta.peers.me());
+            return Some(self.node.peers.me());
         }
         let found = self.account.account.sublist.read().matches(&self.request.reply);
         found.plain.iter().find_map(|sub| match &sub.0.target {
-            Target::Route(remote) => self.meta.find_server(&remote.route.remote_name),
+            Target::Route(remote) => self.node.meta.find_server(&remote.route.remote_name),
             _ => None,
         })
     }
 
     /// Responds with the consumers of the offline stream `group`, using the names that its leader last reported.
     pub(super) fn list_offline_consumers(&self, group: u64) {
-        let mut all = self.meta.consumer_names.get(group).ok_or(errors::STREAM_OFFLINE);
+        let mut all = self.node.consumer_names.get(group).ok_or(errors::STREAM_OFFLINE);
         if let Ok(all) = &mut all {
-            all.retain(|name| !self.meta.has_tombstone(group, name));
+            all.retain(|name| !self.node.meta.has_tombstone(group, name));
         }
         let strict = self.account.is_strict();
         match all.and_then(|all| consumer::list_without_leader(&self.request, self.kind, &all, strict)) {
@@ -106,7 +107,7 @@ impl PendingResponse {
                 )
             }
             None => {
-                let names = self.meta.consumer_names.get(group);
+                let names = self.node.consumer_names.get(group);
                 (
                     names.is_some_and(|names| names.contains(&name)),
                     errors::CONSUMER_OFFLINE,
@@ -116,7 +117,7 @@ impl PendingResponse {
         let result = if !self.request.is_empty() {
             Err(errors::NOT_EMPTY_REQUEST)
         } else if is_known {
-            self.meta.add_tombstone(group, name).await
+            self.node.tombstones().add(group, name).await
         } else {
             Err(not_found_error)
         };
@@ -147,7 +148,7 @@ impl PendingResponse {
             index,
             change,
         };
-        let reply = await_leader(&*self.meta, &assigned, &request, LEADER_TIMEOUT);
+        let reply = await_leader(&*self.node, &assigned, &request, LEADER_TIMEOUT);
         let Some(text) = reply.await else {
             let name = &assigned.config.name;
             return tracing::warn!("Stream {name:?} has no leader yet: the request gets no response");
@@ -159,9 +160,9 @@ impl PendingResponse {
 
     /// Cancels a move, which returns the stream to its previous servers.
     async fn cancel_move(self, name: &str) -> Result<(), ApiError> {
-        let assigned = find_assignment(&self.account, &self.meta, name)?;
-        let index = moves::cancel(&*self.meta, &assigned).await?;
-        let assigned = find_assignment(&self.account, &self.meta, name)?;
+        let assigned = find_assignment(&self.account, &self.node, name)?;
+        let index = moves::cancel(&*self.node, &assigned).await?;
+        let assigned = find_assignment(&self.account, &self.node, name)?;
         tokio::spawn(self.respond_from_leader(assigned, index, StreamChange::MoveCancelled));
         Ok(())
     }
@@ -175,7 +176,7 @@ impl PendingResponse {
         let calls = assigned
             .members
             .iter()
-            .map(|server| self.meta.send_request(*server, &request));
+            .map(|server| self.node.send_request(*server, &request));
         let _replies = join_all(calls).await;
         self.respond_success();
     }
@@ -184,14 +185,14 @@ impl PendingResponse {
     async fn respond_with_list(self, paging: Page, streams: Vec<Arc<Assigned>>) {
         let mut by_server: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for assigned in &streams {
-            for server in servers_of(&*self.meta, assigned) {
+            for server in servers_of(&*self.node, assigned) {
                 by_server.entry(server).or_default().push(assigned.group);
             }
         }
-        let meta = &self.meta;
+        let node = &self.node;
         let calls = by_server.into_iter().map(|(server, groups)| async move {
             let request = requests::StreamInfos { groups };
-            let infos = meta.send_request(server, &request);
+            let infos = node.send_request(server, &request);
             timeout(GATHER_TIMEOUT, infos)
                 .await
                 .ok()
@@ -206,8 +207,8 @@ impl PendingResponse {
                 None => {
                     missing.push(assigned.config.name.clone());
                     found.extend(
-                        meta.is_offline(assigned)
-                            .then(|| meta.offline_stream_info(assigned)),
+                        node.is_offline(assigned)
+                            .then(|| node.view().offline_stream_info(assigned)),
                     );
                 }
             }
@@ -220,7 +221,7 @@ impl PendingResponse {
 
     /// Responds with the account's usage, summed over all servers.
     async fn respond_with_account_info(self) {
-        let info = self.meta.account_info(&self.account).await;
+        let info = self.node.usage().account_info(&self.account).await;
         let mut out = Vec::new();
         response::record(&mut out, self.kind, &info);
         self.respond(&out);
@@ -230,10 +231,12 @@ impl PendingResponse {
 /// Looks up the assignment of one of the account's streams.
 pub(super) fn find_assignment(
     account: &JsAccount,
-    meta: &MetaGroup,
+    node: &ClusterNode,
     name: &str,
 ) -> Result<Arc<Assigned>, ApiError> {
-    let found = meta.read(|registry| registry.stream(&account.account.name, name).cloned());
+    let found = node
+        .meta
+        .read(|registry| registry.stream(&account.account.name, name).cloned());
     found.ok_or(errors::STREAM_NOT_FOUND)
 }
 
@@ -241,17 +244,17 @@ impl ApiTask {
     /// Handles the calls that belong to the meta leader. Returns `false` for other calls.
     pub(crate) async fn handle_as_meta_leader(
         &mut self,
-        meta: &Arc<MetaGroup>,
+        node: &Arc<ClusterNode>,
         request: &Request,
         call: &ApiCall<'_>,
     ) -> bool {
-        let pending = PendingResponse::new(&self.account, meta, request, call.response());
+        let pending = PendingResponse::new(&self.account, node, request, call.response());
         let result = match *call {
             ApiCall::Info => {
                 tokio::spawn(pending.respond_with_account_info());
                 Ok(())
             }
-            ApiCall::StreamNames => return self.names_clustered(meta, request, call.response()),
+            ApiCall::StreamNames => return self.names_clustered(node, request, call.response()),
             ApiCall::StreamList => self.list_clustered(pending),
             ApiCall::StreamCreate { stream } => self.create_clustered(pending, stream).await,
             ApiCall::StreamUpdate { stream } => self.update_clustered(pending, stream).await,
@@ -265,8 +268,8 @@ impl ApiTask {
         true
     }
 
-    pub(super) fn assignment(&self, meta: &MetaGroup, name: &str) -> Result<Arc<Assigned>, ApiError> {
-        find_assignment(&self.account, meta, name)
+    pub(super) fn assignment(&self, node: &ClusterNode, name: &str) -> Result<Arc<Assigned>, ApiError> {
+        find_assignment(&self.account, node, name)
     }
 
     async fn create_clustered(&mut self, pending: PendingResponse, name: &str) -> Result<(), ApiError> {
@@ -286,14 +289,14 @@ impl ApiTask {
         let config = match checked? {
             Create::New(config) => config,
             Create::Existing => {
-                let assigned = self.assignment(&pending.meta, name)?;
+                let assigned = self.assignment(&pending.node, name)?;
                 let version = assigned.version;
                 tokio::spawn(pending.respond_from_leader(assigned, version, StreamChange::Existing));
                 return Ok(());
             }
         };
         let members = placement::choose_near(
-            &*pending.meta,
+            &*pending.node,
             request.origin_cluster.as_deref(),
             pending.requester_server(),
             &config,
@@ -302,8 +305,12 @@ impl ApiTask {
         let account = &self.account.account.name;
         let assigned = Assigned::new(account, clock::wall(), config, &members);
         let entry = Entry::Create(Box::new(assigned));
-        let index = pending.meta.commit(&entry, errors::STREAM_NAME_EXIST).await?;
-        let assigned = self.assignment(&pending.meta, name)?;
+        let index = pending
+            .node
+            .meta
+            .commit(&entry, errors::STREAM_NAME_EXIST)
+            .await?;
+        let assigned = self.assignment(&pending.node, name)?;
         audit::stream_action(&mut self.outbox, &self.account, name, "CREATED", "create");
         tokio::spawn(pending.respond_from_leader(assigned, index, StreamChange::Created));
         Ok(())
@@ -322,17 +329,21 @@ impl ApiTask {
                 .check_reserved(&config, configs.streams())?;
             Ok::<_, ApiError>(config)
         })?;
-        let assigned = self.assignment(&pending.meta, name)?;
+        let assigned = self.assignment(&pending.node, name)?;
         // Validate first, since a rejected update must not move the stream.
-        pending.meta.validate_with_leader(&assigned, &config).await?;
+        pending
+            .node
+            .assignments()
+            .validate_with_leader(&assigned, &config)
+            .await?;
         let index = moves::update(
-            &*pending.meta,
+            &*pending.node,
             &assigned,
             config,
             request.origin_cluster.as_deref(),
         )
         .await?;
-        let assigned = self.assignment(&pending.meta, name)?;
+        let assigned = self.assignment(&pending.node, name)?;
         audit::stream_action(&mut self.outbox, &self.account, name, "UPDATED", "modify");
         tokio::spawn(pending.respond_from_leader(assigned, index, StreamChange::Updated));
         Ok(())
@@ -342,24 +353,24 @@ impl ApiTask {
         if !pending.request.is_empty() {
             return Err(errors::NOT_EMPTY_REQUEST);
         }
-        let assigned = self.assignment(&pending.meta, name)?;
+        let assigned = self.assignment(&pending.node, name)?;
         let entry = Entry::Delete {
             group: assigned.group,
         };
-        let index = pending.meta.commit(&entry, errors::STREAM_NOT_FOUND).await?;
+        let index = pending.node.meta.commit(&entry, errors::STREAM_NOT_FOUND).await?;
         audit::stream_action(&mut self.outbox, &self.account, name, "DELETED", "delete");
         tokio::spawn(pending.respond_when_deleted(assigned, index));
         Ok(())
     }
 
-    fn matching_assignments(&self, meta: &MetaGroup, params: &StreamList) -> Vec<Arc<Assigned>> {
+    fn matching_assignments(&self, node: &ClusterNode, params: &StreamList) -> Vec<Arc<Assigned>> {
         let subject = params.subject.as_bytes();
         let is_match = |config: &StreamConfig| {
             let mut candidates = config.subjects.iter();
             subject.is_empty() || candidates.any(|candidates| collides(candidates.as_bytes(), subject))
         };
         let account = &self.account.account.name;
-        meta.read(|registry| {
+        node.meta.read(|registry| {
             let candidates = registry.of_account(account);
             candidates
                 .filter(|assigned| is_match(&assigned.config))
@@ -368,11 +379,11 @@ impl ApiTask {
         })
     }
 
-    fn names_clustered(&mut self, meta: &MetaGroup, request: &Request, kind: &str) -> bool {
+    fn names_clustered(&mut self, node: &ClusterNode, request: &Request, kind: &str) -> bool {
         let Some(params) = self.parse_list(request, kind) else {
             return true;
         };
-        let all = self.matching_assignments(meta, &params);
+        let all = self.matching_assignments(node, &params);
         let all: Vec<String> = all.iter().map(|a| a.config.name.clone()).collect();
         self.respond_names(request, kind, &all, params.offset);
         true
@@ -382,7 +393,7 @@ impl ApiTask {
         let params: StreamList = pending
             .request
             .parse("JSApiStreamListRequest", self.account.is_strict())?;
-        let all = self.matching_assignments(&pending.meta, &params);
+        let all = self.matching_assignments(&pending.node, &params);
         let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
         tokio::spawn(pending.respond_with_list(paging, streams));
         Ok(())

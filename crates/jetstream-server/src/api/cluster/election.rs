@@ -13,7 +13,7 @@ use natterjack_raft::member::Status;
 
 use crate::api::calls::is_step_down;
 use crate::api::{ApiTask, Request};
-use crate::meta::MetaGroup;
+use crate::reconcile::node::ClusterNode;
 
 /// How long a request is deferred. Official clients time out after 5 s.
 const DEFER_TIMEOUT_NS: u64 = 4_000_000_000;
@@ -35,13 +35,13 @@ enum Electing {
 
 impl ApiTask {
     /// Returns the group responsible for `call`, if this server is a member of it and knows of no live leader.
-    fn electing(&self, meta: &MetaGroup, call: &ApiCall<'_>) -> Option<Electing> {
+    fn electing(&self, node: &ClusterNode, call: &ApiCall<'_>) -> Option<Electing> {
         // The new leader must not repeat the step-down that caused the election.
-        if is_unsupported(call) || is_step_down(call) || meta.peers.is_removed() {
+        if is_unsupported(call) || is_step_down(call) || node.peers.is_removed() {
             return None;
         }
         let lacks_leader = |status: Status| {
-            let is_other = |id| id != meta.peers.me() && meta.peers.is_online(id);
+            let is_other = |id| id != node.peers.me() && node.peers.is_online(id);
             !status.leader.is_some_and(is_other)
         };
         let stream = if is_for_meta_leader(call) {
@@ -50,20 +50,24 @@ impl ApiTask {
             Some(responsible_stream(call)?)
         };
         let account = &self.account.account.name;
-        let group = stream.and_then(|name| meta.read(|registry| Some(registry.stream(account, name)?.group)));
+        let group = stream.and_then(|name| {
+            node.meta
+                .read(|registry| Some(registry.stream(account, name)?.group))
+        });
         let Some(group) = group else {
-            let is_electing = !meta.is_leader() && !meta.lacks_leader() && lacks_leader(meta.status());
+            let is_electing =
+                !node.meta.is_leader() && !node.meta.lacks_leader() && lacks_leader(node.meta.status());
             return is_electing.then_some(Electing::Meta);
         };
-        let replica = meta.local_replicas.get(group)?;
+        let replica = node.local_replicas.get(group)?;
         let is_electing = !replica.leads() && !replica.responds_without_quorum();
         (is_electing && lacks_leader(replica.stream.raft_status())).then_some(Electing::Stream)
     }
 
     /// Queues a request while its group has no leader, in case this server wins the election.
-    pub(super) fn defer(&mut self, meta: &MetaGroup, request: &Request, call: &ApiCall<'_>) {
+    pub(super) fn defer(&mut self, node: &ClusterNode, request: &Request, call: &ApiCall<'_>) {
         let fits = self.deferred.len() < REQUESTS_MAX && request.body.len() <= BODY_BYTES_MAX;
-        if fits && self.electing(meta, call).is_some() {
+        if fits && self.electing(node, call).is_some() {
             // Drop the request's share of the API queue, so that it does not throttle requests about other streams.
             let request = Request {
                 claim: None,
@@ -76,14 +80,14 @@ impl ApiTask {
 
     /// Handles the deferred requests whose election has ended or whose deadline has passed.
     pub(crate) async fn handle_deferred(&mut self) {
-        let Some(meta) = self.account.jetstream.meta_group().cloned() else {
+        let Some(node) = self.account.jetstream.cluster_node().cloned() else {
             return;
         };
         for (request, deadline_ns) in std::mem::take(&mut self.deferred) {
             let Some(call) = ApiCall::parse(&request.suffix) else {
                 continue;
             };
-            match self.electing(&meta, &call) {
+            match self.electing(&node, &call) {
                 None => self.handle(&request).await,
                 Some(_) if clock::mono() < deadline_ns => self.deferred.push_back((request, deadline_ns)),
                 // As in nats-server, a restore gets no response without a meta leader.

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 
 use crate::account::JsAccount;
 use crate::api::{Request, StreamApiRequest, audit};
-use crate::meta::{ConsumerRequest, MetaGroup, requests};
+use crate::meta::{ConsumerRequest, requests};
+use crate::reconcile::node::ClusterNode;
 use crate::stream::task::{ServedBy, StreamTask};
 use crate::time;
 
@@ -51,23 +52,27 @@ pub(crate) fn handle_forwarded(
 /// Returns the name and list entry of each of `names` that exists on this replica.
 pub(crate) fn local_infos(
     task: &mut StreamTask,
-    meta: &MetaGroup,
+    node: &ClusterNode,
     names: &[String],
 ) -> Vec<(String, String)> {
     let info = |name: &String| {
         let id = task.group.consumers().lookup(name)?;
-        let info = list_info(task, meta, id)?;
+        let info = list_info(task, node, id)?;
         Some((name.clone(), String::from_utf8(info).ok()?))
     };
     names.iter().filter_map(info).collect()
 }
 
 /// Encodes a consumer's info for a list, which shows the stored configuration.
-fn list_info(task: &mut StreamTask, meta: &MetaGroup, id: u32) -> Option<Vec<u8>> {
+fn list_info(task: &mut StreamTask, node: &ClusterNode, id: u32) -> Option<Vec<u8>> {
     let mut info = task.group.consumer_info(id, time::now())?;
     versioning::remove_server_keys(&mut info.config.metadata);
     let served_by = task.served_by(id);
-    Some(json::to_vec(&meta.consumer_info(&task.stream, info, served_by)))
+    Some(json::to_vec(&node.view().consumer_info(
+        &task.stream,
+        info,
+        served_by,
+    )))
 }
 
 impl StreamApiRequest {
@@ -82,8 +87,8 @@ impl StreamApiRequest {
         let ServedBy::Remote(server) = task.served_by(id) else {
             return Some(self);
         };
-        let meta = self.account.jetstream.meta_group().cloned();
-        let (Some(meta), Some(group_id)) = (meta, task.group_id()) else {
+        let node = self.account.jetstream.cluster_node().cloned();
+        let (Some(node), Some(group_id)) = (node, task.group_id()) else {
             return Some(self);
         };
         let applied = task.group.applied().0;
@@ -99,7 +104,7 @@ impl StreamApiRequest {
         };
         let stream = Arc::clone(&task.stream);
         tokio::spawn(async move {
-            let reply = timeout(FORWARD_TIMEOUT, meta.send_request(server, &request)).await;
+            let reply = timeout(FORWARD_TIMEOUT, node.send_request(server, &request)).await;
             stream.submit(move |task| match reply.ok().flatten().flatten() {
                 Some(text) => self.respond(task, &[], text.as_bytes()),
                 None => fallback(self, task),
@@ -152,7 +157,7 @@ impl StreamApiRequest {
     pub(crate) fn gather_consumer_list(
         self,
         task: &mut StreamTask,
-        meta: &Arc<MetaGroup>,
+        node: &Arc<ClusterNode>,
         paging: Page,
         ids: &[u32],
     ) {
@@ -165,21 +170,21 @@ impl StreamApiRequest {
             if let ServedBy::Remote(server) = task.served_by(*id) {
                 remote.entry(server).or_default().push(name.clone());
             }
-            let info = list_info(task, meta, *id).and_then(|info| String::from_utf8(info).ok());
+            let info = list_info(task, node, *id).and_then(|info| String::from_utf8(info).ok());
             found.extend(info.map(|info| (name, info)));
         }
         if remote.is_empty() {
             return self.finish(task, Ok(self.list_response(&paging, &found)));
         }
-        let (meta, stream) = (Arc::clone(meta), Arc::clone(&task.stream));
+        let (node, stream) = (Arc::clone(node), Arc::clone(&task.stream));
         let Some(group_id) = task.group_id() else {
             return;
         };
         let applied = task.group.applied().0;
         tokio::spawn(async move {
             let calls = remote.into_iter().map(|(server, names)| {
-                let (meta, request) = (
-                    &meta,
+                let (node, request) = (
+                    &node,
                     requests::ConsumerInfos {
                         group: group_id,
                         names,
@@ -187,7 +192,7 @@ impl StreamApiRequest {
                     },
                 );
                 async move {
-                    let infos = meta.send_request(server, &request);
+                    let infos = node.send_request(server, &request);
                     timeout(FORWARD_TIMEOUT, infos)
                         .await
                         .ok()

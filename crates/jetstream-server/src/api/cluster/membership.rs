@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use natterjack_cluster::assignment::moves;
-use natterjack_cluster::rpc::await_leader;
-use natterjack_jetstream::meta::Assigned;
-use natterjack_jsapi::request::{Move, RemovePeer, StepDown};
+use natterjack_jsapi::request::{RemovePeer, StepDown};
 use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 
 use super::clustered::{LEADER_TIMEOUT, PendingResponse, find_assignment};
 use crate::account::JsAccount;
 use crate::api::{ApiTask, Request};
-use crate::meta::{MetaGroup, StreamChange, consumer_replica_count, consumer_servers, requests};
+use crate::meta::{consumer_replica_count, consumer_servers};
+use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
 use crate::stream::task::ServedBy;
 
@@ -20,29 +19,29 @@ impl ApiTask {
     /// Handles the calls that change a leader or peers. Returns `false` for other calls.
     pub(crate) async fn handle_membership_call(
         &mut self,
-        meta: &Arc<MetaGroup>,
+        node: &Arc<ClusterNode>,
         request: &Request,
         call: &ApiCall<'_>,
     ) -> bool {
         let result = match *call {
             ApiCall::StreamLeaderStepDown { stream } => {
-                self.spawn_step_down(meta, request, call, stream, None);
+                self.spawn_step_down(node, request, call, stream, None);
                 return true;
             }
             ApiCall::ConsumerLeaderStepDown { stream, consumer } => {
-                self.spawn_step_down(meta, request, call, stream, Some(consumer));
+                self.spawn_step_down(node, request, call, stream, Some(consumer));
                 return true;
             }
             ApiCall::StreamPeerRemove { stream } | ApiCall::StreamPeerEvacuate { stream } => {
                 match parse_peer(&self.account, request, call) {
-                    Ok(peer) => replace_peer(&self.account, meta, call, &peer, stream).await,
+                    Ok(peer) => replace_peer(&self.account, node, call, &peer, stream).await,
                     Err(error) => Err(error),
                 }
             }
             ApiCall::ConsumerPeerRemove { stream, consumer }
             | ApiCall::ConsumerPeerEvacuate { stream, consumer } => {
                 match parse_peer(&self.account, request, call) {
-                    Ok(peer) => remove_consumer_peer(&self.account, meta, &peer, stream, consumer).await,
+                    Ok(peer) => remove_consumer_peer(&self.account, node, &peer, stream, consumer).await,
                     Err(error) => Err(error),
                 }
             }
@@ -64,19 +63,19 @@ impl ApiTask {
     /// complete.
     fn spawn_step_down(
         &self,
-        meta: &Arc<MetaGroup>,
+        node: &Arc<ClusterNode>,
         request: &Request,
         call: &ApiCall<'_>,
         stream: &str,
         consumer: Option<&str>,
     ) {
-        let pending = PendingResponse::new(&self.account, meta, request, call.response());
-        let (account, meta, request) = (Arc::clone(&self.account), Arc::clone(meta), request.clone());
+        let pending = PendingResponse::new(&self.account, node, request, call.response());
+        let (account, node, request) = (Arc::clone(&self.account), Arc::clone(node), request.clone());
         let (stream, consumer) = (stream.to_owned(), consumer.map(str::to_owned));
         tokio::spawn(async move {
             pending.finish(match consumer {
-                Some(name) => consumer_step_down(&account, &meta, &request, &stream, &name).await,
-                None => stream_step_down(&account, &meta, &request, &stream).await,
+                Some(name) => consumer_step_down(&account, &node, &request, &stream, &name).await,
+                None => stream_step_down(&account, &node, &request, &stream).await,
             });
         });
     }
@@ -102,7 +101,12 @@ struct ConsumerServers {
 }
 
 impl ConsumerServers {
-    async fn find(account: &JsAccount, meta: &MetaGroup, stream: &str, name: &str) -> Result<Self, ApiError> {
+    async fn find(
+        account: &JsAccount,
+        node: &ClusterNode,
+        stream: &str,
+        name: &str,
+    ) -> Result<Self, ApiError> {
         let stream = account.stream(stream).ok_or(errors::STREAM_NOT_FOUND)?;
         let consumer = name.to_owned();
         let found = stream
@@ -119,7 +123,7 @@ impl ConsumerServers {
                 members.len(),
             ),
             leader: match placement.served_by {
-                ServedBy::Local(_) => meta.peers.me(),
+                ServedBy::Local(_) => node.peers.me(),
                 ServedBy::Remote(server) => server,
                 ServedBy::Nobody => 0,
             },
@@ -133,25 +137,27 @@ impl ConsumerServers {
         consumer_servers(&self.members, Some(leader), self.replica_count).contains(&server)
     }
 
-    async fn hand_over(self, meta: &MetaGroup, next: u64) {
-        meta.move_consumer(&self.stream, self.id, next).await;
+    async fn hand_over(self, node: &ClusterNode, next: u64) {
+        node.handovers().move_consumer(&self.stream, self.id, next).await;
     }
 }
 
 /// Hands a replicated consumer over to another server.
 async fn consumer_step_down(
     account: &JsAccount,
-    meta: &MetaGroup,
+    node: &ClusterNode,
     request: &Request,
     stream: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let servers = ConsumerServers::find(account, meta, stream, name).await?;
+    let servers = ConsumerServers::find(account, node, stream, name).await?;
     if servers.replica_count > 1 {
         let params = parse_step_down(account, request)?;
         let members = servers.group_members.as_ref().unwrap_or(&servers.members);
-        let next = meta.choose_successor(servers.leader, members, params.placement.as_ref())?;
-        servers.hand_over(meta, next).await;
+        let next = node
+            .leadership()
+            .choose_successor(servers.leader, members, params.placement.as_ref())?;
+        servers.hand_over(node, next).await;
     }
     Ok(())
 }
@@ -159,19 +165,22 @@ async fn consumer_step_down(
 /// Moves a consumer off `peer`. This needs a consumer with fewer replicas than its stream.
 async fn remove_consumer_peer(
     account: &JsAccount,
-    meta: &MetaGroup,
+    node: &ClusterNode,
     peer: &str,
     stream: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let servers = ConsumerServers::find(account, meta, stream, name).await?;
+    let servers = ConsumerServers::find(account, node, stream, name).await?;
     if let Some(group_members) = &servers.group_members {
-        let leaving = meta.find_server(peer).filter(|id| group_members.contains(id));
+        let leaving = node
+            .meta
+            .find_server(peer)
+            .filter(|id| group_members.contains(id));
         let leaving = leaving.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
         let candidates = servers
             .members
             .iter()
-            .filter(|id| **id != leaving && meta.peers.is_online(**id));
+            .filter(|id| **id != leaving && node.peers.is_online(**id));
         if candidates.count() < group_members.len() {
             return Err(errors::PEER_REMAP);
         }
@@ -180,17 +189,18 @@ async fn remove_consumer_peer(
             .submit(move |task| task.group.close_group(servers.id, leaving));
         return Ok(());
     }
-    let leaving = meta
+    let leaving = node
+        .meta
         .find_server(peer)
         .filter(|id| servers.is_listed(servers.leader, *id));
     let leaving = leaving.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
-    let is_suitable = |id: &&u64| meta.peers.is_online(**id) && !servers.is_listed(**id, leaving);
+    let is_suitable = |id: &&u64| node.peers.is_online(**id) && !servers.is_listed(**id, leaving);
     let next = *servers
         .members
         .iter()
         .find(is_suitable)
         .ok_or(errors::PEER_REMAP)?;
-    servers.hand_over(meta, next).await;
+    servers.hand_over(node, next).await;
     Ok(())
 }
 
@@ -211,7 +221,7 @@ fn parse_peer(account: &JsAccount, request: &Request, call: &ApiCall<'_>) -> Res
 /// Transfers the leadership of a stream, and waits until the new leader serves it.
 async fn stream_step_down(
     account: &JsAccount,
-    meta: &MetaGroup,
+    node: &ClusterNode,
     request: &Request,
     name: &str,
 ) -> Result<(), ApiError> {
@@ -220,78 +230,32 @@ async fn stream_step_down(
         return Ok(());
     }
     let params = parse_step_down(account, request)?;
-    let peers = meta.peers.all();
-    meta.hand_over_stream(&stream, &peers, params.placement.as_ref())
+    let peers = node.peers.all();
+    node.handovers()
+        .hand_over_stream(&stream, &peers, params.placement.as_ref())
         .await?;
-    meta.await_stream_leader(&stream, LEADER_TIMEOUT).await;
+    node.handovers()
+        .await_stream_leader(&stream, LEADER_TIMEOUT)
+        .await;
     Ok(())
 }
 
 /// Replaces one peer of a stream with another server.
 async fn replace_peer(
     account: &JsAccount,
-    meta: &MetaGroup,
+    node: &ClusterNode,
     call: &ApiCall<'_>,
     peer: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let assigned = find_assignment(account, meta, name)?;
-    let leaving = meta.find_server(peer).filter(|id| assigned.members.contains(id));
+    let assigned = find_assignment(account, node, name)?;
+    let leaving = node
+        .meta
+        .find_server(peer)
+        .filter(|id| assigned.members.contains(id));
     let leaving = leaving.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
     match call {
-        ApiCall::StreamPeerRemove { .. } => moves::remove_peer(meta, &assigned, leaving).await,
-        _ => moves::evacuate_peer(meta, &assigned, leaving).await,
-    }
-}
-
-impl MetaGroup {
-    /// Moves a stream off the server named in `params`, or off its first peer. If its cluster has no replacement, the
-    /// whole stream moves to another cluster.
-    ///
-    /// # Errors
-    /// nats-server's error for why the stream cannot move.
-    pub(super) async fn move_off_server(&self, assigned: &Assigned, params: &Move) -> Result<(), ApiError> {
-        let server = if params.server.is_empty() {
-            assigned.members.first().copied()
-        } else {
-            self.server_to_leave(params)
-        };
-        let server = server.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)?;
-        moves::move_off(self, assigned, server, &params.tags).await
-    }
-
-    /// Finds the server named in a move request. It must also match the request's cluster and domain.
-    fn server_to_leave(&self, requested: &Move) -> Option<u64> {
-        let is_suitable = |requested: &str, actual: &str| requested.is_empty() || requested == actual;
-        let peer = self
-            .peers
-            .all()
-            .into_iter()
-            .find(|peer| peer.name == requested.server)?;
-        (is_suitable(&requested.cluster, &peer.cluster) && is_suitable(&requested.domain, self.domain()))
-            .then_some(peer.id)
-    }
-
-    /// Returns the stream info from the stream's leader, once that leader has applied the latest change of the
-    /// assignment.
-    ///
-    /// # Errors
-    /// 10008 without a leader.
-    pub(super) async fn info_after_change(
-        &self,
-        group_id: u64,
-        change: StreamChange,
-    ) -> Result<String, ApiError> {
-        let assigned = self.read(|registry| registry.group(group_id).cloned());
-        let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
-        let request = requests::SendInfo {
-            account: assigned.account.clone(),
-            reply: String::new(),
-            group: group_id,
-            index: assigned.version.max(assigned.placed),
-            change,
-        };
-        let reply = await_leader(self, &assigned, &request, LEADER_TIMEOUT).await;
-        reply.ok_or(errors::CLUSTER_NOT_AVAIL)
+        ApiCall::StreamPeerRemove { .. } => moves::remove_peer(node, &assigned, leaving).await,
+        _ => moves::evacuate_peer(node, &assigned, leaving).await,
     }
 }

@@ -1,7 +1,7 @@
 //! The parts of the JetStream API that only a cluster has.
 
 mod cluster_role;
-mod clustered;
+pub(crate) mod clustered;
 pub(super) mod election;
 pub(super) mod forwarding;
 mod membership;

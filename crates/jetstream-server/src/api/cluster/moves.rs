@@ -10,7 +10,8 @@ use natterjack_jsapi::{ApiError, errors};
 use super::clustered::PendingResponse;
 use crate::account::JsAccount;
 use crate::api::Request;
-use crate::meta::{MetaGroup, StreamChange};
+use crate::meta::StreamChange;
+use crate::reconcile::node::ClusterNode;
 
 /// A call that moves a stream off a server, or cancels a move.
 #[derive(Debug, Clone, Copy)]
@@ -57,18 +58,18 @@ impl<'a> MoveCall<'a> {
     /// nats-server's error for why the placement cannot change.
     pub(super) async fn commit(
         self,
-        meta: &MetaGroup,
+        node: &ClusterNode,
         request: &Request,
         strict: bool,
     ) -> Result<u64, ApiError> {
         if self.is_cancel {
-            let assigned = meta.stream_to_move(self.account, self.stream)?;
-            moves::cancel(meta, &assigned).await?;
+            let assigned = node.assignments().stream_to_move(self.account, self.stream)?;
+            moves::cancel(node, &assigned).await?;
             return Ok(assigned.group);
         }
         let params: Move = request.parse("JSApiMetaServerStreamMoveRequest", strict)?;
-        let assigned = meta.stream_to_move(self.account, self.stream)?;
-        meta.move_off_server(&assigned, &params).await?;
+        let assigned = node.assignments().stream_to_move(self.account, self.stream)?;
+        node.assignments().move_off_server(&assigned, &params).await?;
         Ok(assigned.group)
     }
 }
@@ -76,21 +77,24 @@ impl<'a> MoveCall<'a> {
 /// Handles `request` if it moves one of the streams of `account` or cancels such a move.
 pub(crate) async fn handle_account_move(account: &Arc<JsAccount>, request: &Request) {
     let call = MoveCall::parse(&request.suffix).filter(|call| call.account == &*account.account.name);
-    let meta = account.jetstream.meta_group().filter(|meta| meta.is_leader());
-    let (Some(call), Some(meta)) = (call, meta.map(Arc::clone)) else {
+    let node = account
+        .jetstream
+        .cluster_node()
+        .filter(|node| node.meta.is_leader());
+    let (Some(call), Some(node)) = (call, node.map(Arc::clone)) else {
         return;
     };
-    let pending = PendingResponse::new(account, &meta, request, call.response());
+    let pending = PendingResponse::new(account, &node, request, call.response());
     if !request.is_level_supported {
         return pending.respond_error(&errors::REQUIRED_API_LEVEL);
     }
-    let group_id = match call.commit(&meta, request, account.is_strict()).await {
+    let group_id = match call.commit(&node, request, account.is_strict()).await {
         Ok(group_id) => group_id,
         Err(error) => return pending.respond_error(&error),
     };
     let change = call.change();
     tokio::spawn(async move {
-        match meta.info_after_change(group_id, change).await {
+        match node.assignments().info_after_change(group_id, change).await {
             Ok(info) => pending.respond(info.as_bytes()),
             Err(error) => pending.respond_error(&error),
         }

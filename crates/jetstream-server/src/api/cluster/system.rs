@@ -18,10 +18,11 @@ use natterjack_net::spawn::spawn_critical;
 use natterjack_proto::headers::Headers;
 
 use super::moves::MoveCall;
+use crate::JetStream;
 use crate::api::{Request, audit};
 use crate::meta::rescued;
+use crate::reconcile::node::ClusterNode;
 use crate::stream::outbox::Outbox;
-use crate::{JetStream, MetaGroup};
 
 /// Bytes of queued requests above which their publishers are throttled.
 const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
@@ -134,19 +135,19 @@ impl SystemApiTask {
 
     async fn handle(&mut self, request: &SystemRequest) {
         if self.jetstream.is_clustered() {
-            let meta = self.jetstream.meta_group().cloned();
+            let node = self.jetstream.cluster_node().cloned();
             if request.suffix == "META.RESCUE" {
                 // Every server handles a rescue for itself.
-                if let Some(meta) = meta {
-                    self.rescue(&meta, request);
+                if let Some(node) = node {
+                    self.rescue(&node, request);
                 }
                 return;
             }
             // Only the meta leader responds.
-            let Some(meta) = meta.filter(|meta| meta.is_leader()) else {
+            let Some(node) = node.filter(|node| node.meta.is_leader()) else {
                 return;
             };
-            if self.handle_cluster_call(&meta, request).await {
+            if self.handle_cluster_call(&node, request).await {
                 return;
             }
         }
@@ -197,17 +198,17 @@ impl SystemApiTask {
     /// Finds the meta group member that the request names.
     fn named_server(
         &self,
-        meta: &MetaGroup,
+        node: &ClusterNode,
         request: &SystemRequest,
         go_type: &'static str,
     ) -> Result<u64, ApiError> {
-        meta.named_member(&self.parse::<Peer>(request, go_type)?)
+        node.meta.named_member(&self.parse::<Peer>(request, go_type)?)
     }
 
     /// Handles cluster administration calls on the meta leader. Returns `false` for other calls.
-    async fn handle_cluster_call(&mut self, meta: &Arc<MetaGroup>, request: &SystemRequest) -> bool {
+    async fn handle_cluster_call(&mut self, node: &Arc<ClusterNode>, request: &SystemRequest) -> bool {
         if let Some(call) = MoveCall::parse(&request.suffix) {
-            self.move_stream(meta, request, call).await;
+            self.move_stream(node, request, call).await;
             return true;
         }
         let (kind, result) = match request.suffix.as_str() {
@@ -216,28 +217,32 @@ impl SystemApiTask {
                     .to_api_request()
                     .parse::<StepDown>("JSApiLeaderStepdownRequest", self.is_strict());
                 let result = match params {
-                    Ok(params) => meta.hand_over(&meta.member(), params.placement.as_ref()).await,
+                    Ok(params) => {
+                        node.leadership()
+                            .hand_over(&node.meta.member(), params.placement.as_ref())
+                            .await
+                    }
                     Err(error) => Err(error),
                 };
                 ("meta_leader_stepdown_response", result)
             }
             "SERVER.REMOVE" => {
-                let result = match self.named_server(meta, request, "JSApiMetaServerRemoveRequest") {
-                    Ok(server) => remove_server(&**meta, server).await,
+                let result = match self.named_server(node, request, "JSApiMetaServerRemoveRequest") {
+                    Ok(server) => remove_server(&**node, server).await,
                     Err(error) => Err(error),
                 };
                 ("meta_server_remove_response", result)
             }
             "SERVER.EVACUATE" => {
-                let result = match self.named_server(meta, request, "JSApiMetaServerEvacuateRequest") {
-                    Ok(server) => evacuate(&**meta, server).await,
+                let result = match self.named_server(node, request, "JSApiMetaServerEvacuateRequest") {
+                    Ok(server) => evacuate(&**node, server).await,
                     Err(error) => Err(error),
                 };
                 ("meta_server_evacuate_response", result)
             }
             _ => match request.purge_account() {
                 Some(name) if !request.has_headers => {
-                    let result = meta.purge_account(name).await;
+                    let result = node.assignments().purge_account(name).await;
                     let mut out = Vec::new();
                     match result {
                         Ok(()) => response::initiated(&mut out, "account_purge_response"),
@@ -261,12 +266,16 @@ impl SystemApiTask {
     }
 
     /// Moves a stream or cancels its move, and relays the response of the stream's leader.
-    async fn move_stream(&mut self, meta: &MetaGroup, request: &SystemRequest, call: MoveCall<'_>) {
+    async fn move_stream(&mut self, node: &ClusterNode, request: &SystemRequest, call: MoveCall<'_>) {
         let result = match call
-            .commit(meta, &request.to_api_request(), self.is_strict())
+            .commit(node, &request.to_api_request(), self.is_strict())
             .await
         {
-            Ok(group_id) => meta.info_after_change(group_id, call.change()).await,
+            Ok(group_id) => {
+                node.assignments()
+                    .info_after_change(group_id, call.change())
+                    .await
+            }
             Err(error) => Err(error),
         };
         match result {
@@ -277,8 +286,8 @@ impl SystemApiTask {
 
     /// Handles META.RESCUE, with which an operator declares the offline servers permanently lost. For a limited time,
     /// groups without a quorum continue with the remaining servers.
-    fn rescue(&mut self, meta: &MetaGroup, request: &SystemRequest) {
-        let status = meta.status();
+    fn rescue(&mut self, node: &ClusterNode, request: &SystemRequest) {
+        let status = node.meta.status();
         let members = &status.members;
         let quorum = members
             .voters
@@ -294,11 +303,13 @@ impl SystemApiTask {
             Err(error) => Some(error),
             // A server with an empty disk knows no members, but the remaining servers may need its vote.
             Ok(requested) if status.doubts && status.leader.is_none() && requested.quorum_needed > 0 => None,
-            Ok(_) if !members.is_voter(meta.peers.me()) => refuse("raft: not a voting member"),
+            Ok(_) if !members.is_voter(node.peers.me()) => refuse("raft: not a voting member"),
             Ok(requested) if !is_valid_quorum(requested.quorum_needed) => {
                 refuse("raft: rescue quorum must be between 1 and current quorum")
             }
-            Ok(_) if !meta.peers.has_quorum_loss() && !meta.lacks_leader() => refuse("raft: leader is known"),
+            Ok(_) if !node.peers.has_quorum_loss() && !node.meta.lacks_leader() => {
+                refuse("raft: leader is known")
+            }
             Ok(_) => None,
         };
         let kind = "meta_rescue_response";
@@ -313,13 +324,13 @@ impl SystemApiTask {
         out.pop();
         out.extend_from_slice(format!(",\"server\":{name},\"server_id\":\"{}\"", host.broker.id).as_bytes());
         if refusal.is_none() {
-            meta.peers.start_rescue();
-            let new_quorum = meta.peers.count_online(members).min(quorum);
+            node.peers.start_rescue();
+            let new_quorum = node.peers.count_online(members).min(quorum);
             tracing::warn!(
                 "JetStream rescue: groups without a quorum continue with the online servers, for at most 5 minutes. \
                  Messages that only lost servers had are gone"
             );
-            rescued(meta, quorum as u64, new_quorum as u64);
+            rescued(node, quorum as u64, new_quorum as u64);
             out.extend_from_slice(
                 format!(",\"prev_quorum\":{quorum},\"new_quorum\":{new_quorum}").as_bytes(),
             );

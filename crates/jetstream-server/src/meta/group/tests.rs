@@ -12,20 +12,22 @@ use crate::replicas::tests::wait_until;
 async fn an_entry_of_a_later_version_stops_the_member() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_cluster(folder.path(), 2).await;
-    let (meta, term) = wait_until("a leader of the cluster", || async {
+    let (node, term) = wait_until("a leader of the cluster", || async {
         servers.iter().find_map(|host| {
-            let meta = Arc::clone(host.jetstream()?.meta_group()?);
-            let term = meta.is_leader().then(|| meta.status().term)?;
-            Some((meta, term))
+            let node = Arc::clone(host.jetstream()?.cluster_node()?);
+            let term = node.meta.is_leader().then(|| node.meta.status().term)?;
+            Some((node, term))
         })
     })
     .await;
     let unknown_entry = EntryBody::Command(Bytes::from_static(&[0xff, 0xff]));
-    meta.member().propose(term, unknown_entry, ProposalId(u64::MAX));
-    let why = wait_until("the member stops", || async { meta.status().failure }).await;
+    node.meta
+        .member()
+        .propose(term, unknown_entry, ProposalId(u64::MAX));
+    let why = wait_until("the member stops", || async { node.meta.status().failure }).await;
     assert!(why.contains("of a later version"), "{why}");
-    let unreadable = meta.unreadable().unwrap();
-    let applied = meta.member().applied_state().at.unwrap().index;
+    let unreadable = node.meta.unreadable().unwrap();
+    let applied = node.meta.member().applied_state().at.unwrap().index;
     assert!(applied < unreadable, "a later version resumes at that entry");
-    assert!(!meta.is_current());
+    assert!(!node.meta.is_current());
 }

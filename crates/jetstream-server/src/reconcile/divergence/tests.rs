@@ -80,7 +80,7 @@ async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Host> {
 
 /// A server's only replica, with its group id.
 fn replica(host: &Host) -> Option<(u64, OpenReplica)> {
-    host.jetstream()?.meta_group()?.local_replicas.all().pop()
+    host.jetstream()?.cluster_node()?.local_replicas.all().pop()
 }
 
 async fn digests(servers: &[Arc<Host>]) -> Option<Vec<ReplicaDigest>> {
@@ -99,7 +99,8 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let meta_leader = wait_until("a leader of the cluster", || async {
         let leads = |host: &&Arc<Host>| {
             let jetstream = host.jetstream();
-            jetstream.is_some_and(|jetstream| jetstream.meta_group().is_some_and(|meta| meta.is_leader()))
+            jetstream
+                .is_some_and(|jetstream| jetstream.cluster_node().is_some_and(|node| node.meta.is_leader()))
         };
         servers.iter().find(leads)
     })
@@ -129,22 +130,22 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
     let remove_message = |task: &mut StreamTask| task.group.store().remove(Seq(3), false, &mut IgnoreRemoved);
     assert_eq!(replica.stream.execute(remove_message).await, Some(true));
     for host in &servers {
-        let meta = Arc::clone(host.jetstream().unwrap().meta_group().unwrap());
+        let node = Arc::clone(host.jetstream().unwrap().cluster_node().unwrap());
         let (group_id, replica) = self::replica(host).unwrap();
-        compare(&meta, group_id, &replica).await;
+        compare(&node, group_id, &replica).await;
         if Arc::ptr_eq(host, diverged) {
             assert!(
-                !meta.local_replicas.mark_diverged(group_id),
+                !node.local_replicas.mark_diverged(group_id),
                 "it is marked already"
             );
         } else {
-            assert!(!meta.local_replicas.get(group_id).unwrap().is_diverged());
+            assert!(!node.local_replicas.get(group_id).unwrap().is_diverged());
         }
     }
     wait_until("digests match again", all_equal).await;
-    let meta = Arc::clone(diverged.jetstream().unwrap().meta_group().unwrap());
+    let node = Arc::clone(diverged.jetstream().unwrap().cluster_node().unwrap());
     wait_until("the replica counts as repaired", || async {
-        (!meta.local_replicas.get(group_id)?.is_diverged()).then_some(())
+        (!node.local_replicas.get(group_id)?.is_diverged()).then_some(())
     })
     .await;
 }

@@ -16,7 +16,8 @@ use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 
 use super::{Log, StreamTask};
-use crate::meta::{Base64Bytes, MetaGroup, MissedRequest};
+use crate::meta::{Base64Bytes, MissedRequest};
+use crate::reconcile::node::ClusterNode;
 use crate::time;
 
 /// Minimum interval between two updates of the copies.
@@ -56,12 +57,12 @@ pub(super) struct Pulls {
 
 impl StreamTask {
     /// The meta group, and the stream's raft group id.
-    fn meta_group(&self) -> Option<(Arc<MetaGroup>, u64)> {
+    fn cluster_node(&self) -> Option<(Arc<ClusterNode>, u64)> {
         let Log::Member(replication) = &self.log else {
             return None;
         };
-        let meta = Arc::clone(replication.account.upgrade()?.jetstream.meta_group()?);
-        Some((meta, replication.network.group()?))
+        let node = Arc::clone(replication.account.upgrade()?.jetstream.cluster_node()?);
+        Some((node, replication.network.group()?))
     }
 
     fn serves_consumer(&mut self, id: u32) -> bool {
@@ -84,7 +85,7 @@ impl StreamTask {
         }
         let new = std::mem::take(&mut self.pulls.unshared);
         let ids = &new | &std::mem::take(&mut self.pulls.due);
-        let Some((meta, group)) = self.meta_group() else {
+        let Some((node, group)) = self.cluster_node() else {
             return;
         };
         let mut copies = Vec::new();
@@ -103,7 +104,7 @@ impl StreamTask {
         self.pulls.is_sharing = true;
         let stream = Arc::clone(&self.stream);
         tokio::spawn(async move {
-            meta.share_pulls(group, copies).await;
+            node.handovers().share_pulls(group, copies).await;
             clock::pause(SHARE_INTERVAL).await;
             stream.submit(|task| task.pulls.is_sharing = false);
         });
@@ -166,14 +167,14 @@ impl StreamTask {
     pub(crate) fn offer_pulls(&mut self) {
         let moved = self.outbox.moved_pulls.as_mut().map(std::mem::take);
         for (id, pulls) in moved.into_iter().flatten() {
-            let Some((meta, group)) = self.meta_group() else {
+            let Some((node, group)) = self.cluster_node() else {
                 pulls.end(&mut self.outbox);
                 continue;
             };
             let (stream, mut outbox) = (Arc::clone(&self.stream), self.outbox.sibling());
             stream.pull_offers.fetch_add(1, Ordering::AcqRel);
             tokio::spawn(async move {
-                if !meta.offer_pulls(group, id, &pulls).await {
+                if !node.handovers().offer_pulls(group, id, &pulls).await {
                     pulls.end(&mut outbox);
                     outbox.dispatcher.flush();
                 }

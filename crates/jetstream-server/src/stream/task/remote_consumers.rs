@@ -96,11 +96,11 @@ impl StreamTask {
             return;
         };
         let members = replication.driver.member().status().members.all();
-        let meta = replication
+        let node = replication
             .account
             .upgrade()
-            .and_then(|account| account.jetstream.meta_group().cloned());
-        let Some(meta) = meta.filter(|_| members.len() > 1) else {
+            .and_then(|account| account.jetstream.cluster_node().cloned());
+        let Some(node) = node.filter(|_| members.len() > 1) else {
             return;
         };
         let retention = self.group.stream().config().retention;
@@ -110,7 +110,7 @@ impl StreamTask {
                 continue;
             };
             if !config.direct && consumer_replica_count(config, retention, members.len()) > 1 {
-                consumer_elected(&meta, &mut self.outbox, &self.stream, consumer.name());
+                consumer_elected(&node, &mut self.outbox, &self.stream, consumer.name());
             }
         }
     }
@@ -162,7 +162,7 @@ impl StreamTask {
             return None;
         };
         let account = replication.account.upgrade()?;
-        let meta = account.jetstream.meta_group()?;
-        meta.local_replicas.group_of(&self.stream)
+        let node = account.jetstream.cluster_node()?;
+        node.local_replicas.group_of(&self.stream)
     }
 }

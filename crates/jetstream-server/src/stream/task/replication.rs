@@ -18,7 +18,7 @@ use natterjack_store::EntryBody;
 use super::consumer_creation::CreationQueue;
 use super::{Log, StreamTask};
 use crate::account::JsAccount;
-use crate::meta::ReplicaDigest;
+use crate::reconcile::divergence::ReplicaDigest;
 use crate::replicas::group_network::GroupNetwork;
 use crate::source::upstream;
 use crate::stream::subscriptions;

@@ -11,7 +11,8 @@ use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 
 use super::ClusterContext;
-use crate::meta::{QuorumLoss, consumer_quorum_lost};
+use crate::meta::consumer_quorum_lost;
+use crate::reconcile::quorum::QuorumLoss;
 use crate::stream::inbox::Call;
 use crate::stream::task::StreamTask;
 
@@ -46,11 +47,14 @@ impl StreamTask {
 
     /// Creates and closes consumer groups, if this server leads the stream.
     pub(super) fn plan_groups(&mut self, cluster: &ClusterContext, now: Now) {
-        let Some(meta) = cluster.meta().filter(|_| !self.is_follower) else {
+        let Some(node) = cluster.node().filter(|_| !self.is_follower) else {
             self.consumer_groups.leader_state = LeaderState::default();
             return;
         };
-        let Some(assigned) = meta.read(|registry| registry.group(cluster.stream_group).cloned()) else {
+        let Some(assigned) = node
+            .meta
+            .read(|registry| registry.group(cluster.stream_group).cloned())
+        else {
             return;
         };
         let peers = cluster.peers.all();
@@ -72,7 +76,7 @@ impl StreamTask {
                 .remove(&group.token)
                 .unwrap_or_else(|| QuorumLoss::new(time));
             if quorum_loss.take_advisory_due(time) {
-                consumer_quorum_lost(meta, &mut self.outbox, &self.stream, name);
+                consumer_quorum_lost(node, &mut self.outbox, &self.stream, name);
             }
             self.consumer_groups
                 .leader_state

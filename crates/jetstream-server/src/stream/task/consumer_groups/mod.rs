@@ -16,8 +16,8 @@ use natterjack_raft::member::{ProposalId, ServerId};
 use natterjack_store::EntryBody;
 
 use super::{Log, StreamTask};
-use crate::JetStream;
-use crate::meta::{self, MetaGroup};
+use crate::reconcile::node::ClusterNode;
+use crate::{JetStream, meta};
 use leader::LeaderState;
 use members::LocalMember;
 
@@ -87,8 +87,8 @@ impl ClusterContext {
         consumer_group_number(self.stream_group, key.token)
     }
 
-    fn meta(&self) -> Option<&Arc<MetaGroup>> {
-        self.jetstream.meta_group()
+    fn node(&self) -> Option<&Arc<ClusterNode>> {
+        self.jetstream.cluster_node()
     }
 }
 
@@ -238,8 +238,8 @@ impl StreamTask {
             // If the transfer fails, this member remains the leader.
             if to != 0 {
                 let _failed = member.transfer_leadership(to).await;
-            } else if let Some(meta) = cluster.meta() {
-                let _failed = meta.hand_over(&member, None).await;
+            } else if let Some(node) = cluster.node() {
+                let _failed = node.leadership().hand_over(&member, None).await;
             }
             stream.submit(move |task| task.group.resume_group(key));
         });

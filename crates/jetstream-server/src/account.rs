@@ -16,12 +16,12 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use natterjack_broker::account::Account;
 use natterjack_broker::router::sub::Sub;
+use natterjack_jetstream::Environment;
 use natterjack_jetstream::allowance::{Allowances, Used};
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::meta::{Assignment, Change};
 use natterjack_jetstream::source::SourcingStream;
 use natterjack_jetstream::usage::{Charge, Usage};
-use natterjack_jetstream::{Command, Environment, Outcome};
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::request::Template;
 use natterjack_jsapi::stream::{Storage, StreamConfig, StreamInfo};
@@ -29,9 +29,8 @@ use natterjack_jsapi::versioning::API_LEVEL;
 use natterjack_jsapi::{ApiError, GoTime, errors};
 use natterjack_net::clock;
 use natterjack_net::mailbox::Mailbox;
-use natterjack_net::spawn::{run_blocking, spawn_critical};
+use natterjack_net::spawn::spawn_critical;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::oneshot;
 
 use super::JetStream;
 use super::api::RequestQueue;
@@ -40,8 +39,8 @@ use crate::backup::restore;
 use crate::source::upstream;
 use crate::storage::{StorageError, strays};
 use crate::stream::outbox::Outbox;
+use crate::stream::requests::{Control, Ending, Query};
 use crate::stream::subscriptions;
-use crate::time;
 use configs::{ConfigIndex, Configs};
 use limits::server_limits;
 
@@ -340,7 +339,7 @@ impl JsAccount {
             .create_filled_stream(config, clock::wall(), Box::new(fill))
             .await?;
         self.add_stream(Arc::clone(&stream));
-        let info = stream.execute(|task| task.group.info(time::now())).await;
+        let info = stream.ask(Query::Info).await;
         info.ok_or(errors::STREAM_NOT_FOUND)
     }
 
@@ -361,7 +360,7 @@ impl JsAccount {
         let opened = self.jetstream.create_stream(self, &assignment, Bytes::new());
         let (stream, task) = opened.map_err(errors::stream_restore)?;
         // A scheduled message that is due would take the sequence of a message that is yet to be restored.
-        stream.submit(|task| task.set_running(false));
+        stream.send(Control::SetRunning(false));
         tokio::spawn(task.run());
         // Mark the stream as incomplete, so that the next start removes it after a crash.
         let disowned = match stream.config().storage {
@@ -378,7 +377,7 @@ impl JsAccount {
         if result.is_ok() {
             let label = strays::label(&assignment);
             let change = Change::Create(Box::new(assignment));
-            let _labelled = stream.execute(|task| task.group.store().set_label(label)).await;
+            let _labelled = stream.ask(|reply| Control::SetLabel(label, reply)).await;
             result = self
                 .jetstream
                 .update_catalog(change)
@@ -394,12 +393,7 @@ impl JsAccount {
 
     /// Ends a stream's task and deletes its data.
     async fn destroy_stream(&self, stream: &Arc<Stream>) {
-        let (sender, receiver) = oneshot::channel();
-        stream.submit(move |task| {
-            task.group.end("409 Consumer Deleted", &mut task.outbox);
-            task.end(sender);
-        });
-        let ended = receiver.await;
+        let ended = stream.ask(|reply| Control::End(Ending::Deleted, reply)).await;
         // Record the deletion first, so that the next start does not adopt the folder as a stray.
         if stream.config().storage == Storage::File
             && let Err(error) = self.jetstream.disown(stream.group).await
@@ -409,7 +403,7 @@ impl JsAccount {
                 stream.name
             );
         }
-        if let Ok(ended) = ended {
+        if let Some(ended) = ended {
             ended.log.release();
             ended.group.into_store().destroy();
         }
@@ -425,29 +419,13 @@ impl JsAccount {
         config: StreamConfig,
         is_slow: bool,
     ) -> Result<StreamInfo, ApiError> {
-        let (sender, receiver) = oneshot::channel();
-        let account = Arc::clone(&self.account);
-        stream.submit(move |task| {
-            if let Err(error) = task.group.check_consumers(&config) {
-                let _receiver_dropped = sender.send(Err(error));
-                return;
-            }
-            let command = Command::Config(Box::new(config));
-            task.propose(command, move |task, outcome| {
-                let result = match outcome {
-                    Outcome::Failed(why) => Err(errors::stream_update(why)),
-                    _ => {
-                        strays::relabel(&mut task.group);
-                        let config = Arc::new(task.group.stream().config().clone());
-                        *task.stream.config.write() = config;
-                        run_blocking(is_slow, || subscriptions::update(&task.stream, &account));
-                        Ok(task.group.info(time::now()))
-                    }
-                };
-                let _receiver_dropped = sender.send(result);
-            });
+        let config = Box::new(config);
+        let updated = stream.ask(|reply| Control::UpdateConfig {
+            config,
+            is_slow,
+            reply,
         });
-        let info = receiver.await.map_err(|_| errors::STREAM_NOT_FOUND)??;
+        let info = updated.await.ok_or(errors::STREAM_NOT_FOUND)??;
         self.record_config(stream);
         upstream::start_copying(stream, self);
         Ok(info)

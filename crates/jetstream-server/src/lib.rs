@@ -3,9 +3,10 @@
 //! - Each stream is owned by one task (`stream::task`). Other tasks reach it through the inbox of its `Stream` handle,
 //!   and its output leaves through an `Outbox`.
 //! - Each account has one task that handles its `$JS.API` requests (`api`).
-//! - The catalog (`storage::catalog`) durably lists the streams and replicas stored on this server. In a cluster, the `MetaGroup`
-//!   holds the stream assignments, and the reconciler of `natterjack-cluster` opens and closes local replicas to match
-//!   them. It acts on the [`ClusterNode`] (`reconcile`), which also hands out a type for each job in `meta`.
+//! - The catalog (`storage::catalog`) durably lists the streams and replicas stored on this server.
+//! - In a cluster, the [`MetaGroup`] holds the stream assignments, and the reconciler of `natterjack-cluster` opens and
+//!   closes local replicas to match them. It acts on the [`ClusterNode`] (`reconcile`), which also hands out a type for
+//!   each job in `meta`.
 //!
 //! The stream and consumer logic itself is in `natterjack-jetstream`. The rest of the server is reached through
 //! [`Host`].

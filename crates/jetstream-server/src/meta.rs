@@ -17,7 +17,7 @@ pub(crate) mod router;
 pub(crate) mod tombstones;
 pub(crate) mod usage;
 
-pub(crate) use advisories::{consumer_elected, consumer_quorum_lost, rescued};
+pub(crate) use advisories::{consumer_quorum_lost, rescued};
 pub use cluster_info::{consumer_group_name, peer_infos};
 pub(crate) use cluster_info::{consumer_replica_count, consumer_servers};
 pub(crate) use durables::ChangedConsumers;

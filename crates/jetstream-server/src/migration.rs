@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use super::account::JsAccount;
 use super::stream::Stream;
 use crate::backup::restore::{append_messages, wait_until_durable};
-use crate::time;
+use crate::stream::requests::{ArchiveRequest, Query};
 pub use error::NatsStoreError;
 
 /// Messages that are passed to the stream's task at a time.
@@ -66,22 +66,13 @@ fn has_limits(config: &StreamConfig) -> bool {
 /// Imports a stream's positions in its sources, and waits for a checkpoint. The checkpoint makes them durable, and lets
 /// a cluster read this copy's last sequence.
 async fn import_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
-    let imported = stream.execute(move |task| task.group.take_sources_state(sources));
+    let imported = stream.ask(|reply| ArchiveRequest::ImportSources(sources, reply));
     imported.await.ok_or(errors::STREAM_NOT_FOUND)?;
     wait_until_durable(stream).await?;
-    let applied_index = stream.execute(|task| task.group.applied()).await;
+    let applied_index = stream.ask(ArchiveRequest::AppliedIndex).await;
     let applied_index = applied_index.ok_or(errors::STREAM_NOT_FOUND)?;
     for _ in 0..CHECKPOINT_POLLS_MAX {
-        let is_saved = stream.execute(move |task| {
-            // Collect a finished checkpoint.
-            let _busy = task.group.store().upkeep(time::now().wall_ns);
-            let is_saved = task.group.store().checkpointed() >= applied_index;
-            if !is_saved && task.group.is_settled() {
-                let (state, applied) = (task.group.checkpoint(), task.group.applied());
-                task.group.store().checkpoint(applied, state.into());
-            }
-            is_saved
-        });
+        let is_saved = stream.ask(|reply| ArchiveRequest::Checkpoint(applied_index, reply));
         if is_saved.await.ok_or(errors::STREAM_NOT_FOUND)? {
             return Ok(());
         }
@@ -108,11 +99,15 @@ async fn import_items(stream: Arc<Stream>, mut items: mpsc::Receiver<ImportItem>
                 consumers,
                 sources,
             } => {
-                let imported =
-                    stream.execute(move |task| task.group.take_files(last_seq, last_ts_ns, consumers));
+                let imported = stream.ask(|reply| ArchiveRequest::FinishImport {
+                    last_seq,
+                    last_ts_ns,
+                    consumers,
+                    reply,
+                });
                 imported.await.ok_or(errors::STREAM_NOT_FOUND)?;
                 wait_until_durable(&stream).await?;
-                let state = stream.execute(|task| task.group.state()).await;
+                let state = stream.ask(Query::State).await;
                 let state = state.ok_or(errors::STREAM_NOT_FOUND)?;
                 let is_incomplete = state.messages < count && !has_limits(&stream.config());
                 if state.last_seq != last_seq || is_incomplete {
@@ -150,28 +145,15 @@ impl JsAccount {
         let fill = Box::new(|stream| import_items(stream, items).boxed());
         let stream = self.create_filled_stream(meta.config, meta.created, fill).await?;
         self.add_stream(Arc::clone(&stream));
-        let state = stream.execute(|task| task.group.info(time::now()).state).await;
-        state.ok_or(errors::STREAM_NOT_FOUND)
+        let info = stream.ask(Query::Info).await;
+        info.map(|info| info.state).ok_or(errors::STREAM_NOT_FOUND)
     }
 
     /// Takes a snapshot of each of the account's streams, sorted by name.
     pub async fn export_streams(&self) -> Vec<StoredStream> {
         let mut all = Vec::new();
         for stream in self.all_streams() {
-            let created = stream.created;
-            let stored = stream.execute(move |task| {
-                let now = time::now();
-                let (state, snapshot) = task.group.pin();
-                let config = task.group.stream().config().clone();
-                StoredStream {
-                    meta: StreamMeta { created, config },
-                    state,
-                    snapshot,
-                    consumers: task.group.consumers().to_files(now),
-                    sources: task.group.sources_state(),
-                }
-            });
-            all.extend(stored.await);
+            all.extend(stream.ask(ArchiveRequest::Export).await);
         }
         all
     }

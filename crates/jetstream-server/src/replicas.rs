@@ -24,6 +24,7 @@ use crate::account::limits;
 use crate::instance::streams::stream_options;
 use crate::storage::strays;
 use crate::stream::outbox::Outbox;
+use crate::stream::requests::ReplicaRequest;
 use crate::stream::task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use crate::time;
 pub(crate) use error::ReplicaError;
@@ -198,7 +199,7 @@ impl JsAccount {
             network.clone(),
             log,
             applied_state,
-            group_network::event_sink(&stream, StreamTask::on_raft_event),
+            group_network::event_sink(&stream, |event| ReplicaRequest::Event(event).into()),
         );
         let driver = ReplicaDriver::new(raft.await?, &mut group, opening.me);
         let member = Arc::clone(driver.member());

@@ -5,6 +5,7 @@ mod backlog;
 pub(crate) mod inbox;
 mod message_trace;
 pub(crate) mod outbox;
+pub(crate) mod requests;
 pub(crate) mod subscriptions;
 pub(crate) mod task;
 
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use natterjack_broker::account::Watcher;
 use natterjack_broker::router::sub::Sub;
 use natterjack_jetstream::ConsumerView;
-use natterjack_jetstream::consumer::{Consumers, Reason};
+use natterjack_jetstream::consumer::Reason;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
@@ -23,15 +24,15 @@ use natterjack_jsapi::stream::{SourceInfo, StreamConfig, StreamState};
 use natterjack_net::mailbox::{Backpressure, Mailbox};
 use natterjack_raft::Member;
 use natterjack_raft::member::NeedsSnapshot;
-use natterjack_store::{GroupId, LogIndex};
+use natterjack_store::GroupId;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
+use self::requests::Query;
 use super::meta::ChangedConsumers;
-use crate::time;
 use backlog::Backlog;
-use inbox::{Call, Inbox, Item, QueueLimits};
-use task::{ConsumerGroupInfo, StreamTask};
+use inbox::{Inbox, Item, QueueLimits};
+use task::ConsumerGroupInfo;
 
 /// Inbox size above which publishers are throttled.
 const INBOX_BYTES: usize = 4 * 1024 * 1024;
@@ -44,7 +45,7 @@ pub struct ConsumerRoute {
     pub(crate) is_local: bool,
 }
 
-/// Shared handle of a stream. Its [`StreamTask`] owns the stream's state.
+/// Shared handle of a stream. Its task owns the stream's state.
 #[derive(Debug)]
 pub struct Stream {
     pub name: String,
@@ -154,69 +155,10 @@ impl Stream {
         Arc::clone(&self.config.read())
     }
 
-    /// Queues `call` to run in the stream's task, in order with all other events.
-    pub(crate) fn submit(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
-        let call: Call = Box::new(call);
-        self.inbox.push(0, |inbox| inbox.items.push(Item::Call(call)));
-    }
-
-    /// Like [`Self::submit`], but `read` also waits for the in-flight messages that a client may expect to see.
-    pub(crate) fn submit_read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
-        self.submit(move |task| task.read(read));
-    }
-
-    /// Runs `call` in the stream's task and waits for its result. Returns `None` if the task has ended.
-    pub(crate) async fn execute<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
-    ) -> Option<T> {
-        self.submit_with_result(call).await.ok()
-    }
-
-    /// Queues `call` immediately, and returns a receiver for its result.
-    pub(crate) fn submit_with_result<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
-    ) -> oneshot::Receiver<T> {
-        let (sender, receiver) = oneshot::channel();
-        self.submit(move |task| {
-            let _receiver_dropped = sender.send(call(task));
-        });
-        receiver
-    }
-
-    /// Like [`Self::submit_read`], but waits for the result.
-    pub(crate) async fn execute_read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
-    ) -> Option<T> {
-        let (sender, receiver) = oneshot::channel();
-        self.submit_read(move |task| {
-            let _receiver_dropped = sender.send(read(task));
-        });
-        receiver.await.ok()
-    }
-
-    /// Like [`Self::execute_read`], but a follower first waits until it has applied `entry`, up to the timeout of
-    /// direct gets.
-    pub(crate) async fn execute_after<T: Send + 'static>(
-        &self,
-        entry: LogIndex,
-        read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
-    ) -> Option<T> {
-        let (sender, receiver) = oneshot::channel();
-        self.submit(move |task| {
-            task.read_after(Some(entry), move |task| {
-                let _receiver_dropped = sender.send(read(task));
-            });
-        });
-        receiver.await.ok()
-    }
-
     /// Waits until `state` includes all acknowledged messages.
     pub(crate) async fn wait_for_state(&self) {
         if self.is_state_stale.load(Ordering::Acquire) {
-            self.execute(|task| task.publish_state()).await;
+            self.ask(Query::PublishState).await;
         }
     }
 
@@ -232,44 +174,18 @@ impl Stream {
 
     /// All consumers as this replica knows them, regardless of which server serves them.
     pub async fn known_consumers(&self) -> Vec<ConsumerView> {
-        let known = self.execute(|task| task.group.consumer_views(time::now()));
-        known.await.unwrap_or_default()
+        self.ask(Query::KnownConsumers).await.unwrap_or_default()
     }
 
     /// The same, each with the time since which this server serves it, if it does.
     pub async fn known_consumers_with_since(&self) -> Vec<(ConsumerView, Option<GoTime>)> {
-        let known = self.execute(|task| {
-            let known = task.group.consumer_views(time::now());
-            let consumers = task.group.consumers();
-            let with_since = |consumer: ConsumerView| {
-                let id = consumers.lookup(&consumer.info.name);
-                let local_id = id.filter(|id| consumers.served_by(*id).is_none());
-                (consumer, local_id.map(|id| consumers.served_since(id)))
-            };
-            known.into_iter().map(with_since).collect()
-        });
-        known.await.unwrap_or_default()
+        self.ask(Query::KnownConsumersWithSince).await.unwrap_or_default()
     }
 
     /// Infos of the consumers that this server serves.
     pub async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
-        let infos = self.execute(|task| {
-            let ids = local_consumer_ids(task.group.consumers());
-            let now = time::now();
-            ids.iter()
-                .filter_map(|id| task.group.consumer_info(*id, now))
-                .collect()
-        });
-        infos.await.unwrap_or_default()
+        self.ask(Query::ServedConsumers).await.unwrap_or_default()
     }
-}
-
-/// Ids of the consumers that this server serves. Only the serving server knows a consumer's clients and pending count.
-fn local_consumer_ids(consumers: &Consumers) -> Vec<u32> {
-    consumers
-        .ids()
-        .filter(|id| consumers.served_by(*id).is_none())
-        .collect()
 }
 
 /// A consumer with an undelivered message.
@@ -285,28 +201,13 @@ pub struct BackloggedConsumer {
 impl Stream {
     /// Progress of the stream's mirror and sources.
     pub async fn source_infos(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
-        let info = self.execute(|task| task.group.info(time::now())).await;
+        let info = self.ask(Query::Info).await;
         info.map_or_else(Default::default, |info| (info.mirror, info.sources))
     }
 
     /// The locally served consumers whose next message is at least `min_age_ns` old.
     pub async fn backlogged_consumers(&self, min_age_ns: i64) -> Vec<BackloggedConsumer> {
-        let found = self.execute(move |task| {
-            let ids = local_consumer_ids(task.group.consumers());
-            let now = time::now();
-            let backlogged = |id: &u32| {
-                let next_ns = task.group.next_ts_ns(*id)?;
-                if now.wall_ns.saturating_sub(next_ns) < min_age_ns {
-                    return None;
-                }
-                Some(BackloggedConsumer {
-                    info: task.group.consumer_info(*id, now)?,
-                    next_ns,
-                    reasons: task.group.consumers().explain(*id, now),
-                })
-            };
-            ids.iter().filter_map(backlogged).collect()
-        });
+        let found = self.ask(|reply| Query::BackloggedConsumers { min_age_ns, reply });
         found.await.unwrap_or_default()
     }
 }

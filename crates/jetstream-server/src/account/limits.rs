@@ -16,6 +16,7 @@ use natterjack_jsapi::{ApiError, errors};
 
 use crate::instance::StartError;
 use crate::stream::inbox::QueueLimits;
+use crate::stream::requests::Control;
 use crate::{JetStream, JsAccount};
 
 pub(crate) fn batch_limits(options: &Options) -> BatchLimits {
@@ -149,8 +150,7 @@ impl JetStream {
         for account in self.accounts() {
             account.update_environment(|environment| environment.limits = server_limits(self));
             for stream in account.all_streams() {
-                let limits = limits.clone();
-                stream.submit(move |task| task.group.set_batch_limits(limits));
+                stream.send(Control::SetBatchLimits(limits.clone()));
             }
         }
         self.reconfigure_accounts();
@@ -251,7 +251,7 @@ impl JsAccount {
         // A stream's tier may have been added or removed.
         for stream in self.all_streams() {
             let charge = self.charge(&stream.config());
-            stream.submit(move |task| task.group.set_charge(charge));
+            stream.send(Control::SetCharge(charge));
         }
     }
 

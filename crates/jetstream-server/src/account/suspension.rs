@@ -4,18 +4,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_jetstream::Now;
-use natterjack_jetstream::source::Next;
 use natterjack_jsapi::stream::Storage;
 
 use super::JsAccount;
 use crate::source::upstream;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::Control;
 use crate::stream::{Stream, subscriptions};
-use crate::time;
-
-/// Interval at which the mirror and source tasks of a suspended stream check whether it has resumed.
-const POLL_INTERVAL_NS: u64 = 1_000_000_000;
 
 impl JsAccount {
     /// Adds a stream to the account and starts it, or suspends it if JetStream is disabled.
@@ -54,36 +48,12 @@ impl JsAccount {
 
     /// Starts a stream's subscriptions and sourcing, or suspends the stream.
     fn set_running(&self, stream: &Arc<Stream>, is_running: bool) {
-        stream.submit(move |task| task.set_running(is_running));
+        stream.send(Control::SetRunning(is_running));
         if is_running {
             subscriptions::update(stream, &self.account);
             upstream::start_copying(stream, self);
         } else {
             subscriptions::unsubscribe_all(stream, &self.account);
         }
-    }
-}
-
-impl StreamTask {
-    pub(super) fn set_running(&mut self, is_running: bool) {
-        self.is_disabled = !is_running;
-        // The stream's raft role may have changed meanwhile.
-        self.update_subscriptions();
-    }
-
-    /// When the stream's next timer is due; `None` while it is suspended.
-    pub(crate) fn deadline_ns(&mut self, now: Now) -> Option<u64> {
-        self.group.next_deadline_ns(now).filter(|_| !self.is_disabled)
-    }
-
-    /// The next step for the task that copies from the origin `key`.
-    pub(crate) fn next_upstream_request(&self, key: &str) -> Next {
-        if self.is_follower {
-            return Next::Gone;
-        }
-        if self.is_disabled {
-            return Next::Wait(POLL_INTERVAL_NS);
-        }
-        self.group.next_upstream_step(key, time::now())
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use natterjack_jetstream::archive::Packer;
 use natterjack_jetstream::stream::check_restore;
 use natterjack_jsapi::request::{Restore, Snapshot};
 use natterjack_jsapi::stream::StreamConfig;
@@ -15,8 +14,8 @@ use super::{ApiTask, Request, audit};
 use crate::account::JsAccount;
 use crate::backup::cluster_restore::ClusterRestore;
 use crate::backup::restore::{self, ArchiveReceiver};
-use crate::backup::{self, Packing, SnapshotOptions};
-use crate::time;
+use crate::backup::{self, SnapshotOptions};
+use crate::stream::requests::ArchiveRequest;
 
 /// Clamps a requested size in bytes; 0 selects the default.
 fn clamp_size(requested: i64, default: usize, min: usize, max: usize) -> usize {
@@ -43,11 +42,10 @@ impl ApiTask {
         if !is_valid_literal(deliver) || is_reserved_destination(deliver) {
             return Err(errors::SNAPSHOT_DELIVER_SUBJECT_INVALID);
         }
-        let consumers = !params.no_consumers;
-        let head = stream.execute(move |task| {
-            let mut packer = Packer::default();
-            let (state, snapshot) = task.group.pack_head(&mut packer, consumers, time::now());
-            (Packing { packer, snapshot }, state)
+        let with_consumers = !params.no_consumers;
+        let head = stream.ask(|reply| ArchiveRequest::StartSnapshot {
+            with_consumers,
+            reply,
         });
         let (packing, state) = head.await.ok_or(errors::STREAM_NOT_FOUND)?;
         let chunk = clamp_size(params.chunk_size, 128 * 1024, 1024, 1024 * 1024);

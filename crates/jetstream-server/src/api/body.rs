@@ -1,10 +1,12 @@
-//! Parses request bodies as nats-server does.
+//! Parses request bodies as nats-server does, and reads the request headers that mirrors and sources send.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
+use natterjack_jetstream::source::COPIED;
 use natterjack_jsapi::subjects::API_PREFIX;
-use natterjack_jsapi::{ApiError, errors, json};
+use natterjack_jsapi::{ApiError, errors, headers, json};
+use natterjack_proto::Headers;
 
 use super::Request;
 
@@ -81,4 +83,16 @@ impl Request {
         let inside = body.strip_prefix(b"{").and_then(|rest| rest.strip_suffix(b"}"));
         self.body.is_empty() || inside.is_some_and(|inside| inside.trim_ascii().is_empty())
     }
+}
+
+/// The identity of the stream that the requester expects.
+pub(super) fn stream_identity(block: &[u8]) -> Option<String> {
+    let value = Headers::new(block).get(headers::STREAM_IDENTITY);
+    value.map(|text| String::from_utf8_lossy(text).into_owned())
+}
+
+/// The last sequence that the requesting mirror or source has stored.
+pub(super) fn copied_seq(block: &[u8]) -> Option<u64> {
+    let text = Headers::new(block).get(COPIED)?;
+    std::str::from_utf8(text).ok()?.parse().ok()
 }

@@ -1,7 +1,6 @@
 //! Classifies API calls, and runs the checks that need no stream.
 
 pub(super) use natterjack_cluster::api::stream_of;
-use natterjack_jetstream::Form;
 use natterjack_jsapi::consumer::CreateRequest;
 use natterjack_jsapi::request::Pause;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
@@ -30,14 +29,13 @@ pub(super) const fn is_step_down(call: &ApiCall<'_>) -> bool {
     )
 }
 
-/// A call that the stream's task handles.
+/// A call that the stream's task handles, other than the creation of a consumer.
 #[derive(Debug)]
-pub(super) enum StreamCall {
+pub(crate) enum StreamCall {
     Info,
     Purge,
     GetMessage,
     DeleteMessage,
-    CreateConsumer(CreateNames),
     ConsumerNames,
     ConsumerList,
     ConsumerInfo(String),
@@ -47,46 +45,14 @@ pub(super) enum StreamCall {
     ResetConsumer(String),
 }
 
-/// Names in the subject of a consumer create request.
-#[derive(Debug)]
-pub(super) struct CreateNames {
-    consumer: Option<String>,
-    filter: Option<String>,
-    is_durable: bool,
-}
-
-impl CreateNames {
-    /// Which of the three create subjects was used.
-    pub(super) fn form(&self) -> Form<'_> {
-        match self.consumer.as_deref() {
-            None => Form::Unnamed,
-            Some(consumer) if self.is_durable => Form::Durable { consumer },
-            Some(consumer) => Form::Named {
-                consumer,
-                filter: self.filter.as_deref(),
-            },
-        }
-    }
-}
-
 impl StreamCall {
-    /// Returns `None` if the stream's task does not handle `call`.
+    /// Returns `None` for any other call.
     pub(super) fn new(call: &ApiCall<'_>) -> Option<Self> {
         Some(match *call {
             ApiCall::StreamInfo { .. } => Self::Info,
             ApiCall::StreamPurge { .. } => Self::Purge,
             ApiCall::StreamMsgGet { .. } => Self::GetMessage,
             ApiCall::StreamMsgDelete { .. } => Self::DeleteMessage,
-            ApiCall::ConsumerCreate { consumer, filter, .. } => Self::CreateConsumer(CreateNames {
-                consumer: consumer.map(str::to_owned),
-                filter: filter.map(str::to_owned),
-                is_durable: false,
-            }),
-            ApiCall::ConsumerDurableCreate { consumer, .. } => Self::CreateConsumer(CreateNames {
-                consumer: Some(consumer.to_owned()),
-                filter: None,
-                is_durable: true,
-            }),
             ApiCall::ConsumerNames { .. } => Self::ConsumerNames,
             ApiCall::ConsumerList { .. } => Self::ConsumerList,
             ApiCall::ConsumerInfo { consumer, .. } => Self::ConsumerInfo(consumer.to_owned()),

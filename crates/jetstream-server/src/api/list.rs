@@ -8,7 +8,7 @@ use natterjack_subject::collides;
 
 use super::{ApiTask, Request};
 use crate::stream::Stream;
-use crate::time;
+use crate::stream::task::reads::{Consistency, Read};
 
 /// Names per page.
 pub(super) const NAMES_MAX: u64 = 1024;
@@ -89,11 +89,7 @@ impl ApiTask {
         let (paging, streams) = page(&all, params.offset, STREAMS_MAX);
         let mut infos = Vec::with_capacity(streams.len());
         for stream in streams {
-            let info = stream.execute_read(|task| {
-                let mut info = task.group.info(time::now());
-                info.config = task.group.stream().config().clone();
-                info
-            });
+            let info = stream.ask(|reply| Read::ListEntry(reply).when(Consistency::OwnWrites));
             infos.extend(info.await);
         }
         let mut out = Vec::new();

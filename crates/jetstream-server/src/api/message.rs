@@ -6,7 +6,7 @@ use natterjack_jsapi::response::{self, StoredMessage};
 use natterjack_jsapi::{ApiError, GoTime, errors};
 
 use super::{Request, StreamApiRequest};
-use crate::stream::task::StreamTask;
+use crate::stream::task::{StreamContext, StreamTask};
 
 /// Parses a STREAM.MSG.GET request, and runs the checks that need no stream.
 pub(super) fn parse_msg_get(request: &Request, strict: bool) -> Result<MsgGet, ApiError> {
@@ -22,18 +22,18 @@ pub(super) fn parse_msg_get(request: &Request, strict: bool) -> Result<MsgGet, A
 
 impl StreamApiRequest {
     /// Responds with a stored message. As in nats-server, a successful get is neither counted nor audited.
-    pub(super) fn get_message(&self, task: &mut StreamTask) {
-        match self.find_message(task) {
-            Ok(found) => task.outbox.send_response(&self.request.reply, &found),
-            failure @ Err(_) => self.finish(task, failure),
+    pub(super) fn get_message(&self, cx: &mut StreamContext) {
+        match self.find_message(cx) {
+            Ok(found) => cx.outbox.send_response(&self.request.reply, &found),
+            failure @ Err(_) => self.finish(cx, failure),
         }
     }
 
-    fn find_message(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+    fn find_message(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
         let params = parse_msg_get(&self.request, self.account.is_strict())?;
-        let found = match direct::find(task.group.store(), &params) {
+        let found = match direct::find(cx.group.store(), &params) {
             Some(found) => found,
-            None if direct::is_damaged(task.group.store(), &params) => {
+            None if direct::is_damaged(cx.group.store(), &params) => {
                 return Err(errors::stream_general("message is damaged"));
             }
             None => return Err(errors::NO_MESSAGE_FOUND),
@@ -53,27 +53,28 @@ impl StreamApiRequest {
     pub(super) fn delete_message(self, task: &mut StreamTask) {
         let params: MsgDelete = match self.parse("JSApiMsgDeleteRequest") {
             Ok(params) => params,
-            Err(error) => return self.finish(task, Err(error)),
+            Err(error) => return self.finish(&mut task.cx, Err(error)),
         };
-        if let Err(error) = task.group.check_delete(params.seq) {
-            let config = task.group.stream().config();
+        if let Err(error) = task.cx.group.check_delete(params.seq) {
+            let config = task.cx.group.stream().config();
             if config.sealed || config.deny_delete || config.num_replicas > 1 {
-                return self.finish(task, Err(error));
+                return self.finish(&mut task.cx, Err(error));
             }
             // As in nats-server, a missing message counts as an API error only for a replicated stream.
             let failure = self.error_response(&error);
-            return self.respond(task, &[], &failure);
+            return self.respond(&mut task.cx, &[], &failure);
         }
         let command = Command::Delete {
             seq: params.seq,
             erase: !params.no_erase,
         };
-        task.propose(command, move |task, outcome| {
-            let result = match outcome {
-                Outcome::Failed(why) => Err(errors::stream_msg_delete_failed(why)),
-                _ => Ok(self.success_response()),
-            };
-            self.finish(task, result);
-        });
+        task.proposals
+            .propose(&mut task.cx, command, move |task, outcome| {
+                let result = match outcome {
+                    Outcome::Failed(why) => Err(errors::stream_msg_delete_failed(why)),
+                    _ => Ok(self.success_response()),
+                };
+                self.finish(&mut task.cx, result);
+            });
     }
 }

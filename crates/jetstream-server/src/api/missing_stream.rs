@@ -4,7 +4,6 @@ use natterjack_jsapi::request::{ConsumerList, MsgDelete, Pause, StreamInfoReques
 use natterjack_jsapi::response::{self, Page};
 use natterjack_jsapi::{ApiCall, ApiError, errors, json};
 
-use super::calls::{StreamCall, stream_of};
 use super::{Request, consumer, message, stream};
 
 fn check_parses<T: json::GoFields + Default>(
@@ -17,10 +16,6 @@ fn check_parses<T: json::GoFields + Default>(
 
 /// The error for `call` if its stream does not exist; `None` if it gets no response.
 pub(super) fn error_for(request: &Request, call: &ApiCall<'_>, strict: bool) -> Option<ApiError> {
-    if let (Some(stream), Some(StreamCall::CreateConsumer(names))) = (stream_of(call), StreamCall::new(call))
-    {
-        return Some(consumer::error_without_stream(request, stream, &names, strict));
-    }
     let checked = match call {
         ApiCall::ConsumerReset { .. } => return None,
         ApiCall::StreamInfo { .. } => {

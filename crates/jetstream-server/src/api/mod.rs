@@ -3,21 +3,22 @@
 //!
 //! That task creates, updates and deletes streams itself, one at a time. It passes other requests about a stream to the
 //! stream's task, which preserves their order. In clustered mode every server receives each request, and `cluster_role`
-//! picks the one that responds.
+//! picks the one that responds. `create_consumer` follows one request from here to its response.
 
-mod account;
+mod admission;
 mod audit;
 mod backup;
 mod body;
 mod calls;
 pub(crate) mod cluster;
 mod consumer;
+mod create_consumer;
 mod list;
 mod message;
 mod missing_stream;
 mod queue;
-mod request_headers;
 mod stream;
+mod stream_request;
 mod template;
 
 use std::sync::Arc;
@@ -27,26 +28,25 @@ use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::Service;
 use natterjack_jetstream::has_api_level;
-use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
 use natterjack_jsapi::subjects::API_PREFIX;
-use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
+use natterjack_jsapi::{ApiCall, ApiError, errors, response};
 use natterjack_net::mailbox::{ByteReservation, Mailbox};
-use natterjack_net::spawn::run_blocking;
 use tokio::time::timeout;
 
-use self::calls::{
-    StreamCall, check_before_api_level, check_body, is_clustered_only, is_step_down, stream_of,
-};
-pub(super) use self::cluster::forwarding::{handle_forwarded, local_infos as local_consumer_infos};
+use self::admission::Mode;
+use self::body::{copied_seq, stream_identity};
+pub(crate) use self::calls::StreamCall;
+use self::calls::{check_body, stream_of};
+pub(crate) use self::create_consumer::ConsumerCreation;
+use self::create_consumer::CreateNames;
 pub(super) use self::queue::RequestQueue;
 use self::queue::{Limits, Work};
-use self::request_headers::{copied_seq, stream_identity};
+pub(crate) use self::stream_request::{ApiEvent, StreamApiRequest};
 pub(super) use self::template::subscribe_all as subscribe_templates;
 use super::account::JsAccount;
 use super::stream::Stream;
-use crate::reconcile::node::ClusterNode;
 use crate::stream::outbox::Outbox;
-use crate::stream::task::StreamTask;
+use crate::stream::task::reads::{Consistency, Read};
 use cluster::{election, moves};
 
 /// Calls that the streams' own subscriptions handle.
@@ -209,46 +209,23 @@ impl ApiTask {
         if request.reply.is_empty() && matches!(call, ApiCall::ConsumerReset { .. }) {
             return;
         }
-        if self.account.jetstream.is_clustered() {
-            self.handle_in_cluster(request, &call).await;
-        } else if is_clustered_only(&call) {
-            self.respond_error(request, call.response(), &errors::CLUSTER_REQUIRED);
-        } else {
-            self.handle_locally(request, &call, None).await;
+        if let Some((stream, names)) = CreateNames::of(&call) {
+            self.create_consumer(request, &call, stream, names);
+        } else if let Some(mode) = self.take_responsibility(request, &call)
+            && self.check_level_and_account(request, &call)
+        {
+            let is_handled = match &mode {
+                Mode::Standalone => false,
+                Mode::Clustered(node) => {
+                    self.handle_as_meta_leader(node, request, &call).await
+                        || self.handle_membership_call(node, request, &call).await
+                }
+            };
+            if !is_handled {
+                self.dispatch(request, &call).await;
+            }
         }
         self.outbox.dispatcher.flush();
-    }
-
-    /// Handles a call that this server is responsible for. `meta` is `None` on a standalone server.
-    async fn handle_locally(
-        &mut self,
-        request: &Request,
-        call: &ApiCall<'_>,
-        node: Option<&Arc<ClusterNode>>,
-    ) {
-        let kind = call.response();
-        // In nats-server the consumer itself subscribes to its reset, so there is no response without JetStream.
-        let is_reset = matches!(call, ApiCall::ConsumerReset { .. });
-        if !request.is_level_supported && !is_reset {
-            let checked = check_before_api_level(request, call, self.account.is_strict());
-            let error = checked.err().unwrap_or(errors::REQUIRED_API_LEVEL);
-            self.respond_error(request, kind, &error);
-        } else if !self.account.is_enabled() {
-            // For a step-down, nats-server checks the stream before the account.
-            if is_step_down(call) {
-                self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
-            } else if !is_reset {
-                self.respond_error(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);
-            }
-        } else if let Some(node) = node {
-            let is_handled = self.handle_as_meta_leader(node, request, call).await
-                || self.handle_membership_call(node, request, call).await;
-            if !is_handled {
-                self.dispatch(request, call).await;
-            }
-        } else {
-            self.dispatch(request, call).await;
-        }
     }
 
     async fn dispatch(&mut self, request: &Request, call: &ApiCall<'_>) {
@@ -284,19 +261,13 @@ impl ApiTask {
             self.respond_missing_stream(request, call);
             return;
         };
-        let stream_request = StreamApiRequest {
-            account: Arc::clone(&self.account),
-            request: request.clone(),
-            kind,
-        };
+        let request = Box::new(StreamApiRequest::new(&self.account, request, call));
         if matches!(stream_call, StreamCall::GetMessage) {
-            stream.submit(move |task| {
-                task.read_as_leader(move |task| stream_request.handle(stream_call, task))
-            });
+            stream.send(Read::Api(request, stream_call).when(Consistency::Leased));
         } else if stream_call.is_read() {
-            stream.submit_read(move |task| stream_request.handle(stream_call, task));
+            stream.send(Read::Api(request, stream_call).when(Consistency::OwnWrites));
         } else {
-            stream.submit(move |task| stream_request.handle(stream_call, task));
+            stream.send(ApiEvent::Call(request, stream_call));
         }
     }
 
@@ -325,6 +296,15 @@ impl ApiTask {
         audit::record_response(&mut self.outbox, &self.account, request, json);
     }
 
+    /// Responds to `$JS.API.INFO` with the usage and limits of the account.
+    async fn account_info(&mut self, request: &Request) {
+        self.account.wait_for_state().await;
+        let info = self.account.info();
+        let mut out = Vec::new();
+        response::record(&mut out, "account_info_response", &info);
+        self.respond(request, &out);
+    }
+
     fn stream(&self, name: &str) -> Option<Arc<Stream>> {
         self.account.stream(name)
     }
@@ -341,87 +321,5 @@ fn encode_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
         | "consumer_list_response"
         | "stream_info_response" => response::paged_error(out, kind, error),
         _ => response::error(out, kind, error),
-    }
-}
-
-/// An API request that is handled in a stream's task.
-struct StreamApiRequest {
-    account: Arc<JsAccount>,
-    request: Request,
-    kind: &'static str,
-}
-
-impl StreamApiRequest {
-    /// Handles the call, in `run_blocking` if a large request or stream can make it slow.
-    fn handle(self, call: StreamCall, task: &mut StreamTask) {
-        let is_slow = !call.is_single_message() && task.group.store().state().msgs >= LONG_MESSAGES_MIN;
-        run_blocking(is_slow || self.request.is_large(), || self.dispatch(call, task));
-    }
-
-    fn dispatch(self, call: StreamCall, task: &mut StreamTask) {
-        let result = match call {
-            StreamCall::Info => self.stream_info(task),
-            StreamCall::Purge => return self.purge(task),
-            StreamCall::GetMessage => return self.get_message(task),
-            StreamCall::DeleteMessage => return self.delete_message(task),
-            StreamCall::CreateConsumer(names) => {
-                return task.enqueue_creation(Box::new(move |task| self.consumer_create(task, &names)));
-            }
-            StreamCall::ConsumerNames => self.consumer_names(task),
-            StreamCall::ConsumerList => return self.consumer_list(task),
-            StreamCall::ConsumerInfo(name) => return self.route_consumer_info(task, name),
-            StreamCall::DeleteConsumer(name) => return self.consumer_delete(task, &name),
-            StreamCall::PauseConsumer(name) => return self.consumer_pause(task, &name),
-            StreamCall::UnpinConsumer(name) => return self.route_consumer_unpin(task, &name),
-            StreamCall::ResetConsumer(name) => return self.consumer_reset(task, &name),
-        };
-        self.finish(task, result);
-    }
-
-    /// Answers an info or list call from the local replica of a stream that has lost its quorum.
-    fn respond_from_replica(self, call: &StreamCall, task: &mut StreamTask) {
-        let result = match call {
-            StreamCall::Info => self.stream_info(task),
-            _ => self.list_from_replica(task),
-        };
-        self.finish(task, result);
-    }
-
-    /// Responds with the result or the error.
-    fn finish(&self, task: &mut StreamTask, result: Result<Vec<u8>, ApiError>) {
-        self.finish_with(task, &[], result);
-    }
-
-    /// Responds with the result and `headers`, or with the error alone.
-    fn finish_with(&self, task: &mut StreamTask, headers: &[u8], result: Result<Vec<u8>, ApiError>) {
-        let headers = if result.is_ok() { headers } else { &[] };
-        let out = result.unwrap_or_else(|error| {
-            audit::count_error(&self.account);
-            self.error_response(&error)
-        });
-        self.respond(task, headers, &out);
-    }
-
-    /// Encodes an error as this request's response type.
-    fn error_response(&self, error: &ApiError) -> Vec<u8> {
-        let mut out = Vec::new();
-        encode_error(&mut out, self.kind, error);
-        out
-    }
-
-    fn respond(&self, task: &mut StreamTask, headers: &[u8], out: &[u8]) {
-        task.outbox
-            .send_response_with(&self.request.reply, None, headers, out);
-        audit::record_response(&mut task.outbox, &self.account, &self.request, out);
-    }
-
-    fn parse<T: json::GoFields + Default>(&self, go_type: &'static str) -> Result<T, ApiError> {
-        self.request.parse(go_type, self.account.is_strict())
-    }
-
-    fn success_response(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        response::success(&mut out, self.kind);
-        out
     }
 }

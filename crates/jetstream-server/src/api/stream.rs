@@ -15,7 +15,8 @@ use natterjack_net::spawn::run_blocking;
 use natterjack_subject::Filter;
 
 use super::{ApiTask, Request, StreamApiRequest, audit};
-use crate::stream::task::StreamTask;
+use crate::stream::requests::Query;
+use crate::stream::task::{StreamContext, StreamTask};
 use crate::time;
 
 /// Maximum number of deleted sequences in a response. nats-server has no limit; this many fit in the largest message.
@@ -72,10 +73,7 @@ impl ApiTask {
             }
         }
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
-        let mut info = stream
-            .execute(|task| task.group.info(time::now()))
-            .await
-            .ok_or(errors::STREAM_NOT_FOUND)?;
+        let mut info = stream.ask(Query::Info).await.ok_or(errors::STREAM_NOT_FOUND)?;
         // nats-server omits the domain here.
         info.domain.clear();
         let mut out = Vec::new();
@@ -131,11 +129,11 @@ impl ApiTask {
 }
 
 impl StreamApiRequest {
-    pub(super) fn stream_info(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+    pub(super) fn stream_info(&self, cx: &mut StreamContext) -> Result<Vec<u8>, ApiError> {
         let params: StreamInfoRequest = self.parse("JSApiStreamInfoRequest")?;
-        let mut info = task.group.info(time::now());
+        let mut info = cx.group.info(time::now());
         if params.deleted_details {
-            let runs = task.group.store().deleted(DELETED_MAX);
+            let runs = cx.group.store().deleted(DELETED_MAX);
             info.state.deleted = runs
                 .iter()
                 .flat_map(|(first, count)| first.0..first.0 + count)
@@ -154,7 +152,7 @@ impl StreamApiRequest {
                     total += 1;
                     ControlFlow::Continue(())
                 };
-                task.group.store().subjects(&filter, &mut visit);
+                cx.group.store().subjects(&filter, &mut visit);
             }
             if total > 0 {
                 paging = Page {
@@ -169,11 +167,11 @@ impl StreamApiRequest {
         if let Some(node) = jetstream.cluster_node() {
             let group_info = node
                 .view()
-                .stream_group_info(node.local_replicas.group_of(&task.stream).unwrap_or_default());
+                .stream_group_info(node.local_replicas.group_of(&cx.stream).unwrap_or_default());
             let client_cluster = self.request.origin_cluster.as_deref();
             info.alternates =
                 node.view()
-                    .alternates(&self.account.account.name, &task.stream.name, client_cluster);
+                    .alternates(&self.account.account.name, &cx.stream.name, client_cluster);
             for alternate in &mut info.alternates {
                 alternate.domain.clone_from(&info.domain);
             }
@@ -190,7 +188,7 @@ impl StreamApiRequest {
 
     pub(super) fn purge(self, task: &mut StreamTask) {
         let command = parse_purge(&self.request, self.account.is_strict()).and_then(|params| {
-            task.group.check_purge()?;
+            task.cx.group.check_purge()?;
             // A purge with filter `>` counts as unfiltered, and so may advance the stream's last sequence.
             let filter = if params.filter == ">" {
                 String::new()
@@ -205,19 +203,20 @@ impl StreamApiRequest {
         });
         let command = match command {
             Ok(command) => command,
-            Err(error) => return self.finish(task, Err(error)),
+            Err(error) => return self.finish(&mut task.cx, Err(error)),
         };
-        task.propose(command, move |task, outcome| {
-            let result = match outcome {
-                Outcome::Purged(count) => {
-                    let mut out = Vec::new();
-                    response::purged(&mut out, count);
-                    Ok(out)
-                }
-                Outcome::Failed(why) => Err(errors::stream_purge_failed(why)),
-                _ => Err(errors::STREAM_NOT_FOUND),
-            };
-            self.finish(task, result);
-        });
+        task.proposals
+            .propose(&mut task.cx, command, move |task, outcome| {
+                let result = match outcome {
+                    Outcome::Purged(count) => {
+                        let mut out = Vec::new();
+                        response::purged(&mut out, count);
+                        Ok(out)
+                    }
+                    Outcome::Failed(why) => Err(errors::stream_purge_failed(why)),
+                    _ => Err(errors::STREAM_NOT_FOUND),
+                };
+                self.finish(&mut task.cx, result);
+            });
     }
 }

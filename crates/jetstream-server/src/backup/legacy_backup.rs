@@ -64,7 +64,7 @@ fn is_tar(path: &Path) -> bool {
 }
 
 /// Replaces the backup in `path` with an archive if it is a tar file. Temporary files have `path` as their name prefix.
-pub(crate) fn convert(path: &Path) -> Result<(), ConvertError> {
+pub(super) fn convert(path: &Path) -> Result<(), ConvertError> {
     if !is_tar(path) {
         return Ok(());
     }

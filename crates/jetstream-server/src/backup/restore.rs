@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use crate::account::JsAccount;
 use crate::backup::legacy_backup;
 use crate::stream::Stream;
-use crate::time;
+use crate::stream::requests::ArchiveRequest;
 
 /// Timeout for the next chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -211,10 +211,12 @@ impl RestoreTarget for Arc<Stream> {
 
     async fn finish(&self, last_seq: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
         wait_until_durable(self).await?;
-        try_execute(self, move |task| {
-            task.group.unpack_end(last_seq, &consumers, time::now())
-        })
-        .await?;
+        let finished = self.ask(|reply| ArchiveRequest::FinishRestore {
+            last_seq,
+            consumers,
+            reply,
+        });
+        finished.await.ok_or(errors::STREAM_NOT_FOUND)??;
         wait_until_durable(self).await
     }
 }
@@ -222,7 +224,7 @@ impl RestoreTarget for Arc<Stream> {
 /// Waits until the stream has no entries in flight, so that all its messages are durable.
 pub(crate) async fn wait_until_durable(stream: &Stream) -> Result<(), ApiError> {
     loop {
-        match stream.execute(|task| task.group.is_settled()).await {
+        match stream.ask(ArchiveRequest::IsSettled).await {
             Some(true) => return Ok(()),
             Some(false) => {
                 clock::pause(Duration::from_millis(2)).await;
@@ -236,29 +238,11 @@ pub(crate) async fn append_messages(stream: &Arc<Stream>, mut messages: Vec<Entr
     while !messages.is_empty() {
         // Each sequence gap closes the current batch, so a full batch alone does not indicate a backlog.
         stream.backlog.wait().await;
-        let rest = try_execute(stream, move |task| {
-            let mut appended = 0;
-            while appended < messages.len() && !task.group.batch_is_full() {
-                task.group.unpack_message(&messages[appended])?;
-                appended += 1;
-            }
-            messages.drain(..appended);
-            Ok(messages)
-        });
-        messages = rest.await?;
+        let rest = stream.ask(|reply| ArchiveRequest::Append(messages, reply));
+        messages = rest.await.ok_or(errors::STREAM_NOT_FOUND)??;
         if !messages.is_empty() {
             clock::pause(Duration::from_millis(1)).await;
         }
     }
     Ok(())
-}
-
-async fn try_execute<T: Send + 'static>(
-    stream: &Arc<Stream>,
-    call: impl FnOnce(&mut crate::stream::task::StreamTask) -> Result<T, ApiError> + Send + 'static,
-) -> Result<T, ApiError> {
-    stream
-        .execute(call)
-        .await
-        .unwrap_or(Err(errors::STREAM_NOT_FOUND))
 }

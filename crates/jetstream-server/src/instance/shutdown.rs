@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::JetStream;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::{Control, Ending};
 use crate::stream::{Stream, subscriptions};
 
 impl JetStream {
@@ -37,7 +37,7 @@ impl JetStream {
             let streams = std::mem::take(&mut *account.streams.write());
             drop(std::mem::take(&mut *account.local_configs.write()));
             for stream in streams.into_values() {
-                end_stream_task(&stream).await;
+                stream.ask(|reply| Control::End(Ending::Stopped, reply)).await;
             }
         }
         // Accounts refer back to JetStream, so this breaks a reference cycle.
@@ -51,7 +51,7 @@ impl JetStream {
         // Stop the streams concurrently.
         let stopping: Vec<oneshot::Receiver<()>> = streams
             .iter()
-            .map(|stream| stream.submit_with_result(StreamTask::stop))
+            .map(|stream| stream.ask_now(Control::Stop))
             .collect();
         for stopped in stopping {
             // An error only means that the stream's task has ended already.
@@ -68,11 +68,4 @@ impl JetStream {
         let store = self.store.clone();
         let _joined = tokio::task::spawn_blocking(move || store.shutdown()).await;
     }
-}
-
-/// Ends the task of a stream and keeps its files.
-async fn end_stream_task(stream: &Arc<Stream>) {
-    let (sender, receiver) = oneshot::channel();
-    stream.submit(move |task| task.end(sender));
-    drop(receiver.await);
 }

@@ -25,8 +25,9 @@ use super::requests::StreamChange;
 use crate::host::Host;
 use crate::reconcile::local_replicas::{LocalReplicas, OpenReplica};
 use crate::reconcile::node::ClusterNode;
+use crate::stream::requests::Query;
 use crate::stream::task::ServedBy;
-use crate::time;
+use crate::stream::task::reads::{Consistency, Read};
 
 /// Time since a peer was last seen after which it is not reported as `current`.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -342,7 +343,7 @@ impl ClusterView<'_> {
     }
 
     /// Whether this server leads the stream, and has applied or rejected its assigned config.
-    pub(crate) fn has_assigned_config(self, group: u64, replica: &OpenReplica) -> bool {
+    pub(super) fn has_assigned_config(self, group: u64, replica: &OpenReplica) -> bool {
         let config = replica.stream.config();
         let is_same = |assigned: &Arc<Assigned>| {
             same(&assigned.config, &config) || replica.refused_version == assigned.version
@@ -355,24 +356,20 @@ impl ClusterView<'_> {
 }
 
 /// Encodes a stream's info for STREAM.LIST.
-pub(crate) async fn stream_list_entry(node: &ClusterNode, group: u64, stream: &Stream) -> Option<Vec<u8>> {
-    let info = stream.execute_read(|task| {
-        let mut info = task.group.info(time::now());
-        info.config = task.group.stream().config().clone();
-        info
-    });
+pub(super) async fn stream_list_entry(node: &ClusterNode, group: u64, stream: &Stream) -> Option<Vec<u8>> {
+    let info = stream.ask(|reply| Read::ListEntry(reply).when(Consistency::OwnWrites));
     let info = InGroup::new(info.await?, &node.view().stream_group_info(group));
     Some(json::to_vec(&info))
 }
 
 /// Encodes the response to a request that created or changed a stream.
-pub(crate) async fn stream_response(
+pub(super) async fn stream_response(
     node: &ClusterNode,
     group: u64,
     stream: &Stream,
     change: StreamChange,
 ) -> Option<Vec<u8>> {
-    let mut info = stream.execute(|task| task.group.info(time::now())).await?;
+    let mut info = stream.ask(Query::Info).await?;
     if matches!(change, StreamChange::Created | StreamChange::Existing) {
         // nats-server omits the domain here.
         info.domain.clear();

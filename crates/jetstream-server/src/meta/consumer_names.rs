@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::requests;
 use crate::reconcile::node::ClusterNode;
+use crate::stream::requests::Query;
 
 /// Interval of recording and polling.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,7 +103,7 @@ impl ConsumerNames {
     }
 
     /// Records the consumer names of a stream that this server leads.
-    fn record<'a>(&self, group: u64, consumers: impl Iterator<Item = &'a str>, now: Instant) {
+    pub(crate) fn record<'a>(&self, group: u64, consumers: impl Iterator<Item = &'a str>, now: Instant) {
         let (mut text, mut delay) = (String::new(), Duration::ZERO);
         for name in consumers {
             text.push_str(name);
@@ -171,7 +172,7 @@ impl ConsumerNames {
     }
 
     /// Handles [`requests::ChangedNames`].
-    pub(crate) fn led_updates_since(&self, node: &ClusterNode, since: Cursor) -> NameUpdates {
+    pub(super) fn led_updates_since(&self, node: &ClusterNode, since: Cursor) -> NameUpdates {
         let mut updates = self.updates_since(since);
         // The records of a former leader must not overwrite those of its successor.
         updates.streams.retain(|(group, _)| {
@@ -194,12 +195,8 @@ impl ConsumerNames {
             if !self.is_due(group, now) || !has_changed.swap(false, Ordering::Relaxed) {
                 continue;
             }
-            let names = Arc::clone(self);
-            replica.stream.submit(move |task| {
-                if !task.is_follower {
-                    names.record(group, task.group.consumers().list().map(|(name, _)| name), now);
-                }
-            });
+            let cache = Arc::clone(self);
+            replica.stream.send(Query::RecordNames { cache, group, now });
         }
     }
 

@@ -13,14 +13,13 @@ use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json;
 use natterjack_net::clock;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::requests::RecordDurables;
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
-use crate::stream::task::StreamTask;
-use crate::time;
+use crate::stream::requests::Query;
+use crate::stream::task::consumer_creation::Creation;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of changed names that are tracked individually. Beyond it, all consumers count as changed.
@@ -63,37 +62,13 @@ pub(crate) fn are_missing(registry: &Registry, group: u64) -> bool {
         .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
 }
 
-/// Returns a consumer's config as JSON if it is a durable consumer of an R1 stream.
-fn durable_config(task: &mut StreamTask, name: &str) -> Option<String> {
-    let has_one_replica = task.group.stream().config().num_replicas <= 1;
-    let consumers = task.group.consumers();
-    let config = consumers
-        .config(consumers.lookup(name)?)
-        .filter(|config| has_one_replica && !config.durable_name.is_empty())?;
-    String::from_utf8(json::to_vec(config)).ok()
-}
-
 /// Creates a consumer unless it exists. Returns whether it exists afterwards.
 async fn recreate_consumer(replica: &OpenReplica, name: String, config: ConsumerConfig) -> bool {
-    let (sender, outcome) = oneshot::channel();
-    let create = move |task: &mut StreamTask| match task.group.consumers().lookup(&name) {
-        _ if task.is_follower => {}
-        Some(_) => drop(sender.send(Outcome::Done)),
-        None => {
-            let (account, stream) = (&task.outbox.dispatcher.account.name, &task.stream.name);
-            tracing::warn!(
-                "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
-            );
-            let command = task.group.prepare_consumer(name, config, time::now());
-            task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));
-        }
-    };
-    replica
-        .stream
-        .submit(|task| task.enqueue_creation(Box::new(create)));
+    let config = Box::new(config);
+    let outcome = replica.stream.ask(|reply| Creation::Lost { name, config, reply });
     outcome
         .await
-        .is_ok_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
+        .is_some_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
 }
 
 /// Records the durable consumers of the streams that this server leads.
@@ -182,17 +157,10 @@ impl DurableRecorder {
             return None;
         }
         names.extend(recorded.keys().cloned());
-        let configs = replica.stream.execute(move |task| {
-            if all_changed {
-                names.extend(task.group.consumers().list().map(|(name, _)| name.to_owned()));
-            }
-            (!task.is_follower).then(|| {
-                Vec::from_iter(
-                    names
-                        .iter()
-                        .map(|name| (name.clone(), durable_config(task, name))),
-                )
-            })
+        let configs = replica.stream.ask(|reply| Query::DurableConfigs {
+            names,
+            all: all_changed,
+            reply,
         });
         let mut changes = configs.await??;
         changes.retain(|(name, config)| match recorded.get(name) {

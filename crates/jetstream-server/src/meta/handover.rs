@@ -35,8 +35,10 @@ use tokio::time::timeout;
 
 use super::requests;
 use crate::reconcile::node::ClusterNode;
-use crate::stream::task::{ServedBy, StreamTask};
-use crate::stream::{Stream, subscriptions};
+use crate::stream::Stream;
+use crate::stream::requests::HandoverStep;
+use crate::stream::task::ServedBy;
+use crate::stream::task::pulls::PullEvent;
 use crate::time;
 
 /// Time for an interest change to take effect on other servers, in addition to a round trip.
@@ -106,10 +108,7 @@ async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) ->
 
 /// Ids of the consumers that the follower `server` serves, for a stream that this server leads.
 async fn consumers_at(stream: &Stream, server: ServerId) -> Vec<u32> {
-    let ids = stream.execute(move |task| {
-        let remote = task.group.consumers().served_remotely();
-        remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect()
-    });
+    let ids = stream.ask(|reply| HandoverStep::ConsumersAt(server, reply));
     ids.await.unwrap_or_default()
 }
 
@@ -122,37 +121,21 @@ struct DeliveryPause {
 impl DeliveryPause {
     fn begin(stream: &Arc<Stream>) -> Self {
         let (stream, until_ns) = (Arc::clone(stream), clock::mono() + PAUSE_TIMEOUT_NS);
-        stream.submit(move |task| Self::apply(task, until_ns));
+        stream.send(HandoverStep::PauseDeliveries(until_ns));
         Self { stream, until_ns }
-    }
-
-    fn apply(task: &mut StreamTask, until_ns: u64) {
-        let (consumers, now) = (task.group.consumers(), time::now());
-        for id in consumers.ids().collect::<Vec<_>>() {
-            consumers.pause_deliveries(id, until_ns, now);
-        }
     }
 
     /// Waits until all of this server's proposals for the stream are committed.
     async fn drain(&self) {
         let until_ns = self.until_ns;
-        let is_drained = move |task: &mut StreamTask| {
-            Self::apply(task, until_ns);
-            task.group.is_drained()
-        };
-        wait_until(|| async { self.stream.execute(is_drained).await != Some(false) }).await;
+        let drain = |reply| HandoverStep::Drain { until_ns, reply };
+        wait_until(|| async { self.stream.ask(drain).await != Some(false) }).await;
     }
 }
 
 impl Drop for DeliveryPause {
     fn drop(&mut self) {
-        let until_ns = self.until_ns;
-        self.stream.submit(move |task| {
-            let (consumers, now) = (task.group.consumers(), time::now());
-            for id in consumers.ids().collect::<Vec<_>>() {
-                consumers.resume_deliveries(id, until_ns, now);
-            }
-        });
+        self.stream.send(HandoverStep::ResumeDeliveries(self.until_ns));
     }
 }
 
@@ -162,7 +145,7 @@ struct ResubscribeGuard<'a>(&'a Stream);
 impl Drop for ResubscribeGuard<'_> {
     fn drop(&mut self) {
         self.0.is_draining.store(false, Ordering::Release);
-        self.0.submit(|task| task.update_subscriptions());
+        self.0.send(HandoverStep::UpdateSubscriptions(None));
     }
 }
 
@@ -197,14 +180,14 @@ impl Handovers<'_> {
         };
         self.drain_successor(stream, successor).await;
         let (pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
-        stream
-            .execute(|task| subscriptions::withdraw(&task.stream, &task.outbox.dispatcher.account))
-            .await;
+        stream.ask(HandoverStep::WithdrawInterest).await;
         let round_trip = self.node.send_request(successor, &MetaMembers);
         let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
         clock::pause(INTEREST_DELAY).await;
         stream.is_draining.store(true, Ordering::Release);
-        stream.execute(|task| task.update_subscriptions()).await;
+        stream
+            .ask(|reply| HandoverStep::UpdateSubscriptions(Some(reply)))
+            .await;
         pause.drain().await;
         self.share_fast_batches(stream).await;
         self.node
@@ -217,7 +200,7 @@ impl Handovers<'_> {
 
     /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
     async fn share_fast_batches(self, stream: &Stream) {
-        let batches = stream.execute(|task| task.group.fast_batches()).await.flatten();
+        let batches = stream.ask(HandoverStep::FastBatches).await.flatten();
         if let Some((batches, group)) = batches.zip(self.node.local_replicas.group_of(stream)) {
             self.broadcast_handover(group, HandoverRequest::FastBatches(Base64Bytes::new(&batches)))
                 .await;
@@ -252,10 +235,7 @@ impl Handovers<'_> {
         let Some(group) = self.node.local_replicas.group_of(stream) else {
             return;
         };
-        let current = stream.execute(move |task| {
-            task.collect_missed(id);
-            task.served_by(id)
-        });
+        let current = stream.ask(|reply| HandoverStep::PrepareMove(id, reply));
         let current = match current.await {
             Some(ServedBy::Remote(server)) => Some(server),
             _ => None,
@@ -264,9 +244,10 @@ impl Handovers<'_> {
             self.send_handover(server, group, HandoverRequest::Drain { consumer: id })
                 .await;
         }
-        let has_started = stream.execute(move |task| {
-            task.collect_missed(id);
-            task.hand_over_consumer(id, successor)
+        let has_started = stream.ask(|reply| HandoverStep::Move {
+            consumer: id,
+            to: successor,
+            reply,
         });
         if let (Some(false), Some(server)) = (has_started.await, current) {
             let message = requests::YieldConsumer {
@@ -281,14 +262,14 @@ impl Handovers<'_> {
             |missed| self.send_handover(successor, group, HandoverRequest::Replay { consumer: id, missed });
         wait_until(|| replay(Vec::new())).await;
         clock::pause(INTEREST_DELAY).await;
-        if let Some(missed) = stream.execute(move |task| task.take_missed(id)).await {
+        if let Some(missed) = stream.ask(|reply| HandoverStep::FinishMove(id, reply)).await {
             replay(missed).await;
         }
     }
 
     /// Asks the leader of `stream` to take back the consumers that this follower serves.
-    pub(crate) async fn return_consumers(self, group: u64, stream: &Stream) {
-        if stream.execute(|task| task.group.serves_as_follower()).await == Some(true)
+    pub(super) async fn return_consumers(self, group: u64, stream: &Stream) {
+        if stream.ask(HandoverStep::ServesAsFollower).await == Some(true)
             && let Some(leader) = stream.raft_status().leader
         {
             self.send_handover(leader, group, HandoverRequest::Recall).await;
@@ -296,8 +277,8 @@ impl Handovers<'_> {
     }
 
     /// Waits until the pulls that waited on this server have been adopted by successors, or ended.
-    pub(crate) async fn await_pull_offers(stream: &Stream) {
-        stream.execute(StreamTask::offer_pulls).await;
+    pub(super) async fn await_pull_offers(stream: &Stream) {
+        stream.ask(PullEvent::StartOffers).await;
         while stream.pull_offers.load(Ordering::Acquire) > 0 {
             clock::pause(POLL_INTERVAL).await;
         }
@@ -338,7 +319,7 @@ impl Handovers<'_> {
     }
 
     /// Handles a handover request from server `from` about stream `group`.
-    pub(crate) async fn on_handover(
+    pub(super) async fn on_handover(
         self,
         from: ServerId,
         group: u64,
@@ -346,17 +327,24 @@ impl Handovers<'_> {
     ) -> Option<bool> {
         let stream = self.node.local_replicas.get(group)?.stream;
         match request {
-            HandoverRequest::Copies(copies) => {
-                stream.submit(move |task| task.store_pull_copies(from, &copies))
-            }
+            HandoverRequest::Copies(copies) => stream.send(PullEvent::Copies { from, copies }),
             HandoverRequest::Offer { consumer, pulls } => {
                 return stream
-                    .execute(move |task| task.adopt_pulls(from, consumer, &pulls))
+                    .ask(|reply| PullEvent::Adopt {
+                        from,
+                        consumer,
+                        pulls,
+                        reply,
+                    })
                     .await?;
             }
             HandoverRequest::Replay { consumer, missed } => {
                 return stream
-                    .execute(move |task| task.replay_missed(consumer, &missed))
+                    .ask(|reply| PullEvent::Replay {
+                        consumer,
+                        missed,
+                        reply,
+                    })
                     .await?;
             }
             HandoverRequest::Drain { consumer } => {
@@ -364,14 +352,11 @@ impl Handovers<'_> {
                 let pause = DeliveryPause::begin(&stream);
                 pause.drain().await;
                 let until_ns = pause.until_ns + 1;
-                stream.submit(move |task| {
-                    let consumers = task.group.consumers();
-                    consumers.pause_deliveries(consumer, until_ns, time::now());
-                });
+                stream.send(HandoverStep::PauseConsumer { consumer, until_ns });
             }
             HandoverRequest::FastBatches(batches) => {
                 stream
-                    .execute(move |task| task.fast_batches = batches.bytes())
+                    .ask(|reply| HandoverStep::StoreFastBatches(batches.bytes(), reply))
                     .await?;
             }
             HandoverRequest::Recall => {

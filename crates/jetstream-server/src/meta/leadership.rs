@@ -51,7 +51,7 @@ impl Leadership<'_> {
     ///
     /// # Errors
     /// As for [`Self::hand_over`].
-    pub(crate) async fn hand_over_to(
+    pub(super) async fn hand_over_to(
         self,
         member: &Member,
         peers: &[Peer],

@@ -7,10 +7,12 @@ use natterjack_peers::{PeerRequest, Peers, Topic};
 use natterjack_raft::member::ServerId;
 use natterjack_store::LogIndex;
 
-use super::super::api;
 use super::requests::ConsumerRequest;
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
+use crate::stream::requests::HandoverStep;
+use crate::stream::task::consumer_groups::GroupRequest;
+use crate::stream::task::reads::{Consistency, Read};
 
 /// Sends `report` about stream `group` to its `leader`, without waiting for the reply. The stream resends reports that
 /// get lost.
@@ -35,7 +37,7 @@ pub(crate) struct RemoteConsumers<'a> {
 
 impl RemoteConsumers<'_> {
     /// Handles a forwarded API request about a consumer that this server serves.
-    pub(crate) async fn handle_consumer_request(self, request: ConsumerRequest) -> Option<String> {
+    pub(super) async fn handle_consumer_request(self, request: ConsumerRequest) -> Option<String> {
         let ConsumerRequest {
             group,
             consumer,
@@ -44,23 +46,26 @@ impl RemoteConsumers<'_> {
         } = request;
         let OpenReplica { stream, account, .. } = self.node.local_replicas.get(group)?;
         let body = body.into_bytes();
-        let reply = stream.execute_after(LogIndex(applied), move |task| {
-            api::handle_forwarded(task, &account, &consumer, suffix, body)
-        });
-        reply.await.flatten()
+        let read = |reply| Read::Forwarded {
+            account,
+            consumer,
+            suffix,
+            body,
+            reply,
+        };
+        let consistency = Consistency::After(LogIndex(applied));
+        stream.ask(|reply| read(reply).when(consistency)).await.flatten()
     }
 
     /// Starts to transfer the leadership of a consumer's own raft group to `to`.
-    pub(crate) fn yield_consumer(self, group: u64, consumer: u32, to: ServerId) {
+    pub(super) fn yield_consumer(self, group: u64, consumer: u32, to: ServerId) {
         if let Some(replica) = self.node.local_replicas.get(group) {
-            replica
-                .stream
-                .submit(move |task| _ = task.group.transfer_group_leadership(consumer, to));
+            replica.stream.send(GroupRequest::Yield { consumer, to });
         }
     }
 
     /// Returns the names and infos of the consumers `names`, once this replica has applied log index `applied`.
-    pub(crate) async fn local_consumer_infos(
+    pub(super) async fn local_consumer_infos(
         self,
         group: u64,
         names: Vec<String>,
@@ -70,10 +75,13 @@ impl RemoteConsumers<'_> {
             return Vec::new();
         };
         let account = Arc::clone(&replica.account);
-        let infos = replica.stream.execute_after(LogIndex(applied), move |task| {
-            let node = account.jetstream.cluster_node().cloned();
-            node.map(|node| api::local_consumer_infos(task, &node, &names))
-        });
+        let read = |reply| Read::ConsumerInfos {
+            account,
+            names,
+            reply,
+        };
+        let consistency = Consistency::After(LogIndex(applied));
+        let infos = replica.stream.ask(|reply| read(reply).when(consistency));
         infos.await.flatten().unwrap_or_default()
     }
 
@@ -95,9 +103,7 @@ impl RemoteConsumers<'_> {
                 peer.is_online && !is_cut_off && members.contains(&peer.id)
             });
             let available: Vec<ServerId> = available.map(|peer| peer.id).collect();
-            replica
-                .stream
-                .submit(move |task| task.recall_consumers(|id| available.contains(&id)));
+            replica.stream.send(HandoverStep::RecallConsumers { available });
         }
     }
 }

@@ -91,6 +91,8 @@ pub(crate) struct UsageReport {
 
 #[cfg(test)]
 mod tests {
+    use natterjack_cluster::rpc::{self, Envelope, Rpc};
+
     use super::*;
 
     fn round_trip<R: Rpc>(json: &str) {

@@ -29,7 +29,7 @@ use super::requests::{
 use crate::reconcile::divergence::ReplicaDigest;
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::{Query, TaskRequest};
 
 /// Initial interval of polling for the effect of a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -68,12 +68,11 @@ pub(crate) fn register_handlers(node: &Arc<ClusterNode>) {
     );
 }
 
-/// Registers a handler that passes the reports of `topic` to `on_report`, in the task of a stream that this server
-/// leads.
+/// Registers a handler that passes the reports of `topic` to the task of a stream that this server leads.
 pub(crate) fn register_report_handler(
     node: &Arc<ClusterNode>,
     topic: Topic,
-    on_report: fn(&mut StreamTask, ServerId, &[u8]),
+    to_request: fn(ServerId, Bytes) -> TaskRequest,
 ) {
     let weak = Arc::downgrade(node);
     let handler = move |from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
@@ -86,9 +85,7 @@ pub(crate) fn register_report_handler(
             let node = node.upgrade();
             let replica = node.and_then(|node| node.local_replicas.get(group_id).filter(OpenReplica::leads));
             let replica = replica.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
-            replica
-                .stream
-                .submit(move |task| on_report(task, from, body.get(8..).unwrap_or_default()));
+            replica.stream.send(to_request(from, body.slice(8..)));
             Ok(Bytes::new())
         })
     };
@@ -200,7 +197,10 @@ impl RequestRouter<'_> {
         let config: StreamConfig = json::from_slice(config.as_bytes()).ok()?;
         let checked = replica
             .stream
-            .execute(move |task| task.group.check_consumers(&config))
+            .ask(|reply| Query::CheckConfig {
+                config: Box::new(config),
+                reply,
+            })
             .await?;
         let encode_error = |error: ApiError| {
             let mut out = Vec::new();

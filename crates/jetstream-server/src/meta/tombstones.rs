@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use natterjack_cluster::LEVEL_CONSUMERS;
 use natterjack_cluster::rpc::ask_meta_leader;
+use natterjack_jetstream::Outcome;
 use natterjack_jetstream::meta::{Applied, Entry};
-use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::clock;
-use tokio::sync::oneshot;
 
 use super::requests;
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
 use crate::replicas::ReplicaError;
+use crate::stream::requests::Control;
 
 /// Delay before the tombstones are checked again, while the local meta state catches up with the meta leader's.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -47,7 +47,7 @@ impl ConsumerTombstones<'_> {
     }
 
     /// Commits an entry that adds or drops tombstones, on the meta leader. Returns whether the entry took effect.
-    pub(crate) async fn commit_entry(self, entry: &Entry) -> Option<bool> {
+    pub(super) async fn commit_entry(self, entry: &Entry) -> Option<bool> {
         // A server of an earlier version would stop applying the meta log at this entry.
         if self
             .node
@@ -80,17 +80,10 @@ impl ConsumerTombstones<'_> {
         let tombstones = tombstones.unwrap_or_default();
         let upto = tombstones.values().max().copied();
         for name in tombstones.into_keys() {
-            let (sender, outcome) = oneshot::channel();
-            replica
+            let outcome = replica
                 .stream
-                .submit(move |task| match task.group.consumers().lookup(&name) {
-                    _ if task.is_follower => {}
-                    Some(id) => task.propose(Command::ConsumerDelete { id }, |_, result| {
-                        drop(sender.send(result))
-                    }),
-                    None => drop(sender.send(Outcome::Done)),
-                });
-            if let Outcome::Failed(why) = outcome.await.map_err(|_| ReplicaError::LeaderChanged)? {
+                .ask(|reply| Control::DeleteConsumer { name, reply });
+            if let Outcome::Failed(why) = outcome.await.ok_or(ReplicaError::LeaderChanged)? {
                 return Err(ReplicaError::CommandFailed(why));
             }
         }

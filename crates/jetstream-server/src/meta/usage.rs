@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use natterjack_jetstream::allowance::Used;
-use natterjack_jetstream::consumer;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::usage::Charge;
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
@@ -21,7 +20,7 @@ use super::super::account::JsAccount;
 use super::UsageReport;
 use super::requests::{self, AccountUsage, AccountsUsage};
 use crate::reconcile::node::ClusterNode;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::Query;
 
 /// Interval at which the sizes of remote streams are fetched.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,21 +29,6 @@ const MONITORING_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn has_storage_limits(account: &JsAccount) -> bool {
     account.is_enabled() && account.environment.load().allowances.limits_bytes()
-}
-
-/// Counts a stream's consumers by replica count, where that differs from the stream's.
-fn other_tiers(task: &mut StreamTask) -> BTreeMap<i64, u64> {
-    let stream = task.group.stream().config();
-    let (retention, stream_replicas) = (stream.retention, stream.num_replicas.max(1));
-    let consumers = task.group.consumers();
-    let mut counts = BTreeMap::new();
-    for config in consumers.list().filter_map(|(_, id)| consumers.config(id)) {
-        *counts
-            .entry(consumer::replicas(config, retention, stream_replicas))
-            .or_default() += 1;
-    }
-    counts.remove(&stream_replicas);
-    counts
 }
 
 /// Reports the usage of this server's streams, and sums the reports of all servers.
@@ -82,7 +66,7 @@ impl UsageReports<'_> {
     }
 
     /// Usage of the streams that this server leads for the account `name`.
-    pub(crate) async fn account_usage(self, jetstream: &JetStream, name: &str) -> UsageReport {
+    pub(super) async fn account_usage(self, jetstream: &JetStream, name: &str) -> UsageReport {
         let Some(account) = jetstream.account(name) else {
             return UsageReport::default();
         };
@@ -92,7 +76,7 @@ impl UsageReports<'_> {
         }
         for (group, ..) in usage.streams.iter().filter(|(.., consumers)| *consumers > 0) {
             if let Some(replica) = self.node.local_replicas.get(*group)
-                && let Some(counts) = replica.stream.execute(other_tiers).await
+                && let Some(counts) = replica.stream.ask(Query::OtherTiers).await
             {
                 let counts = counts
                     .into_iter()
@@ -104,7 +88,7 @@ impl UsageReports<'_> {
     }
 
     /// The same for several accounts, without consumer tiers, which monitoring does not show.
-    pub(crate) fn accounts_usage(self, jetstream: &JetStream, names: &[String]) -> Vec<UsageReport> {
+    pub(super) fn accounts_usage(self, jetstream: &JetStream, names: &[String]) -> Vec<UsageReport> {
         let usage = |name: &String| jetstream.account(name).map(|account| self.led_usage(&account));
         names.iter().map(|name| usage(name).unwrap_or_default()).collect()
     }
@@ -209,7 +193,7 @@ impl UsageReports<'_> {
     }
 
     /// Group ids and sizes of the streams that this server leads for accounts with storage limits.
-    pub(crate) fn led_stream_sizes(self) -> Vec<(u64, u64)> {
+    pub(super) fn led_stream_sizes(self) -> Vec<(u64, u64)> {
         let replicas = self.node.local_replicas.all().into_iter();
         let led = replicas.filter(|(_, replica)| has_storage_limits(&replica.account) && replica.leads());
         led.map(|(group, replica)| (group, replica.stream.state.lock().bytes))

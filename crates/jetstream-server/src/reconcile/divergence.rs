@@ -25,7 +25,7 @@ fn is_diverged(local: ReplicaDigest, others: &[ReplicaDigest], replicas: usize) 
 }
 
 /// Compares the local replica with its peers, and marks it for repair if it has diverged.
-pub(crate) async fn compare(node: &ClusterNode, group_id: u64, replica: &OpenReplica) {
+pub(super) async fn compare(node: &ClusterNode, group_id: u64, replica: &OpenReplica) {
     let members = replica.stream.raft_status().members.all();
     let others = members.iter().filter(|id| **id != node.peers.me());
     let request = requests::ReplicaContent { group: group_id };

@@ -22,7 +22,7 @@ use super::super::replicas::Role;
 use super::super::stream::Stream;
 use super::divergence::ReplicaDigest;
 use super::quorum::QuorumLoss;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::ReplicaRequest;
 
 /// Maximum delay between attempts to repair a replica.
 const REPAIR_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -85,7 +85,7 @@ impl OpenReplica {
     }
 
     /// Whether this server leads the stream's raft group, and so must commit the next membership before it leaves.
-    pub(crate) fn leads_raft_group(&self) -> bool {
+    fn leads_raft_group(&self) -> bool {
         self.stream.is_replica && self.stream.is_leader()
     }
 
@@ -116,13 +116,13 @@ impl OpenReplica {
     }
 
     /// Whether the replica's state differs from that of the majority.
-    pub(crate) fn is_diverged(&self) -> bool {
+    pub(super) fn is_diverged(&self) -> bool {
         self.diverged == Some(true)
     }
 
     /// The replica's digest; `None` while it is suspended or has applied nothing.
     pub(crate) async fn digest(&self) -> Option<ReplicaDigest> {
-        self.stream.execute(StreamTask::replica_digest).await?
+        self.stream.ask(ReplicaRequest::Digest).await?
     }
 
     /// When this server became the stream's leader.
@@ -185,15 +185,19 @@ impl LocalReplica<TokioRuntime> for OpenReplica {
         &self,
         work: impl FnOnce(&mut ReplicaDriver, &mut StreamGroup, Now) -> T + Send + 'static,
     ) -> BoxFuture<'_, Option<T>> {
-        Box::pin(async { self.stream.execute(|task| task.drive(work)).await? })
+        Box::pin(self.stream.drive(work))
     }
 
     fn suspend(&self, needed: Option<NeedsSnapshot>) -> BoxFuture<'_, Option<Arc<Member>>> {
-        Box::pin(async move { self.stream.execute(move |task| task.suspend(needed)).await? })
+        Box::pin(async move {
+            self.stream
+                .ask(|reply| ReplicaRequest::Suspend(needed, reply))
+                .await?
+        })
     }
 
     fn resume(&self) {
-        self.stream.submit(StreamTask::resume);
+        self.stream.send(ReplicaRequest::Resume);
     }
 }
 
@@ -265,14 +269,14 @@ impl LocalReplicas {
     }
 
     /// Records that the stream rejected this version of its config.
-    pub(crate) fn mark_config_refused(&self, group: u64, version: u64) {
+    pub(super) fn mark_config_refused(&self, group: u64, version: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.refused_version = version;
         }
     }
 
     /// Delays the next repair attempt after a failure, with exponential backoff.
-    pub(crate) fn delay_repair(&self, group: u64) {
+    pub(super) fn delay_repair(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.next_repair_at = Some(Instant::now() + repair_delay(replica.failed_repairs));
             replica.failed_repairs = replica.failed_repairs.saturating_add(1);
@@ -280,7 +284,7 @@ impl LocalReplicas {
     }
 
     /// Marks a replica as diverged. Returns `false` and changes nothing if it has diverged before.
-    pub(crate) fn mark_diverged(&self, group: u64) -> bool {
+    pub(super) fn mark_diverged(&self, group: u64) -> bool {
         let mut table = self.0.lock();
         let replica = table.by_group.get_mut(&group);
         let is_first = |replica: &&mut OpenReplica| replica.diverged.is_none();
@@ -292,7 +296,7 @@ impl LocalReplicas {
     }
 
     /// Records that a replica was replaced with a peer's snapshot.
-    pub(crate) fn mark_repaired(&self, group: u64) {
+    pub(super) fn mark_repaired(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.diverged = replica.diverged.map(|_| false);
         }
@@ -300,7 +304,7 @@ impl LocalReplicas {
 
     /// Returns some groups to compare: those that have changed since their last comparison, but not during
     /// [`QUIET_PERIOD`].
-    pub(crate) fn take_due_comparisons(&self) -> Vec<u64> {
+    pub(super) fn take_due_comparisons(&self) -> Vec<u64> {
         let table = &mut *self.0.lock();
         if table.to_compare.is_empty() && table.last_scan.is_none_or(|at| at.elapsed() > QUIET_PERIOD) {
             table.last_scan = Some(Instant::now());
@@ -319,7 +323,7 @@ impl LocalReplicas {
 
     /// Records that this server responds for exactly these `groups` without a quorum. Returns the replicas whose
     /// advisory is due.
-    pub(crate) fn update_quorum_losses(&self, groups: &BTreeSet<u64>, now: Instant) -> Vec<OpenReplica> {
+    pub(super) fn update_quorum_losses(&self, groups: &BTreeSet<u64>, now: Instant) -> Vec<OpenReplica> {
         let mut due = Vec::new();
         for (group, replica) in &mut self.0.lock().by_group {
             if !groups.contains(group) {
@@ -347,13 +351,13 @@ impl LocalReplicas {
     }
 
     /// Whether all replicas are intact.
-    pub(crate) fn are_intact(&self) -> bool {
+    pub(super) fn are_intact(&self) -> bool {
         let mut replicas = self.all().into_iter();
         replicas.all(|(_, replica)| replica.is_intact())
     }
 
     /// Returns the replicas that have finished recovery since the last call.
-    pub(crate) fn take_recovered(&self) -> Vec<OpenReplica> {
+    pub(super) fn take_recovered(&self) -> Vec<OpenReplica> {
         let mut table = self.0.lock();
         let all = table.by_group.values_mut();
         all.filter_map(|replica| {
@@ -365,7 +369,7 @@ impl LocalReplicas {
     }
 
     /// Updates the recorded leader terms. Returns the replicas that have become the leader since the last call.
-    pub(crate) fn take_newly_elected(&self, at: GoTime) -> Vec<OpenReplica> {
+    pub(super) fn take_newly_elected(&self, at: GoTime) -> Vec<OpenReplica> {
         let mut elected = Vec::new();
         for replica in self.0.lock().by_group.values_mut() {
             let term = replica.stream.leader_term.load(Ordering::Acquire);

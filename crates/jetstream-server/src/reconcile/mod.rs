@@ -19,6 +19,8 @@ use super::JetStream;
 use crate::backup::cluster_restore;
 use crate::instance::StartError;
 use crate::meta::{consumer_names, durables, router, usage};
+use crate::stream::requests::ReplicaRequest;
+use crate::stream::task::consumer_groups::GroupRequest;
 
 /// Starts the meta group's local member, its request handlers, and the control plane's background tasks.
 async fn start_node(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
@@ -32,11 +34,11 @@ async fn start_node(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     };
     router::register_handlers(&node);
     cluster_restore::register_restore_handler(&node);
-    router::register_report_handler(&node, Topic::ConsumerReport, |task, from, report| {
-        task.on_report(from, report)
+    router::register_report_handler(&node, Topic::ConsumerReport, |from, report| {
+        ReplicaRequest::ConsumerReport { from, report }.into()
     });
-    router::register_report_handler(&node, Topic::GroupSummary, |task, _, summary| {
-        task.group.on_summary(summary)
+    router::register_report_handler(&node, Topic::GroupSummary, |_, summary| {
+        GroupRequest::Summary(summary).into()
     });
     for (name, task) in natterjack_cluster::tasks(&node, events) {
         jetstream.track_task(spawn_critical(name, task));

@@ -78,7 +78,7 @@ impl Monitor {
     }
 
     /// Logs and announces that this server was removed, once.
-    pub(crate) fn on_removed(node: &ClusterNode) {
+    pub(super) fn on_removed(node: &ClusterNode) {
         if node.peers.set_removed() {
             tracing::error!("JetStream being DISABLED, our server was removed from the cluster");
             advisories::removed(node);

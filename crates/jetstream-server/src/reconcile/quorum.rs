@@ -24,7 +24,7 @@ impl QuorumLoss {
     }
 
     /// Whether the loss has lasted long enough to respond with errors.
-    pub(crate) fn is_past_grace(&self, now: Instant) -> bool {
+    pub(super) fn is_past_grace(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= GRACE_PERIOD
     }
 

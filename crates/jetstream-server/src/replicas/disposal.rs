@@ -11,13 +11,13 @@ use natterjack_jsapi::GoTime;
 use natterjack_net::spawn::run_blocking;
 use natterjack_raft::member::AppliedState;
 use natterjack_store::{Committed, GroupId, MemberLog, StreamOptions};
-use tokio::sync::oneshot;
 
 use super::error::ReplicaError;
 use crate::account::JsAccount;
 use crate::replicas::stored_replicas::read_entries_after;
 use crate::source::upstream;
 use crate::storage::strays;
+use crate::stream::requests::{Control, Ending};
 use crate::stream::subscriptions;
 use crate::stream::task::{Ended, Log};
 use crate::{JetStream, time};
@@ -32,18 +32,14 @@ impl JsAccount {
         if stream.is_leader() && disposal == Disposal::Delete {
             upstream::delete_origin_consumers(&stream, self);
         }
-        let (sender, receiver) = oneshot::channel();
-        stream.submit(move |task| {
-            match disposal {
-                Disposal::Delete => task.group.end("409 Consumer Deleted", &mut task.outbox),
-                Disposal::SetAside => drop(task.suspend(None)),
-            }
-            task.end(sender);
-        });
-        let Ok(Ended {
+        let ending = match disposal {
+            Disposal::Delete => Ending::Deleted,
+            Disposal::SetAside => Ending::SetAside,
+        };
+        let Some(Ended {
             group,
             log: Log::Member(replication),
-        }) = receiver.await
+        }) = stream.ask(|reply| Control::End(ending, reply)).await
         else {
             return;
         };

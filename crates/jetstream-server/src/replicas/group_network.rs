@@ -13,7 +13,7 @@ use natterjack_raft::member::{AppliedState, Inbox, JournalLog, ServerId, Start};
 
 use crate::meta;
 use crate::stream::Stream;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::TaskRequest;
 
 /// What a stream's task needs from its raft group's network, in addition to [`Network`].
 pub(crate) trait GroupNetwork: Network {
@@ -106,15 +106,15 @@ impl GroupNetwork for PeerNetwork {
     }
 }
 
-/// Returns a sink that passes a member's events to `on_event` in the task of `stream`.
+/// Returns a sink that passes a member's events to the task of `stream`.
 pub(crate) fn event_sink(
     stream: &Arc<Stream>,
-    on_event: impl Fn(&mut StreamTask, MemberEvent) + Copy + Send + Sync + 'static,
+    to_request: impl Fn(MemberEvent) -> TaskRequest + Send + Sync + 'static,
 ) -> Sink {
     let stream = Arc::downgrade(stream);
     Arc::new(move |event| {
         if let Some(stream) = stream.upgrade() {
-            stream.submit(move |task| on_event(task, event));
+            stream.send(to_request(event));
         }
     })
 }

@@ -271,8 +271,10 @@ impl Node {
     }
 
     async fn digest(&self) -> Option<(u64, u64)> {
-        let read_digest = |task: &mut StreamTask| (task.group.state().last_seq, task.group.digest());
-        self.stream()?.execute(read_digest).await
+        let stream = self.stream()?;
+        stream
+            .drive(|_, group, _| (group.state().last_seq, group.digest()))
+            .await
     }
 }
 
@@ -358,8 +360,9 @@ async fn a_member_whose_log_fails_is_replaced() {
     let stream = nodes[first].stream().unwrap();
     stream.member().unwrap().stop().await;
     // As the reconciler does when it finds a failed member.
-    assert!(stream.execute(|task| task.suspend(None)).await.unwrap().is_some());
-    stream.submit(StreamTask::resume);
+    let suspended = stream.ask(|reply| ReplicaRequest::Suspend(None, reply)).await;
+    assert!(suspended.unwrap().is_some());
+    stream.send(ReplicaRequest::Resume);
     let is_back = || async {
         let status = nodes[first].stream()?.raft_status();
         (status.failure.is_none() && status.leader.is_some()).then_some(())

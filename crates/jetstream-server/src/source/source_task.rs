@@ -22,8 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::account::JsAccount;
 use crate::stream::Stream;
 use crate::stream::outbox::Outbox;
-use crate::stream::task::StreamTask;
-use crate::time;
+use crate::stream::requests::SourcingRequest;
 
 /// Time without deliveries or heartbeats after which the consumer is recreated. Also the timeout for the API response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -275,13 +274,14 @@ impl SourceTask<'_> {
             delivered_before_response: before,
         }) = responded
         else {
-            let key = self.is_foreign.then(|| self.key.to_owned());
-            let report_missing = move |task: &mut StreamTask| {
-                if let Some(key) = key {
-                    task.group.upstream_missing(&key, time::now());
-                }
-            };
-            return self.stream.execute(report_missing).await;
+            if !self.is_foreign {
+                return self.progress().await.map(drop);
+            }
+            let key = self.key.to_owned();
+            return self
+                .stream
+                .ask(|reply| SourcingRequest::Missing { key, reply })
+                .await;
         };
         // An existing consumer may deliver old messages until its reset takes effect, so drop what precedes the
         // response.
@@ -306,7 +306,7 @@ impl SourceTask<'_> {
             Err(error) => {
                 let key = self.key.to_owned();
                 self.stream
-                    .execute(move |task| task.group.upstream_failed(&key, error, time::now()))
+                    .ask(|reply| SourcingRequest::Failed { key, error, reply })
                     .await
             }
         }
@@ -316,9 +316,11 @@ impl SourceTask<'_> {
     /// value is `None` if the stream no longer has this origin.
     async fn store_page(&self, page: Page) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
-        let progress = self.stream.execute(move |task| {
-            task.store_page(&key, &page);
-            task.group.upstream_progress(&key)
+        let progress = self.stream.ask(|reply| SourcingRequest::StorePage {
+            key,
+            page,
+            is_slow: false,
+            reply,
         });
         progress.await
     }
@@ -326,7 +328,7 @@ impl SourceTask<'_> {
     async fn progress(&self) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
         self.stream
-            .execute(move |task| task.group.upstream_progress(&key))
+            .ask(|reply| SourcingRequest::Progress { key, reply })
             .await
     }
 

@@ -9,14 +9,12 @@ use std::time::Duration;
 use natterjack_jetstream::source::{Next, PageRequest, is_own_api, removal};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource};
 use natterjack_net::clock;
-use natterjack_net::spawn::run_blocking;
 use tokio::time::timeout;
 
 use super::source_task::{OriginRequest, SourceTask};
 use crate::account::JsAccount;
 use crate::stream::Stream;
-use crate::stream::task::StreamTask;
-use crate::time;
+use crate::stream::requests::SourcingRequest;
 
 /// Number of filters from which reading a page may take milliseconds.
 const SLOW_FILTERS_MIN: usize = 100;
@@ -119,9 +117,11 @@ async fn run(stream: Arc<Stream>, account: Arc<JsAccount>, key: String) {
     let mut last: Option<OriginRequest> = None;
     loop {
         stream.backlog.wait().await;
-        let origin_key = key.clone();
         let next = stream
-            .execute(move |task| task.next_upstream_request(&origin_key))
+            .ask(|reply| SourcingRequest::NextStep {
+                key: key.clone(),
+                reply,
+            })
             .await;
         match next {
             Some(Next::Read(page_request)) => {
@@ -173,9 +173,7 @@ async fn copy_once(stream: &Stream, account: &JsAccount, key: &str, page_request
     }
     let Some(origin) = account.stream(&page_request.source.name) else {
         let key = key.to_owned();
-        return stream
-            .execute(move |task| task.group.upstream_missing(&key, time::now()))
-            .await;
+        return stream.ask(|reply| SourcingRequest::Missing { key, reply }).await;
     };
     if !is_read_directly(&page_request.source, &origin) {
         return source_task.run(&page_request).await;
@@ -185,15 +183,23 @@ async fn copy_once(stream: &Stream, account: &JsAccount, key: &str, page_request
     woken.as_mut().enable();
     // Many filters or transforms make a page slow to read and to store.
     let is_slow = page_request.filters.filters().len() >= SLOW_FILTERS_MIN;
-    let read = move |task: &mut StreamTask| run_blocking(is_slow, || task.group.read_page(&page_request));
-    let Some(page) = origin.execute(read).await else {
-        return stream
-            .execute(move |task| task.group.upstream_missing(&key, time::now()))
-            .await;
+    let request = Box::new(page_request);
+    let read = |reply| SourcingRequest::ReadPage {
+        request,
+        is_slow,
+        reply,
+    };
+    let Some(page) = origin.ask(read).await else {
+        return stream.ask(|reply| SourcingRequest::Missing { key, reply }).await;
     };
     let is_idle = page.messages.is_empty();
-    let store = move |task: &mut StreamTask| run_blocking(is_slow, || task.store_page(&key, &page));
-    stream.execute(store).await?;
+    let store = |reply| SourcingRequest::StorePage {
+        key,
+        page,
+        is_slow,
+        reply,
+    };
+    stream.ask(store).await?;
     if is_idle {
         let _timed_out = timeout(POLL_INTERVAL, woken).await;
     }

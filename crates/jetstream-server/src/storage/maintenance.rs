@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::JetStream;
 use crate::host::publish_advisory;
-use crate::stream::task::StreamTask;
+use crate::stream::requests::Control;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Duration of a journal write after which the disk counts as hung.
@@ -88,7 +88,7 @@ impl JetStream {
                 UpkeepRequest::Of(groups) => groups.contains(&stream.group),
             };
             if is_requested {
-                stream.submit(StreamTask::upkeep_soon);
+                stream.send(Control::UpkeepSoon);
             }
         }
     }

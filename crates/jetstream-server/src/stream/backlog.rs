@@ -17,8 +17,8 @@ use super::inbox::{Inbox, weight};
 const OVERRUN_BYTES: usize = 128 * 1024 * 1024;
 /// Additional room for queued error responses. Beyond it, messages are dropped without a response.
 const REFUSALS_BYTES: usize = 16 * 1024 * 1024;
-/// Memory of a queued closure in addition to its message.
-const CALL_OVERHEAD_BYTES: usize = 256;
+/// Memory of a queued request in addition to its message.
+const REQUEST_OVERHEAD_BYTES: usize = 256;
 
 /// Backpressure for input that has left a stream's inbox but is not durable yet.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Default for Backlog {
 
 impl Backlog {
     /// Throttles publishers on `backpressure` too, until it has capacity again.
-    pub(crate) fn set_downstream(&self, backpressure: Arc<Backpressure>) {
+    pub(super) fn set_downstream(&self, backpressure: Arc<Backpressure>) {
         let mut downstream = self.downstream.lock();
         *downstream = Some(backpressure);
         self.has_downstream.store(true, Ordering::Relaxed);
@@ -124,13 +124,13 @@ impl Stream {
         request.from.is_none() && self.inbox.backpressure.bytes() >= OVERRUN_BYTES
     }
 
-    /// Counts a closure's copy of `message` against the inbox until the result is dropped. Throttles the sender if the
+    /// Counts a request's copy of `message` against the inbox until the result is dropped. Throttles the sender if the
     /// inbox is full.
     pub(super) fn claim(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> ByteReservation {
         let claim = self
             .inbox
             .backpressure
-            .reserve(weight(message) + CALL_OVERHEAD_BYTES);
+            .reserve(weight(message) + REQUEST_OVERHEAD_BYTES);
         if self.inbox.backpressure.is_full() {
             dispatcher.set_backpressure(&self.inbox.backpressure);
         }

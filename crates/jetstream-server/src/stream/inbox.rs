@@ -8,7 +8,7 @@ use natterjack_net::clock;
 use natterjack_net::mailbox::MailboxQueue;
 use natterjack_store::{AppendError, Buffer};
 
-use crate::stream::task::StreamTask;
+use super::requests::TaskRequest;
 
 /// Body size from which a shared body is referenced instead of copied.
 const SHARE_BYTES_MIN: usize = 8 * 1024;
@@ -32,9 +32,6 @@ pub(crate) struct Refused {
     /// The exceeded limit, as nats-server's log names it.
     pub(crate) limit: &'static str,
 }
-
-/// A closure for the stream's task to run.
-pub(crate) type Call = Box<dyn FnOnce(&mut StreamTask) + Send>;
 
 /// Location of a message in the buffers.
 #[derive(Debug, Clone)]
@@ -64,8 +61,8 @@ pub(crate) enum Item {
     Committed(Result<(), AppendError>),
     /// The interest in a consumer's deliver subject may have changed.
     Interest(u32),
-    /// A closure from another task.
-    Call(Call),
+    /// A request from another task. It is boxed, so that it does not enlarge the items above.
+    Request(Box<TaskRequest>),
 }
 
 impl std::fmt::Debug for Item {
@@ -78,7 +75,7 @@ impl std::fmt::Debug for Item {
             Self::Flow(_) => "Flow",
             Self::Committed(_) => "Committed",
             Self::Interest(_) => "Interest",
-            Self::Call(_) => "Call",
+            Self::Request(_) => "Request",
         })
     }
 }

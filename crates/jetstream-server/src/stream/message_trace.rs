@@ -8,23 +8,28 @@ use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::trace::{StreamEntry, disabled_in_place};
 use natterjack_jetstream::{Incoming, Verdict};
 use natterjack_jsapi::{ApiError, errors, headers};
+use natterjack_net::mailbox::ByteReservation;
 use natterjack_proto::Headers;
 use natterjack_proto::quote::quote;
 
 use super::Stream;
-use crate::stream::task::StreamTask;
+use super::task::StreamContext;
 use crate::time;
 
 /// The error text for a duplicate message in a trace.
 const DUPLICATE_ERROR: &str = "msgid is duplicate";
 
 /// A copy of a traced message for the stream's task.
-struct TracedMessage {
+pub(crate) struct TracedMessage {
     subject: Vec<u8>,
     reply: Option<Vec<u8>>,
     headers: Vec<u8>,
     payload: Vec<u8>,
     is_dry_run: bool,
+    /// The stream's entry in the trace.
+    entry: StreamEntry,
+    /// Counts the message against the inbox until it is handled.
+    claim: ByteReservation,
 }
 
 /// Queues a traced message for the task of `stream`.
@@ -47,41 +52,43 @@ pub(super) fn enqueue(stream: &Arc<Stream>, message: &Routed<'_>, dispatcher: &m
         },
         payload: message.payload().to_vec(),
         is_dry_run: trace.is_dry_run,
+        entry: trace.report.stream(&stream.name),
+        claim,
     };
-    let entry = trace.report.stream(&stream.name);
-    stream.submit(move |task| {
-        publish(task, &traced, entry);
-        drop(claim);
-    });
+    stream.send(traced);
     true
 }
 
-fn publish(task: &mut StreamTask, traced: &TracedMessage, entry: StreamEntry) {
-    if task.is_follower {
-        // This server lost the leadership while the message was queued.
-        return entry.rejected(
-            &error_text(&errors::CLUSTER_NOT_LEADER, b""),
-            &mut task.outbox.dispatcher,
-        );
-    }
-    let now = time::now();
-    let (subject, has_interest) = task.group.destination(now, &traced.subject);
-    let incoming = Incoming {
-        subject: &traced.subject,
-        reply: traced.reply.as_deref(),
-        headers: &traced.headers,
-        payload: &traced.payload,
-    };
-    let verdict = if traced.is_dry_run {
-        task.group.dry_run(now, &incoming, &mut task.outbox)
-    } else {
-        task.group.publish(now, &incoming, &mut task.outbox)
-    };
-    let dispatcher = &mut task.outbox.dispatcher;
-    match verdict {
-        Some(Verdict::Refused(error)) => entry.rejected(&error_text(&error, &traced.headers), dispatcher),
-        Some(Verdict::Duplicate(_)) => entry.rejected(DUPLICATE_ERROR, dispatcher),
-        _ => entry.accepted(&subject, has_interest, dispatcher),
+impl TracedMessage {
+    /// Stores the message unless it is a dry run, and adds the verdict to its trace.
+    pub(super) fn publish(self, cx: &mut StreamContext) {
+        let (entry, _claim) = (self.entry, self.claim);
+        if cx.is_follower {
+            // This server lost the leadership while the message was queued.
+            return entry.rejected(
+                &error_text(&errors::CLUSTER_NOT_LEADER, b""),
+                &mut cx.outbox.dispatcher,
+            );
+        }
+        let now = time::now();
+        let (subject, has_interest) = cx.group.destination(now, &self.subject);
+        let incoming = Incoming {
+            subject: &self.subject,
+            reply: self.reply.as_deref(),
+            headers: &self.headers,
+            payload: &self.payload,
+        };
+        let verdict = if self.is_dry_run {
+            cx.group.dry_run(now, &incoming, &mut cx.outbox)
+        } else {
+            cx.group.publish(now, &incoming, &mut cx.outbox)
+        };
+        let dispatcher = &mut cx.outbox.dispatcher;
+        match verdict {
+            Some(Verdict::Refused(error)) => entry.rejected(&error_text(&error, &self.headers), dispatcher),
+            Some(Verdict::Duplicate(_)) => entry.rejected(DUPLICATE_ERROR, dispatcher),
+            _ => entry.accepted(&subject, has_interest, dispatcher),
+        }
     }
 }
 

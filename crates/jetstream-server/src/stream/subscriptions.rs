@@ -8,15 +8,20 @@ use std::sync::atomic::Ordering;
 use natterjack_broker::account::Account;
 use natterjack_broker::router::deferred::leaderless::{leader_marker_stream, pull_subject};
 use natterjack_broker::router::dispatcher::Dispatcher;
-use natterjack_broker::router::message::Routed;
+use natterjack_broker::router::message::{Routed, no_responders};
 use natterjack_broker::router::sub::{Service, Sub, SubRef, Target};
-use natterjack_jetstream::has_api_level;
+use natterjack_jetstream::{Effects as _, has_api_level};
+use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::subjects::API_PREFIX;
+use natterjack_net::mailbox::ByteReservation;
 use natterjack_subject::sublist::MatchSet;
 
 use super::inbox::{BufferedMessage, Inbox, Item, weight};
+use super::task::context::StreamContext;
+use super::task::direct_get::DirectGet;
+use super::task::reads::Consistency;
 use super::{Stream, message_trace};
-use crate::stream::task::StreamTask;
+use crate::stream::task::reads::Read;
 
 /// Queue group of direct gets.
 const DIRECT_QUEUE: &[u8] = b"_sys_";
@@ -110,6 +115,33 @@ fn needs_no_responders(request: &Routed<'_>, dispatcher: &mut Dispatcher) -> boo
     !is_for_others && (request.is_from_route_or_gateway() || is_forwarded())
 }
 
+/// A pull, ack or flow control reply that matched no consumer when it arrived.
+pub(crate) struct UnmatchedRequest {
+    subject: Vec<u8>,
+    reply: Vec<u8>,
+    consumer: String,
+    is_ack: bool,
+    /// Counts the request against the inbox until it is answered.
+    claim: ByteReservation,
+}
+
+impl UnmatchedRequest {
+    /// Sends "no responders" if this server leads the stream and the consumer still does not exist. For an ack, a
+    /// consumer that expects no acks counts as missing.
+    pub(super) fn answer(self, cx: &mut StreamContext) {
+        let consumers = cx.group.consumers();
+        let config = consumers
+            .lookup(&self.consumer)
+            .and_then(|id| consumers.config(id));
+        let is_handled = config.is_some_and(|config| !self.is_ack || config.ack_policy != AckPolicy::None);
+        if !cx.is_follower && !is_handled {
+            cx.outbox
+                .send(&self.reply, None, &no_responders(&self.subject), &[]);
+        }
+        drop(self.claim);
+    }
+}
+
 impl Service for ConsumerService {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let Some(name) = natterjack_subject::tokens(message.subject).nth(self.name_token) else {
@@ -123,12 +155,12 @@ impl Service for ConsumerService {
             && !self.stream.should_shed_request(message)
             && needs_no_responders(message, dispatcher)
         {
-            let (subject, reply) = (message.subject.to_vec(), reply.to_vec());
-            let (name, is_ack) = (String::from_utf8_lossy(name).into_owned(), self.is_ack);
-            let claim = self.stream.claim(message, dispatcher);
-            self.stream.submit(move |task| {
-                task.send_no_responders(&subject, &reply, &name, is_ack);
-                drop(claim);
+            self.stream.send(UnmatchedRequest {
+                subject: message.subject.to_vec(),
+                reply: reply.to_vec(),
+                consumer: String::from_utf8_lossy(name).into_owned(),
+                is_ack: self.is_ack,
+                claim: self.stream.claim(message, dispatcher),
             });
         }
         let is_moving = || self.stream.has_moving_consumers.load(Ordering::Acquire);
@@ -167,18 +199,14 @@ impl Service for DirectGetService {
             return false;
         }
         let subject = message.subject.get(self.prefix_len..).unwrap_or_default();
-        let (reply, subject, body) = (reply.to_vec(), subject.to_vec(), message.payload().to_vec());
-        let is_level_supported = has_api_level(message.headers());
-        let claim = self.stream.claim(message, dispatcher);
-        let read = move |task: &mut StreamTask| {
-            if is_level_supported {
-                task.direct_get(&reply, &subject, &body);
-            } else {
-                task.refuse_api_level(&reply);
-            }
-            drop(claim);
+        let get = DirectGet {
+            reply: reply.to_vec(),
+            subject: subject.to_vec(),
+            body: message.payload().to_vec(),
+            is_level_supported: has_api_level(message.headers()),
+            claim: self.stream.claim(message, dispatcher),
         };
-        self.stream.submit(move |task| task.read_when_current(read));
+        self.stream.send(Read::DirectGet(get).when(Consistency::Current));
         true
     }
 }
@@ -216,7 +244,7 @@ pub(crate) fn update(stream: &Arc<Stream>, account: &Account) {
 }
 
 /// Withdraws the route interest in publishes, pulls and acks until the next [`update`]. Direct gets are not affected.
-pub(crate) fn withdraw(stream: &Stream, account: &Account) {
+pub(super) fn withdraw(stream: &Stream, account: &Account) {
     for sub in stream.subs.lock().iter().filter(|sub| sub.queue.is_none()) {
         account.withdraw(sub);
     }

@@ -10,9 +10,9 @@ use natterjack_net::clock;
 
 use super::clustered::PendingResponse;
 use crate::api::calls::StreamCall;
+use crate::api::stream_request::ApiEvent;
 use crate::api::{ApiTask, Request, StreamApiRequest};
 use crate::reconcile::node::ClusterNode;
-use crate::stream::task::StreamTask;
 
 /// Delay of a response that is sent in place of a leader, so that a real leader's response arrives first.
 const FALLBACK_DELAY: Duration = Duration::from_millis(500);
@@ -29,12 +29,15 @@ fn respond_after_delay(node: &ClusterNode, respond: impl FnOnce() + Send + 'stat
 }
 
 impl ApiTask {
-    /// Responds to a call if this server is responsible for it, and otherwise defers or ignores it.
-    pub(crate) async fn handle_in_cluster(&mut self, request: &Request, call: &ApiCall<'_>) {
+    /// Returns the cluster node if this server is responsible for a call. Otherwise defers or ignores the call, or
+    /// responds in place of a missing leader.
+    pub(crate) fn take_cluster_role(
+        &mut self,
+        request: &Request,
+        call: &ApiCall<'_>,
+    ) -> Option<Arc<ClusterNode>> {
         // Until the meta state is read, the responsible server is unknown.
-        let Some(node) = self.account.jetstream.cluster_node().cloned() else {
-            return;
-        };
+        let node = Arc::clone(self.account.jetstream.cluster_node()?);
         let account = &self.account.account.name;
         let assigned = responsible_stream(call)
             .and_then(|name| node.meta.read(|registry| registry.stream(account, name).cloned()));
@@ -63,7 +66,7 @@ impl ApiTask {
             // Stay silent if this server's store belongs to another cluster: its errors would race the working
             // cluster's responses.
             _ if node.meta.lacks_leader() && node.meta.cluster_conflict().is_some() => {}
-            Role::Answer => self.handle_locally(request, call, Some(&node)).await,
+            Role::Answer => return Some(node),
             Role::Silent => self.defer(&node, request, call),
             Role::Refuse(error) => {
                 let pending = PendingResponse::new(&self.account, &node, request, call.response());
@@ -82,18 +85,13 @@ impl ApiTask {
                 });
             }
             Role::FromReplica => {
-                let Some((stream_call, stream)) = StreamCall::new(call).zip(replica) else {
-                    return;
-                };
-                let stream_request = StreamApiRequest {
-                    account: Arc::clone(&self.account),
-                    request: request.clone(),
-                    kind: call.response(),
-                };
-                let respond =
-                    move |task: &mut StreamTask| stream_request.respond_from_replica(&stream_call, task);
-                respond_after_delay(&node, move || stream.submit(respond));
+                let (stream_call, stream) = StreamCall::new(call).zip(replica)?;
+                let request = Box::new(StreamApiRequest::new(&self.account, request, call));
+                respond_after_delay(&node, move || {
+                    stream.send(ApiEvent::FromReplica(request, stream_call))
+                });
             }
         }
+        None
     }
 }

@@ -13,23 +13,25 @@ use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 
 use crate::account::JsAccount;
+use crate::api::stream_request::ApiEvent;
 use crate::api::{Request, StreamApiRequest, audit};
 use crate::meta::{ConsumerRequest, requests};
 use crate::reconcile::node::ClusterNode;
-use crate::stream::task::{ServedBy, StreamTask};
+use crate::stream::task::consumer_groups::leader::consumer_quorum_error;
+use crate::stream::task::{ServedBy, StreamContext};
 use crate::time;
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles a request that the stream's leader forwarded. Runs on the server that serves `consumer`.
 pub(crate) fn handle_forwarded(
-    task: &mut StreamTask,
+    cx: &mut StreamContext,
     account: &Arc<JsAccount>,
     consumer: &str,
     suffix: String,
     body: Vec<u8>,
 ) -> Option<String> {
-    task.group.consumers().lookup(consumer)?;
+    cx.group.consumers().lookup(consumer)?;
     let call = ApiCall::parse(&suffix)?;
     let (kind, is_unpin) = (call.response(), matches!(call, ApiCall::ConsumerUnpin { .. }));
     let request = StreamApiRequest {
@@ -38,9 +40,9 @@ pub(crate) fn handle_forwarded(
         kind,
     };
     let result = if is_unpin {
-        request.consumer_unpin(task, consumer)
+        request.consumer_unpin(cx, consumer)
     } else {
-        request.consumer_info(task, consumer)
+        request.consumer_info(cx, consumer)
     };
     let out = result.unwrap_or_else(|error| {
         audit::count_error(account);
@@ -51,66 +53,108 @@ pub(crate) fn handle_forwarded(
 
 /// Returns the name and list entry of each of `names` that exists on this replica.
 pub(crate) fn local_infos(
-    task: &mut StreamTask,
+    cx: &mut StreamContext,
     node: &ClusterNode,
     names: &[String],
 ) -> Vec<(String, String)> {
     let info = |name: &String| {
-        let id = task.group.consumers().lookup(name)?;
-        let info = list_info(task, node, id)?;
+        let id = cx.group.consumers().lookup(name)?;
+        let info = list_info(cx, node, id)?;
         Some((name.clone(), String::from_utf8(info).ok()?))
     };
     names.iter().filter_map(info).collect()
 }
 
 /// Encodes a consumer's info for a list, which shows the stored configuration.
-fn list_info(task: &mut StreamTask, node: &ClusterNode, id: u32) -> Option<Vec<u8>> {
-    let mut info = task.group.consumer_info(id, time::now())?;
+fn list_info(cx: &mut StreamContext, node: &ClusterNode, id: u32) -> Option<Vec<u8>> {
+    let mut info = cx.group.consumer_info(id, time::now())?;
     versioning::remove_server_keys(&mut info.config.metadata);
-    let served_by = task.served_by(id);
-    Some(json::to_vec(&node.view().consumer_info(
-        &task.stream,
-        info,
-        served_by,
-    )))
+    let served_by = cx.served_by(id);
+    Some(json::to_vec(
+        &node.view().consumer_info(&cx.stream, info, served_by),
+    ))
+}
+
+/// An API request on its way to the server that serves its consumer.
+pub(crate) struct Forward {
+    node: Arc<ClusterNode>,
+    server: ServerId,
+    request: ConsumerRequest,
+}
+
+impl Forward {
+    /// Returns `None` unless another server serves consumer `id`.
+    pub(crate) fn new(cx: &mut StreamContext, api: &StreamApiRequest, id: u32) -> Option<Self> {
+        let ServedBy::Remote(server) = cx.served_by(id) else {
+            return None;
+        };
+        let node = Arc::clone(api.account.jetstream.cluster_node()?);
+        let request = ConsumerRequest {
+            group: cx.group_id()?,
+            applied: cx.group.applied().0,
+            consumer: cx
+                .group
+                .consumers()
+                .get(id)
+                .map(|c| c.name().to_owned())
+                .unwrap_or_default(),
+            request: (
+                api.request.suffix.clone(),
+                String::from_utf8_lossy(&api.request.body).into_owned(),
+            ),
+        };
+        Some(Self {
+            node,
+            server,
+            request,
+        })
+    }
+
+    /// Returns that server's response, or `None` if it does not reply.
+    pub(crate) async fn send(self) -> Option<String> {
+        let reply = self.node.send_request(self.server, &self.request);
+        timeout(FORWARD_TIMEOUT, reply).await.ok().flatten().flatten()
+    }
 }
 
 impl StreamApiRequest {
-    /// Forwards the request to the server that serves consumer `id`, and runs `fallback` if that server does not reply.
-    /// Returns the request instead if there is no other server to forward it to.
-    pub(crate) fn forward(
-        self,
-        task: &mut StreamTask,
-        id: u32,
-        fallback: impl FnOnce(Self, &mut StreamTask) + Send + 'static,
-    ) -> Option<Self> {
-        let ServedBy::Remote(server) = task.served_by(id) else {
-            return Some(self);
+    /// Handles CONSUMER.INFO, locally or by forwarding it.
+    pub(crate) fn route_consumer_info(self, cx: &mut StreamContext, name: String) {
+        let id = cx.group.consumers().lookup(&name);
+        if let Some(error) = id.and_then(|id| consumer_quorum_error(cx, id)) {
+            return self.finish(cx, Err(error));
+        }
+        let Some(forward) = id.and_then(|id| Forward::new(cx, &self, id)) else {
+            return self.respond_with_local_info(cx, &name);
         };
-        let node = self.account.jetstream.cluster_node().cloned();
-        let (Some(node), Some(group_id)) = (node, task.group_id()) else {
-            return Some(self);
-        };
-        let applied = task.group.applied().0;
-        let consumers = task.group.consumers();
-        let request = ConsumerRequest {
-            group: group_id,
-            applied,
-            consumer: consumers.get(id).map(|c| c.name().to_owned()).unwrap_or_default(),
-            request: (
-                self.request.suffix.clone(),
-                String::from_utf8_lossy(&self.request.body).into_owned(),
-            ),
-        };
-        let stream = Arc::clone(&task.stream);
+        let (stream, request) = (Arc::clone(&cx.stream), Box::new(self));
         tokio::spawn(async move {
-            let reply = timeout(FORWARD_TIMEOUT, node.send_request(server, &request)).await;
-            stream.submit(move |task| match reply.ok().flatten().flatten() {
-                Some(text) => self.respond(task, &[], text.as_bytes()),
-                None => fallback(self, task),
-            });
+            let event = match forward.send().await {
+                Some(info) => ApiEvent::Respond(request, info.into_bytes()),
+                None => ApiEvent::LocalConsumerInfo(request, name),
+            };
+            stream.send(event);
         });
-        None
+    }
+
+    pub(crate) fn respond_with_local_info(&self, cx: &mut StreamContext, name: &str) {
+        let result = self.consumer_info(cx, name);
+        self.finish(cx, result);
+    }
+
+    /// Handles CONSUMER.UNPIN. As in nats-server, there is no response if the consumer's server is offline.
+    pub(crate) fn route_consumer_unpin(self, cx: &mut StreamContext, name: &str) {
+        let id = cx.group.consumers().lookup(name);
+        let Some(forward) = id.and_then(|id| Forward::new(cx, &self, id)) else {
+            let result = self.consumer_unpin(cx, name);
+            return self.finish(cx, result);
+        };
+        let (stream, request) = (Arc::clone(&cx.stream), Box::new(self));
+        tokio::spawn(async move {
+            if let Some(response) = forward.send().await {
+                stream.send(ApiEvent::Respond(request, response.into_bytes()));
+            }
+        });
     }
 
     fn list_response(&self, paging: &Page, found: &BTreeMap<String, String>) -> Vec<u8> {
@@ -120,43 +164,10 @@ impl StreamApiRequest {
         out
     }
 
-    /// Handles CONSUMER.INFO, locally or by forwarding it.
-    pub(crate) fn route_consumer_info(self, task: &mut StreamTask, name: String) {
-        let consumer = name.clone();
-        let fallback = move |request: Self, task: &mut StreamTask| {
-            let result = request.consumer_info(task, &consumer);
-            request.finish(task, result);
-        };
-        let id = task.group.consumers().lookup(&name);
-        if let Some(error) = id.and_then(|id| task.consumer_quorum_error(id)) {
-            return self.finish(task, Err(error));
-        }
-        let local = match id {
-            Some(id) => self.forward(task, id, fallback),
-            None => Some(self),
-        };
-        if let Some(request) = local {
-            let result = request.consumer_info(task, &name);
-            request.finish(task, result);
-        }
-    }
-
-    /// Handles CONSUMER.UNPIN. As in nats-server, there is no response if the consumer's server is offline.
-    pub(crate) fn route_consumer_unpin(self, task: &mut StreamTask, name: &str) {
-        let local = match task.group.consumers().lookup(name) {
-            Some(id) => self.forward(task, id, |_, _| {}),
-            None => Some(self),
-        };
-        if let Some(request) = local {
-            let result = request.consumer_unpin(task, name);
-            request.finish(task, result);
-        }
-    }
-
     /// Responds with a page of consumers, and fetches the infos of those that other servers serve.
     pub(crate) fn gather_consumer_list(
         self,
-        task: &mut StreamTask,
+        cx: &mut StreamContext,
         node: &Arc<ClusterNode>,
         paging: Page,
         ids: &[u32],
@@ -164,23 +175,23 @@ impl StreamApiRequest {
         let mut found: BTreeMap<String, String> = BTreeMap::new();
         let mut remote: BTreeMap<ServerId, Vec<String>> = BTreeMap::new();
         for id in ids {
-            let Some(name) = task.group.consumers().get(*id).map(|c| c.name().to_owned()) else {
+            let Some(name) = cx.group.consumers().get(*id).map(|c| c.name().to_owned()) else {
                 continue;
             };
-            if let ServedBy::Remote(server) = task.served_by(*id) {
+            if let ServedBy::Remote(server) = cx.served_by(*id) {
                 remote.entry(server).or_default().push(name.clone());
             }
-            let info = list_info(task, node, *id).and_then(|info| String::from_utf8(info).ok());
+            let info = list_info(cx, node, *id).and_then(|info| String::from_utf8(info).ok());
             found.extend(info.map(|info| (name, info)));
         }
         if remote.is_empty() {
-            return self.finish(task, Ok(self.list_response(&paging, &found)));
+            return self.finish(cx, Ok(self.list_response(&paging, &found)));
         }
-        let (node, stream) = (Arc::clone(node), Arc::clone(&task.stream));
-        let Some(group_id) = task.group_id() else {
+        let (node, stream) = (Arc::clone(node), Arc::clone(&cx.stream));
+        let Some(group_id) = cx.group_id() else {
             return;
         };
-        let applied = task.group.applied().0;
+        let applied = cx.group.applied().0;
         tokio::spawn(async move {
             let calls = remote.into_iter().map(|(server, names)| {
                 let (node, request) = (
@@ -202,7 +213,7 @@ impl StreamApiRequest {
             });
             found.extend(join_all(calls).await.into_iter().flatten());
             let out = self.list_response(&paging, &found);
-            stream.submit(move |task| self.respond(task, &[], &out));
+            stream.send(ApiEvent::Respond(Box::new(self), out));
         });
     }
 }

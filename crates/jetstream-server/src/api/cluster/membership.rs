@@ -13,7 +13,9 @@ use crate::api::{ApiTask, Request};
 use crate::meta::{consumer_replica_count, consumer_servers};
 use crate::reconcile::node::ClusterNode;
 use crate::stream::Stream;
+use crate::stream::requests::Query;
 use crate::stream::task::ServedBy;
+use crate::stream::task::consumer_groups::GroupRequest;
 
 impl ApiTask {
     /// Handles the calls that change a leader or peers. Returns `false` for other calls.
@@ -108,10 +110,8 @@ impl ConsumerServers {
         name: &str,
     ) -> Result<Self, ApiError> {
         let stream = account.stream(stream).ok_or(errors::STREAM_NOT_FOUND)?;
-        let consumer = name.to_owned();
-        let found = stream
-            .execute(move |task| task.consumer_placement(&consumer))
-            .await;
+        let name = name.to_owned();
+        let found = stream.ask(|reply| Query::ConsumerPlacement { name, reply }).await;
         let placement = found.flatten().ok_or(errors::CONSUMER_NOT_FOUND)?;
         let members = stream.raft_status().members.all();
         Ok(Self {
@@ -184,9 +184,10 @@ async fn remove_consumer_peer(
         if candidates.count() < group_members.len() {
             return Err(errors::PEER_REMAP);
         }
-        servers
-            .stream
-            .submit(move |task| task.group.close_group(servers.id, leaving));
+        servers.stream.send(GroupRequest::Close {
+            consumer: servers.id,
+            leaving,
+        });
         return Ok(());
     }
     let leaving = node

@@ -3,7 +3,7 @@
 mod cluster_role;
 pub(crate) mod clustered;
 pub(super) mod election;
-pub(super) mod forwarding;
+pub(crate) mod forwarding;
 mod membership;
 pub(super) mod moves;
 pub(crate) mod system;

@@ -11,7 +11,6 @@ use tokio::net::TcpSocket;
 use super::*;
 use crate::Host;
 use crate::replicas::tests::{request, wait_until};
-use crate::stream::task::StreamTask;
 
 #[test]
 fn a_replica_that_differs_from_a_majority_has_diverged() {
@@ -127,8 +126,10 @@ async fn a_diverged_replica_is_replaced_by_a_snapshot() {
         .find(|server| !Arc::ptr_eq(server, leader))
         .unwrap();
     let (group_id, replica) = replica(diverged).unwrap();
-    let remove_message = |task: &mut StreamTask| task.group.store().remove(Seq(3), false, &mut IgnoreRemoved);
-    assert_eq!(replica.stream.execute(remove_message).await, Some(true));
+    let removed = replica
+        .stream
+        .drive(|_, group, _| group.store().remove(Seq(3), false, &mut IgnoreRemoved));
+    assert_eq!(removed.await, Some(true));
     for host in &servers {
         let node = Arc::clone(host.jetstream().unwrap().cluster_node().unwrap());
         let (group_id, replica) = self::replica(host).unwrap();

@@ -4,9 +4,42 @@
 use std::collections::VecDeque;
 
 use natterjack_jetstream::{Command, Outcome};
+use natterjack_jsapi::consumer::ConsumerConfig;
 
 use super::StreamTask;
-use crate::stream::inbox::Call;
+use crate::api::ConsumerCreation;
+use crate::stream::requests::Reply;
+use crate::time;
+
+/// A request that creates or updates a consumer.
+pub(crate) enum Creation {
+    /// A client's request.
+    Requested(Box<ConsumerCreation>),
+    /// Recreates a durable consumer that the stream's only replica has lost, unless it exists.
+    Lost {
+        name: String,
+        config: Box<ConsumerConfig>,
+        reply: Reply<Outcome>,
+    },
+}
+
+impl Creation {
+    /// Starts once no other creation is in flight.
+    pub(crate) fn enqueue(self, task: &mut StreamTask) {
+        if task.creations.in_flight {
+            task.creations.waiting.push_back(self);
+        } else {
+            self.start(task);
+        }
+    }
+
+    fn start(self, task: &mut StreamTask) {
+        match self {
+            Self::Requested(creation) => creation.propose(task),
+            Self::Lost { name, config, reply } => recreate(task, name, *config, reply),
+        }
+    }
+}
 
 /// Queue of requests that create or update consumers.
 #[derive(Default)]
@@ -14,37 +47,43 @@ pub(super) struct CreationQueue {
     /// Whether a proposal is in flight.
     in_flight: bool,
     /// Requests that wait for that proposal.
-    waiting: VecDeque<Call>,
+    waiting: VecDeque<Creation>,
 }
 
-impl StreamTask {
-    /// Runs `request` once no other creation is in flight.
-    pub(crate) fn enqueue_creation(&mut self, request: Call) {
-        if self.creations.in_flight {
-            self.creations.waiting.push_back(request);
-        } else {
-            request(self);
-        }
-    }
-
-    /// Proposes a consumer, passes the outcome to `continuation`, and then runs the next queued requests.
-    pub(crate) fn propose_consumer(
-        &mut self,
-        command: Command,
-        continuation: impl FnOnce(&mut Self, Outcome) + Send + 'static,
-    ) {
-        self.creations.in_flight = true;
-        self.propose(command, move |task, outcome| {
+/// Proposes a consumer, passes the outcome to `continuation`, and then starts the next queued creations.
+pub(crate) fn propose_consumer(
+    task: &mut StreamTask,
+    command: Command,
+    continuation: impl FnOnce(&mut StreamTask, Outcome) + Send + 'static,
+) {
+    task.creations.in_flight = true;
+    task.proposals
+        .propose(&mut task.cx, command, move |task, outcome| {
             task.creations.in_flight = false;
             continuation(task, outcome);
             // Flush the response before this round delivers messages, since clients set up limits and names between the
             // response and the first message.
-            task.outbox.dispatcher.flush();
+            task.cx.outbox.dispatcher.flush();
             while !task.creations.in_flight
                 && let Some(next) = task.creations.waiting.pop_front()
             {
-                next(task);
+                next.start(task);
             }
         });
+}
+
+fn recreate(task: &mut StreamTask, name: String, config: ConsumerConfig, reply: Reply<Outcome>) {
+    let cx = &mut task.cx;
+    match cx.group.consumers().lookup(&name) {
+        _ if cx.is_follower => {}
+        Some(_) => reply.send(Outcome::Done),
+        None => {
+            let (account, stream) = (&cx.outbox.dispatcher.account.name, &cx.stream.name);
+            tracing::warn!(
+                "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
+            );
+            let command = cx.group.prepare_consumer(name, config, time::now());
+            propose_consumer(task, command, |_, outcome| reply.send(outcome));
+        }
     }
 }

@@ -3,21 +3,28 @@
 use natterjack_jetstream::{Effects as _, Now};
 use natterjack_jsapi::{errors, pub_ack};
 
-use super::StreamTask;
+use super::context::StreamContext;
 use crate::stream::inbox::{Inbox, Refused};
 
 /// Minimum interval between log lines for one stream.
 const LOG_INTERVAL_NS: u64 = 1_000_000_000;
 
-impl StreamTask {
+/// Rejects the messages that did not fit in the stream's queue.
+#[derive(Default)]
+pub(super) struct Overflow {
+    /// Earliest time at which rejected messages are logged again.
+    next_log_at: u64,
+}
+
+impl Overflow {
     /// Sends a 429 response to the publisher of a rejected message.
-    pub(super) fn reject_overflow(&mut self, inbox: &Inbox, refused: &Refused, now: Now) {
-        if now.mono_ns >= self.next_overload_log_at {
-            self.next_overload_log_at = now.mono_ns.saturating_add(LOG_INTERVAL_NS);
+    pub(super) fn reject(&mut self, cx: &mut StreamContext, inbox: &Inbox, refused: &Refused, now: Now) {
+        if now.mono_ns >= self.next_log_at {
+            self.next_log_at = now.mono_ns.saturating_add(LOG_INTERVAL_NS);
             tracing::warn!(
                 "Dropping messages due to excessive stream ingest rate on '{}' > '{}': IPQ {} limit reached",
-                self.outbox.dispatcher.account.name,
-                self.stream.name,
+                cx.outbox.dispatcher.account.name,
+                cx.stream.name,
                 refused.limit
             );
         }
@@ -25,8 +32,8 @@ impl StreamTask {
             return;
         };
         let mut json = Vec::new();
-        pub_ack::refused(&mut json, &self.stream.name, &errors::STREAM_TOO_MANY_REQUESTS);
+        pub_ack::refused(&mut json, &cx.stream.name, &errors::STREAM_TOO_MANY_REQUESTS);
         let status = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
-        self.outbox.send(reply, None, status, &json);
+        cx.outbox.send(reply, None, status, &json);
     }
 }

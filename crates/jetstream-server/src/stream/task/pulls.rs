@@ -15,9 +15,10 @@ use natterjack_jsapi::ack::AckSubject;
 use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 
-use super::{Log, StreamTask};
+use super::context::StreamContext;
 use crate::meta::{Base64Bytes, MissedRequest};
-use crate::reconcile::node::ClusterNode;
+use crate::stream::Stream;
+use crate::stream::requests::Reply;
 use crate::time;
 
 /// Minimum interval between two updates of the copies.
@@ -38,7 +39,7 @@ const MISSED_BYTES_MAX: usize = 512;
 
 /// State for the transfer of pull requests between servers.
 #[derive(Default)]
-pub(super) struct Pulls {
+pub(crate) struct Pulls {
     /// Copies of the pulls that wait on other servers, by consumer, each with its server.
     copies: HashMap<u32, (ServerId, WaitingPulls)>,
     prune_at: usize,
@@ -55,123 +56,187 @@ pub(super) struct Pulls {
     missed: HashMap<u32, Vec<MissedRequest>>,
 }
 
-impl StreamTask {
-    /// The meta group, and the stream's raft group id.
-    fn cluster_node(&self) -> Option<(Arc<ClusterNode>, u64)> {
-        let Log::Member(replication) = &self.log else {
-            return None;
-        };
-        let node = Arc::clone(replication.account.upgrade()?.jetstream.cluster_node()?);
-        Some((node, replication.network.group()?))
-    }
+/// Why copies are sent again.
+#[derive(Clone, Copy)]
+pub(crate) enum Resend {
+    /// They were new [`REPEAT_DELAY`] ago.
+    Repeat,
+    /// [`REFRESH_INTERVAL`] has passed.
+    Refresh,
+}
 
-    fn serves_consumer(&mut self, id: u32) -> bool {
-        let consumers = self.group.consumers();
-        !self.is_disabled && consumers.get(id).is_some() && consumers.served_by(id).is_none()
+impl Resend {
+    const fn delay(self) -> Duration {
+        match self {
+            Self::Repeat => REPEAT_DELAY,
+            Self::Refresh => REFRESH_INTERVAL,
+        }
+    }
+}
+
+/// A request from a peer about waiting pulls, or the end of a timer.
+pub(crate) enum PullEvent {
+    /// Stores copies of the pulls that wait on server `from`.
+    Copies {
+        from: ServerId,
+        copies: Vec<(u32, Base64Bytes)>,
+    },
+    /// Adopts the pulls that server `from` offers, if this server serves their consumer.
+    Adopt {
+        from: ServerId,
+        consumer: u32,
+        pulls: Base64Bytes,
+        reply: Reply<Option<bool>>,
+    },
+    /// Handles the requests that arrived while a consumer was moving here.
+    Replay {
+        consumer: u32,
+        missed: Vec<MissedRequest>,
+        reply: Reply<Option<bool>>,
+    },
+    /// Starts the offers for the consumers that have left this server.
+    StartOffers(Reply<()>),
+    /// The last update of the copies has been sent.
+    Shared,
+    ResendDue(Resend),
+    /// The previous server of this consumer has had [`OFFER_DELAY`] to offer its pulls.
+    OfferOverdue(u32),
+}
+
+impl Pulls {
+    pub(crate) fn handle(&mut self, cx: &mut StreamContext, event: PullEvent) {
+        match event {
+            PullEvent::Copies { from, copies } => self.store_copies(cx, from, &copies),
+            PullEvent::Adopt {
+                from,
+                consumer,
+                pulls,
+                reply,
+            } => reply.send(self.adopt(cx, from, consumer, &pulls)),
+            PullEvent::Replay {
+                consumer,
+                missed,
+                reply,
+            } => reply.send(self.replay_missed(cx, consumer, &missed)),
+            PullEvent::StartOffers(reply) => {
+                Self::offer(cx);
+                reply.done();
+            }
+            PullEvent::Shared => self.is_sharing = false,
+            PullEvent::ResendDue(resend) => {
+                let ids = std::mem::take(self.waiting_for(resend));
+                self.due.extend(ids);
+            }
+            PullEvent::OfferOverdue(id) => self.recover_from_copies(cx, id),
+        }
     }
 
     /// Passes a pull request to its consumer.
-    pub(super) fn dispatch_pull(&mut self, id: u32, reply: &[u8], body: &[u8]) {
-        self.group.on_pull(id, time::now(), reply, body, &mut self.outbox);
-        if self.outbox.moved_pulls.is_some() {
-            self.pulls.unshared.insert(id);
+    pub(super) fn dispatch(&mut self, cx: &mut StreamContext, id: u32, reply: &[u8], body: &[u8]) {
+        cx.group.on_pull(id, time::now(), reply, body, &mut cx.outbox);
+        if cx.outbox.moved_pulls.is_some() {
+            self.unshared.insert(id);
         }
     }
 
     /// Sends copies of new and due pulls to the peers, unless an earlier update is still in flight.
-    pub(super) fn share_pulls(&mut self) {
-        if self.pulls.is_sharing || (self.pulls.unshared.is_empty() && self.pulls.due.is_empty()) {
+    pub(super) fn share(&mut self, cx: &mut StreamContext) {
+        if self.is_sharing || (self.unshared.is_empty() && self.due.is_empty()) {
             return;
         }
-        let new = std::mem::take(&mut self.pulls.unshared);
-        let ids = &new | &std::mem::take(&mut self.pulls.due);
-        let Some((node, group)) = self.cluster_node() else {
+        let new = std::mem::take(&mut self.unshared);
+        let ids = &new | &std::mem::take(&mut self.due);
+        let Some((node, group)) = cx.cluster_node() else {
             return;
         };
         let mut copies = Vec::new();
         for id in ids {
-            let Some(pulls) = self.group.consumers().waiting_pulls(id) else {
+            let Some(pulls) = cx.group.consumers().waiting_pulls(id) else {
                 continue;
             };
             let pulls = pulls.encode(time::now());
             match (pulls.is_empty(), new.contains(&id)) {
                 (true, _) => {}
-                (false, true) => self.share_later(id, REPEAT_DELAY, |pulls| &mut pulls.to_repeat),
-                (false, false) => self.share_later(id, REFRESH_INTERVAL, |pulls| &mut pulls.to_refresh),
+                (false, true) => self.share_later(&cx.stream, id, Resend::Repeat),
+                (false, false) => self.share_later(&cx.stream, id, Resend::Refresh),
             }
             copies.push((id, Base64Bytes::new(&pulls)));
         }
-        self.pulls.is_sharing = true;
-        let stream = Arc::clone(&self.stream);
+        self.is_sharing = true;
+        let stream = Arc::clone(&cx.stream);
         tokio::spawn(async move {
             node.handovers().share_pulls(group, copies).await;
             clock::pause(SHARE_INTERVAL).await;
-            stream.submit(|task| task.pulls.is_sharing = false);
+            stream.send(PullEvent::Shared);
         });
     }
 
-    fn share_later(&mut self, id: u32, delay: Duration, waiting: fn(&mut Pulls) -> &mut BTreeSet<u32>) {
-        if waiting(&mut self.pulls).is_empty() {
-            let stream = Arc::clone(&self.stream);
+    fn waiting_for(&mut self, resend: Resend) -> &mut BTreeSet<u32> {
+        match resend {
+            Resend::Repeat => &mut self.to_repeat,
+            Resend::Refresh => &mut self.to_refresh,
+        }
+    }
+
+    fn share_later(&mut self, stream: &Arc<Stream>, id: u32, resend: Resend) {
+        if self.waiting_for(resend).is_empty() {
+            let stream = Arc::clone(stream);
             tokio::spawn(async move {
-                clock::pause(delay).await;
-                stream.submit(move |task| {
-                    let ids = std::mem::take(waiting(&mut task.pulls));
-                    task.pulls.due.extend(ids);
-                });
+                clock::pause(resend.delay()).await;
+                stream.send(PullEvent::ResendDue(resend));
             });
         }
-        waiting(&mut self.pulls).insert(id);
+        self.waiting_for(resend).insert(id);
     }
 
     /// Stores copies of the pulls that wait on server `from`.
-    pub(crate) fn store_pull_copies(&mut self, from: ServerId, copies: &[(u32, Base64Bytes)]) {
+    fn store_copies(&mut self, cx: &StreamContext, from: ServerId, copies: &[(u32, Base64Bytes)]) {
         let now = time::now();
         let decode = |(id, pulls): &(u32, Base64Bytes)| {
             Some((*id, (from, WaitingPulls::decode(&pulls.bytes(), now)?)))
         };
-        let pulls = &mut self.pulls;
-        pulls.copies.extend(copies.iter().filter_map(decode));
-        if pulls.copies.len() > pulls.prune_at.max(PRUNE_THRESHOLD) {
-            pulls
-                .copies
-                .retain(|_, (_, copies)| copies.retain_live(now, &self.outbox));
-            pulls.prune_at = 2 * pulls.copies.len();
+        self.copies.extend(copies.iter().filter_map(decode));
+        if self.copies.len() > self.prune_at.max(PRUNE_THRESHOLD) {
+            self.copies
+                .retain(|_, (_, copies)| copies.retain_live(now, &cx.outbox));
+            self.prune_at = 2 * self.copies.len();
         }
     }
 
     /// Recovers the pulls of consumer `id` from their copies, unless its previous server offers them within
     /// [`OFFER_DELAY`].
-    pub(crate) fn end_orphaned_pulls(&self, id: u32) {
-        if !self.pulls.copies.contains_key(&id) {
+    pub(super) fn await_offer(&self, cx: &StreamContext, id: u32) {
+        if !self.copies.contains_key(&id) {
             return;
         }
-        let stream = Arc::clone(&self.stream);
+        let stream = Arc::clone(&cx.stream);
         tokio::spawn(async move {
             clock::pause(OFFER_DELAY).await;
-            stream.submit(move |task| {
-                if task.serves_consumer(id)
-                    && let Some((_, mut pulls)) = task.pulls.copies.remove(&id)
-                    && pulls.retain_live(time::now(), &task.outbox)
-                {
-                    task.group
-                        .consumers()
-                        .recover_pulls(id, pulls, time::now(), &mut task.outbox);
-                    task.pulls.unshared.insert(id);
-                }
-            });
+            stream.send(PullEvent::OfferOverdue(id));
         });
     }
 
+    fn recover_from_copies(&mut self, cx: &mut StreamContext, id: u32) {
+        if cx.serves_consumer(id)
+            && let Some((_, mut pulls)) = self.copies.remove(&id)
+            && pulls.retain_live(time::now(), &cx.outbox)
+        {
+            cx.group
+                .consumers()
+                .recover_pulls(id, pulls, time::now(), &mut cx.outbox);
+            self.unshared.insert(id);
+        }
+    }
+
     /// Offers the pulls of consumers that have left this server to their successors. Ends those that no peer adopts.
-    pub(crate) fn offer_pulls(&mut self) {
-        let moved = self.outbox.moved_pulls.as_mut().map(std::mem::take);
+    pub(super) fn offer(cx: &mut StreamContext) {
+        let moved = cx.outbox.moved_pulls.as_mut().map(std::mem::take);
         for (id, pulls) in moved.into_iter().flatten() {
-            let Some((node, group)) = self.cluster_node() else {
-                pulls.end(&mut self.outbox);
+            let Some((node, group)) = cx.cluster_node() else {
+                pulls.end(&mut cx.outbox);
                 continue;
             };
-            let (stream, mut outbox) = (Arc::clone(&self.stream), self.outbox.sibling());
+            let (stream, mut outbox) = (Arc::clone(&cx.stream), cx.outbox.sibling());
             stream.pull_offers.fetch_add(1, Ordering::AcqRel);
             tokio::spawn(async move {
                 if !node.handovers().offer_pulls(group, id, &pulls).await {
@@ -184,42 +249,43 @@ impl StreamTask {
     }
 
     /// From now on ends pulls with a status instead of offering them, because this replica is stopping.
-    pub(super) fn stop_offering_pulls(&mut self) {
-        self.offer_pulls();
-        self.outbox.moved_pulls = None;
+    pub(super) fn stop_offering(cx: &mut StreamContext) {
+        Self::offer(cx);
+        cx.outbox.moved_pulls = None;
     }
 
     /// Adopts the pulls that server `from` offers. Returns `None` unless this server serves their consumer.
-    pub(crate) fn adopt_pulls(&mut self, from: ServerId, id: u32, pulls: &Base64Bytes) -> Option<bool> {
+    fn adopt(
+        &mut self,
+        cx: &mut StreamContext,
+        from: ServerId,
+        id: u32,
+        pulls: &Base64Bytes,
+    ) -> Option<bool> {
         // Drop only the sender's copies: those of the successor may have overtaken the offer.
-        if self
-            .pulls
-            .copies
-            .get(&id)
-            .is_some_and(|(server, _)| *server == from)
-        {
-            self.pulls.copies.remove(&id);
+        if self.copies.get(&id).is_some_and(|(server, _)| *server == from) {
+            self.copies.remove(&id);
         }
         let now = time::now();
-        let pulls = WaitingPulls::decode(&pulls.bytes(), now).filter(|_| self.serves_consumer(id))?;
-        self.group.consumers().adopt_pulls(id, pulls, now);
-        self.pulls.unshared.insert(id);
+        let pulls = WaitingPulls::decode(&pulls.bytes(), now).filter(|_| cx.serves_consumer(id))?;
+        cx.group.consumers().adopt_pulls(id, pulls, now);
+        self.unshared.insert(id);
         Some(true)
     }
 
     /// Starts to collect the pulls and acks for consumer `id` that this server cannot handle. Drops the pulls collected
     /// so far, since the consumer's current server has received them too.
-    pub(crate) fn collect_missed(&mut self, id: u32) {
-        let missed = self.pulls.missed.entry(id).or_default();
+    pub(crate) fn collect_missed(&mut self, cx: &StreamContext, id: u32) {
+        let missed = self.missed.entry(id).or_default();
         missed.retain(|request| request.ack_subject.is_some());
-        self.stream.has_moving_consumers.store(true, Ordering::Release);
+        cx.stream.has_moving_consumers.store(true, Ordering::Release);
     }
 
     /// Stops [`Self::collect_missed`], and returns the collected requests.
-    pub(crate) fn take_missed(&mut self, id: u32) -> Vec<MissedRequest> {
-        let missed = self.pulls.missed.remove(&id).unwrap_or_default();
-        let is_any_left = !self.pulls.missed.is_empty();
-        self.stream
+    pub(crate) fn take_missed(&mut self, cx: &StreamContext, id: u32) -> Vec<MissedRequest> {
+        let missed = self.missed.remove(&id).unwrap_or_default();
+        let is_any_left = !self.missed.is_empty();
+        cx.stream
             .has_moving_consumers
             .store(is_any_left, Ordering::Release);
         missed
@@ -227,11 +293,17 @@ impl StreamTask {
 
     /// Returns whether another server serves consumer `id`. If so, and the consumer is moving, collects the pull or
     /// ack.
-    pub(super) fn divert_if_remote(&mut self, id: u32, message: &Routed<'_>, is_ack: bool) -> bool {
-        if self.group.consumers().served_by(id).is_none() {
+    pub(super) fn divert_if_remote(
+        &mut self,
+        cx: &mut StreamContext,
+        id: u32,
+        message: &Routed<'_>,
+        is_ack: bool,
+    ) -> bool {
+        if cx.group.consumers().served_by(id).is_none() {
             return false;
         }
-        if let Some(missed) = self.pulls.missed.get_mut(&id)
+        if let Some(missed) = self.missed.get_mut(&id)
             && missed.len() < MISSED_MAX
             && message.payload().len() <= MISSED_BYTES_MAX
         {
@@ -246,8 +318,8 @@ impl StreamTask {
 
     /// Handles the pulls and acks that arrived while consumer `id` was moving here. Returns `None` if this server does
     /// not serve it yet.
-    pub(crate) fn replay_missed(&mut self, id: u32, missed: &[MissedRequest]) -> Option<bool> {
-        self.serves_consumer(id).then_some(())?;
+    fn replay_missed(&mut self, cx: &mut StreamContext, id: u32, missed: &[MissedRequest]) -> Option<bool> {
+        cx.serves_consumer(id).then_some(())?;
         for request in missed {
             let (reply, body) = (
                 request.reply.as_ref().map(Base64Bytes::bytes),
@@ -256,9 +328,9 @@ impl StreamTask {
             let subject = request.ack_subject.as_ref().map(Base64Bytes::bytes);
             if let Some(ack) = subject.as_deref().and_then(AckSubject::parse) {
                 let body = (body.as_slice(), reply.as_deref());
-                self.group.on_ack(id, time::now(), &ack, body, &mut self.outbox);
-            } else if let Some(reply) = reply.filter(|reply| !self.group.consumers().has_pull(id, reply)) {
-                self.dispatch_pull(id, &reply, &body);
+                cx.group.on_ack(id, time::now(), &ack, body, &mut cx.outbox);
+            } else if let Some(reply) = reply.filter(|reply| !cx.group.consumers().has_pull(id, reply)) {
+                self.dispatch(cx, id, &reply, &body);
             }
         }
         Some(true)

@@ -1,56 +1,174 @@
-//! Read-your-writes for in-flight entries. A client may publish without waiting for an ack, or see a republished
-//! message, and then read that message immediately. Such a read is deferred until the message is stored. Likewise, a
-//! read after an ack that removes messages waits for the removal. No other read is deferred.
+//! Reads of a stream, and the three queues in which they wait until they cannot return stale data.
 
-pub(super) mod follower;
-pub(super) mod lease;
+mod follower;
+mod in_flight;
+mod lease;
 
-use natterjack_jetstream::StreamGroup;
-use natterjack_store::Seq;
+use std::sync::Arc;
 
+use natterjack_jsapi::stream::StreamInfo;
+use natterjack_store::LogIndex;
+
+use self::follower::{DeferredGets, Progress};
+use self::in_flight::DeferredReads;
+use self::lease::LeaseWaiters;
 use super::StreamTask;
-use crate::stream::inbox::Call;
+use super::context::StreamContext;
+use super::direct_get::DirectGet;
+use crate::account::JsAccount;
+use crate::api::cluster::forwarding;
+use crate::api::{StreamApiRequest, StreamCall};
+use crate::stream::requests::{Reply, TaskRequest};
+use crate::time;
 
-pub(super) struct DeferredRead {
-    /// The message that must be stored first.
-    message: Option<Seq>,
-    /// The removal of acknowledged messages that must complete first.
-    removal: Option<u64>,
-    call: Call,
+/// A request whose answer must reflect the writes that its client may know of.
+pub(crate) enum Read {
+    Api(Box<StreamApiRequest>, StreamCall),
+    /// The stream's info with its config as it is stored, for STREAM.LIST.
+    ListEntry(Reply<StreamInfo>),
+    DirectGet(DirectGet),
+    /// A pull request that does not wait for messages.
+    Pull {
+        consumer: u32,
+        reply: Vec<u8>,
+        body: Vec<u8>,
+    },
+    /// An API request that the stream's leader has forwarded to the server of `consumer`.
+    Forwarded {
+        account: Arc<JsAccount>,
+        consumer: String,
+        suffix: String,
+        body: Vec<u8>,
+        reply: Reply<Option<String>>,
+    },
+    /// The names and list entries of these consumers, for the stream's leader.
+    ConsumerInfos {
+        account: Arc<JsAccount>,
+        names: Vec<String>,
+        reply: Reply<Option<Vec<(String, String)>>>,
+    },
 }
 
-impl DeferredRead {
-    fn is_ready(&self, group: &StreamGroup) -> bool {
-        self.message.is_none_or(|seq| group.is_applied_up_to(seq))
-            && self.removal.is_none_or(|removal_id| group.is_removed(removal_id))
+impl Read {
+    /// The request to answer this read once `consistency` is reached.
+    pub(crate) const fn when(self, consistency: Consistency) -> TaskRequest {
+        TaskRequest::Read(self, consistency)
+    }
+
+    fn answer(self, task: &mut StreamTask) {
+        let cx = &mut task.cx;
+        match self {
+            Self::Api(request, call) => request.handle(call, task),
+            Self::ListEntry(reply) => {
+                let mut info = cx.group.info(time::now());
+                info.config = cx.group.stream().config().clone();
+                reply.send(info);
+            }
+            Self::DirectGet(get) => get.answer(cx),
+            Self::Pull {
+                consumer,
+                reply,
+                body,
+            } => task.pulls.dispatch(cx, consumer, &reply, &body),
+            Self::Forwarded {
+                account,
+                consumer,
+                suffix,
+                body,
+                reply,
+            } => reply.send(forwarding::handle_forwarded(
+                cx, &account, &consumer, suffix, body,
+            )),
+            Self::ConsumerInfos {
+                account,
+                names,
+                reply,
+            } => {
+                let node = account.jetstream.cluster_node();
+                reply.send(node.map(|node| forwarding::local_infos(cx, node, &names)));
+            }
+        }
+    }
+}
+
+/// What a read waits for. Each level ends with the wait of [`Self::OwnWrites`].
+#[derive(Clone, Copy)]
+pub(crate) enum Consistency {
+    /// The in-flight entries that a client may expect to see are applied.
+    OwnWrites,
+    /// A follower has applied every entry that it knew of when the read arrived.
+    Current,
+    /// A follower has applied this entry.
+    After(LogIndex),
+    /// A lease confirms that this server leads the stream. Without one the read is dropped, and the client retries with
+    /// the next leader.
+    Leased,
+}
+
+/// The reads that wait.
+#[derive(Default)]
+pub(super) struct Reads {
+    in_flight: DeferredReads,
+    follower: DeferredGets,
+    lease: LeaseWaiters,
+}
+
+impl Reads {
+    /// When a follower answers its oldest read although it is behind.
+    pub(super) fn deadline_ns(&self) -> Option<u64> {
+        self.follower.deadline_ns()
+    }
+
+    /// Queues `read` until `consistency` is reached. Returns it if it can be answered now.
+    fn defer(&mut self, cx: &StreamContext, read: Read, consistency: Consistency) -> Option<Read> {
+        let read = match consistency {
+            Consistency::OwnWrites => read,
+            Consistency::Current => self.follower.defer_until_current(cx, read)?,
+            Consistency::After(entry) => self.follower.defer(cx, Some(entry), read)?,
+            Consistency::Leased => self.lease.defer(cx, read)?,
+        };
+        self.in_flight.defer(&cx.group, read)
     }
 }
 
 impl StreamTask {
-    /// Runs `read` now, or once the in-flight changes that it may depend on are applied.
-    pub(crate) fn read(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
-        let (message, removal) = (self.group.awaited_message(), self.group.awaited_removal());
-        if message.is_none() && removal.is_none() {
-            return read(self);
+    /// Answers `read` now, or once `consistency` is reached.
+    pub(crate) fn read(&mut self, read: Read, consistency: Consistency) {
+        if let Some(read) = self.reads.defer(&self.cx, read, consistency) {
+            read.answer(self);
         }
-        self.reads.push_back(DeferredRead {
-            message,
-            removal,
-            call: Box::new(read),
-        });
     }
 
-    /// Runs the deferred reads that are ready, in order.
+    /// Answers the reads whose in-flight entries are applied, in order.
     pub(super) fn run_ready_reads(&mut self) {
-        while let Some(read) = self.reads.pop_front_if(|read| read.is_ready(&self.group)) {
-            (read.call)(self);
+        while let Some(read) = self.reads.in_flight.pop_ready(&self.cx.group) {
+            read.answer(self);
         }
     }
 
-    /// Runs all deferred reads, ready or not.
+    /// Answers all reads that wait for in-flight entries, applied or not.
     pub(super) fn run_all_reads(&mut self) {
-        for read in std::mem::take(&mut self.reads) {
-            (read.call)(self);
+        for read in self.reads.in_flight.take_all() {
+            read.answer(self);
         }
+    }
+
+    /// Releases a follower's reads whose entry is applied or that have timed out.
+    pub(super) fn release_gets(&mut self, now_ns: u64) {
+        let Some(mut progress) = Progress::of(&self.cx) else {
+            return;
+        };
+        while let Some(read) = self.reads.follower.pop_due(&mut progress, now_ns) {
+            self.read(read, Consistency::OwnWrites);
+        }
+        progress.update_lagging(&self.cx);
+    }
+
+    /// Releases the reads that a lease now covers, and renews it again for the others.
+    pub(crate) fn on_lease_renewed(&mut self) {
+        while let Some(read) = self.reads.lease.pop_confirmed(&self.cx) {
+            self.read(read, Consistency::OwnWrites);
+        }
+        self.reads.lease.retry(&self.cx);
     }
 }

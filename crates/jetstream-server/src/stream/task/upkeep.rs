@@ -10,8 +10,12 @@ use std::sync::Arc;
 use natterjack_jetstream::Now;
 use tokio::time::timeout;
 
+use super::context::StreamContext;
+use super::log::Log;
+use super::pulls::Pulls;
 use super::{OVERLOAD_POLL_INTERVAL, StreamTask};
 use crate::stream::inbox::{Inbox, Item};
+use crate::stream::requests::Control;
 use crate::time;
 
 /// Interval of upkeep while the stream changes.
@@ -21,73 +25,153 @@ const UPKEEP_SOON_NS: u64 = 10_000_000;
 /// Interval of upkeep while a background job runs, in case the job does not wake the task.
 const BUSY_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 
-impl StreamTask {
+/// Bytes of committed entries that the leader's own disk may lag behind before they count as backlog.
+const UNSYNCED_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Bytes of messages that may fail to be copied to a segment before they count as backlog.
+const STUCK_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The schedule of the store's upkeep and checkpoints.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    /// Monotonic time of the next upkeep.
+    pub(super) due_at: u64,
+    last_at: u64,
+    pub(super) wants_checkpoint: bool,
+}
+
+impl Upkeep {
     /// Runs the upkeep of an overloaded store, and waits briefly for it to copy its buffered messages to a segment.
-    pub(super) async fn wait_for_store(&mut self) {
-        self.upkeep(time::now());
-        if self.group.store().is_behind() {
+    pub(super) async fn wait_for_store(&mut self, cx: &mut StreamContext) {
+        self.run(cx, time::now());
+        if cx.group.store().is_behind() {
             // New events do not end this wait.
-            let _timed_out = timeout(OVERLOAD_POLL_INTERVAL, self.stream.job_ended.notified()).await;
+            let _timed_out = timeout(OVERLOAD_POLL_INTERVAL, cx.stream.job_ended.notified()).await;
         }
     }
 
     /// Runs the store's upkeep and schedules the next one. An idle stream schedules none.
-    pub(super) fn upkeep(&mut self, now: Now) {
-        let upkeep = self.group.store().upkeep(now.wall_ns);
-        self.purge_log();
-        self.update_lazy_replication();
-        let due = self.group.store().next_upkeep_ns().map(|at| {
+    pub(super) fn run(&mut self, cx: &mut StreamContext, now: Now) {
+        let upkeep = cx.group.store().upkeep(now.wall_ns);
+        purge_log(cx);
+        update_lazy_replication(cx);
+        let due = cx.group.store().next_upkeep_ns().map(|at| {
             let remaining = u64::try_from(at.saturating_sub(now.wall_ns)).unwrap_or(0);
             remaining.max(UPKEEP_INTERVAL_NS)
         });
         let poll = upkeep.busy.then_some(BUSY_POLL_INTERVAL_NS);
         let wait = due.into_iter().chain(poll).min().unwrap_or(u64::MAX);
-        self.upkeep_at = now.mono_ns.saturating_add(wait);
-        self.last_upkeep_at = now.mono_ns;
+        self.due_at = now.mono_ns.saturating_add(wait);
+        self.last_at = now.mono_ns;
         self.wants_checkpoint |= upkeep.wants_checkpoint;
-        self.update_backpressure();
+        self.update_backpressure(cx);
     }
 
     /// Schedules upkeep within [`UPKEEP_INTERVAL_NS`], because the stream has changed.
-    pub(super) fn schedule_upkeep(&mut self) {
-        self.upkeep_at = self
-            .upkeep_at
-            .min(self.last_upkeep_at.saturating_add(UPKEEP_INTERVAL_NS));
+    pub(super) fn schedule(&mut self) {
+        self.due_at = self.due_at.min(self.last_at.saturating_add(UPKEEP_INTERVAL_NS));
     }
 
     /// Schedules upkeep within [`UPKEEP_SOON_NS`], because the store asks for it.
-    pub(crate) fn upkeep_soon(&mut self) {
-        self.upkeep_at = self
-            .upkeep_at
-            .min(self.last_upkeep_at.saturating_add(UPKEEP_SOON_NS));
+    pub(crate) fn schedule_soon(&mut self) {
+        self.due_at = self.due_at.min(self.last_at.saturating_add(UPKEEP_SOON_NS));
     }
 
-    /// Registers a callback with which the store wakes this task when a background job has ended.
-    pub(super) fn register_store_waker(&mut self) {
-        let stream = Arc::downgrade(&self.stream);
-        self.group.store().wake_with(Box::new(move || {
-            if let Some(stream) = stream.upgrade() {
-                stream.submit(Self::upkeep_soon);
-                stream.job_ended.notify_one();
-            }
-        }));
+    /// Updates the stream's backpressure from the bytes that wait for the disk, a quorum or a republish target.
+    pub(super) fn update_backpressure(&mut self, cx: &mut StreamContext) {
+        let unsynced = match &cx.log {
+            Log::Member(replication) if !cx.is_follower => replication
+                .driver
+                .raft
+                .log()
+                .unsynced_bytes()
+                .saturating_sub(UNSYNCED_BYTES_MAX),
+            _ => 0,
+        };
+        if unsynced > 0 {
+            // No event reports that the leader's disk has caught up, so poll through the upkeep.
+            self.schedule_soon();
+        }
+        let stuck = usize::try_from(cx.group.store().stuck_bytes()).unwrap_or(usize::MAX);
+        let excess = stuck.saturating_sub(STUCK_BYTES_MAX).max(unsynced);
+        let backlog = &cx.stream.backlog;
+        backlog
+            .unapplied
+            .set(cx.group.unapplied_bytes().saturating_add(excess));
+        backlog.unlogged.set(cx.group.unlogged_bytes());
+        // Only republishing streams pass on backpressure. A single advisory to a stalled stream should not throttle
+        // publishers.
+        if let Some(backpressure) = cx.outbox.dispatcher.backpressure.take()
+            && backpressure.is_full()
+            && cx.group.stream().config().republish.is_some()
+        {
+            backlog.set_downstream(backpressure);
+        }
     }
 
+    /// Starts a checkpoint immediately if the stream is a replica. Returns `false` for a standalone stream.
+    fn checkpoint_replica(&mut self, cx: &mut StreamContext) -> bool {
+        let Log::Member(replication) = &mut cx.log else {
+            return false;
+        };
+        self.wants_checkpoint = false;
+        replication
+            .driver
+            .checkpoint(&mut cx.group, replication.absence());
+        true
+    }
+}
+
+/// Registers a callback with which the store wakes this task when a background job has ended.
+pub(super) fn register_store_waker(cx: &mut StreamContext) {
+    let stream = Arc::downgrade(&cx.stream);
+    cx.group.store().wake_with(Box::new(move || {
+        if let Some(stream) = stream.upgrade() {
+            stream.send(Control::UpkeepSoon);
+            stream.job_ended.notify_one();
+        }
+    }));
+}
+
+/// Purges the log entries that a durable checkpoint covers.
+fn purge_log(cx: &mut StreamContext) {
+    if let Log::Member(replication) = &mut cx.log {
+        replication.driver.purge_log(&mut cx.group);
+    }
+}
+
+/// Lets followers skip work that only reads need, unless they answer direct gets or serve consumers.
+fn update_lazy_replication(cx: &mut StreamContext) {
+    let Log::Member(replication) = &cx.log else {
+        return;
+    };
+    let config = cx.group.stream().config();
+    let followers_serve_reads =
+        config.allow_direct || config.mirror_direct || cx.stream.has_remote_consumers();
+    replication
+        .driver
+        .member()
+        .set_lazy_replication(!followers_serve_reads);
+    let is_unread = cx.is_follower && !followers_serve_reads && cx.group.consumers().is_empty();
+    cx.group.store().set_unread(is_unread);
+}
+
+impl StreamTask {
     /// Waits for all in-flight entries, and then starts a checkpoint. Other events that arrive meanwhile go to
     /// `backlog`.
     pub(super) async fn checkpoint(&mut self, backlog: &mut VecDeque<Inbox>) {
-        if self.checkpoint_replica() {
+        if self.upkeep.checkpoint_replica(&mut self.cx) {
             return;
         }
-        self.wants_checkpoint = false;
+        self.upkeep.wants_checkpoint = false;
         loop {
             self.force_write_proposals(time::now());
-            if self.group.is_settled() {
+            if self.cx.group.is_settled() {
                 break;
             }
-            self.stream.inbox.wait_for_items().await;
+            self.cx.stream.inbox.wait_for_items().await;
             let mut inbox = Inbox::default();
-            self.stream.inbox.take(&mut inbox);
+            self.cx.stream.inbox.take(&mut inbox);
             let items = std::mem::take(&mut inbox.items);
             for item in items {
                 match item {
@@ -99,31 +183,34 @@ impl StreamTask {
                 backlog.push_back(inbox);
             }
         }
-        self.outbox.dispatcher.flush();
-        let (state, applied) = (self.group.checkpoint(), self.group.applied());
-        self.group.store().checkpoint(applied, state.into());
+        self.cx.outbox.dispatcher.flush();
+        let (state, applied) = (self.cx.group.checkpoint(), self.cx.group.applied());
+        self.cx.group.store().checkpoint(applied, state.into());
     }
 
     /// Stops serving before a shutdown. Starts a final checkpoint for a replica, or if that speeds up the next start.
     pub(crate) fn stop(&mut self) {
-        self.is_disabled = true;
-        crate::stream::subscriptions::unsubscribe_all(&self.stream, &self.outbox.dispatcher.account);
-        self.stop_offering_pulls();
-        self.leave_raft_groups();
-        self.group.stop(&mut self.outbox);
+        self.cx.is_disabled = true;
+        crate::stream::subscriptions::unsubscribe_all(&self.cx.stream, &self.cx.outbox.dispatcher.account);
+        Pulls::stop_offering(&mut self.cx);
+        self.consumer_groups.leave(&mut self.cx);
+        if let Log::Member(replication) = &mut self.cx.log {
+            replication.driver.raft.close();
+        }
+        self.cx.group.stop(&mut self.cx.outbox);
         // Collect a finished checkpoint, which would block the next one.
-        let _busy = self.group.store().upkeep(time::now().wall_ns);
-        let applied = self.group.applied();
-        let is_far_ahead = self.group.store().is_far_ahead(applied);
+        let _busy = self.cx.group.store().upkeep(time::now().wall_ns);
+        let applied = self.cx.group.applied();
+        let is_far_ahead = self.cx.group.store().is_far_ahead(applied);
         // A restarted replica applies its log only once it has a leader, and reports its checkpoint's state until then.
-        if self.checkpoint_replica() {
-            self.outbox.dispatcher.flush();
+        if self.upkeep.checkpoint_replica(&mut self.cx) {
+            self.cx.outbox.dispatcher.flush();
             return;
         }
-        if self.group.is_settled() && is_far_ahead {
-            let state = self.group.checkpoint();
-            self.group.store().checkpoint(applied, state.into());
+        if self.cx.group.is_settled() && is_far_ahead {
+            let state = self.cx.group.checkpoint();
+            self.cx.group.store().checkpoint(applied, state.into());
         }
-        self.outbox.dispatcher.flush();
+        self.cx.outbox.dispatcher.flush();
     }
 }

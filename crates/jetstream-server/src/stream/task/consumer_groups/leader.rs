@@ -1,5 +1,5 @@
 //! The stream leader's duties for consumer groups: plans which groups exist on which servers, announces their lost
-//! quorums, and parks requests that need a consumer's exact state.
+//! quorums, and parks the resets that need a consumer's exact state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -11,26 +11,27 @@ use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 
 use super::ClusterContext;
+use crate::api::StreamApiRequest;
 use crate::meta::consumer_quorum_lost;
 use crate::reconcile::quorum::QuorumLoss;
-use crate::stream::inbox::Call;
-use crate::stream::task::StreamTask;
+use crate::stream::task::context::StreamContext;
+use crate::stream::task::proposals::Proposals;
 
 /// How long a request waits for a consumer group to close. Its client has timed out by then.
 const PARK_TIMEOUT_NS: u64 = 10_000_000_000;
 /// Maximum number of parked requests. Further ones are dropped.
 const PARKED_MAX: usize = 256;
 
-/// A request that waits for a consumer's group to close.
+/// A consumer reset that waits for a consumer's group to close.
 struct ParkedRequest {
     consumer: u32,
     deadline_ns: u64,
-    call: Call,
+    request: StreamApiRequest,
 }
 
-/// State that is used only while this server leads the stream.
+/// Creates and closes the consumer groups. Has state only while this server leads the stream.
 #[derive(Default)]
-pub(super) struct LeaderState {
+pub(crate) struct GroupPlanner {
     /// Whether a consumer still needed a group at the last check.
     needed_groups: bool,
     parked: Vec<ParkedRequest>,
@@ -38,17 +39,17 @@ pub(super) struct LeaderState {
     quorum_losses: BTreeMap<u32, QuorumLoss>,
 }
 
-impl StreamTask {
+impl GroupPlanner {
     /// Whether a consumer has begun to need a group since the last call.
-    pub(super) fn take_planning_trigger(&mut self) -> bool {
-        let needs_groups = self.group.may_need_groups();
-        !std::mem::replace(&mut self.consumer_groups.leader_state.needed_groups, needs_groups) && needs_groups
+    pub(super) fn take_trigger(&mut self, cx: &StreamContext) -> bool {
+        let needs_groups = cx.group.may_need_groups();
+        !std::mem::replace(&mut self.needed_groups, needs_groups) && needs_groups
     }
 
     /// Creates and closes consumer groups, if this server leads the stream.
-    pub(super) fn plan_groups(&mut self, cluster: &ClusterContext, now: Now) {
-        let Some(node) = cluster.node().filter(|_| !self.is_follower) else {
-            self.consumer_groups.leader_state = LeaderState::default();
+    pub(super) fn plan(&mut self, cx: &mut StreamContext, cluster: &ClusterContext, now: Now) {
+        let Some(node) = cluster.node().filter(|_| !cx.is_follower) else {
+            *self = Self::default();
             return;
         };
         let Some(assigned) = node
@@ -61,13 +62,13 @@ impl StreamTask {
         let staying = &group_servers(&assigned, &peers);
         let servers = GroupServers {
             staying,
-            ready: &ready_servers(staying, &self.stream.raft_status().members, &peers),
+            ready: &ready_servers(staying, &cx.stream.raft_status().members, &peers),
         };
-        self.group.plan_groups(servers, now, &mut self.outbox);
-        self.consumer_groups.leader_state.needed_groups = self.group.may_need_groups();
+        cx.group.plan_groups(servers, now, &mut cx.outbox);
+        self.needed_groups = cx.group.may_need_groups();
         let online = cluster.peers.online_servers();
-        let mut previous = std::mem::take(&mut self.consumer_groups.leader_state.quorum_losses);
-        for GroupedConsumer { name, group, .. } in self.group.consumer_groups() {
+        let mut previous = std::mem::take(&mut self.quorum_losses);
+        for GroupedConsumer { name, group, .. } in cx.group.consumer_groups() {
             if quorum_error(&group.servers, &online).is_none() {
                 continue;
             }
@@ -76,50 +77,44 @@ impl StreamTask {
                 .remove(&group.token)
                 .unwrap_or_else(|| QuorumLoss::new(time));
             if quorum_loss.take_advisory_due(time) {
-                consumer_quorum_lost(node, &mut self.outbox, &self.stream, name);
+                consumer_quorum_lost(node, &mut cx.outbox, &cx.stream, name);
             }
-            self.consumer_groups
-                .leader_state
-                .quorum_losses
-                .insert(group.token, quorum_loss);
+            self.quorum_losses.insert(group.token, quorum_loss);
         }
     }
 
-    /// The error for requests about a consumer whose own group has no quorum.
-    pub(crate) fn consumer_quorum_error(&self, id: u32) -> Option<ApiError> {
-        let group = self.group.consumer_group(id)?;
-        quorum_error(&group.servers, &self.cluster_context()?.peers.online_servers())
-    }
-
-    /// Runs `call` once the stream has the exact state of consumer `id`. If the consumer has its own group, that group
-    /// is closed first and recreated afterwards.
-    pub(crate) fn run_without_group(&mut self, id: u32, call: impl FnOnce(&mut Self) + Send + 'static) {
-        if self.group.consumer_group(id).is_none() {
-            return call(self);
-        }
-        if self.consumer_groups.leader_state.parked.len() < PARKED_MAX {
-            self.group.close_group(id, 0);
-            self.consumer_groups.leader_state.parked.push(ParkedRequest {
+    /// Closes the group of consumer `id`, which gives the stream its exact state, and parks the reset until then. The
+    /// group is recreated afterwards.
+    pub(crate) fn park_reset(&mut self, cx: &mut StreamContext, id: u32, request: StreamApiRequest) {
+        if self.parked.len() < PARKED_MAX {
+            cx.group.close_group(id, 0);
+            self.parked.push(ParkedRequest {
                 consumer: id,
                 deadline_ns: clock::mono() + PARK_TIMEOUT_NS,
-                call: Box::new(call),
+                request,
             });
         }
     }
 
     /// Runs the parked requests whose groups have closed, and drops the expired ones.
-    pub(super) fn run_parked(&mut self, now: Now) {
-        for parked in std::mem::take(&mut self.consumer_groups.leader_state.parked) {
-            if self.is_follower || parked.deadline_ns <= now.mono_ns {
+    pub(super) fn run_parked(&mut self, cx: &mut StreamContext, proposals: &mut Proposals, now: Now) {
+        for parked in std::mem::take(&mut self.parked) {
+            if cx.is_follower || parked.deadline_ns <= now.mono_ns {
                 continue;
             }
-            if self.group.consumer_group(parked.consumer).is_some() {
-                self.consumer_groups.leader_state.parked.push(parked);
+            if cx.group.consumer_group(parked.consumer).is_some() {
+                self.parked.push(parked);
             } else {
-                (parked.call)(self);
+                parked.request.confirm_and_reset(cx, proposals, parked.consumer);
             }
         }
     }
+}
+
+/// The error for requests about a consumer whose own group has no quorum.
+pub(crate) fn consumer_quorum_error(cx: &StreamContext, id: u32) -> Option<ApiError> {
+    let group = cx.group.consumer_group(id)?;
+    quorum_error(&group.servers, &ClusterContext::of(cx)?.peers.online_servers())
 }
 
 /// nats-server's error for a consumer on `servers`, unless a quorum of them is online.

@@ -1,20 +1,21 @@
 //! The local members of consumer groups: opens their logs, and starts, restarts and stops them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use natterjack_cluster::driver::{ConsumerDriver, MemberEvent, RaftDriver};
+use natterjack_cluster::driver::{ConsumerDriver, ConsumerStartup, MemberEvent, RaftDriver, Started};
 use natterjack_jetstream::{GroupKey, Now};
 use natterjack_net::clock;
 use natterjack_raft::Member;
 use natterjack_store::Health;
 
-use super::{ClusterContext, ConsumerGroups};
+use super::{ClusterContext, ConsumerGroupInfo, GroupRequest};
 use crate::replicas::consumer_logs::OpenedLog;
 use crate::replicas::group_network::{self, PeerNetwork};
 use crate::stream::Stream;
-use crate::stream::task::StreamTask;
+use crate::stream::task::context::StreamContext;
+use crate::stream::task::log::Log;
 
 /// Delay before another attempt to start a group's first local member.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
@@ -41,12 +42,6 @@ impl LocalMember {
     }
 }
 
-impl ConsumerGroups {
-    pub(super) fn member(&self, key: GroupKey) -> Option<&Arc<Member>> {
-        self.members.get(&key)?.member()
-    }
-}
-
 /// Starts the first local member of a group. Leaves the opened log in `log`, for a retry.
 async fn start_first_member(
     cluster: &ClusterContext,
@@ -55,16 +50,17 @@ async fn start_first_member(
     log: &mut Option<OpenedLog>,
 ) -> io::Result<RaftDriver> {
     let (group_id, me) = (cluster.group_id(key), cluster.peers.me());
-    let OpenedLog { log, existed } = match log {
+    let opened = match log {
         Some(opened) => opened.clone(),
         None => log
             .insert(cluster.jetstream.open_consumer_log(group_id).await?)
             .clone(),
     };
-    let base = stream.execute(move |task| {
-        task.consumer_groups
-            .startup
-            .open(&mut task.group, key, me, log, existed, &mut task.outbox)
+    let base = stream.ask(|reply| GroupRequest::Open {
+        key,
+        me,
+        opened,
+        reply,
     });
     let base = base.await.flatten().ok_or(io::ErrorKind::NotFound)?;
     let network = PeerNetwork {
@@ -73,25 +69,15 @@ async fn start_first_member(
     };
     base.start(
         Arc::new(network),
-        group_network::event_sink(stream, move |task, event| task.on_group_event(key, event)),
+        group_network::event_sink(stream, move |event| GroupRequest::Event(key, event).into()),
     )
     .await
 }
 
-/// Runs `install` in the stream's task to attach a new `member`. Stops the member if `install` returns `None` or the
-/// task has ended.
-async fn install(
-    stream: &Stream,
-    member: Option<Arc<Member>>,
-    install: impl FnOnce(&mut ConsumerGroups) -> Option<io::Result<()>> + Send + 'static,
-) {
-    let installed = stream.execute(|task| {
-        let outcome = install(&mut task.consumer_groups)?;
-        task.consumer_groups.is_stale = true;
-        task.publish_groups();
-        Some(outcome)
-    });
-    match (installed.await.flatten(), member) {
+/// Completes the start of `member`, given the `outcome` of attaching it in the stream's task. Stops the member if it
+/// was not wanted any more or the task has ended.
+async fn finish_start(stream: &Stream, member: Option<Arc<Member>>, outcome: Option<io::Result<()>>) {
+    match (outcome, member) {
         (None, Some(member)) => member.stop().await,
         // `NotFound` means that the group has closed meanwhile.
         (Some(Err(error)), _) if error.kind() != io::ErrorKind::NotFound => {
@@ -104,15 +90,63 @@ async fn install(
     }
 }
 
-impl StreamTask {
+/// This server's members of the stream's consumer groups.
+#[derive(Default)]
+pub(super) struct LocalMembers {
+    pub(super) by_key: BTreeMap<GroupKey, LocalMember>,
+    pub(super) startup: ConsumerStartup,
+    /// Whether the members must be reconciled with the stream's groups.
+    pub(super) is_stale: bool,
+}
+
+impl LocalMembers {
+    pub(super) fn member(&self, key: GroupKey) -> Option<&Arc<Member>> {
+        self.by_key.get(&key)?.member()
+    }
+
+    /// Attaches the first member of a group, or schedules another attempt. Returns `None` if the group is not wanted.
+    pub(super) fn on_started(
+        &mut self,
+        cx: &StreamContext,
+        key: GroupKey,
+        log: Option<OpenedLog>,
+        started: io::Result<RaftDriver>,
+    ) -> Option<io::Result<()>> {
+        let local = self.by_key.get_mut(&key)?;
+        *local = LocalMember::Failed {
+            log,
+            retry_at: clock::mono() + RETRY_DELAY_NS,
+        };
+        let outcome = started.map(|raft| *local = LocalMember::Running(ConsumerDriver::new(key, raft)));
+        self.is_stale = true;
+        self.publish(cx);
+        Some(outcome)
+    }
+
+    /// Attaches the replacement of a failed member. Returns `None` if the group is not wanted.
+    pub(super) fn on_restarted(
+        &mut self,
+        cx: &StreamContext,
+        key: GroupKey,
+        started: io::Result<Started>,
+    ) -> Option<io::Result<()>> {
+        let LocalMember::Running(driver) = self.by_key.get_mut(&key)? else {
+            return None;
+        };
+        let outcome = driver.install(started);
+        self.is_stale = true;
+        self.publish(cx);
+        Some(outcome)
+    }
+
     /// Starts the members of new groups, and removes the members and logs of closed groups.
-    pub(super) fn reconcile_members(&mut self, cluster: &ClusterContext) {
-        let groups = self.group.consumer_groups();
+    pub(super) fn reconcile(&mut self, cx: &StreamContext, cluster: &ClusterContext) {
+        let groups = cx.group.consumer_groups();
         let local_groups = groups.filter(|grouped| grouped.group.servers.contains(&cluster.peers.me()));
         let desired: BTreeSet<GroupKey> = local_groups.map(|grouped| grouped.key).collect();
         let is_obsolete =
             |key: &GroupKey, local: &mut LocalMember| !desired.contains(key) && !local.is_starting();
-        for (key, local) in self.consumer_groups.members.extract_if(.., is_obsolete) {
+        for (key, local) in self.by_key.extract_if(.., is_obsolete) {
             let (cluster, member) = (cluster.clone(), local.member().cloned());
             tokio::spawn(async move {
                 if let Some(member) = member {
@@ -122,69 +156,83 @@ impl StreamTask {
             });
         }
         for key in desired {
-            if !self.consumer_groups.members.contains_key(&key) {
-                self.spawn_member(cluster, key);
+            if !self.by_key.contains_key(&key) {
+                self.spawn(cx, cluster, key);
             }
         }
-        self.publish_groups();
+        self.publish(cx);
     }
 
-    fn spawn_member(&mut self, cluster: &ClusterContext, key: GroupKey) {
-        let mut log = match self.consumer_groups.members.insert(key, LocalMember::Starting) {
+    fn spawn(&mut self, cx: &StreamContext, cluster: &ClusterContext, key: GroupKey) {
+        let mut log = match self.by_key.insert(key, LocalMember::Starting) {
             Some(LocalMember::Failed { log, .. }) => log,
             _ => None,
         };
-        let (cluster, stream) = (cluster.clone(), Arc::clone(&self.stream));
+        let (cluster, stream) = (cluster.clone(), Arc::clone(&cx.stream));
         tokio::spawn(async move {
             let started = start_first_member(&cluster, &stream, key, &mut log).await;
             let member = started.as_ref().ok().map(|raft| Arc::clone(raft.member()));
-            install(&stream, member, move |groups| {
-                let local = groups.members.get_mut(&key)?;
-                *local = LocalMember::Failed {
-                    log,
-                    retry_at: clock::mono() + RETRY_DELAY_NS,
-                };
-                Some(started.map(|raft| *local = LocalMember::Running(ConsumerDriver::new(key, raft))))
-            })
-            .await;
+            let request = |reply| GroupRequest::Started {
+                key,
+                log,
+                started,
+                reply,
+            };
+            finish_start(&stream, member, stream.ask(request).await.flatten()).await;
         });
     }
 
-    fn on_group_event(&mut self, key: GroupKey, event: MemberEvent) {
-        if let Some(LocalMember::Running(driver)) = self.consumer_groups.members.get_mut(&key) {
-            driver.on_event(&mut self.group, event, &mut self.outbox);
+    pub(super) fn on_event(&mut self, cx: &mut StreamContext, key: GroupKey, event: MemberEvent) {
+        if let Some(LocalMember::Running(driver)) = self.by_key.get_mut(&key) {
+            driver.on_event(&mut cx.group, event, &mut cx.outbox);
         }
     }
 
     /// Restarts the members that have failed, and checkpoints the others when that is due.
-    pub(super) fn tick_members(&mut self, cluster: &ClusterContext, now: Now) {
+    pub(super) fn tick(&mut self, cx: &mut StreamContext, cluster: &ClusterContext, now: Now) {
         let (mut failed, mut restarts) = (Vec::new(), Vec::new());
-        for (key, local) in &mut self.consumer_groups.members {
+        for (key, local) in &mut self.by_key {
             match local {
                 LocalMember::Failed { retry_at, .. } if *retry_at <= now.mono_ns => failed.push(*key),
                 LocalMember::Running(driver) => {
-                    restarts.extend(Some(*key).zip(driver.tick(&mut self.group, now, &mut self.outbox)))
+                    restarts.extend(Some(*key).zip(driver.tick(&mut cx.group, now, &mut cx.outbox)))
                 }
                 _ => {}
             }
         }
         for (key, restart) in restarts {
-            let stream = Arc::clone(&self.stream);
+            let stream = Arc::clone(&cx.stream);
             tokio::spawn(async move {
                 let started = restart.await;
                 let member = started.as_ref().ok().map(|started| Arc::clone(&started.member));
-                install(&stream, member, move |groups| {
-                    match groups.members.get_mut(&key)? {
-                        LocalMember::Running(driver) => Some(driver.install(started)),
-                        _ => None,
-                    }
-                })
-                .await;
+                let request = |reply| GroupRequest::Restarted { key, started, reply };
+                finish_start(&stream, member, stream.ask(request).await.flatten()).await;
             });
         }
         // After a failed fsync, members stay stopped until the server restarts.
         if !failed.is_empty() && !matches!(cluster.jetstream.health(), Health::Poisoned(_)) {
-            failed.into_iter().for_each(|key| self.spawn_member(cluster, key));
+            failed.into_iter().for_each(|key| self.spawn(cx, cluster, key));
         }
+    }
+
+    /// Whether the stream has applied the entries that its log had at the start, or another leader has overwritten
+    /// them.
+    pub(super) fn has_replayed_log(&mut self, cx: &StreamContext) -> bool {
+        let Log::Member(replication) = &cx.log else {
+            return true;
+        };
+        self.startup.is_complete(&replication.driver)
+    }
+
+    /// Publishes the groups' state for other tasks.
+    fn publish(&self, cx: &StreamContext) {
+        let groups = cx.group.consumer_groups().map(|grouped| ConsumerGroupInfo {
+            key: grouped.key,
+            consumer: grouped.name.to_owned(),
+            is_in_memory: grouped.config.mem_storage,
+            servers: grouped.group.servers.clone(),
+            member: self.member(grouped.key).cloned(),
+        });
+        *cx.stream.consumer_groups.lock() = groups.collect();
     }
 }

@@ -2,24 +2,31 @@
 //! local member for each group that includes this server, and executes the actions that the stream's state machine
 //! returns for them.
 
-mod leader;
+pub(crate) mod leader;
 mod members;
 
-use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 
-use natterjack_cluster::driver::{ConsumerStartup, consumer_group_number};
+use bytes::Bytes;
+use natterjack_cluster::driver::{
+    ConsumerBase, ConsumerStartup, MemberEvent, RaftDriver, Started, consumer_group_number,
+};
 use natterjack_jetstream::{GroupAction, GroupEvent, GroupKey, Now};
 use natterjack_peers::{Peers, Topic};
 use natterjack_raft::Member;
 use natterjack_raft::member::{ProposalId, ServerId};
 use natterjack_store::EntryBody;
 
-use super::{Log, StreamTask};
+use self::leader::GroupPlanner;
+use self::members::LocalMembers;
+use super::Log;
+use super::context::StreamContext;
+use super::proposals::Proposals;
 use crate::reconcile::node::ClusterNode;
+use crate::replicas::consumer_logs::OpenedLog;
+use crate::stream::requests::Reply;
 use crate::{JetStream, meta};
-use leader::LeaderState;
-use members::LocalMember;
 
 /// Interval of the periodic work on all consumer groups of a stream.
 const TICK_INTERVAL_NS: u64 = 250_000_000;
@@ -48,31 +55,6 @@ enum Stage {
     Stopped,
 }
 
-/// The stream task's state for its consumer groups.
-#[derive(Default)]
-pub(super) struct ConsumerGroups {
-    members: BTreeMap<GroupKey, LocalMember>,
-    startup: ConsumerStartup,
-    /// Whether the local members must be reconciled with the stream's groups.
-    is_stale: bool,
-    stage: Stage,
-    tick_at: Option<u64>,
-    leader_state: LeaderState,
-}
-
-impl ConsumerGroups {
-    pub(super) fn new(log: &Log) -> Self {
-        let Log::Member(replication) = log else {
-            return Self::default();
-        };
-        Self {
-            startup: ConsumerStartup::new(&replication.driver),
-            is_stale: true,
-            ..Self::default()
-        }
-    }
-}
-
 /// The handles that a clustered stream needs to run consumer groups.
 #[derive(Clone)]
 struct ClusterContext {
@@ -83,6 +65,19 @@ struct ClusterContext {
 }
 
 impl ClusterContext {
+    /// Returns `None` for a standalone stream.
+    fn of(cx: &StreamContext) -> Option<Self> {
+        let Log::Member(replication) = &cx.log else {
+            return None;
+        };
+        let jetstream = Arc::clone(&replication.account.upgrade()?.jetstream);
+        Some(Self {
+            peers: Arc::clone(jetstream.host.peers()?),
+            stream_group: replication.network.group()?,
+            jetstream,
+        })
+    }
+
     const fn group_id(&self, key: GroupKey) -> u64 {
         consumer_group_number(self.stream_group, key.token)
     }
@@ -92,88 +87,153 @@ impl ClusterContext {
     }
 }
 
-impl StreamTask {
-    fn cluster_context(&self) -> Option<ClusterContext> {
-        let Log::Member(replication) = &self.log else {
-            return None;
+/// An event or request that concerns a consumer's own raft group.
+pub(crate) enum GroupRequest {
+    /// An event of the local member.
+    Event(GroupKey, MemberEvent),
+    /// A summary from the leader of a group to the stream's leader.
+    Summary(Bytes),
+    /// Prepares the start of the first local member from its log. The reply is `None` if the group has closed.
+    Open {
+        key: GroupKey,
+        me: ServerId,
+        opened: OpenedLog,
+        reply: Reply<Option<ConsumerBase>>,
+    },
+    /// The first local member has started, or has failed to.
+    Started {
+        key: GroupKey,
+        log: Option<OpenedLog>,
+        started: io::Result<RaftDriver>,
+        reply: Reply<Option<io::Result<()>>>,
+    },
+    /// The same for the replacement of a failed member.
+    Restarted {
+        key: GroupKey,
+        started: io::Result<Started>,
+        reply: Reply<Option<io::Result<()>>>,
+    },
+    /// Starts to transfer the leadership of a consumer's group to `to`.
+    Yield { consumer: u32, to: ServerId },
+    /// A transfer of the leadership has succeeded or failed.
+    TransferEnded(GroupKey),
+    /// Closes a consumer's group, so that it is recreated without the server `leaving`.
+    Close { consumer: u32, leaving: ServerId },
+}
+
+/// The stream task's state for its consumer groups.
+#[derive(Default)]
+pub(crate) struct ConsumerGroups {
+    members: LocalMembers,
+    pub(crate) planner: GroupPlanner,
+    stage: Stage,
+    tick_at: Option<u64>,
+}
+
+impl ConsumerGroups {
+    pub(super) fn new(log: &Log) -> Self {
+        let Log::Member(replication) = log else {
+            return Self::default();
         };
-        let jetstream = Arc::clone(&replication.account.upgrade()?.jetstream);
-        Some(ClusterContext {
-            peers: Arc::clone(jetstream.host.peers()?),
-            stream_group: replication.network.group()?,
-            jetstream,
-        })
+        let members = LocalMembers {
+            startup: ConsumerStartup::new(&replication.driver),
+            is_stale: true,
+            ..LocalMembers::default()
+        };
+        Self {
+            members,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn handle(&mut self, cx: &mut StreamContext, request: GroupRequest) {
+        let members = &mut self.members;
+        match request {
+            GroupRequest::Event(key, event) => members.on_event(cx, key, event),
+            GroupRequest::Summary(summary) => cx.group.on_summary(&summary),
+            GroupRequest::Open {
+                key,
+                me,
+                opened,
+                reply,
+            } => {
+                let OpenedLog { log, existed } = opened;
+                reply.send(
+                    members
+                        .startup
+                        .open(&mut cx.group, key, me, log, existed, &mut cx.outbox),
+                );
+            }
+            GroupRequest::Started {
+                key,
+                log,
+                started,
+                reply,
+            } => reply.send(members.on_started(cx, key, log, started)),
+            GroupRequest::Restarted { key, started, reply } => {
+                reply.send(members.on_restarted(cx, key, started))
+            }
+            GroupRequest::Yield { consumer, to } => _ = cx.group.transfer_group_leadership(consumer, to),
+            GroupRequest::TransferEnded(key) => cx.group.resume_group(key),
+            GroupRequest::Close { consumer, leaving } => cx.group.close_group(consumer, leaving),
+        }
     }
 
     /// Monotonic time at which the consumer groups need the next round.
-    pub(super) fn groups_deadline_ns(&self) -> Option<u64> {
-        let tick = self.consumer_groups.tick_at?;
+    pub(super) fn deadline_ns(&self, cx: &StreamContext) -> Option<u64> {
+        let tick = self.tick_at?;
         Some(
-            self.group
+            cx.group
                 .groups_deadline_ns()
                 .map_or(tick, |changes| changes.min(tick)),
         )
     }
 
     /// Starts and stops local members, and creates and closes groups. Runs in each round before consumers deliver.
-    pub(super) fn maintain_groups(&mut self, now: Now) {
-        self.consumer_groups.is_stale |= self.group.take_groups_changed();
-        let is_tick = self.consumer_groups.tick_at.is_some_and(|at| at <= now.mono_ns);
-        let should_plan = self.take_planning_trigger() || is_tick;
-        let should_remove_logs =
-            self.consumer_groups.stage == Stage::Starting && self.may_remove_stale_logs();
-        if !should_plan && !should_remove_logs && !self.consumer_groups.is_stale {
-            return self.run_groups(now);
+    pub(super) fn maintain(&mut self, cx: &mut StreamContext, proposals: &mut Proposals, now: Now) {
+        self.members.is_stale |= cx.group.take_groups_changed();
+        let is_tick = self.tick_at.is_some_and(|at| at <= now.mono_ns);
+        let should_plan = self.planner.take_trigger(cx) || is_tick;
+        let should_remove_logs = self.stage == Stage::Starting && self.may_remove_stale_logs(cx);
+        if !should_plan && !should_remove_logs && !self.members.is_stale {
+            return self.run(cx, now);
         }
-        let Some(cluster) = self
-            .cluster_context()
-            .filter(|_| self.consumer_groups.stage != Stage::Stopped)
-        else {
-            return self.leave_groups();
+        let Some(cluster) = ClusterContext::of(cx).filter(|_| self.stage != Stage::Stopped) else {
+            return self.leave(cx);
         };
-        if self.has_replayed_log() && std::mem::take(&mut self.consumer_groups.is_stale) {
-            self.reconcile_members(&cluster);
+        if self.members.has_replayed_log(cx) && std::mem::take(&mut self.members.is_stale) {
+            self.members.reconcile(cx, &cluster);
         }
         if should_remove_logs {
             self.remove_stale_logs(&cluster);
         }
-        self.run_parked(now);
+        self.planner.run_parked(cx, proposals, now);
         if should_plan {
-            self.plan_groups(&cluster, now);
+            self.planner.plan(cx, &cluster, now);
         }
         if is_tick {
-            self.group.tick_groups();
-            self.tick_members(&cluster, now);
+            cx.group.tick_groups();
+            self.members.tick(cx, &cluster, now);
         }
-        let coordinates_groups = !self.is_follower && self.group.consumer_groups().next().is_some();
-        let has_work =
-            coordinates_groups || !self.consumer_groups.members.is_empty() || self.group.may_need_groups();
-        let next = self.consumer_groups.tick_at.filter(|_| !is_tick);
-        self.consumer_groups.tick_at = has_work.then(|| next.unwrap_or(now.mono_ns + TICK_INTERVAL_NS));
-        self.run_groups(now);
-    }
-
-    /// Whether the stream has applied the entries that its log had at the start, or another leader has overwritten
-    /// them.
-    fn has_replayed_log(&mut self) -> bool {
-        let Log::Member(replication) = &self.log else {
-            return true;
-        };
-        self.consumer_groups.startup.is_complete(&replication.driver)
+        let coordinates_groups = !cx.is_follower && cx.group.consumer_groups().next().is_some();
+        let has_work = coordinates_groups || !self.members.by_key.is_empty() || cx.group.may_need_groups();
+        let next = self.tick_at.filter(|_| !is_tick);
+        self.tick_at = has_work.then(|| next.unwrap_or(now.mono_ns + TICK_INTERVAL_NS));
+        self.run(cx, now);
     }
 
     /// Whether the stream knows every group with a local log, so that any other log is stale.
-    fn may_remove_stale_logs(&mut self) -> bool {
-        self.has_replayed_log() && !self.stream.is_recovering()
+    fn may_remove_stale_logs(&mut self, cx: &StreamContext) -> bool {
+        self.members.has_replayed_log(cx) && !cx.stream.is_recovering()
     }
 
     fn remove_stale_logs(&mut self, cluster: &ClusterContext) {
-        self.consumer_groups.stage = Stage::Running;
+        self.stage = Stage::Running;
         let mut ended = cluster.jetstream.consumer_logs(cluster.stream_group);
         ended.retain(|group_id| {
             !self
-                .consumer_groups
                 .members
+                .by_key
                 .keys()
                 .any(|key| cluster.group_id(*key) == *group_id)
         });
@@ -184,15 +244,15 @@ impl StreamTask {
     }
 
     /// Executes the pending actions of the groups: proposals, summaries and leadership transfers.
-    pub(super) fn run_groups(&mut self, now: Now) {
-        let Log::Member(replication) = &self.log else {
+    pub(super) fn run(&self, cx: &mut StreamContext, now: Now) {
+        let Log::Member(replication) = &cx.log else {
             return;
         };
-        if self.consumer_groups.tick_at.is_none() {
+        if self.tick_at.is_none() {
             return;
         }
         let may_serve = !replication.driver.is_suspended() && replication.network.can_write();
-        for act in self.group.run_groups(may_serve, now, &mut self.outbox) {
+        for act in cx.group.run_groups(may_serve, now, &mut cx.outbox) {
             match act {
                 GroupAction::Propose {
                     key,
@@ -200,40 +260,24 @@ impl StreamTask {
                     flight: proposal_id,
                     entry,
                 } => {
-                    if let Some(member) = self.consumer_groups.member(key) {
+                    if let Some(member) = self.members.member(key) {
                         member.propose(term, EntryBody::Command(entry), ProposalId(proposal_id));
                     }
                 }
-                GroupAction::Report(summary) => self.send_summary(&summary),
-                GroupAction::Transfer { key, to } => self.transfer_group(key, to),
+                GroupAction::Report(summary) => send_summary(cx, &summary),
+                GroupAction::Transfer { key, to } => self.transfer(cx, key, to),
                 _ => {}
             }
         }
     }
 
-    fn send_summary(&mut self, summary: &[u8]) {
-        if !self.is_follower {
-            return self.group.on_summary(summary);
-        }
-        if let (Some(cluster), Some(leader)) = (self.cluster_context(), self.stream.raft_status().leader) {
-            meta::send_report(
-                &cluster.peers,
-                Topic::GroupSummary,
-                cluster.stream_group,
-                leader,
-                summary,
-            );
-        }
-    }
-
     /// Transfers the leadership of a consumer group to `to`, or to any eligible member if `to` is 0.
-    fn transfer_group(&mut self, key: GroupKey, to: ServerId) {
-        let (Some(cluster), Some(member)) =
-            (self.cluster_context(), self.consumer_groups.member(key).cloned())
+    fn transfer(&self, cx: &mut StreamContext, key: GroupKey, to: ServerId) {
+        let (Some(cluster), Some(member)) = (ClusterContext::of(cx), self.members.member(key).cloned())
         else {
-            return self.group.resume_group(key);
+            return cx.group.resume_group(key);
         };
-        let stream = Arc::clone(&self.stream);
+        let stream = Arc::clone(&cx.stream);
         tokio::spawn(async move {
             // If the transfer fails, this member remains the leader.
             if to != 0 {
@@ -241,32 +285,30 @@ impl StreamTask {
             } else if let Some(node) = cluster.node() {
                 let _failed = node.leadership().hand_over(&member, None).await;
             }
-            stream.submit(move |task| task.group.resume_group(key));
+            stream.send(GroupRequest::TransferEnded(key));
         });
-    }
-
-    /// Publishes the groups' state for other tasks.
-    fn publish_groups(&self) {
-        let groups = self.group.consumer_groups().map(|grouped| ConsumerGroupInfo {
-            key: grouped.key,
-            consumer: grouped.name.to_owned(),
-            is_in_memory: grouped.config.mem_storage,
-            servers: grouped.group.servers.clone(),
-            member: self.consumer_groups.member(grouped.key).cloned(),
-        });
-        *self.stream.consumer_groups.lock() = groups.collect();
     }
 
     /// Detaches this server from all consumer groups. The caller stops [their members](ConsumerGroupInfo::member).
-    pub(super) fn leave_groups(&mut self) {
-        (
-            self.consumer_groups.stage,
-            self.consumer_groups.is_stale,
-            self.consumer_groups.tick_at,
-        ) = (Stage::Stopped, false, None);
-        for key in std::mem::take(&mut self.consumer_groups.members).into_keys() {
-            self.group
-                .on_group_event(key, GroupEvent::Deposed, &mut self.outbox);
+    pub(super) fn leave(&mut self, cx: &mut StreamContext) {
+        (self.stage, self.members.is_stale, self.tick_at) = (Stage::Stopped, false, None);
+        for key in std::mem::take(&mut self.members.by_key).into_keys() {
+            cx.group.on_group_event(key, GroupEvent::Deposed, &mut cx.outbox);
         }
+    }
+}
+
+fn send_summary(cx: &mut StreamContext, summary: &[u8]) {
+    if !cx.is_follower {
+        return cx.group.on_summary(summary);
+    }
+    if let (Some(cluster), Some(leader)) = (ClusterContext::of(cx), cx.stream.raft_status().leader) {
+        meta::send_report(
+            &cluster.peers,
+            Topic::GroupSummary,
+            cluster.stream_group,
+            leader,
+            summary,
+        );
     }
 }

@@ -5,13 +5,13 @@
 //! up, and unsubscribes when it falls behind.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 use natterjack_net::clock;
 use natterjack_store::LogIndex;
 
-use crate::stream::inbox::Call;
-use crate::stream::task::{Log, StreamTask};
+use super::Read;
+use crate::stream::task::Log;
+use crate::stream::task::context::StreamContext;
 
 /// How long a get is deferred at most. Without a quorum the last entries are never committed.
 const DEFER_TIMEOUT_NS: u64 = 50_000_000;
@@ -20,7 +20,7 @@ const DEFER_TIMEOUT_NS: u64 = 50_000_000;
 struct DeferredGet {
     entry: LogIndex,
     deadline_ns: u64,
-    call: Call,
+    read: Read,
 }
 
 /// The reads that a follower has deferred, oldest first.
@@ -32,73 +32,80 @@ impl DeferredGets {
     pub(crate) fn deadline_ns(&self) -> Option<u64> {
         self.0.front().map(|deferred| deferred.deadline_ns)
     }
-}
 
-impl StreamTask {
-    /// Runs `read` once this replica has applied every entry that the client may know of.
-    pub(crate) fn read_when_current(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
-        let last = match &self.log {
-            Log::Member(replication) if self.is_follower => replication.driver.last_known(),
+    /// Defers `read` until this replica has applied every entry that the client may know of, or returns it.
+    pub(super) fn defer_until_current(&mut self, cx: &StreamContext, read: Read) -> Option<Read> {
+        let last = match &cx.log {
+            Log::Member(replication) if cx.is_follower => replication.driver.last_known(),
             _ => None,
         };
-        self.read_after(last, read);
+        self.defer(cx, last, read)
     }
 
-    /// Runs `read` once a follower has applied `entry`. A leader does not wait for it.
-    pub(crate) fn read_after(
-        &mut self,
-        entry: Option<LogIndex>,
-        read: impl FnOnce(&mut Self) + Send + 'static,
-    ) {
-        let awaited = match &self.log {
-            Log::Member(replication) if self.is_follower => {
+    /// Defers `read` until a follower has applied `entry`, or returns it. A leader does not wait.
+    pub(super) fn defer(&mut self, cx: &StreamContext, entry: Option<LogIndex>, read: Read) -> Option<Read> {
+        let awaited = match &cx.log {
+            Log::Member(replication) if cx.is_follower => {
                 entry.filter(|entry| *entry > replication.driver.applied())
             }
             _ => None,
         };
-        match awaited {
-            Some(entry) => self.deferred_gets.0.push_back(DeferredGet {
-                entry,
-                deadline_ns: clock::mono() + DEFER_TIMEOUT_NS,
-                call: Box::new(read),
-            }),
-            None => self.read(read),
-        }
-    }
-
-    /// Runs the deferred reads whose entry is applied or that have timed out. After a timeout, a follower that lacks
-    /// committed entries leaves further direct gets to its peers.
-    pub(crate) fn release_gets(&mut self, now_ns: u64) {
-        let Log::Member(replication) = &self.log else {
-            return;
+        let Some(entry) = awaited else {
+            return Some(read);
         };
-        let (applied, commit) = (
-            replication.driver.applied(),
-            replication.driver.member().leader_commit(),
-        );
-        // The member is being replaced, or the server is stopping.
-        let is_detached = !replication.driver.raft.is_attached();
-        let mut has_timed_out = false;
-        let is_due = |deferred: &mut DeferredGet| deferred.entry <= applied || deferred.deadline_ns <= now_ns;
-        while let Some(deferred) = self.deferred_gets.0.pop_front_if(is_due) {
-            has_timed_out |= deferred.entry > applied;
-            self.read(deferred.call);
-        }
-        if is_detached {
-            return;
-        }
-        let is_behind = commit.is_none_or(|commit| commit > applied);
-        if !self.is_follower || !is_behind {
-            self.set_lagging(false);
-        } else if has_timed_out && commit.is_some() {
-            self.set_lagging(true);
-        }
+        self.0.push_back(DeferredGet {
+            entry,
+            deadline_ns: clock::mono() + DEFER_TIMEOUT_NS,
+            read,
+        });
+        None
     }
 
-    /// Unsubscribes from direct gets while this replica lags, and subscribes again afterwards.
-    pub(crate) fn set_lagging(&self, is_lagging: bool) {
-        if self.stream.is_lagging.swap(is_lagging, Ordering::Relaxed) != is_lagging {
-            self.update_subscriptions();
+    /// Removes the oldest read if its entry is applied or it has timed out, and notes a timeout in `progress`.
+    pub(super) fn pop_due(&mut self, progress: &mut Progress, now_ns: u64) -> Option<Read> {
+        let is_due =
+            |deferred: &mut DeferredGet| deferred.entry <= progress.applied || deferred.deadline_ns <= now_ns;
+        let deferred = self.0.pop_front_if(is_due)?;
+        progress.has_timed_out |= deferred.entry > progress.applied;
+        Some(deferred.read)
+    }
+}
+
+/// How far a replica has caught up with its leader.
+pub(super) struct Progress {
+    applied: LogIndex,
+    /// The leader's commit index, if it is known.
+    commit: Option<LogIndex>,
+    /// Whether the member is being replaced, or the server is stopping.
+    is_detached: bool,
+    /// Whether a read was answered before its entry was applied.
+    has_timed_out: bool,
+}
+
+impl Progress {
+    /// Returns `None` for a standalone stream.
+    pub(super) fn of(cx: &StreamContext) -> Option<Self> {
+        let Log::Member(replication) = &cx.log else {
+            return None;
+        };
+        Some(Self {
+            applied: replication.driver.applied(),
+            commit: replication.driver.member().leader_commit(),
+            is_detached: !replication.driver.raft.is_attached(),
+            has_timed_out: false,
+        })
+    }
+
+    /// After a timeout, a follower that lacks committed entries leaves direct gets to its peers until it has caught up.
+    pub(super) fn update_lagging(&self, cx: &StreamContext) {
+        if self.is_detached {
+            return;
+        }
+        let is_behind = self.commit.is_none_or(|commit| commit > self.applied);
+        if !cx.is_follower || !is_behind {
+            cx.set_lagging(false);
+        } else if self.has_timed_out && self.commit.is_some() {
+            cx.set_lagging(true);
         }
     }
 }

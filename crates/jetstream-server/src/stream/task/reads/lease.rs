@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use natterjack_net::clock;
 
-use crate::stream::inbox::Call;
-use crate::stream::task::{Log, StreamTask};
+use super::Read;
+use crate::stream::requests::ReplicaRequest;
+use crate::stream::task::Log;
+use crate::stream::task::context::StreamContext;
 
 /// Maximum number of reads that wait for a lease. Further ones are dropped, and clients retry them.
 const READS_MAX: usize = 10_000;
@@ -22,60 +24,63 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// empty.
 #[derive(Default)]
 pub(crate) struct LeaseWaiters {
-    reads: VecDeque<(Instant, Call)>,
+    reads: VecDeque<(Instant, Read)>,
 }
 
-impl StreamTask {
-    /// Runs `read` once a lease confirms that this server leads the stream. Otherwise drops it, and the client retries
-    /// with the next leader.
-    pub(crate) fn read_as_leader(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
-        if self.lease_waiters.reads.is_empty() {
-            if self.had_lease(Duration::ZERO) {
-                return self.read(read);
+impl LeaseWaiters {
+    /// Returns `read` if this server holds a lease. Otherwise queues it for the next renewal.
+    pub(super) fn defer(&mut self, cx: &StreamContext, read: Read) -> Option<Read> {
+        if self.reads.is_empty() {
+            if had_lease(cx, Duration::ZERO) {
+                return Some(read);
             }
-            self.renew_lease(Duration::ZERO);
+            renew_lease(cx, Duration::ZERO);
         }
-        if self.lease_waiters.reads.len() < READS_MAX {
-            self.lease_waiters
-                .reads
-                .push_back((Instant::now(), Box::new(read)));
+        if self.reads.len() < READS_MAX {
+            self.reads.push_back((Instant::now(), read));
         }
+        None
     }
 
-    fn had_lease(&self, ago: Duration) -> bool {
-        match &self.log {
-            Log::Solo(_) => true,
-            Log::Member(replication) => replication
-                .driver
-                .replica
-                .leads()
-                .is_some_and(|term| replication.driver.member().had_lease(term, ago)),
-        }
+    /// Removes the oldest read if this server has held a lease since it arrived.
+    pub(super) fn pop_confirmed(&mut self, cx: &StreamContext) -> Option<Read> {
+        let (_, read) = self.reads.pop_front_if(|(at, _)| had_lease(cx, at.elapsed()))?;
+        Some(read)
     }
 
-    fn renew_lease(&self, delay: Duration) {
-        let Log::Member(replication) = &self.log else {
-            return;
-        };
-        let (member, stream) = (Arc::clone(replication.driver.member()), Arc::clone(&self.stream));
-        tokio::spawn(async move {
-            if !delay.is_zero() {
-                clock::pause(delay).await;
-            }
-            member.renew_lease().await;
-            stream.submit(Self::after_renewal);
-        });
+    /// Drops the reads that cannot be answered any more, and renews the lease for the others.
+    pub(super) fn retry(&mut self, cx: &StreamContext) {
+        self.reads
+            .retain(|(at, _)| !cx.is_follower && at.elapsed() < LEASE_TIMEOUT);
+        if self.reads.is_empty() {
+            self.reads.shrink_to_fit();
+        } else {
+            renew_lease(cx, RETRY_DELAY);
+        }
     }
+}
 
-    fn after_renewal(&mut self) {
-        let mut reads = std::mem::take(&mut self.lease_waiters.reads);
-        while let Some((_, read)) = reads.pop_front_if(|(at, _)| self.had_lease(at.elapsed())) {
-            self.read(read);
-        }
-        reads.retain(|(at, _)| at.elapsed() < LEASE_TIMEOUT);
-        if !self.is_follower && !reads.is_empty() {
-            self.lease_waiters.reads = reads;
-            self.renew_lease(RETRY_DELAY);
-        }
+fn had_lease(cx: &StreamContext, ago: Duration) -> bool {
+    match &cx.log {
+        Log::Solo(_) => true,
+        Log::Member(replication) => replication
+            .driver
+            .replica
+            .leads()
+            .is_some_and(|term| replication.driver.member().had_lease(term, ago)),
     }
+}
+
+fn renew_lease(cx: &StreamContext, delay: Duration) {
+    let Log::Member(replication) = &cx.log else {
+        return;
+    };
+    let (member, stream) = (Arc::clone(replication.driver.member()), Arc::clone(&cx.stream));
+    tokio::spawn(async move {
+        if !delay.is_zero() {
+            clock::pause(delay).await;
+        }
+        member.renew_lease().await;
+        stream.send(ReplicaRequest::LeaseRenewed);
+    });
 }

@@ -1,0 +1,53 @@
+//! The checks that every API call passes first: whether this server responds to it, and whether it may.
+
+use std::sync::Arc;
+
+use natterjack_jsapi::{ApiCall, errors};
+
+use super::calls::{check_before_api_level, is_clustered_only, is_step_down};
+use super::{ApiTask, Request};
+use crate::reconcile::node::ClusterNode;
+
+/// How this server handles a call that it is responsible for.
+pub(super) enum Mode {
+    Standalone,
+    Clustered(Arc<ClusterNode>),
+}
+
+impl ApiTask {
+    /// Decides whether this server handles `call`. If not, it has rejected, deferred or ignored the call, or responds
+    /// in place of a missing leader.
+    pub(super) fn take_responsibility(&mut self, request: &Request, call: &ApiCall<'_>) -> Option<Mode> {
+        if self.account.jetstream.is_clustered() {
+            return self.take_cluster_role(request, call).map(Mode::Clustered);
+        }
+        if is_clustered_only(call) {
+            self.respond_error(request, call.response(), &errors::CLUSTER_REQUIRED);
+            return None;
+        }
+        Some(Mode::Standalone)
+    }
+
+    /// Rejects a call that needs a higher API level, or whose account has no JetStream. Returns whether it passed.
+    pub(super) fn check_level_and_account(&mut self, request: &Request, call: &ApiCall<'_>) -> bool {
+        let kind = call.response();
+        // In nats-server the consumer itself subscribes to its reset, so there is no response without JetStream.
+        let is_reset = matches!(call, ApiCall::ConsumerReset { .. });
+        if !request.is_level_supported && !is_reset {
+            let checked = check_before_api_level(request, call, self.account.is_strict());
+            let error = checked.err().unwrap_or(errors::REQUIRED_API_LEVEL);
+            self.respond_error(request, kind, &error);
+            return false;
+        }
+        if self.account.is_enabled() {
+            return true;
+        }
+        // For a step-down, nats-server checks the stream before the account.
+        if is_step_down(call) {
+            self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
+        } else if !is_reset {
+            self.respond_error(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);
+        }
+        false
+    }
+}

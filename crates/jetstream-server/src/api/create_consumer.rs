@@ -1,0 +1,245 @@
+//! CONSUMER.CREATE and CONSUMER.DURABLE.CREATE, which also update consumers. The steps follow each other in this file:
+//!
+//! 1. Every server of a cluster receives the request. The API task of the stream's leader accepts it.
+//! 2. That task passes it to the stream's task.
+//! 3. It waits there until no other creation is in flight.
+//! 4. It is validated.
+//! 5. The consumer is proposed to the stream's log. The meta group has no part in this.
+//! 6. Once the entry is committed, the durable consumer of a mirror or source is reset.
+//! 7. If another server serves the consumer, that server builds the consumer's info.
+//! 8. The stream's leader responds.
+//!
+//! A leader that is deposed before step 6 drops the request, and the client retries.
+
+use std::sync::Arc;
+
+use natterjack_jetstream::{Admitted, Form, Outcome, check_form};
+use natterjack_jsapi::consumer::CreateRequest;
+use natterjack_jsapi::{ApiCall, ApiError, errors};
+use natterjack_net::spawn::run_blocking;
+use natterjack_subject::names::random_name;
+
+use super::cluster::forwarding::Forward;
+use super::stream_request::{ApiEvent, StreamApiRequest};
+use super::{ApiTask, Request};
+use crate::stream::task::consumer_creation::{Creation, propose_consumer};
+use crate::stream::task::{ServedBy, StreamContext, StreamTask};
+use crate::time;
+
+/// Length of generated names.
+const NAME_CHARS: usize = 8;
+
+/// Names in the subject of a consumer create request.
+#[derive(Debug)]
+pub(super) struct CreateNames {
+    consumer: Option<String>,
+    filter: Option<String>,
+    is_durable: bool,
+}
+
+impl CreateNames {
+    /// Returns the stream's name and the other names, if `call` creates or updates a consumer.
+    pub(super) fn of<'a>(call: &ApiCall<'a>) -> Option<(&'a str, Self)> {
+        let (stream, consumer, filter, is_durable) = match *call {
+            ApiCall::ConsumerCreate {
+                stream,
+                consumer,
+                filter,
+            } => (stream, consumer, filter, false),
+            ApiCall::ConsumerDurableCreate { stream, consumer } => (stream, Some(consumer), None, true),
+            _ => return None,
+        };
+        let names = Self {
+            consumer: consumer.map(str::to_owned),
+            filter: filter.map(str::to_owned),
+            is_durable,
+        };
+        Some((stream, names))
+    }
+
+    /// Which of the three create subjects was used.
+    fn form(&self) -> Form<'_> {
+        match self.consumer.as_deref() {
+            None => Form::Unnamed,
+            Some(consumer) if self.is_durable => Form::Durable { consumer },
+            Some(consumer) => Form::Named {
+                consumer,
+                filter: self.filter.as_deref(),
+            },
+        }
+    }
+}
+
+/// Whether and how a mirror or source uses a consumer.
+#[derive(Debug, Clone, Copy)]
+enum SourcingKind {
+    /// An ordinary consumer.
+    NotSourcing,
+    /// An ephemeral consumer created for the mirror or source.
+    Ephemeral,
+    /// A durable consumer, which is reset to this sequence, or continues if the sequence is 0.
+    Durable(u64),
+}
+
+impl ApiTask {
+    /// Steps 1 and 2: accepts the request if this server is responsible for it, and passes it to the stream's task.
+    pub(super) fn create_consumer(
+        &mut self,
+        request: &Request,
+        call: &ApiCall<'_>,
+        stream_name: &str,
+        names: CreateNames,
+    ) {
+        if self.take_responsibility(request, call).is_none() || !self.check_level_and_account(request, call) {
+            return;
+        }
+        let Some(stream) = self.account.stream(stream_name) else {
+            let error = error_without_stream(request, stream_name, &names, self.account.is_strict());
+            return self.respond_error(request, call.response(), &error);
+        };
+        let creation = ConsumerCreation {
+            api: StreamApiRequest::new(&self.account, request, call),
+            names,
+            sourcing: SourcingKind::NotSourcing,
+        };
+        stream.send(ApiEvent::CreateConsumer(Box::new(creation)));
+    }
+}
+
+/// Returns the error for a create request whose stream does not exist. Errors in the request itself take precedence.
+fn error_without_stream(request: &Request, stream: &str, names: &CreateNames, strict: bool) -> ApiError {
+    let checked = request
+        .parse::<CreateRequest>("CreateConsumerRequest", strict)
+        .and_then(|mut params| check_form(stream, names.form(), &mut params));
+    checked.err().unwrap_or(errors::STREAM_NOT_FOUND)
+}
+
+/// A create request in the stream's task.
+pub(crate) struct ConsumerCreation {
+    api: StreamApiRequest,
+    names: CreateNames,
+    /// Known once the request is validated.
+    sourcing: SourcingKind,
+}
+
+impl ConsumerCreation {
+    /// Step 3: waits for the earlier creations, so that the validation sees their consumers.
+    pub(super) fn wait_for_turn(self: Box<Self>, task: &mut StreamTask) {
+        let is_slow = self.api.is_slow(&mut task.cx);
+        run_blocking(is_slow, || Creation::Requested(self).enqueue(task));
+    }
+
+    /// Step 4: checks the request against the stream, its consumers and the limits.
+    fn validate(&mut self, cx: &mut StreamContext) -> Result<Admitted, ApiError> {
+        let mut params: CreateRequest = self.api.parse("CreateConsumerRequest")?;
+        check_form(&cx.stream.name, self.names.form(), &mut params)?;
+        let name = || {
+            let mut name = String::new();
+            random_name(NAME_CHARS, &mut rand::random, &mut name);
+            name
+        };
+
+        if params.config.direct || params.config.sourcing {
+            cx.group
+                .check_identity(self.api.request.stream_identity.as_deref().unwrap_or_default())?;
+            let start = cx.group.adapt_source_consumer(&mut params.config, &name());
+            self.sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
+        }
+        let limits = self.api.account.consumer_limits(&mut cx.group, &params.config)?;
+        let admitted = cx
+            .group
+            .admit_consumer(params, &limits, name, time::now(), &cx.outbox);
+        let is_clustered = self.api.account.jetstream.cluster_node().is_some();
+        match admitted {
+            // The stream does not know that it is clustered, and mistakes one replica for a standalone server.
+            Err(error)
+                if is_clustered && error.err_code == errors::STREAM_REPLICAS_NOT_SUPPORTED.err_code =>
+            {
+                Err(errors::CONSUMER_REPLICAS_EXCEEDS_STREAM)
+            }
+            other => other,
+        }
+    }
+
+    /// Step 5: proposes the validated consumer, unless an identical one exists.
+    pub(crate) fn propose(mut self, task: &mut StreamTask) {
+        let cx = &mut task.cx;
+        match self.validate(cx) {
+            Err(error) => self.api.finish(cx, Err(error)),
+            Ok(Admitted::Existing(id)) => {
+                // nats-server treats this as an update.
+                cx.group
+                    .consumers()
+                    .advise_paused(id, time::now(), &mut cx.outbox);
+                self.reset_for_source(task, id);
+            }
+            Ok(Admitted::Proposed(command)) => {
+                propose_consumer(task, command, move |task, outcome| match outcome {
+                    Outcome::Consumer(id) => self.reset_for_source(task, id),
+                    Outcome::Failed(why) => self.api.finish(&mut task.cx, Err(errors::consumer_create(why))),
+                    _ => self.api.finish(&mut task.cx, Err(errors::CONSUMER_NOT_FOUND)),
+                })
+            }
+        }
+    }
+
+    /// Step 6: resets the durable consumer of a mirror or source, and waits until that is durable. Other consumers skip
+    /// this step.
+    fn reset_for_source(self, task: &mut StreamTask, id: u32) {
+        let SourcingKind::Durable(start) = self.sourcing else {
+            return self.fetch_info(task, id);
+        };
+        self.api.confirm_copied(&mut task.cx, id);
+        task.cx.group.reset_for_source(id, start, time::now());
+        // Build the response before the consumer delivers: a mirror skips all sequences up to `delivered`.
+        let result = self.created_response(task, id);
+        let ticket = task.proposals.ticket(move |task, outcome| {
+            if let Outcome::Failed(why) = outcome {
+                self.api.finish(&mut task.cx, Err(errors::consumer_create(why)));
+            } else if matches!(task.cx.served_by(id), ServedBy::Remote(_)) {
+                self.fetch_info(task, id);
+            } else {
+                let headers = self.api.identity_headers(&task.cx);
+                self.api.finish_with(&mut task.cx, &headers, result);
+            }
+        });
+        task.cx.group.notify_when_durable(ticket);
+    }
+
+    /// Step 7: asks the consumer's server for its info, if that is another server.
+    fn fetch_info(self, task: &mut StreamTask, id: u32) {
+        let Some(forward) = Forward::new(&mut task.cx, &self.api, id) else {
+            return self.respond(task, id, None);
+        };
+        let (stream, creation) = (Arc::clone(&task.cx.stream), Box::new(self));
+        tokio::spawn(async move {
+            let info = forward.send().await;
+            stream.send(ApiEvent::ConsumerCreated { creation, id, info });
+        });
+    }
+
+    /// Step 8: responds with the `info` of the consumer's server, or else from the local state. In the second case a
+    /// mirror or source also gets the stream's identity, so that it notices when the stream is recreated.
+    pub(super) fn respond(&self, task: &mut StreamTask, id: u32, info: Option<String>) {
+        if let Some(info) = info {
+            return self.api.respond(&mut task.cx, &[], info.as_bytes());
+        }
+        let result = self.created_response(task, id);
+        let headers = match self.sourcing {
+            SourcingKind::NotSourcing => Vec::new(),
+            SourcingKind::Ephemeral | SourcingKind::Durable(_) => self.api.identity_headers(&task.cx),
+        };
+        self.api.finish_with(&mut task.cx, &headers, result);
+    }
+
+    fn created_response(&self, task: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {
+        // The response includes the interest in the deliver subject, so update that first.
+        task.sync_consumers();
+        let info = task
+            .cx
+            .group
+            .consumer_info(id, time::now())
+            .ok_or(errors::CONSUMER_NOT_FOUND)?;
+        Ok(self.api.info_response(&mut task.cx, id, info))
+    }
+}

@@ -1,0 +1,147 @@
+//! API requests in a stream's task: dispatches each call to its handler, and sends the response.
+
+use std::sync::Arc;
+
+use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
+use natterjack_jsapi::{ApiCall, ApiError, json, response};
+use natterjack_net::spawn::run_blocking;
+
+use super::calls::StreamCall;
+use super::create_consumer::ConsumerCreation;
+use super::{Request, audit, encode_error};
+use crate::account::JsAccount;
+use crate::stream::task::{StreamContext, StreamTask};
+
+/// An API request for a stream's task, or the reply of another server that such a request has waited for.
+pub(crate) enum ApiEvent {
+    /// A call that need not wait for earlier messages.
+    Call(Box<StreamApiRequest>, StreamCall),
+    /// An info or list call about a stream that has lost its quorum.
+    FromReplica(Box<StreamApiRequest>, StreamCall),
+    CreateConsumer(Box<ConsumerCreation>),
+    /// The server of the new consumer `id` has replied with its `info`, or has not replied.
+    ConsumerCreated {
+        creation: Box<ConsumerCreation>,
+        id: u32,
+        info: Option<String>,
+    },
+    /// The server of this consumer has not replied to CONSUMER.INFO.
+    LocalConsumerInfo(Box<StreamApiRequest>, String),
+    /// Sends a response that other servers have contributed to.
+    Respond(Box<StreamApiRequest>, Vec<u8>),
+}
+
+impl ApiEvent {
+    pub(crate) fn handle(self, task: &mut StreamTask) {
+        match self {
+            Self::Call(request, call) => request.handle(call, task),
+            Self::FromReplica(request, call) => request.respond_from_replica(&call, &mut task.cx),
+            Self::CreateConsumer(creation) => creation.wait_for_turn(task),
+            Self::ConsumerCreated { creation, id, info } => creation.respond(task, id, info),
+            Self::LocalConsumerInfo(request, name) => request.respond_with_local_info(&mut task.cx, &name),
+            Self::Respond(request, response) => request.respond(&mut task.cx, &[], &response),
+        }
+    }
+}
+
+/// An API request that is handled in a stream's task.
+pub(crate) struct StreamApiRequest {
+    pub(super) account: Arc<JsAccount>,
+    pub(super) request: Request,
+    /// The type of the response.
+    pub(super) kind: &'static str,
+}
+
+impl StreamApiRequest {
+    pub(super) fn new(account: &Arc<JsAccount>, request: &Request, call: &ApiCall<'_>) -> Self {
+        Self {
+            account: Arc::clone(account),
+            request: request.clone(),
+            kind: call.response(),
+        }
+    }
+
+    /// Whether the size of the stream or of the request can make a call that scans messages slow.
+    pub(super) fn is_slow(&self, cx: &mut StreamContext) -> bool {
+        cx.group.store().state().msgs >= LONG_MESSAGES_MIN || self.request.is_large()
+    }
+
+    /// Handles the call, in `run_blocking` if it may be slow.
+    pub(crate) fn handle(self, call: StreamCall, task: &mut StreamTask) {
+        let is_slow = if call.is_single_message() {
+            self.request.is_large()
+        } else {
+            self.is_slow(&mut task.cx)
+        };
+        run_blocking(is_slow, || self.dispatch(call, task));
+    }
+
+    fn dispatch(self, call: StreamCall, task: &mut StreamTask) {
+        let result = match call {
+            StreamCall::Info => self.stream_info(&mut task.cx),
+            StreamCall::Purge => return self.purge(task),
+            StreamCall::GetMessage => return self.get_message(&mut task.cx),
+            StreamCall::DeleteMessage => return self.delete_message(task),
+            StreamCall::ConsumerNames => self.consumer_names(&mut task.cx),
+            StreamCall::ConsumerList => return self.consumer_list(&mut task.cx),
+            StreamCall::ConsumerInfo(name) => return self.route_consumer_info(&mut task.cx, name),
+            StreamCall::DeleteConsumer(name) => return self.consumer_delete(task, &name),
+            StreamCall::PauseConsumer(name) => return self.consumer_pause(task, &name),
+            StreamCall::UnpinConsumer(name) => return self.route_consumer_unpin(&mut task.cx, &name),
+            StreamCall::ResetConsumer(name) => return self.consumer_reset(task, &name),
+        };
+        self.finish(&mut task.cx, result);
+    }
+
+    /// Answers an info or list call from the local replica of a stream that has lost its quorum.
+    fn respond_from_replica(self, call: &StreamCall, cx: &mut StreamContext) {
+        let result = match call {
+            StreamCall::Info => self.stream_info(cx),
+            _ => self.list_from_replica(cx),
+        };
+        self.finish(cx, result);
+    }
+
+    /// Responds with the result or the error.
+    pub(super) fn finish(&self, cx: &mut StreamContext, result: Result<Vec<u8>, ApiError>) {
+        self.finish_with(cx, &[], result);
+    }
+
+    /// Responds with the result and `headers`, or with the error alone.
+    pub(super) fn finish_with(
+        &self,
+        cx: &mut StreamContext,
+        headers: &[u8],
+        result: Result<Vec<u8>, ApiError>,
+    ) {
+        let headers = if result.is_ok() { headers } else { &[] };
+        let out = result.unwrap_or_else(|error| {
+            audit::count_error(&self.account);
+            self.error_response(&error)
+        });
+        self.respond(cx, headers, &out);
+    }
+
+    /// Encodes an error as this request's response type.
+    pub(super) fn error_response(&self, error: &ApiError) -> Vec<u8> {
+        let mut out = Vec::new();
+        encode_error(&mut out, self.kind, error);
+        out
+    }
+
+    pub(super) fn respond(&self, cx: &mut StreamContext, headers: &[u8], out: &[u8]) {
+        cx.outbox
+            .send_response_with(&self.request.reply, None, headers, out);
+        audit::record_response(&mut cx.outbox, &self.account, &self.request, out);
+    }
+
+    pub(super) fn parse<T: json::GoFields + Default>(&self, go_type: &'static str) -> Result<T, ApiError> {
+        self.request.parse(go_type, self.account.is_strict())
+    }
+
+    pub(super) fn success_response(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        response::success(&mut out, self.kind);
+        out
+    }
+}

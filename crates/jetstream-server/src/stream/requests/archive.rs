@@ -1,0 +1,116 @@
+//! Requests that read or fill a whole stream: snapshots, restores, imports and exports.
+
+use natterjack_jetstream::StreamGroup;
+use natterjack_jetstream::archive::{Entry, Packer};
+use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
+use natterjack_jsapi::stream::StreamState;
+use natterjack_jsapi::{ApiError, GoTime};
+use natterjack_store::LogIndex;
+
+use super::Reply;
+use crate::backup::Packing;
+use crate::migration::StoredStream;
+use crate::stream::task::StreamContext;
+use crate::time;
+
+/// A step of a snapshot, restore, import or export.
+pub(crate) enum ArchiveRequest {
+    /// Packs the head of an archive, and pins the messages for the rest of it.
+    StartSnapshot {
+        with_consumers: bool,
+        reply: Reply<(Packing, StreamState)>,
+    },
+    /// Stores messages until the current batch is full, and replies with the others.
+    Append(Vec<Entry>, Reply<Result<Vec<Entry>, ApiError>>),
+    /// Sets the last sequence, and stores the consumers of an archive.
+    FinishRestore {
+        last_seq: u64,
+        consumers: Vec<(String, Vec<u8>)>,
+        reply: Reply<Result<(), ApiError>>,
+    },
+    /// The same for the files of nats-server.
+    FinishImport {
+        last_seq: u64,
+        last_ts_ns: i64,
+        consumers: Vec<(ConsumerMeta, ConsumerState)>,
+        reply: Reply<()>,
+    },
+    /// Stores the stream's positions in its sources.
+    ImportSources(SourcesState, Reply<bool>),
+    /// Whether the stream has no entries in flight.
+    IsSettled(Reply<bool>),
+    AppliedIndex(Reply<LogIndex>),
+    /// Replies whether a durable checkpoint covers this index, and starts one if not.
+    Checkpoint(LogIndex, Reply<bool>),
+    Export(Reply<StoredStream>),
+}
+
+impl ArchiveRequest {
+    pub(super) fn handle(self, cx: &mut StreamContext) {
+        let group = &mut cx.group;
+        match self {
+            Self::StartSnapshot {
+                with_consumers,
+                reply,
+            } => {
+                let mut packer = Packer::default();
+                let (state, snapshot) = group.pack_head(&mut packer, with_consumers, time::now());
+                reply.send((Packing { packer, snapshot }, state));
+            }
+            Self::Append(messages, reply) => reply.send(append(group, messages)),
+            Self::FinishRestore {
+                last_seq,
+                consumers,
+                reply,
+            } => reply.send(group.unpack_end(last_seq, &consumers, time::now())),
+            Self::FinishImport {
+                last_seq,
+                last_ts_ns,
+                consumers,
+                reply,
+            } => {
+                group.take_files(last_seq, last_ts_ns, consumers);
+                reply.done();
+            }
+            Self::ImportSources(sources, reply) => reply.send(group.take_sources_state(sources)),
+            Self::IsSettled(reply) => reply.send(group.is_settled()),
+            Self::AppliedIndex(reply) => reply.send(group.applied()),
+            Self::Checkpoint(index, reply) => reply.send(checkpoint(group, index)),
+            Self::Export(reply) => reply.send(export(group, cx.stream.created)),
+        }
+    }
+}
+
+fn append(group: &mut StreamGroup, mut messages: Vec<Entry>) -> Result<Vec<Entry>, ApiError> {
+    let mut appended = 0;
+    while appended < messages.len() && !group.batch_is_full() {
+        group.unpack_message(&messages[appended])?;
+        appended += 1;
+    }
+    messages.drain(..appended);
+    Ok(messages)
+}
+
+fn checkpoint(group: &mut StreamGroup, index: LogIndex) -> bool {
+    // Collect a finished checkpoint.
+    let _busy = group.store().upkeep(time::now().wall_ns);
+    let is_saved = group.store().checkpointed() >= index;
+    if !is_saved && group.is_settled() {
+        let (state, applied) = (group.checkpoint(), group.applied());
+        group.store().checkpoint(applied, state.into());
+    }
+    is_saved
+}
+
+fn export(group: &mut StreamGroup, created: GoTime) -> StoredStream {
+    let now = time::now();
+    let (state, snapshot) = group.pin();
+    let config = group.stream().config().clone();
+    StoredStream {
+        meta: StreamMeta { created, config },
+        state,
+        snapshot,
+        consumers: group.consumers().to_files(now),
+        sources: group.sources_state(),
+    }
+}

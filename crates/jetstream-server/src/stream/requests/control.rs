@@ -1,0 +1,124 @@
+//! Requests that configure, suspend, stop or end a stream.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use natterjack_jetstream::usage::Charge;
+use natterjack_jetstream::{BatchLimits, Command, Outcome};
+use natterjack_jsapi::stream::{StreamConfig, StreamInfo};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_net::spawn::run_blocking;
+
+use super::Reply;
+use crate::storage::strays;
+use crate::stream::subscriptions;
+use crate::stream::task::{Ended, StreamTask};
+use crate::time;
+
+/// A change of a stream's settings or lifecycle.
+pub(crate) enum Control {
+    /// Resumes or suspends the stream's timers and deliveries.
+    SetRunning(bool),
+    SetBatchLimits(BatchLimits),
+    SetCharge(Charge),
+    /// Sets the label that identifies the stream in its folder.
+    SetLabel(Bytes, Reply<()>),
+    /// Commits a validated config, unless a consumer conflicts with it. `is_slow` is set for a large config.
+    UpdateConfig {
+        config: Box<StreamConfig>,
+        is_slow: bool,
+        reply: Reply<Result<StreamInfo, ApiError>>,
+    },
+    /// Deletes a consumer that has a tombstone, if it exists. A follower does not reply.
+    DeleteConsumer {
+        name: String,
+        reply: Reply<Outcome>,
+    },
+    /// The store asks for upkeep.
+    UpkeepSoon,
+    /// Stops serving before a shutdown.
+    Stop(Reply<()>),
+    /// Ends the task after this round, and returns what is left of the stream.
+    End(Ending, Reply<Ended>),
+}
+
+/// Why a stream's task ends.
+#[derive(Clone, Copy)]
+pub(crate) enum Ending {
+    /// JetStream has stopped, and the stream stays as it is.
+    Stopped,
+    /// The stream is deleted, which its consumers report to their waiting clients.
+    Deleted,
+    /// The replica leaves its raft group, and its files are quarantined.
+    SetAside,
+}
+
+impl Control {
+    pub(super) fn handle(self, task: &mut StreamTask) {
+        let cx = &mut task.cx;
+        match self {
+            Self::SetRunning(is_running) => {
+                cx.is_disabled = !is_running;
+                // The stream's raft role may have changed meanwhile.
+                cx.update_subscriptions();
+            }
+            Self::SetBatchLimits(limits) => cx.group.set_batch_limits(limits),
+            Self::SetCharge(charge) => cx.group.set_charge(charge),
+            Self::SetLabel(label, reply) => {
+                cx.group.store().set_label(label);
+                reply.done();
+            }
+            Self::UpdateConfig {
+                config,
+                is_slow,
+                reply,
+            } => update_config(task, config, is_slow, reply),
+            Self::DeleteConsumer { name, reply } => match cx.group.consumers().lookup(&name) {
+                _ if cx.is_follower => {}
+                Some(id) => task
+                    .proposals
+                    .propose(cx, Command::ConsumerDelete { id }, |_, outcome| {
+                        reply.send(outcome)
+                    }),
+                None => reply.send(Outcome::Done),
+            },
+            Self::UpkeepSoon => task.upkeep.schedule_soon(),
+            Self::Stop(reply) => {
+                task.stop();
+                reply.done();
+            }
+            Self::End(ending, reply) => {
+                match ending {
+                    Ending::Stopped => {}
+                    Ending::Deleted => cx.group.end("409 Consumer Deleted", &mut cx.outbox),
+                    Ending::SetAside => drop(task.suspend(None)),
+                }
+                task.end(reply);
+            }
+        }
+    }
+}
+
+fn update_config(
+    task: &mut StreamTask,
+    config: Box<StreamConfig>,
+    is_slow: bool,
+    reply: Reply<Result<StreamInfo, ApiError>>,
+) {
+    if let Err(error) = task.cx.group.check_consumers(&config) {
+        return reply.send(Err(error));
+    }
+    task.proposals
+        .propose(&mut task.cx, Command::Config(config), move |task, outcome| {
+            if let Outcome::Failed(why) = outcome {
+                return reply.send(Err(errors::stream_update(why)));
+            }
+            let cx = &mut task.cx;
+            strays::relabel(&mut cx.group);
+            let config = Arc::new(cx.group.stream().config().clone());
+            *cx.stream.config.write() = config;
+            let (stream, account) = (&cx.stream, &cx.outbox.dispatcher.account);
+            run_blocking(is_slow, || subscriptions::update(stream, account));
+            reply.send(Ok(cx.group.info(time::now())));
+        });
+}

@@ -1,0 +1,141 @@
+//! The steps of a handover that run in the stream's task. `meta::handover` describes their order.
+
+use natterjack_jetstream::consumer::Consumers;
+use natterjack_raft::member::ServerId;
+
+use super::Reply;
+use crate::meta::handover::MissedRequest;
+use crate::stream::subscriptions;
+use crate::stream::task::{ServedBy, StreamContext, StreamTask};
+use crate::time;
+
+/// A step in the handover of a stream or of one of its consumers.
+pub(crate) enum HandoverStep {
+    /// Pauses the deliveries of all consumers until this monotonic time.
+    PauseDeliveries(u64),
+    /// Ends the pause that was to last until this time.
+    ResumeDeliveries(u64),
+    PauseConsumer {
+        consumer: u32,
+        until_ns: u64,
+    },
+    /// Pauses new consumers too, and replies whether all of this server's proposals are committed.
+    Drain {
+        until_ns: u64,
+        reply: Reply<bool>,
+    },
+    /// Withdraws the stream's interest from the routes.
+    WithdrawInterest(Reply<()>),
+    /// Updates the subscriptions to match this server's role, and whether it is draining.
+    UpdateSubscriptions(Option<Reply<()>>),
+    /// The open fast batches, if there are any.
+    FastBatches(Reply<Option<Vec<u8>>>),
+    /// Keeps the leader's open fast batches, in case this server succeeds it.
+    StoreFastBatches(Vec<u8>, Reply<()>),
+    /// The consumers that the given follower serves, as the leader knows them.
+    ConsumersAt(ServerId, Reply<Vec<u32>>),
+    /// Whether this server serves consumers as a follower.
+    ServesAsFollower(Reply<bool>),
+    /// Starts to collect the requests that a consumer misses, and replies with its current server.
+    PrepareMove(u32, Reply<ServedBy>),
+    /// Starts to move a consumer. Replies `false` if it has its own group and another server leads that.
+    Move {
+        consumer: u32,
+        to: ServerId,
+        reply: Reply<bool>,
+    },
+    /// Stops collecting, and replies with the requests that the consumer has missed.
+    FinishMove(u32, Reply<Vec<MissedRequest>>),
+    /// Takes back the consumers of all servers but these.
+    RecallConsumers {
+        available: Vec<ServerId>,
+    },
+}
+
+impl HandoverStep {
+    pub(super) fn handle(self, task: &mut StreamTask) {
+        let cx = &mut task.cx;
+        match self {
+            Self::PauseDeliveries(until_ns) => pause_deliveries(cx.group.consumers(), until_ns),
+            Self::ResumeDeliveries(until_ns) => resume_deliveries(cx.group.consumers(), until_ns),
+            Self::PauseConsumer { consumer, until_ns } => {
+                cx.group
+                    .consumers()
+                    .pause_deliveries(consumer, until_ns, time::now())
+            }
+            Self::Drain { until_ns, reply } => {
+                pause_deliveries(cx.group.consumers(), until_ns);
+                reply.send(cx.group.is_drained());
+            }
+            Self::WithdrawInterest(reply) => {
+                subscriptions::withdraw(&cx.stream, &cx.outbox.dispatcher.account);
+                reply.done();
+            }
+            Self::UpdateSubscriptions(reply) => {
+                cx.update_subscriptions();
+                if let Some(reply) = reply {
+                    reply.done();
+                }
+            }
+            Self::FastBatches(reply) => reply.send(cx.group.fast_batches()),
+            Self::StoreFastBatches(batches, reply) => {
+                task.fast_batches = batches;
+                reply.done();
+            }
+            Self::ConsumersAt(server, reply) => {
+                let remote = cx.group.consumers().served_remotely();
+                reply.send(remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect());
+            }
+            Self::ServesAsFollower(reply) => reply.send(cx.group.serves_as_follower()),
+            Self::PrepareMove(consumer, reply) => {
+                task.pulls.collect_missed(cx, consumer);
+                reply.send(cx.served_by(consumer));
+            }
+            Self::Move { consumer, to, reply } => {
+                task.pulls.collect_missed(cx, consumer);
+                reply.send(hand_over_consumer(cx, consumer, to));
+            }
+            Self::FinishMove(consumer, reply) => reply.send(task.pulls.take_missed(cx, consumer)),
+            Self::RecallConsumers { available } => recall_consumers(cx, &available),
+        }
+    }
+}
+
+fn pause_deliveries(consumers: &mut Consumers, until_ns: u64) {
+    let now = time::now();
+    for id in consumers.ids().collect::<Vec<_>>() {
+        consumers.pause_deliveries(id, until_ns, now);
+    }
+}
+
+fn resume_deliveries(consumers: &mut Consumers, until_ns: u64) {
+    let now = time::now();
+    for id in consumers.ids().collect::<Vec<_>>() {
+        consumers.resume_deliveries(id, until_ns, now);
+    }
+}
+
+/// On the stream's leader, takes back the consumers whose server is not `available`.
+fn recall_consumers(cx: &mut StreamContext, available: &[ServerId]) {
+    if cx.is_follower {
+        return;
+    }
+    let remote = cx.group.consumers().served_remotely();
+    let lost: Vec<u32> = remote
+        .filter(|(_, server)| *server != 0 && !available.contains(server))
+        .map(|(id, _)| id)
+        .collect();
+    for id in lost {
+        cx.group.hand_over(id, 0, time::now(), &mut cx.outbox);
+    }
+}
+
+/// Starts to move consumer `id` to `server`. Returns `false` if the consumer has its own group and another server
+/// leads that.
+fn hand_over_consumer(cx: &mut StreamContext, id: u32, server: ServerId) -> bool {
+    if cx.group.consumer_group(id).is_some() {
+        return cx.group.transfer_group_leadership(id, server);
+    }
+    cx.group.hand_over(id, server, time::now(), &mut cx.outbox);
+    true
+}

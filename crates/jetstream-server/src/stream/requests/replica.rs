@@ -1,0 +1,116 @@
+//! Events of a replica's raft member, and requests of the reconciler.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use natterjack_cluster::driver::{MemberEvent, ReplicaDriver, Started};
+use natterjack_jetstream::{Now, StreamGroup};
+use natterjack_raft::Member;
+use natterjack_raft::member::{NeedsSnapshot, ServerId};
+use tokio::sync::oneshot;
+
+use super::Reply;
+use crate::reconcile::divergence::ReplicaDigest;
+use crate::stream::Stream;
+use crate::stream::task::context::StreamContext;
+use crate::stream::task::{Log, StreamTask};
+use crate::time;
+
+/// A step that [`LocalReplica::drive`](natterjack_cluster::LocalReplica::drive) runs on the raft driver and the state
+/// machine. It has no access to the rest of the task.
+pub(crate) type ReconcilerStep = Box<dyn FnOnce(&mut ReplicaDriver, &mut StreamGroup, Now) + Send>;
+
+/// An event or request that concerns the stream's raft group.
+pub(crate) enum ReplicaRequest {
+    Event(MemberEvent),
+    /// A follower's report on the consumers that it serves.
+    ConsumerReport {
+        from: ServerId,
+        report: Bytes,
+    },
+    /// An attempt to renew the leader's lease has ended.
+    LeaseRenewed,
+    /// The digest for comparison with the peers.
+    Digest(Reply<Option<ReplicaDigest>>),
+    /// Runs a step, and replies once the resulting state is published.
+    Drive(ReconcilerStep, Reply<()>),
+    /// Detaches from the raft group, and returns the member for the sender to stop.
+    Suspend(Option<NeedsSnapshot>, Reply<Option<Arc<Member>>>),
+    /// Starts a new member after [`Self::Suspend`].
+    Resume,
+    /// That member has started, or has failed to.
+    MemberStarted(std::io::Result<Started>),
+}
+
+impl ReplicaRequest {
+    pub(super) fn handle(self, task: &mut StreamTask) {
+        match self {
+            Self::Event(event) => task.on_raft_event(event),
+            Self::ConsumerReport { from, report } => task.cx.group.on_report(from, &report, time::now()),
+            Self::LeaseRenewed => task.on_lease_renewed(),
+            Self::Digest(reply) => reply.send(replica_digest(&task.cx)),
+            Self::Drive(step, reply) => {
+                task.drive(step);
+                reply.done();
+            }
+            Self::Suspend(needed, reply) => reply.send(task.suspend(needed)),
+            Self::Resume => resume(&mut task.cx),
+            Self::MemberStarted(started) => install_member(&mut task.cx, started),
+        }
+    }
+}
+
+impl Stream {
+    /// Runs `step` in the stream's task. Returns `None` if the task has ended or the stream is not a replica.
+    pub(crate) async fn drive<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&mut ReplicaDriver, &mut StreamGroup, Now) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, mut result) = oneshot::channel();
+        let step: ReconcilerStep =
+            Box::new(move |driver, group, now| Reply(sender).send(step(driver, group, now)));
+        self.ask(|reply| ReplicaRequest::Drive(step, reply)).await?;
+        result.try_recv().ok()
+    }
+}
+
+fn resume(cx: &mut StreamContext) {
+    let Log::Member(replication) = &mut cx.log else {
+        return;
+    };
+    let (stream, Some(restart)) = (Arc::clone(&cx.stream), replication.driver.resume()) else {
+        return;
+    };
+    tokio::spawn(async move {
+        let started = restart.await;
+        stream.send(ReplicaRequest::MemberStarted(started));
+    });
+}
+
+/// Attaches the new member. If it failed to start, the reconciler tries again.
+fn install_member(cx: &mut StreamContext, started: std::io::Result<Started>) {
+    let Log::Member(replication) = &mut cx.log else {
+        return;
+    };
+    if let Err(error) = replication.driver.install(started) {
+        tracing::warn!(
+            "The replica of stream {:?} cannot rejoin its raft group: {error}",
+            cx.stream.name
+        );
+    }
+    *cx.stream.member.lock() = Some(Arc::clone(replication.driver.member()));
+    *cx.stream.pending_snapshot.lock() = None;
+}
+
+/// The digest for comparison with the peers; `None` while the replica is suspended or has applied nothing.
+fn replica_digest(cx: &StreamContext) -> Option<ReplicaDigest> {
+    let Log::Member(replication) = &cx.log else {
+        return None;
+    };
+    let applied =
+        Some(replication.driver.applied().0).filter(|at| *at > 0 && !replication.driver.is_suspended())?;
+    Some(ReplicaDigest {
+        applied,
+        digest: cx.group.digest(),
+    })
+}

@@ -1,0 +1,165 @@
+//! Writes the stream's proposals to its log, and passes the outcome of each command to whoever waits for it.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use natterjack_jetstream::{Command, Now, Outcome, Proposal, Ticket};
+use natterjack_net::clock;
+use natterjack_net::spawn::run_blocking;
+use natterjack_raft::ProposeError;
+use natterjack_store::{AppendError, LogIndex};
+
+use super::StreamTask;
+use super::context::StreamContext;
+use super::log::Log;
+use crate::stream::inbox::Item;
+
+/// The rest of a request's handler, which runs once the outcome of its command is known. It never leaves the task.
+type Continuation = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
+
+/// The proposals that are not committed yet.
+pub(crate) struct Proposals {
+    /// The entries in a standalone stream's log that are not durable yet, oldest first.
+    in_flight: VecDeque<LogIndex>,
+    continuations: HashMap<Ticket, Continuation>,
+    next_ticket: u64,
+}
+
+impl Proposals {
+    pub(super) fn new() -> Self {
+        Self {
+            in_flight: VecDeque::new(),
+            continuations: HashMap::new(),
+            next_ticket: 1,
+        }
+    }
+
+    /// Whether no entry of a standalone stream waits for the disk.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Proposes a command, and passes its outcome to `continuation`.
+    pub(crate) fn propose(
+        &mut self,
+        cx: &mut StreamContext,
+        command: Command,
+        continuation: impl FnOnce(&mut StreamTask, Outcome) + Send + 'static,
+    ) {
+        // A follower does not respond; the client retries.
+        if cx.is_follower {
+            return;
+        }
+        let ticket = self.ticket(continuation);
+        cx.group.propose(command, Some(ticket));
+    }
+
+    /// Creates a ticket whose outcome is passed to `continuation`.
+    pub(crate) fn ticket(
+        &mut self,
+        continuation: impl FnOnce(&mut StreamTask, Outcome) + Send + 'static,
+    ) -> Ticket {
+        let ticket = Ticket(self.next_ticket);
+        self.next_ticket += 1;
+        self.continuations.insert(ticket, Box::new(continuation));
+        ticket
+    }
+
+    /// Drops all continuations, so that their requests get no response.
+    pub(super) fn abandon(&mut self) {
+        self.continuations.clear();
+    }
+
+    /// Appends the pending proposals to a standalone stream's log. Stops at the first that the log rejects, and returns
+    /// it.
+    fn append(&mut self, cx: &mut StreamContext, now: Now) -> Option<(Proposal, ProposeError)> {
+        while let Log::Solo(log) = &cx.log
+            && let Some(proposal) = cx.group.take_proposal(now)
+        {
+            let stream = Arc::clone(&cx.stream);
+            let done = Box::new(move |result| {
+                stream
+                    .inbox
+                    .push(0, |inbox| inbox.items.push(Item::Committed(result)));
+            });
+            match log.propose(proposal.body.clone(), proposal.relaxed, done) {
+                Ok(index) => {
+                    self.in_flight.push_back(index);
+                    cx.group.proposed(index, proposal);
+                }
+                Err(error) => return Some((proposal, error)),
+            }
+        }
+        None
+    }
+
+    /// Applies the oldest in-flight entry, or rolls it back if it has failed. Returns the outcome of its command.
+    fn complete(
+        &mut self,
+        cx: &mut StreamContext,
+        result: &Result<(), AppendError>,
+        now: Now,
+    ) -> Option<impl IntoIterator<Item = (Ticket, Outcome)> + use<>> {
+        let index = self.in_flight.pop_front()?;
+        let outcome = match result {
+            Ok(()) => {
+                cx.stream.is_state_stale.store(true, Ordering::Release);
+                let is_slow = cx.group.is_next_long();
+                run_blocking(is_slow, || cx.group.committed(index, now, &mut cx.outbox))
+            }
+            Err(error) => cx.group.failed(index, &error.to_string(), &mut cx.outbox),
+        };
+        if let Log::Solo(log) = &cx.log
+            && self.in_flight.is_empty()
+        {
+            log.resume();
+        }
+        Some(outcome)
+    }
+}
+
+impl StreamTask {
+    /// Writes proposals to the log, unless the store is overloaded.
+    pub(super) fn write_proposals(&mut self, now: Now) {
+        if !self.cx.group.store().is_behind() {
+            self.force_write_proposals(now);
+        }
+    }
+
+    pub(super) fn force_write_proposals(&mut self, now: Now) {
+        // Refresh the time, which is stale after a long round.
+        let now = Now {
+            mono_ns: clock::mono(),
+            ..now
+        };
+        if let Log::Member(replication) = &mut self.cx.log {
+            let refused = replication.propose(&mut self.cx.group, now, &mut self.cx.outbox);
+            self.resolve(refused);
+            return self.cx.send_report(now);
+        }
+        while let Some((proposal, error)) = self.proposals.append(&mut self.cx, now) {
+            let outcome = self
+                .cx
+                .group
+                .refused(proposal, &error.to_string(), &mut self.cx.outbox);
+            self.resolve(outcome);
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, result: &Result<(), AppendError>, now: Now) {
+        if let Some(outcome) = self.proposals.complete(&mut self.cx, result, now) {
+            self.resolve(outcome);
+            self.run_ready_reads();
+        }
+    }
+
+    /// Runs the continuations of the tickets that the state machine has completed, and then those of `outcomes`.
+    pub(super) fn resolve(&mut self, outcomes: impl IntoIterator<Item = (Ticket, Outcome)>) {
+        for (ticket, outcome) in self.cx.group.take_completed().into_iter().chain(outcomes) {
+            if let Some(continuation) = self.proposals.continuations.remove(&ticket) {
+                continuation(self, outcome);
+            }
+        }
+    }
+}

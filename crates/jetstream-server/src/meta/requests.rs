@@ -118,9 +118,38 @@ mod tests {
         round_trip::<Tombstones>(r#"{"Doomed":{"group":1}}"#);
         round_trip::<DropTombstones>(r#"{"Bury":{"group":1,"upto":2}}"#);
         round_trip::<ChangedNames>(r#"{"ConsumerNames":{"since":{"run":1,"number":2}}}"#);
+        round_trip::<AccountsUsage>(r#"{"UsesOfAll":{"accounts":["A"]}}"#);
+        round_trip::<RecordDurables>(r#"{"Durables":{"group":1,"changes":[["c","{}"],["d",null]]}}"#);
         round_trip::<ReplicaContent>(r#"{"Content":{"group":1}}"#);
         round_trip::<StreamSizes>(r#""Sizes""#);
         round_trip::<FetchAccount>(r#"{"Fetch":{"account":"A"}}"#);
         round_trip::<Accounts>(r#""Accounts""#);
+    }
+
+    #[test]
+    fn handover_requests_keep_their_wire_format() {
+        for request in [
+            r#"{"Copies":[[1,"YQ=="]]}"#,
+            r#"{"Offer":{"consumer":1,"pulls":"YQ=="}}"#,
+            r#"{"Drain":{"consumer":1}}"#,
+            r#"{"Replay":{"consumer":1,"missed":[{"ack_subject":"YQ==","reply":null,"body":""}]}}"#,
+            r#"{"FastBatches":"YQ=="}"#,
+            r#""Recall""#,
+        ] {
+            round_trip::<Handover>(&format!(r#"{{"Handover":{{"group":1,"request":{request}}}}}"#));
+        }
+    }
+
+    #[test]
+    fn nested_types_and_replies_keep_their_wire_format() {
+        fn check<T: Serialize + serde::de::DeserializeOwned>(json: &str) {
+            let value: T = serde_json::from_str(json).unwrap();
+            assert_eq!(serde_json::to_string(&value).unwrap(), json);
+        }
+        check::<Vec<StreamChange>>(r#"["Created","Existing","Updated","Returned"]"#);
+        check::<UsageReport>(r#"{"streams":[[1,2,3]],"api":[4,5]}"#);
+        check::<UsageReport>(r#"{"streams":[],"api":[4,5],"other_tiers":[[1,3,2]]}"#);
+        check::<NameUpdates>(r#"{"upto":{"run":1,"number":2},"streams":[[1,"c."],[2,null]]}"#);
+        check::<ReplicaDigest>(r#"{"applied":1,"digest":2}"#);
     }
 }

@@ -12,8 +12,9 @@ use natterjack_config::Options;
 use natterjack_peers::Peers;
 use tokio::task::spawn_blocking;
 
+use super::JetStream;
 use super::timings::Timings;
-use super::{JetStream, banner};
+use crate::instance::{StartError, banner};
 
 #[derive(Debug)]
 pub struct Host {
@@ -71,15 +72,16 @@ impl Host {
     }
 
     /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].
-    pub fn start_peers(&self) -> Result<(), String> {
-        if let Some(peers) = natterjack_peers::start(&self.broker).map_err(|e| e.to_string())? {
+    pub fn start_peers(&self) -> Result<(), StartError> {
+        let started = natterjack_peers::start(&self.broker);
+        if let Some(peers) = started.map_err(|error| StartError::Peers(error.into()))? {
             let _already_set = self.peers.set(peers);
         }
         Ok(())
     }
 
     /// Starts JetStream with the current configuration. Blocks while streams are recovered from disk.
-    pub fn start(self: &Arc<Self>) -> Result<(), String> {
+    pub fn start(self: &Arc<Self>) -> Result<(), StartError> {
         tracing::info!("Starting JetStream");
         let started_at = Instant::now();
         if self.broker.config.load().options.storage().is_none() {
@@ -103,7 +105,7 @@ impl Host {
             tracing::info!("Restarting JetStream");
             let host = Arc::clone(self);
             let result = spawn_blocking(move || host.start()).await;
-            let Err(error) = result.unwrap_or_else(|e| Err(e.to_string())) else {
+            let Err(error) = result.unwrap_or_else(|e| Err(e.into())) else {
                 return;
             };
             tracing::warn!("Can't start JetStream: {error}");
@@ -137,8 +139,8 @@ impl Host {
             return;
         };
         tracing::info!("Initiating JetStream Shutdown...");
-        if let Some(group) = jetstream.meta_group() {
-            group.prepare_shutdown().await;
+        if let Some(node) = jetstream.cluster_node() {
+            node.leadership().prepare_shutdown().await;
         }
         jetstream.stop().await;
         *stopped = true;

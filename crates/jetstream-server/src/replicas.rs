@@ -2,6 +2,7 @@
 
 pub(crate) mod consumer_logs;
 mod disposal;
+mod error;
 pub(crate) mod group_network;
 pub mod stored_replicas;
 
@@ -19,11 +20,14 @@ use natterjack_store::{GroupId, MemberLog, MsgStore};
 use super::JetStream;
 use super::account::JsAccount;
 use super::stream::Stream;
-use super::stream_task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use crate::account::limits;
+use crate::instance::streams::stream_options;
 use crate::storage::strays;
 use crate::stream::outbox::Outbox;
+use crate::stream::requests::ReplicaRequest;
+use crate::stream::task::{ConsumerGroupInfo, Log, Replication, StreamTask};
 use crate::time;
+pub(crate) use error::ReplicaError;
 use group_network::{GroupNetwork, PeerNetwork};
 
 /// This server's role for a stream.
@@ -85,7 +89,7 @@ impl Stream {
     }
 
     /// Whether this replica may not vote, because its disk may have lost data.
-    pub(super) fn is_recovering(&self) -> bool {
+    pub(crate) fn is_recovering(&self) -> bool {
         self.member().is_some_and(|member| member.is_recovering())
     }
 
@@ -95,14 +99,14 @@ impl Stream {
     }
 
     /// The local members of the stream's group and of its consumers' groups.
-    pub(super) fn all_members(&self) -> Vec<Arc<Member>> {
+    pub(crate) fn all_members(&self) -> Vec<Arc<Member>> {
         let groups = self.consumer_groups.lock();
         let consumer_members = groups.iter().filter_map(|group| group.member.clone());
         consumer_members.chain(self.member()).collect()
     }
 
     /// Status of the local member of a consumer's `own_group`, or else of the stream's member.
-    pub(super) fn consumer_raft_status(&self, own_group: Option<&ConsumerGroupInfo>) -> Status {
+    pub(crate) fn consumer_raft_status(&self, own_group: Option<&ConsumerGroupInfo>) -> Status {
         let member = own_group.and_then(|own_group| own_group.member.as_ref());
         member.map_or_else(|| self.raft_status(), |member| member.status())
     }
@@ -133,8 +137,11 @@ fn report_damage(assignment: &Assignment, why: &str, is_only_replica: bool) {
 
 impl JsAccount {
     /// Starts a local replica, from stored data or empty, and adds its stream to the account.
-    pub(super) async fn start_replica(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
-        let peers = self.jetstream.host.peers().ok_or("this server has no cluster")?;
+    pub(crate) async fn start_replica(
+        self: &Arc<Self>,
+        opening: &Opening,
+    ) -> Result<Arc<Stream>, ReplicaError> {
+        let peers = self.jetstream.host.peers().ok_or(ReplicaError::NoCluster)?;
         let network = PeerNetwork {
             servers: opening.servers.clone(),
             ..PeerNetwork::new(peers, opening.assigned.group)
@@ -146,7 +153,7 @@ impl JsAccount {
         self: &Arc<Self>,
         opening: &Opening,
         network: Arc<dyn GroupNetwork>,
-    ) -> Result<Arc<Stream>, String> {
+    ) -> Result<Arc<Stream>, ReplicaError> {
         let (jetstream, assigned) = (&self.jetstream, &opening.assigned);
         let mut assignment = Assignment {
             account: assigned.account.clone(),
@@ -170,7 +177,7 @@ impl JsAccount {
             bootstrap_members: forms,
             damage,
             is_rebuilt,
-        } = loaded.map_err(|e| e.to_string())?;
+        } = loaded?;
         if let Some(why) = damage {
             report_damage(&assignment, why, opening.is_sole());
         }
@@ -192,9 +199,9 @@ impl JsAccount {
             network.clone(),
             log,
             applied_state,
-            group_network::event_sink(&stream, StreamTask::on_raft_event),
+            group_network::event_sink(&stream, |event| ReplicaRequest::Event(event).into()),
         );
-        let driver = ReplicaDriver::new(raft.await.map_err(|e| e.to_string())?, &mut group, opening.me);
+        let driver = ReplicaDriver::new(raft.await?, &mut group, opening.me);
         let member = Arc::clone(driver.member());
         *stream.member.lock() = Some(Arc::clone(&member));
         let replication = Replication {
@@ -225,7 +232,7 @@ impl JetStream {
         &self,
         opening: &Opening,
         assignment: &mut Assignment,
-    ) -> Result<(Source, MemberLog, Box<dyn MsgStore>), String> {
+    ) -> Result<(Source, MemberLog, Box<dyn MsgStore>), ReplicaError> {
         let group = opening.assigned.group;
         let stored = self.catalog.read(|catalog| catalog.replica(group));
         let source = opening
@@ -236,27 +243,27 @@ impl JetStream {
             self.update_catalog(LocalEntry::Host(group, source.id())).await?;
         }
         let (mut options, is_new) = (
-            super::stream_options(assignment.config.storage),
+            stream_options(assignment.config.storage),
             matches!(source, Source::New(_)),
         );
         if is_new {
             options.label = strays::replica_label(group, assignment);
         }
-        let (log, messages) = run_blocking(!is_new, || opening.open_files(&self.store, source, &options))
-            .map_err(|e| e.to_string())?;
+        let (log, messages) = run_blocking(!is_new, || opening.open_files(&self.store, source, &options))?;
         if let Some((Some(_), stored)) = strays::read_label(messages.label())
             && !strays::is_same_stream(&stored, assignment)
         {
-            return Err(format!(
-                "folder {:08x} has stream '{} > {}' of another cluster: stop this server and move its store away",
-                assignment.group.0, stored.account, stored.config.name
-            ));
+            return Err(ReplicaError::ForeignFolder {
+                folder: assignment.group,
+                account: stored.account,
+                stream: stored.config.name,
+            });
         }
         Ok((source, log, messages))
     }
 
     /// Raft group ids of the stream replicas in the catalog.
-    pub(super) fn stored_replicas(&self) -> Vec<u64> {
+    pub(crate) fn stored_replicas(&self) -> Vec<u64> {
         self.catalog.read(|catalog| {
             catalog
                 .replicas()
@@ -268,4 +275,4 @@ impl JetStream {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -1,5 +1,7 @@
 //! The storage directory and its lock, and the disk and memory limits that derive from the machine.
 
+pub(crate) mod catalog;
+mod error;
 pub mod inline_commit;
 pub(crate) mod maintenance;
 pub mod misplaced;
@@ -13,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
 use natterjack_store::{Cipher, Encryption, Key};
-use rustix::io::Errno;
+
+pub use error::{DirectoryError, StorageError};
 
 /// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
 const RESERVE_DIVISOR: u64 = 32;
@@ -21,7 +24,7 @@ const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
 /// The `jetstream` folder in the configured `store_dir`, or in the system's temporary directory.
-pub(super) fn folder(options: &Options) -> PathBuf {
+pub(crate) fn folder(options: &Options) -> PathBuf {
     let base = options.storage().map_or_else(
         || std::env::temp_dir().join("nats"),
         |folder| Path::new(folder).to_owned(),
@@ -29,12 +32,12 @@ pub(super) fn folder(options: &Options) -> PathBuf {
     base.join("jetstream")
 }
 
-/// Creates the folder if needed, and locks it for this process. Errors use nats-server's texts where it has them.
-pub(super) fn lock(folder: &Path) -> Result<File, String> {
+/// Creates the folder if needed, and locks it for this process.
+pub(crate) fn lock(folder: &Path) -> Result<File, DirectoryError> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
         Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
-        _ => return Err("storage directory is not a directory".into()),
+        _ => return Err(DirectoryError::NotADirectory),
     }
     let path = folder.join("LOCK");
     let file = File::options()
@@ -43,17 +46,13 @@ pub(super) fn lock(folder: &Path) -> Result<File, String> {
         .write(true)
         .open(&path)
         .map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                "storage directory is not writable".to_owned()
-            }
-            _ => format!("{}: {error}", path.display()),
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => DirectoryError::NotWritable,
+            _ => DirectoryError::Io { path, error },
         })?;
     let name = folder.display();
     match file.try_lock() {
         Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            return Err(format!("storage directory {name} is in use by another server"));
-        }
+        Err(TryLockError::WouldBlock) => return Err(DirectoryError::InUse(folder.to_owned())),
         Err(TryLockError::Error(error)) => tracing::warn!(
             "Storage directory {name} is on a file system without locks ({error}): make sure that no other server uses it"
         ),
@@ -63,35 +62,26 @@ pub(super) fn lock(folder: &Path) -> Result<File, String> {
 }
 
 /// Syncs the directory itself. The store depends on that, but some file systems do not support it.
-fn sync_folder(folder: &Path) -> Result<(), String> {
-    let name = folder.display();
+fn sync_folder(folder: &Path) -> Result<(), DirectoryError> {
+    let path = folder.to_owned();
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
     synced.map_err(|error| match error.kind() {
-        ErrorKind::InvalidInput | ErrorKind::Unsupported => format!(
-            "storage directory {name} is on a file system that cannot sync folders ({error}): messages could be lost there"
-        ),
-        _ => format!("{name}: {error}"),
+        ErrorKind::InvalidInput | ErrorKind::Unsupported => DirectoryError::CannotSync { path, error },
+        _ => DirectoryError::Io { path, error },
     })
 }
 
-fn create_folder(folder: &Path) -> Result<(), String> {
+fn create_folder(folder: &Path) -> Result<(), DirectoryError> {
     std::fs::create_dir_all(folder).map_err(|error| {
-        let why = match error.kind() {
-            ErrorKind::NotFound => "no such file or directory".to_owned(),
-            _ if error.raw_os_error() == Some(Errno::PERM.raw_os_error()) => {
-                "operation not permitted".to_owned()
-            }
-            ErrorKind::PermissionDenied => "permission denied".to_owned(),
-            ErrorKind::ReadOnlyFilesystem => "read-only file system".to_owned(),
-            ErrorKind::NotADirectory => return "storage directory is not a directory".to_owned(),
-            _ => error.to_string(),
-        };
+        if error.kind() == ErrorKind::NotADirectory {
+            return DirectoryError::NotADirectory;
+        }
         // Report the outermost missing folder, which is the one that could not be created.
         let missing = folder.ancestors().take_while(|path| !path.exists()).last();
-        format!(
-            "could not create storage directory - mkdir {}: {why}",
-            missing.unwrap_or(folder).display()
-        )
+        DirectoryError::CannotCreate {
+            path: missing.unwrap_or(folder).to_owned(),
+            error,
+        }
     })
 }
 
@@ -125,7 +115,7 @@ fn disk_usage(folder: &Path) -> u64 {
 
 /// Bytes to reserve for when the disk of `folder` is full. To free deleted messages, a busy stream must first copy up
 /// to 12 MiB from memory to segments. Small disks reserve less.
-pub(super) fn reserve_bytes(folder: &Path) -> u64 {
+pub(crate) fn reserve_bytes(folder: &Path) -> u64 {
     (disk_size(folder).unwrap_or(0) / RESERVE_DIVISOR).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
 
@@ -135,7 +125,7 @@ fn disk_size(folder: &Path) -> Option<u64> {
 }
 
 /// Number of full journal files above which streams must checkpoint. On a small disk they take up an eighth of it.
-pub(super) fn journal_files_max(folder: &Path) -> usize {
+pub(crate) fn journal_files_max(folder: &Path) -> usize {
     let default = natterjack_store::StoreOptions::default();
     let files =
         disk_size(folder).and_then(|size| usize::try_from(size / 8 / default.journal_file_bytes).ok());
@@ -143,14 +133,14 @@ pub(super) fn journal_files_max(folder: &Path) -> usize {
 }
 
 /// Whether free space is so low that retaining the raft log for an offline peer could fill the disk.
-pub(super) fn is_short_of_space(folder: &Path) -> bool {
+pub(crate) fn is_short_of_space(folder: &Path) -> bool {
     const FREE_BYTES_MIN: u64 = 2 << 30;
     rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
 }
 
 /// The memory and file storage limits. They default to 75% of the machine's memory, and to 75% of the disk space that
 /// is free or already used by the store.
-pub(super) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
+pub(crate) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
     let configured = &options.jetstream;
     let memory = configured
         .max_memory_bytes
@@ -192,7 +182,7 @@ fn parse_go_bytes(text: &str) -> Option<u64> {
 const BUDGET_DIVISOR: u64 = 16;
 
 /// Memory budget for the indexes of all file streams, bytes.
-pub(super) fn memory_budget(options: &Options) -> usize {
+pub(crate) fn memory_budget(options: &Options) -> usize {
     let configured = options.jetstream.memory_budget_bytes;
     let budget = configured.unwrap_or_else(|| {
         let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -241,8 +231,8 @@ mod tests {
     #[test]
     fn a_file_system_without_folder_sync_is_reported() {
         let error = sync_folder(Path::new("/proc/self")).unwrap_err();
-        assert!(error.contains("cannot sync folders"), "{error}");
-        assert_eq!(sync_folder(&std::env::temp_dir()), Ok(()));
+        assert!(error.to_string().contains("cannot sync folders"), "{error}");
+        sync_folder(&std::env::temp_dir()).unwrap();
     }
 
     #[test]

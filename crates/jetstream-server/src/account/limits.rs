@@ -14,7 +14,9 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 
+use crate::instance::StartError;
 use crate::stream::inbox::QueueLimits;
+use crate::stream::requests::Control;
 use crate::{JetStream, JsAccount};
 
 pub(crate) fn batch_limits(options: &Options) -> BatchLimits {
@@ -100,7 +102,7 @@ impl Sum for Reservation {
     }
 }
 
-fn insufficient_resources_text(error: &ApiError) -> String {
+pub(crate) fn insufficient_resources_text(error: &ApiError) -> String {
     format!(
         "Error enabling jetstream on configured accounts: {} ({})",
         error.description, error.err_code
@@ -127,17 +129,14 @@ impl JetStream {
     }
 
     /// Checks that the server has the resources that all its accounts reserve.
-    ///
-    /// # Errors
-    /// A message for the log.
-    pub(crate) fn check_account_reservations(&self) -> Result<(), String> {
+    pub(crate) fn check_account_reservations(&self) -> Result<(), StartError> {
         let accounts = self.accounts();
         let allowances = accounts
             .iter()
             .filter_map(|a| self.allowances_of(&a.account.name));
         let reserved = allowances.map(|a| Reservation::of(&a)).sum();
         self.check_reservation(reserved)
-            .map_err(|error| insufficient_resources_text(&error))
+            .map_err(StartError::InsufficientResources)
     }
 
     /// Applies the limits of the reloaded configuration.
@@ -151,8 +150,7 @@ impl JetStream {
         for account in self.accounts() {
             account.update_environment(|environment| environment.limits = server_limits(self));
             for stream in account.all_streams() {
-                let limits = limits.clone();
-                stream.submit(move |task| task.group.set_batch_limits(limits));
+                stream.send(Control::SetBatchLimits(limits.clone()));
             }
         }
         self.reconfigure_accounts();
@@ -253,7 +251,7 @@ impl JsAccount {
         // A stream's tier may have been added or removed.
         for stream in self.all_streams() {
             let charge = self.charge(&stream.config());
-            stream.submit(move |task| task.group.set_charge(charge));
+            stream.send(Control::SetCharge(charge));
         }
     }
 

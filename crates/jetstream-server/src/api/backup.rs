@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use natterjack_jetstream::archive::Packer;
 use natterjack_jetstream::stream::check_restore;
 use natterjack_jsapi::request::{Restore, Snapshot};
 use natterjack_jsapi::stream::StreamConfig;
@@ -13,9 +12,10 @@ use natterjack_subject::is_valid_literal;
 
 use super::{ApiTask, Request, audit};
 use crate::account::JsAccount;
+use crate::backup::cluster_restore::ClusterRestore;
 use crate::backup::restore::{self, ArchiveReceiver};
-use crate::backup::{self, Packing, SnapshotOptions};
-use crate::time;
+use crate::backup::{self, SnapshotOptions};
+use crate::stream::requests::ArchiveRequest;
 
 /// Clamps a requested size in bytes; 0 selects the default.
 fn clamp_size(requested: i64, default: usize, min: usize, max: usize) -> usize {
@@ -42,11 +42,10 @@ impl ApiTask {
         if !is_valid_literal(deliver) || is_reserved_destination(deliver) {
             return Err(errors::SNAPSHOT_DELIVER_SUBJECT_INVALID);
         }
-        let consumers = !params.no_consumers;
-        let head = stream.execute(move |task| {
-            let mut packer = Packer::default();
-            let (state, snapshot) = task.group.pack_head(&mut packer, consumers, time::now());
-            (Packing { packer, snapshot }, state)
+        let with_consumers = !params.no_consumers;
+        let head = stream.ask(|reply| ArchiveRequest::StartSnapshot {
+            with_consumers,
+            reply,
         });
         let (packing, state) = head.await.ok_or(errors::STREAM_NOT_FOUND)?;
         let chunk = clamp_size(params.chunk_size, 128 * 1024, 1024, 1024 * 1024);
@@ -122,8 +121,8 @@ async fn receive_and_restore(
     };
     let mut outbox = account.outbox();
     let name = config.name.clone();
-    let result = match account.jetstream.meta_group() {
-        Some(meta) => meta.restore_stream(account, config, received.path).await,
+    let result = match account.jetstream.cluster_node() {
+        Some(node) => ClusterRestore { node, account }.run(config, received.path).await,
         None => account.restore_stream(config, received.path).await.map(|info| {
             let mut out = Vec::new();
             response::record(&mut out, "stream_create_response", &info);

@@ -13,14 +13,13 @@ use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json;
 use natterjack_net::clock;
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::group::MetaGroup;
-use super::local_replicas::OpenReplica;
 use super::requests::RecordDurables;
-use crate::stream_task::StreamTask;
-use crate::time;
+use crate::reconcile::local_replicas::OpenReplica;
+use crate::reconcile::node::ClusterNode;
+use crate::stream::requests::Query;
+use crate::stream::task::consumer_creation::Creation;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of changed names that are tracked individually. Beyond it, all consumers count as changed.
@@ -48,62 +47,45 @@ impl ChangedConsumers {
     }
 }
 
-pub(super) async fn run(meta: Weak<MetaGroup>) {
+pub(crate) async fn run(node: Weak<ClusterNode>) {
     loop {
         clock::pause(INTERVAL).await;
-        let Some(meta) = meta.upgrade() else { return };
-        meta.record_durables().await;
+        let Some(node) = node.upgrade() else { return };
+        node.durables.record(&node).await;
     }
 }
 
 /// Whether a stream was recreated, and its leader has not recreated the recorded consumers yet.
-pub(super) fn are_missing(registry: &Registry, group: u64) -> bool {
+pub(crate) fn are_missing(registry: &Registry, group: u64) -> bool {
     registry
         .durables(group)
         .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
 }
 
-/// Returns a consumer's config as JSON if it is a durable consumer of an R1 stream.
-fn durable_config(task: &mut StreamTask, name: &str) -> Option<String> {
-    let has_one_replica = task.group.stream().config().num_replicas <= 1;
-    let consumers = task.group.consumers();
-    let config = consumers
-        .config(consumers.lookup(name)?)
-        .filter(|config| has_one_replica && !config.durable_name.is_empty())?;
-    String::from_utf8(json::to_vec(config)).ok()
-}
-
 /// Creates a consumer unless it exists. Returns whether it exists afterwards.
 async fn recreate_consumer(replica: &OpenReplica, name: String, config: ConsumerConfig) -> bool {
-    let (sender, outcome) = oneshot::channel();
-    let create = move |task: &mut StreamTask| match task.group.consumers().lookup(&name) {
-        _ if task.is_follower => {}
-        Some(_) => drop(sender.send(Outcome::Done)),
-        None => {
-            let (account, stream) = (&task.outbox.dispatcher.account.name, &task.stream.name);
-            tracing::warn!(
-                "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
-            );
-            let command = task.group.prepare_consumer(name, config, time::now());
-            task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));
-        }
-    };
-    replica
-        .stream
-        .submit(|task| task.enqueue_creation(Box::new(create)));
+    let config = Box::new(config);
+    let outcome = replica.stream.ask(|reply| Creation::Lost { name, config, reply });
     outcome
         .await
-        .is_ok_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
+        .is_some_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
 }
 
-impl MetaGroup {
+/// Records the durable consumers of the streams that this server leads.
+#[derive(Debug, Default)]
+pub(crate) struct DurableRecorder {
+    /// Serialises the recording.
+    lock: tokio::sync::Mutex<()>,
+}
+
+impl DurableRecorder {
     /// Updates the records of the streams that this server leads.
-    pub(super) async fn record_durables(&self) {
-        let _guard = self.durables_lock.lock().await;
-        if !self.has_caught_up() || !self.is_current() {
+    pub(crate) async fn record(&self, node: &ClusterNode) {
+        let _guard = self.lock.lock().await;
+        if !node.meta.has_caught_up() || !node.meta.is_current() {
             return;
         }
-        let mut led = self.local_replicas.all();
+        let mut led = node.local_replicas.all();
         led.retain(|(_, replica)| {
             replica.leads() && *replica.stream.changed_consumers.lock() != ChangedConsumers::default()
         });
@@ -117,7 +99,8 @@ impl MetaGroup {
                 )
             };
             let is_done = self
-                .record_stream_durables(
+                .record_stream(
+                    node,
                     group,
                     &replica,
                     ChangedConsumers {
@@ -137,8 +120,9 @@ impl MetaGroup {
             .await;
     }
 
-    async fn record_stream_durables(
+    async fn record_stream(
         &self,
+        node: &ClusterNode,
         group: u64,
         replica: &OpenReplica,
         changed: ChangedConsumers,
@@ -148,7 +132,7 @@ impl MetaGroup {
             all_changed,
             are_lost,
         } = changed;
-        let recorded: BTreeMap<String, (u64, String)> = self.read(|registry| {
+        let recorded: BTreeMap<String, (u64, String)> = node.meta.read(|registry| {
             let all = registry.durables(group).into_iter().flatten();
             all.filter(|(name, _)| all_changed || are_lost || names.contains(*name))
                 .map(|(name, record)| (name.clone(), record.clone()))
@@ -157,9 +141,9 @@ impl MetaGroup {
         if recorded.is_empty() && replica.stream.config().num_replicas > 1 {
             return Some(());
         }
-        let lost = recorded
-            .iter()
-            .filter(|(name, (index, _))| (are_lost || *index < group) && !self.has_tombstone(group, name));
+        let lost = recorded.iter().filter(|(name, (index, _))| {
+            (are_lost || *index < group) && !node.meta.has_tombstone(group, name)
+        });
         let restoring: Vec<_> = lost
             .filter_map(|(name, (_, config))| {
                 Some(recreate_consumer(
@@ -173,17 +157,10 @@ impl MetaGroup {
             return None;
         }
         names.extend(recorded.keys().cloned());
-        let configs = replica.stream.execute(move |task| {
-            if all_changed {
-                names.extend(task.group.consumers().list().map(|(name, _)| name.to_owned()));
-            }
-            (!task.is_follower).then(|| {
-                Vec::from_iter(
-                    names
-                        .iter()
-                        .map(|name| (name.clone(), durable_config(task, name))),
-                )
-            })
+        let configs = replica.stream.ask(|reply| Query::DurableConfigs {
+            names,
+            all: all_changed,
+            reply,
         });
         let mut changes = configs.await??;
         changes.retain(|(name, config)| match recorded.get(name) {
@@ -192,14 +169,16 @@ impl MetaGroup {
         });
         for changes in changes.chunks(CONSUMERS_PER_ENTRY) {
             let index = ask_meta_leader(
-                self,
+                node,
                 &RecordDurables {
                     group,
                     changes: changes.to_vec(),
                 },
             )
             .await?;
-            timeout(EFFECT_TIMEOUT, self.wait_applied(index)).await.ok()?;
+            timeout(EFFECT_TIMEOUT, node.meta.wait_applied(index))
+                .await
+                .ok()?;
         }
         Some(())
     }

@@ -13,6 +13,7 @@
 //!
 //! Every wait has a timeout. A crash at any step is handled as an ordinary loss of the leader.
 
+use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,10 +33,12 @@ use natterjack_raft::member::ServerId;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::group::MetaGroup;
 use super::requests;
-use crate::stream::{Stream, subscriptions};
-use crate::stream_task::{ServedBy, StreamTask};
+use crate::reconcile::node::ClusterNode;
+use crate::stream::Stream;
+use crate::stream::requests::HandoverStep;
+use crate::stream::task::ServedBy;
+use crate::stream::task::pulls::PullEvent;
 use crate::time;
 
 /// Time for an interest change to take effect on other servers, in addition to a round trip.
@@ -105,10 +108,7 @@ async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) ->
 
 /// Ids of the consumers that the follower `server` serves, for a stream that this server leads.
 async fn consumers_at(stream: &Stream, server: ServerId) -> Vec<u32> {
-    let ids = stream.execute(move |task| {
-        let remote = task.group.consumers().served_remotely();
-        remote.filter(|(_, at)| *at == server).map(|(id, _)| id).collect()
-    });
+    let ids = stream.ask(|reply| HandoverStep::ConsumersAt(server, reply));
     ids.await.unwrap_or_default()
 }
 
@@ -121,37 +121,21 @@ struct DeliveryPause {
 impl DeliveryPause {
     fn begin(stream: &Arc<Stream>) -> Self {
         let (stream, until_ns) = (Arc::clone(stream), clock::mono() + PAUSE_TIMEOUT_NS);
-        stream.submit(move |task| Self::apply(task, until_ns));
+        stream.send(HandoverStep::PauseDeliveries(until_ns));
         Self { stream, until_ns }
-    }
-
-    fn apply(task: &mut StreamTask, until_ns: u64) {
-        let (consumers, now) = (task.group.consumers(), time::now());
-        for id in consumers.ids().collect::<Vec<_>>() {
-            consumers.pause_deliveries(id, until_ns, now);
-        }
     }
 
     /// Waits until all of this server's proposals for the stream are committed.
     async fn drain(&self) {
         let until_ns = self.until_ns;
-        let is_drained = move |task: &mut StreamTask| {
-            Self::apply(task, until_ns);
-            task.group.is_drained()
-        };
-        wait_until(|| async { self.stream.execute(is_drained).await != Some(false) }).await;
+        let drain = |reply| HandoverStep::Drain { until_ns, reply };
+        wait_until(|| async { self.stream.ask(drain).await != Some(false) }).await;
     }
 }
 
 impl Drop for DeliveryPause {
     fn drop(&mut self) {
-        let until_ns = self.until_ns;
-        self.stream.submit(move |task| {
-            let (consumers, now) = (task.group.consumers(), time::now());
-            for id in consumers.ids().collect::<Vec<_>>() {
-                consumers.resume_deliveries(id, until_ns, now);
-            }
-        });
+        self.stream.send(HandoverStep::ResumeDeliveries(self.until_ns));
     }
 }
 
@@ -161,17 +145,23 @@ struct ResubscribeGuard<'a>(&'a Stream);
 impl Drop for ResubscribeGuard<'_> {
     fn drop(&mut self) {
         self.0.is_draining.store(false, Ordering::Release);
-        self.0.submit(|task| task.update_subscriptions());
+        self.0.send(HandoverStep::UpdateSubscriptions(None));
     }
 }
 
-impl MetaGroup {
+/// Carries out the handover of a stream or consumer, on both sides.
+#[derive(Clone, Copy)]
+pub(crate) struct Handovers<'a> {
+    pub(crate) node: &'a ClusterNode,
+}
+
+impl Handovers<'_> {
     /// Drains `stream` and transfers its leadership to one of `peers`.
     ///
     /// # Errors
-    /// As for [`Self::hand_over`]. This server then remains the leader.
+    /// As for `Leadership::hand_over`. This server then remains the leader.
     pub(crate) async fn hand_over_stream(
-        &self,
+        self,
         stream: &Arc<Stream>,
         peers: &[Peer],
         placement: Option<&Placement>,
@@ -181,30 +171,37 @@ impl MetaGroup {
             return Ok(());
         };
         let voters = member.status().members.all();
-        let Some(&successor) = successors(peers, self.peers.me(), &voters, placement)?.first() else {
-            return self.hand_over_to(&member, peers, placement).await;
+        let Some(&successor) = successors(peers, self.node.peers.me(), &voters, placement)?.first() else {
+            return self
+                .node
+                .leadership()
+                .hand_over_to(&member, peers, placement)
+                .await;
         };
         self.drain_successor(stream, successor).await;
         let (pause, _resubscribe) = (DeliveryPause::begin(stream), ResubscribeGuard(stream));
-        stream
-            .execute(|task| subscriptions::withdraw(&task.stream, &task.outbox.dispatcher.account))
-            .await;
-        let round_trip = self.send_request(successor, &MetaMembers);
+        stream.ask(HandoverStep::WithdrawInterest).await;
+        let round_trip = self.node.send_request(successor, &MetaMembers);
         let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
         clock::pause(INTEREST_DELAY).await;
         stream.is_draining.store(true, Ordering::Release);
-        stream.execute(|task| task.update_subscriptions()).await;
+        stream
+            .ask(|reply| HandoverStep::UpdateSubscriptions(Some(reply)))
+            .await;
         pause.drain().await;
         self.share_fast_batches(stream).await;
-        self.hand_over_to(&member, peers, placement).await?;
+        self.node
+            .leadership()
+            .hand_over_to(&member, peers, placement)
+            .await?;
         wait_until(|| async { !stream.is_leader() }).await;
         Ok(())
     }
 
     /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
-    async fn share_fast_batches(&self, stream: &Stream) {
-        let batches = stream.execute(|task| task.group.fast_batches()).await.flatten();
-        if let Some((batches, group)) = batches.zip(self.local_replicas.group_of(stream)) {
+    async fn share_fast_batches(self, stream: &Stream) {
+        let batches = stream.ask(HandoverStep::FastBatches).await.flatten();
+        if let Some((batches, group)) = batches.zip(self.node.local_replicas.group_of(stream)) {
             self.broadcast_handover(group, HandoverRequest::FastBatches(Base64Bytes::new(&batches)))
                 .await;
         }
@@ -212,8 +209,8 @@ impl MetaGroup {
 
     /// Asks `successor` to commit the deliveries of the consumers that it serves. Once elected, it restores them from
     /// the log.
-    async fn drain_successor(&self, stream: &Stream, successor: ServerId) {
-        let Some(group) = self.local_replicas.group_of(stream) else {
+    async fn drain_successor(self, stream: &Stream, successor: ServerId) {
+        let Some(group) = self.node.local_replicas.group_of(stream) else {
             return;
         };
         let served = consumers_at(stream, successor).await.into_iter();
@@ -224,24 +221,21 @@ impl MetaGroup {
     }
 
     /// Waits up to `limit` until `stream` has a leader.
-    pub(crate) async fn await_stream_leader(&self, stream: &Stream, limit: Duration) {
-        let group = self.local_replicas.group_of(stream);
-        let assigned = group.and_then(|group| self.read(|registry| registry.group(group).cloned()));
+    pub(crate) async fn await_stream_leader(self, stream: &Stream, limit: Duration) {
+        let group = self.node.local_replicas.group_of(stream);
+        let assigned = group.and_then(|group| self.node.meta.read(|registry| registry.group(group).cloned()));
         if let Some(assigned) = assigned {
             let group = assigned.group;
-            await_leader(self, &assigned, &Voters { group }, limit).await;
+            await_leader(self.node, &assigned, &Voters { group }, limit).await;
         }
     }
 
     /// Moves consumer `id` of a stream that this server leads to `successor`, and waits until that server serves it.
-    pub(crate) async fn move_consumer(&self, stream: &Arc<Stream>, id: u32, successor: ServerId) {
-        let Some(group) = self.local_replicas.group_of(stream) else {
+    pub(crate) async fn move_consumer(self, stream: &Arc<Stream>, id: u32, successor: ServerId) {
+        let Some(group) = self.node.local_replicas.group_of(stream) else {
             return;
         };
-        let current = stream.execute(move |task| {
-            task.collect_missed(id);
-            task.served_by(id)
-        });
+        let current = stream.ask(|reply| HandoverStep::PrepareMove(id, reply));
         let current = match current.await {
             Some(ServedBy::Remote(server)) => Some(server),
             _ => None,
@@ -250,9 +244,10 @@ impl MetaGroup {
             self.send_handover(server, group, HandoverRequest::Drain { consumer: id })
                 .await;
         }
-        let has_started = stream.execute(move |task| {
-            task.collect_missed(id);
-            task.hand_over_consumer(id, successor)
+        let has_started = stream.ask(|reply| HandoverStep::Move {
+            consumer: id,
+            to: successor,
+            reply,
         });
         if let (Some(false), Some(server)) = (has_started.await, current) {
             let message = requests::YieldConsumer {
@@ -261,20 +256,20 @@ impl MetaGroup {
                 to: successor,
             };
             // As in nats-server, a successful step-down does not guarantee a different leader.
-            let _no_reply = self.send_request(server, &message).await;
+            let _no_reply = self.node.send_request(server, &message).await;
         }
         let replay =
             |missed| self.send_handover(successor, group, HandoverRequest::Replay { consumer: id, missed });
         wait_until(|| replay(Vec::new())).await;
         clock::pause(INTEREST_DELAY).await;
-        if let Some(missed) = stream.execute(move |task| task.take_missed(id)).await {
+        if let Some(missed) = stream.ask(|reply| HandoverStep::FinishMove(id, reply)).await {
             replay(missed).await;
         }
     }
 
     /// Asks the leader of `stream` to take back the consumers that this follower serves.
-    pub(super) async fn return_consumers(&self, group: u64, stream: &Stream) {
-        if stream.execute(|task| task.group.serves_as_follower()).await == Some(true)
+    pub(super) async fn return_consumers(self, group: u64, stream: &Stream) {
+        if stream.ask(HandoverStep::ServesAsFollower).await == Some(true)
             && let Some(leader) = stream.raft_status().leader
         {
             self.send_handover(leader, group, HandoverRequest::Recall).await;
@@ -283,66 +278,73 @@ impl MetaGroup {
 
     /// Waits until the pulls that waited on this server have been adopted by successors, or ended.
     pub(super) async fn await_pull_offers(stream: &Stream) {
-        stream.execute(StreamTask::offer_pulls).await;
+        stream.ask(PullEvent::StartOffers).await;
         while stream.pull_offers.load(Ordering::Acquire) > 0 {
             clock::pause(POLL_INTERVAL).await;
         }
     }
 
     /// Sends copies of waiting pulls to the other peers of a stream.
-    pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Base64Bytes)>) {
+    pub(crate) async fn share_pulls(self, group: u64, copies: Vec<(u32, Base64Bytes)>) {
         self.broadcast_handover(group, HandoverRequest::Copies(copies))
             .await;
     }
 
     /// Offers `pulls` to all peers until one of them serves their consumer. Returns whether a peer adopted them in
     /// time.
-    pub(crate) async fn offer_pulls(&self, group: u64, consumer: u32, pulls: &WaitingPulls) -> bool {
-        let Some(assigned) = self.read(|registry| registry.group(group).cloned()) else {
+    pub(crate) async fn offer_pulls(self, group: u64, consumer: u32, pulls: &WaitingPulls) -> bool {
+        let Some(assigned) = self.node.meta.read(|registry| registry.group(group).cloned()) else {
             return false;
         };
         let pulls = Base64Bytes::new(&pulls.encode(time::now()));
         let request = HandoverRequest::Offer { consumer, pulls };
         let message = requests::Handover { group, request };
-        let adopted = await_leader(self, &assigned, &message, OFFER_TIMEOUT);
+        let adopted = await_leader(self.node, &assigned, &message, OFFER_TIMEOUT);
         adopted.await.is_some()
     }
 
     /// Sends `request` to all other peers of a stream.
-    async fn broadcast_handover(&self, group: u64, request: HandoverRequest) {
-        let assigned = self.read(|registry| registry.group(group).cloned());
-        let servers = assigned.map(|a| servers_of(self, &a)).into_iter().flatten();
-        let others = servers.filter(|id| *id != self.peers.me());
+    async fn broadcast_handover(self, group: u64, request: HandoverRequest) {
+        let assigned = self.node.meta.read(|registry| registry.group(group).cloned());
+        let servers = assigned.map(|a| servers_of(self.node, &a)).into_iter().flatten();
+        let others = servers.filter(|id| *id != self.node.peers.me());
         join_all(others.map(|id| self.send_handover(id, group, request.clone()))).await;
     }
 
     /// Sends `request` to `server`, and returns whether it was carried out in time.
-    async fn send_handover(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
+    async fn send_handover(self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
         let message = requests::Handover { group, request };
-        let reply = timeout(STEP_TIMEOUT, self.send_request(server, &message)).await;
+        let reply = timeout(STEP_TIMEOUT, self.node.send_request(server, &message)).await;
         reply.is_ok_and(|reply| reply == Some(Some(true)))
     }
 
     /// Handles a handover request from server `from` about stream `group`.
     pub(super) async fn on_handover(
-        &self,
+        self,
         from: ServerId,
         group: u64,
         request: HandoverRequest,
     ) -> Option<bool> {
-        let stream = self.local_replicas.get(group)?.stream;
+        let stream = self.node.local_replicas.get(group)?.stream;
         match request {
-            HandoverRequest::Copies(copies) => {
-                stream.submit(move |task| task.store_pull_copies(from, &copies))
-            }
+            HandoverRequest::Copies(copies) => stream.send(PullEvent::Copies { from, copies }),
             HandoverRequest::Offer { consumer, pulls } => {
                 return stream
-                    .execute(move |task| task.adopt_pulls(from, consumer, &pulls))
+                    .ask(|reply| PullEvent::Adopt {
+                        from,
+                        consumer,
+                        pulls,
+                        reply,
+                    })
                     .await?;
             }
             HandoverRequest::Replay { consumer, missed } => {
                 return stream
-                    .execute(move |task| task.replay_missed(consumer, &missed))
+                    .ask(|reply| PullEvent::Replay {
+                        consumer,
+                        missed,
+                        reply,
+                    })
                     .await?;
             }
             HandoverRequest::Drain { consumer } => {
@@ -350,19 +352,16 @@ impl MetaGroup {
                 let pause = DeliveryPause::begin(&stream);
                 pause.drain().await;
                 let until_ns = pause.until_ns + 1;
-                stream.submit(move |task| {
-                    let consumers = task.group.consumers();
-                    consumers.pause_deliveries(consumer, until_ns, time::now());
-                });
+                stream.send(HandoverStep::PauseConsumer { consumer, until_ns });
             }
             HandoverRequest::FastBatches(batches) => {
                 stream
-                    .execute(move |task| task.fast_batches = batches.bytes())
+                    .ask(|reply| HandoverStep::StoreFastBatches(batches.bytes(), reply))
                     .await?;
             }
             HandoverRequest::Recall => {
                 let recalled = consumers_at(&stream, from).await.into_iter();
-                join_all(recalled.map(|id| self.move_consumer(&stream, id, self.peers.me()))).await;
+                join_all(recalled.map(|id| self.move_consumer(&stream, id, self.node.peers.me()))).await;
             }
         }
         Some(true)

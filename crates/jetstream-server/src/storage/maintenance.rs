@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::JetStream;
 use crate::host::publish_advisory;
-use crate::stream_task::StreamTask;
+use crate::stream::requests::Control;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Duration of a journal write after which the disk counts as hung.
@@ -57,8 +57,8 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
             return;
         };
         jetstream.catalog.save_if_due();
-        if let Some(meta) = jetstream.meta_group() {
-            meta.save_if_due(clock::wall());
+        if let Some(node) = jetstream.cluster_node() {
+            node.meta.save_if_due(clock::wall());
         }
         jetstream.request_upkeep();
         let is_hung = jetstream.store.writing_for() > HANG_THRESHOLD;
@@ -67,8 +67,9 @@ pub(crate) async fn run(jetstream: Weak<JetStream>) {
         }
         reporter.log_hang(is_hung);
         reporter.log_store_events(&jetstream);
-        if let Some(meta) = jetstream.meta_group() {
-            meta.clear_repaired_damage(&jetstream, reporter.damage_count);
+        if let Some(node) = jetstream.cluster_node() {
+            node.health()
+                .clear_repaired_damage(&jetstream, reporter.damage_count);
         }
     }
 }
@@ -87,7 +88,7 @@ impl JetStream {
                 UpkeepRequest::Of(groups) => groups.contains(&stream.group),
             };
             if is_requested {
-                stream.submit(StreamTask::upkeep_soon);
+                stream.send(Control::UpkeepSoon);
             }
         }
     }

@@ -1,0 +1,111 @@
+//! Keeps followers from answering direct gets with stale data.
+//!
+//! A client may have the leader's ack before a follower learns of the commit. So a follower defers each get until it
+//! has applied all entries that it knew of when the get arrived. It subscribes to direct gets only once it has caught
+//! up, and unsubscribes when it falls behind.
+
+use std::collections::VecDeque;
+
+use natterjack_net::clock;
+use natterjack_store::LogIndex;
+
+use super::Read;
+use crate::stream::task::Log;
+use crate::stream::task::context::StreamContext;
+
+/// How long a get is deferred at most. Without a quorum the last entries are never committed.
+const DEFER_TIMEOUT_NS: u64 = 50_000_000;
+
+/// A read that waits for a log entry to be applied.
+struct DeferredGet {
+    entry: LogIndex,
+    deadline_ns: u64,
+    read: Read,
+}
+
+/// The reads that a follower has deferred, oldest first.
+#[derive(Default)]
+pub(crate) struct DeferredGets(VecDeque<DeferredGet>);
+
+impl DeferredGets {
+    /// When the oldest read times out and is answered anyway.
+    pub(crate) fn deadline_ns(&self) -> Option<u64> {
+        self.0.front().map(|deferred| deferred.deadline_ns)
+    }
+
+    /// Defers `read` until this replica has applied every entry that the client may know of, or returns it.
+    pub(super) fn defer_until_current(&mut self, cx: &StreamContext, read: Read) -> Option<Read> {
+        let last = match &cx.log {
+            Log::Member(replication) if cx.is_follower => replication.driver.last_known(),
+            _ => None,
+        };
+        self.defer(cx, last, read)
+    }
+
+    /// Defers `read` until a follower has applied `entry`, or returns it. A leader does not wait.
+    pub(super) fn defer(&mut self, cx: &StreamContext, entry: Option<LogIndex>, read: Read) -> Option<Read> {
+        let awaited = match &cx.log {
+            Log::Member(replication) if cx.is_follower => {
+                entry.filter(|entry| *entry > replication.driver.applied())
+            }
+            _ => None,
+        };
+        let Some(entry) = awaited else {
+            return Some(read);
+        };
+        self.0.push_back(DeferredGet {
+            entry,
+            deadline_ns: clock::mono() + DEFER_TIMEOUT_NS,
+            read,
+        });
+        None
+    }
+
+    /// Removes the oldest read if its entry is applied or it has timed out, and notes a timeout in `progress`.
+    pub(super) fn pop_due(&mut self, progress: &mut Progress, now_ns: u64) -> Option<Read> {
+        let is_due =
+            |deferred: &mut DeferredGet| deferred.entry <= progress.applied || deferred.deadline_ns <= now_ns;
+        let deferred = self.0.pop_front_if(is_due)?;
+        progress.has_timed_out |= deferred.entry > progress.applied;
+        Some(deferred.read)
+    }
+}
+
+/// How far a replica has caught up with its leader.
+pub(super) struct Progress {
+    applied: LogIndex,
+    /// The leader's commit index, if it is known.
+    commit: Option<LogIndex>,
+    /// Whether the member is being replaced, or the server is stopping.
+    is_detached: bool,
+    /// Whether a read was answered before its entry was applied.
+    has_timed_out: bool,
+}
+
+impl Progress {
+    /// Returns `None` for a standalone stream.
+    pub(super) fn of(cx: &StreamContext) -> Option<Self> {
+        let Log::Member(replication) = &cx.log else {
+            return None;
+        };
+        Some(Self {
+            applied: replication.driver.applied(),
+            commit: replication.driver.member().leader_commit(),
+            is_detached: !replication.driver.raft.is_attached(),
+            has_timed_out: false,
+        })
+    }
+
+    /// After a timeout, a follower that lacks committed entries leaves direct gets to its peers until it has caught up.
+    pub(super) fn update_lagging(&self, cx: &StreamContext) {
+        if self.is_detached {
+            return;
+        }
+        let is_behind = self.commit.is_none_or(|commit| commit > self.applied);
+        if !cx.is_follower || !is_behind {
+            cx.set_lagging(false);
+        } else if self.has_timed_out && self.commit.is_some() {
+            cx.set_lagging(true);
+        }
+    }
+}

@@ -123,6 +123,16 @@ impl Host {
         tokio::spawn(async move { self.disable().await });
     }
 
+    /// Frees JetStream and the peer transport after [`Self::shut_down`], once all tasks have ended.
+    pub fn release(&self) {
+        if let Some(jetstream) = self.jetstream.swap(None) {
+            jetstream.release();
+        }
+        if let Some(peers) = self.peers() {
+            peers.shut_down();
+        }
+    }
+
     async fn disable(&self) {
         self.broker.set_jetstream(None);
         if let Some(jetstream) = self.jetstream.swap(None) {

@@ -15,7 +15,6 @@ use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState,
 use natterjack_jetstream::stream::{Context, check_restore};
 use natterjack_jsapi::stream::{StreamConfig, StreamState};
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_net::clock;
 use natterjack_store::Snapshot;
 use tokio::sync::mpsc;
 
@@ -76,7 +75,7 @@ async fn import_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(
         if is_saved.await.ok_or(errors::STREAM_NOT_FOUND)? {
             return Ok(());
         }
-        clock::pause(CHECKPOINT_POLL_INTERVAL).await;
+        tokio::time::sleep(CHECKPOINT_POLL_INTERVAL).await;
     }
     Err(errors::stream_restore("its checkpoint cannot be written"))
 }

@@ -1,14 +1,12 @@
 //! Clocks and delays. The only module of this crate that reads the wall clock.
 
-use std::future::pending;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
 use jiff::tz::TimeZone;
 use natterjack_jsapi::GoTime;
-use tokio::time::timeout;
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -18,11 +16,6 @@ pub fn mono() -> u64 {
     u64::try_from(START.elapsed().as_nanos())
         .unwrap_or(u64::MAX)
         .saturating_add(1_000_000_000)
-}
-
-/// Waits for `time`.
-pub async fn pause(time: Duration) {
-    let _elapsed = timeout(time, pending::<()>()).await;
 }
 
 /// Wall clock.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::crypto::{self, Encryption, keys_exist, open_vault};
+use crate::crypto::{self, keys_exist, open_vault};
 use crate::damage::Damage;
 use crate::disk::{Disk, exists, make_dir};
 use crate::group::{Log, read_group_checkpoint, write_group_checkpoint};

@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use natterjack_broker::account::Account;
 use natterjack_broker::operator;
 use natterjack_jetstream::meta::Assignment;
-use natterjack_net::clock;
 use natterjack_net::spawn::run_blocking;
 use tokio::time::timeout;
 
@@ -138,6 +137,6 @@ pub(crate) async fn fetch_loop(jetstream: Weak<JetStream>) {
         )
         .await;
         drop(jetstream);
-        clock::pause(RETRY_DELAY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

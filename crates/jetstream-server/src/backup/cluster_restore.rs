@@ -112,7 +112,7 @@ impl RemoteTarget<'_> {
             if known_leader.is_some() || started_at.elapsed() > LEADER_TIMEOUT {
                 return Err(errors::stream_restore("the stream has lost its leader"));
             }
-            clock::pause(RETRY_DELAY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -15,7 +15,6 @@ use natterjack_jetstream::Effects as _;
 use natterjack_jetstream::archive::{CONSUMERS, Entry, STATE, Unpacker};
 use natterjack_jsapi::stream::StreamState;
 use natterjack_jsapi::{ApiError, errors, json};
-use natterjack_net::clock;
 use natterjack_net::mailbox::{Mailbox, MailboxQueue};
 use tokio::time::timeout;
 
@@ -227,7 +226,7 @@ pub(crate) async fn wait_until_durable(stream: &Stream) -> Result<(), ApiError> 
         match stream.ask(ArchiveRequest::IsSettled).await {
             Some(true) => return Ok(()),
             Some(false) => {
-                clock::pause(Duration::from_millis(2)).await;
+                tokio::time::sleep(Duration::from_millis(2)).await;
             }
             None => return Err(errors::STREAM_NOT_FOUND),
         }
@@ -241,7 +240,7 @@ pub(crate) async fn append_messages(stream: &Arc<Stream>, mut messages: Vec<Entr
         let rest = stream.ask(|reply| ArchiveRequest::Append(messages, reply));
         messages = rest.await.ok_or(errors::STREAM_NOT_FOUND)??;
         if !messages.is_empty() {
-            clock::pause(Duration::from_millis(1)).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
     Ok(())

@@ -45,6 +45,18 @@ impl JetStream {
         drop(self.lock.lock().take());
     }
 
+    /// Breaks the reference cycles of a stopped instance whose tasks have all ended, and unlocks its directory.
+    pub(crate) fn release(&self) {
+        let background = std::mem::take(&mut *self.background.lock());
+        let accounts = std::mem::take(&mut *self.accounts.lock());
+        for account in accounts.values() {
+            let templates = std::mem::take(&mut *account.template_subs.lock());
+            let streams = std::mem::take(&mut *account.streams.write());
+            drop((templates, streams));
+        }
+        drop((background, self.lock.lock().take()));
+    }
+
     /// Stops all streams and raft members, makes everything durable, and closes the store.
     pub async fn stop(&self) {
         let streams: Vec<Arc<Stream>> = self.accounts().iter().flat_map(|a| a.all_streams()).collect();

@@ -10,7 +10,6 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -234,7 +233,7 @@ impl ConsumerNames {
 pub(crate) async fn sync_loop(node: Weak<ClusterNode>) {
     let (mut cursors, mut checked) = (HashMap::new(), 0);
     loop {
-        clock::pause(SYNC_INTERVAL).await;
+        tokio::time::sleep(SYNC_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         node.consumer_names.record_led(&node);
         node.consumer_names.fetch(&node, &mut cursors).await;

@@ -12,7 +12,6 @@ use natterjack_jetstream::Outcome;
 use natterjack_jetstream::meta::Registry;
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json;
-use natterjack_net::clock;
 use tokio::time::timeout;
 
 use super::requests::RecordDurables;
@@ -49,7 +48,7 @@ impl ChangedConsumers {
 
 pub(crate) async fn run(node: Weak<ClusterNode>) {
     loop {
-        clock::pause(INTERVAL).await;
+        tokio::time::sleep(INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         node.durables.record(&node).await;
     }

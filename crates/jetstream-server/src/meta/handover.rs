@@ -100,7 +100,7 @@ pub(crate) enum HandoverRequest {
 async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) -> bool {
     let polling = async {
         while !is_done().await {
-            clock::pause(POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     timeout(STEP_TIMEOUT, polling).await.is_ok()
@@ -183,7 +183,7 @@ impl Handovers<'_> {
         stream.ask(HandoverStep::WithdrawInterest).await;
         let round_trip = self.node.send_request(successor, &MetaMembers);
         let _timed_out = timeout(STEP_TIMEOUT, round_trip).await;
-        clock::pause(INTEREST_DELAY).await;
+        tokio::time::sleep(INTEREST_DELAY).await;
         stream.is_draining.store(true, Ordering::Release);
         stream
             .ask(|reply| HandoverStep::UpdateSubscriptions(Some(reply)))
@@ -261,7 +261,7 @@ impl Handovers<'_> {
         let replay =
             |missed| self.send_handover(successor, group, HandoverRequest::Replay { consumer: id, missed });
         wait_until(|| replay(Vec::new())).await;
-        clock::pause(INTEREST_DELAY).await;
+        tokio::time::sleep(INTEREST_DELAY).await;
         if let Some(missed) = stream.ask(|reply| HandoverStep::FinishMove(id, reply)).await {
             replay(missed).await;
         }
@@ -280,7 +280,7 @@ impl Handovers<'_> {
     pub(super) async fn await_pull_offers(stream: &Stream) {
         stream.ask(PullEvent::StartOffers).await;
         while stream.pull_offers.load(Ordering::Acquire) > 0 {
-            clock::pause(POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -7,7 +7,6 @@ use futures_util::future::{join_all, join3};
 use natterjack_cluster::leadership::{self, successors};
 use natterjack_jsapi::stream::Placement;
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_net::clock;
 use natterjack_peers::Peer;
 use natterjack_raft::Member;
 use natterjack_raft::member::ServerId;
@@ -162,7 +161,7 @@ impl Leadership<'_> {
             }
         }
         while yielding.iter().any(|member| member.status().leads) {
-            clock::pause(POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

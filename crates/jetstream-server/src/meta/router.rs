@@ -14,7 +14,6 @@ use natterjack_cluster::rpc::{self, EFFECT_TIMEOUT, Envelope, Inspect};
 use natterjack_jetstream::meta::Entry;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, json};
-use natterjack_net::clock;
 use natterjack_peers::Topic;
 use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
@@ -100,7 +99,7 @@ async fn poll_until<T>(mut check: impl FnMut() -> Option<T>) -> Option<T> {
             return Some(found);
         }
         let wait = POLL_INTERVAL.max(started_at.elapsed() / 8);
-        clock::pause(wait).await;
+        tokio::time::sleep(wait).await;
     }
     None
 }

@@ -12,7 +12,6 @@ use natterjack_cluster::rpc::ask_meta_leader;
 use natterjack_jetstream::Outcome;
 use natterjack_jetstream::meta::{Applied, Entry};
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_net::clock;
 
 use super::requests;
 use crate::reconcile::local_replicas::OpenReplica;
@@ -91,7 +90,7 @@ impl ConsumerTombstones<'_> {
             let _retried_later: Option<bool> =
                 ask_meta_leader(self.node, &requests::DropTombstones { group, upto }).await;
         }
-        clock::pause(RETRY_DELAY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         Ok(())
     }
 }

@@ -12,7 +12,6 @@ use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::usage::Charge;
 use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::versioning::API_LEVEL;
-use natterjack_net::clock;
 use tokio::time::timeout;
 
 use super::super::JetStream;
@@ -219,7 +218,7 @@ pub(crate) async fn sync_loop(node: Weak<ClusterNode>, jetstream: Weak<JetStream
     // Size and charge of each stream. A stream without a leader keeps its last known size.
     let mut counted: HashMap<u64, (u64, Charge)> = HashMap::new();
     loop {
-        clock::pause(SYNC_INTERVAL).await;
+        tokio::time::sleep(SYNC_INTERVAL).await;
         let (Some(node), Some(jetstream)) = (node.upgrade(), jetstream.upgrade()) else {
             return;
         };

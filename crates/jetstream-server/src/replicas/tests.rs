@@ -18,7 +18,6 @@ use natterjack_jetstream::Effects as _;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
-use natterjack_net::clock;
 use natterjack_raft::member::{
     AppliedState, Channel, Elections, Inbox, JournalLog, Liveness, Start, Transport,
 };
@@ -112,7 +111,7 @@ impl Network for MemoryEndpoint {
 }
 
 async fn wait(time: Duration) {
-    clock::pause(time).await;
+    tokio::time::sleep(time).await;
 }
 
 /// Polls `check` until it returns a value.

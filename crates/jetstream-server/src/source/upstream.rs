@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use natterjack_jetstream::source::{Next, PageRequest, is_own_api, removal};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource};
-use natterjack_net::clock;
 use tokio::time::timeout;
 
 use super::source_task::{OriginRequest, SourceTask};
@@ -141,7 +140,7 @@ async fn run(stream: Arc<Stream>, account: Arc<JsAccount>, key: String) {
                 }
             }
             Some(Next::Wait(ns)) => {
-                clock::pause(Duration::from_nanos(ns)).await;
+                tokio::time::sleep(Duration::from_nanos(ns)).await;
             }
             Some(Next::Gone) => {
                 if let Some(previous) = &last {

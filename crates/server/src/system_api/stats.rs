@@ -11,7 +11,6 @@ use natterjack_broker::conn::Conn;
 use natterjack_broker::link::gateway::link::Gateway;
 use natterjack_broker::link::route::link::Route;
 use natterjack_broker::system::{active_servers, publish_account_connections, publish_event, server_info};
-use natterjack_net::clock;
 use natterjack_net::format::extend;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -157,9 +156,9 @@ pub(crate) async fn publish_periodically(server: Arc<Server>) {
     let mut connections_at = Instant::now() + CONNECTIONS_INTERVAL;
     loop {
         tokio::select! {
-            () = clock::pause(wait) => wait = (wait * 2).min(STATS_INTERVAL),
+            () = tokio::time::sleep(wait) => wait = (wait * 2).min(STATS_INTERVAL),
             // The pause lets one report serve all servers that appear together.
-            () = broker.active_servers.new_server.notified() => clock::pause(INITIAL_INTERVAL).await,
+            () = broker.active_servers.new_server.notified() => tokio::time::sleep(INITIAL_INTERVAL).await,
         }
         publish_event(broker, &format!("$SYS.SERVER.{}.STATSZ", broker.id), || {
             statsz(&server)

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use natterjack_cluster::api::{GroupStatus, Role, responsible_stream, role};
 use natterjack_jsapi::ApiCall;
-use natterjack_net::clock;
 
 use super::clustered::PendingResponse;
 use crate::api::calls::StreamCall;
@@ -23,7 +22,7 @@ fn respond_after_delay(node: &ClusterNode, respond: impl FnOnce() + Send + 'stat
         return respond();
     }
     tokio::spawn(async move {
-        clock::pause(FALLBACK_DELAY).await;
+        tokio::time::sleep(FALLBACK_DELAY).await;
         respond();
     });
 }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use natterjack_broker::router::message::Routed;
 use natterjack_jetstream::consumer::WaitingPulls;
 use natterjack_jsapi::ack::AckSubject;
-use natterjack_net::clock;
 use natterjack_raft::member::ServerId;
 
 use super::context::StreamContext;
@@ -166,7 +165,7 @@ impl Pulls {
         let stream = Arc::clone(&cx.stream);
         tokio::spawn(async move {
             node.handovers().share_pulls(group, copies).await;
-            clock::pause(SHARE_INTERVAL).await;
+            tokio::time::sleep(SHARE_INTERVAL).await;
             stream.send(PullEvent::Shared);
         });
     }
@@ -182,7 +181,7 @@ impl Pulls {
         if self.waiting_for(resend).is_empty() {
             let stream = Arc::clone(stream);
             tokio::spawn(async move {
-                clock::pause(resend.delay()).await;
+                tokio::time::sleep(resend.delay()).await;
                 stream.send(PullEvent::ResendDue(resend));
             });
         }
@@ -211,7 +210,7 @@ impl Pulls {
         }
         let stream = Arc::clone(&cx.stream);
         tokio::spawn(async move {
-            clock::pause(OFFER_DELAY).await;
+            tokio::time::sleep(OFFER_DELAY).await;
             stream.send(PullEvent::OfferOverdue(id));
         });
     }

@@ -6,8 +6,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use natterjack_net::clock;
-
 use super::Read;
 use crate::stream::requests::ReplicaRequest;
 use crate::stream::task::Log;
@@ -78,7 +76,7 @@ fn renew_lease(cx: &StreamContext, delay: Duration) {
     let (member, stream) = (Arc::clone(replication.driver.member()), Arc::clone(&cx.stream));
     tokio::spawn(async move {
         if !delay.is_zero() {
-            clock::pause(delay).await;
+            tokio::time::sleep(delay).await;
         }
         member.renew_lease().await;
         stream.send(ReplicaRequest::LeaseRenewed);

@@ -32,7 +32,8 @@ const NOT_FOUND: u64 = 10059;
 
 /// The errors of an election. They are matched as lowercase text, because async-nats has an error type for each call.
 const ELECTION_ERRORS: &[&str] = &[
-    // No responders, as a request, an API call, a stream creation and a publish report it.
+    // No responders, as a pull, a request, an API call, a stream creation and a publish report it.
+    "messages from the stream: 503",
     "no responders",
     "requested jetstream resource does not exist",
     "jetstream unavailable",

@@ -80,7 +80,7 @@ fn streams_are_led_where_the_hub_is_reached() -> Outcome {
         goes.kill().await?;
         led(&servers[0], stream, |name| name != "n3").await?;
         led(&servers[0], consumer, |name| name != "n3").await?;
-        assert!(servers[2].log()?.contains("The hub of account \"$G\" is away"));
+        assert!(servers[2].log()?.contains("Lost the hub of account \"$G\""));
 
         goes.restart().await?;
         connected(&goes, 1).await?;

@@ -185,7 +185,9 @@ fn a_new_server_takes_the_list_of_streams_over() -> Outcome {
         });
         assert_eq!(made.await?, "n4");
         assert!(
-            fourth.log()?.contains("The meta state is behind the leader's purged log"),
+            fourth
+                .log()?
+                .contains("The meta state is behind the leader's purged log"),
             "the log had everything"
         );
         Ok(())

@@ -139,7 +139,10 @@ async fn lost_checkpoints_cost_no_message() -> Outcome {
     }
     let (status, text) = fsck(&server).await?;
     assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("40 messages can be recovered from segments"), "{text}");
+    assert!(
+        text.contains("40 messages can be recovered from segments"),
+        "{text}"
+    );
     server.restart().await?;
     look(&server).await?;
     eventually("a word on it in the log", LIMIT, || async {

@@ -381,7 +381,7 @@ fn readme_lists_all_tests() {
     let listed: Vec<&str> = readme
         .lines()
         .filter(|line| line.starts_with("| "))
-        .filter_map(|line| line.split('`').nth(1))
+        .filter_map(|line| line.rsplit('`').nth(1))
         .collect();
     let source = include_str!("stalls.rs");
     let tests: Vec<&str> = source

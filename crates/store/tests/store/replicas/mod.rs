@@ -1,4 +1,4 @@
-//! Every later version must open the replicas that this version wrote. `tests/replicas` has their files after a kill:
+//! Every later version must open the replicas that this version wrote. `tests/store/replicas` has their files after a kill:
 //! `plain`, and `sealed` with a key. A version that changes the format adds another folder:
 //! `cargo test -p natterjack-store --test store -- --ignored leave_replicas`.
 
@@ -25,7 +25,7 @@ const SAVED: u64 = 10;
 const PURGED: u64 = 5;
 
 fn kept() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/replicas")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/store/replicas")
 }
 
 fn open(folder: &Path, kind: &str) -> Store {

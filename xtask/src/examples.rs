@@ -17,14 +17,22 @@ const CRATES: &[&str] = &[
 
 pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
     let mut patches = String::from("[patch.crates-io]\n");
-    for package in workspace.packages()?.iter().filter(|package| package.is_published()) {
+    for package in workspace
+        .packages()?
+        .iter()
+        .filter(|package| package.is_published())
+    {
         let path = workspace.root.join(&package.path);
         writeln!(patches, "{} = {{ path = {path:?} }}", package.name)?;
     }
     let mut total = Outcome::default();
     for name in CRATES {
-        let compiles = check(workspace, name, &patches).with_context(|| format!("crates/{name}/README.md"))?;
-        say(format_args!("example of {name}: {}", if compiles { "ok" } else { "FAILED" }));
+        let compiles =
+            check(workspace, name, &patches).with_context(|| format!("crates/{name}/README.md"))?;
+        say(format_args!(
+            "example of {name}: {}",
+            if compiles { "ok" } else { "FAILED" }
+        ));
         total.add(&Outcome::of_step(compiles));
     }
     Ok(total)
@@ -41,9 +49,16 @@ fn check(workspace: &Workspace, name: &str, patches: &str) -> Result<bool> {
     std::fs::create_dir(project.path().join("src"))?;
     std::fs::write(project.path().join("src/main.rs"), program)?;
     // Start from the versions that are downloaded already.
-    std::fs::copy(workspace.root.join("Cargo.lock"), project.path().join("Cargo.lock"))?;
+    std::fs::copy(
+        workspace.root.join("Cargo.lock"),
+        project.path().join("Cargo.lock"),
+    )?;
     let mut cargo = child::command(workspace, "cargo", &["check", "-q", "--manifest-path"]);
-    child::run(cargo.arg(manifest).env("CARGO_TARGET_DIR", workspace.target().join("examples")))
+    child::run(
+        cargo
+            .arg(manifest)
+            .env("CARGO_TARGET_DIR", workspace.target().join("examples")),
+    )
 }
 
 /// The content of the first code block in `language`.

@@ -13,8 +13,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use natterjack_store::{
-    BatchBuilder, Committed, Disk, DiskFile, EntryBody, GroupId, Log, MsgStore, NewRecord, OsDisk, Seq,
-    Store, StoreOptions, StreamOptions, IgnoreRemoved,
+    BatchBuilder, Committed, Disk, DiskFile, EntryBody, GroupId, IgnoreRemoved, Log, MsgStore, NewRecord,
+    OsDisk, Seq, Store, StoreOptions, StreamOptions,
 };
 use natterjack_subject::FilterSet;
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use natterjack_store::{
-    BatchBuilder, Committed, EntryBody, GroupId, Log, MsgStore, NewRecord, OsDisk, Seq, Store, StoreOptions,
-    StreamOptions, SyncMode, IgnoreRemoved,
+    BatchBuilder, Committed, EntryBody, GroupId, IgnoreRemoved, Log, MsgStore, NewRecord, OsDisk, Seq, Store,
+    StoreOptions, StreamOptions, SyncMode,
 };
 use natterjack_subject::{Filter, FilterSet};
 

@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::sync::{Arc, mpsc};
 
 use natterjack_store::{
-    BatchBuilder, Committed, EntryBody, GroupId, NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions,
-    IgnoreRemoved,
+    BatchBuilder, Committed, EntryBody, GroupId, IgnoreRemoved, NewRecord, OsDisk, Seq, Store, StoreOptions,
+    StreamOptions,
 };
 
 /// A batch as a leader has sequenced it.

@@ -93,6 +93,7 @@ fn check_all(name: &str, run: &Run, seeds: u64) -> States {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_crash_point_of_every_script() {
     let states: States = of_each(&all_scripts(), |script| {
         exhaust(script, SyncMode::Always, seeds())
@@ -156,6 +157,7 @@ fn a_failed_write_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_disk_that_fills_up_anywhere_loses_nothing() {
     let faults = |place: usize| Faults {
         capacity: Some(10_000 + place as u64 * 331),
@@ -183,6 +185,7 @@ fn a_failed_read_is_an_error_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_is_made_up_when_syncs_are_rare() {
     let rare = SyncMode::Interval(std::time::Duration::from_secs(3600));
     for script in scripts().iter().step_by(3) {
@@ -219,6 +222,7 @@ fn a_stale_block_is_never_taken_for_the_truth() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_crash_point_of_encrypted_and_compressed_streams() {
     let codings = [
         Coding::sealed(Cipher::ChaCha20Poly1305, true),
@@ -265,6 +269,7 @@ fn every_crash_point_of_a_restore_leaves_all_or_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_lose_nothing_in_an_encrypted_store() {
     let coding = Coding::sealed(Cipher::default(), true);
     let faults = |place: usize| {

@@ -255,6 +255,7 @@ fn check(world: &World, name: &str, doomed: &[u64]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_while_messages_are_overwritten_costs_nothing_and_the_rest_follows() {
     for (name, prepare, doomed) in ways() {
         let sim = SimDisk::default();

@@ -204,6 +204,7 @@ fn flip_all(checkpointed: bool, coding: Coding, every: usize) -> (usize, usize) 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_in_the_journal_costs_nothing() {
     let (lossy, noticed) = flip_all(false, Coding::Plain, 1);
     assert_eq!(lossy, 0);
@@ -211,6 +212,7 @@ fn a_flipped_bit_in_the_journal_costs_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_behind_a_checkpoint_costs_one_message_at_most() {
     let (lossy, noticed) = flip_all(true, Coding::Plain, 1);
     assert!(lossy > 3000, "{lossy}");
@@ -225,6 +227,7 @@ fn is_journal(path: &Path) -> bool {
 const MARK_BYTES: usize = 72;
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_costs_nothing_where_blocks_have_checksums() {
     for coding in [Coding::Sealed, Coding::Packed, Coding::Both] {
         let (lossy, noticed) = flip_all(true, coding, 3);

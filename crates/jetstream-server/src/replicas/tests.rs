@@ -44,7 +44,8 @@ impl MemoryNetwork {
             .member(me)
             .is_some_and(|current| Arc::ptr_eq(&current, &member))
         {
-            wait(Duration::from_millis(20)).await;
+            // The tick of the election timer.
+            tokio::time::sleep(Duration::from_millis(20)).await;
             let liveness = ALL.into_iter().map(|id| {
                 let other = self.member(id);
                 let liveness = Liveness {
@@ -110,10 +111,6 @@ impl Network for MemoryEndpoint {
     }
 }
 
-async fn wait(time: Duration) {
-    tokio::time::sleep(time).await;
-}
-
 /// Polls `check` until it returns a value.
 pub(crate) async fn wait_until<T, F: Future<Output = Option<T>>>(
     what: &str,
@@ -128,7 +125,8 @@ pub(crate) async fn wait_until<T, F: Future<Output = Option<T>>>(
             since.elapsed() < Duration::from_secs(20),
             "not within 20 s: {what}"
         );
-        wait(Duration::from_millis(5)).await;
+        // The poll interval.
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 

@@ -380,32 +380,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.reporter.last_applied().0 >= self.catch_up_to.load(Ordering::Relaxed)
     }
 
-    /// Whether this follower may have missed the last entry or the commit index. The leader of an idle group sends
-    /// nothing, and its last message may predate this member's start.
-    #[must_use]
-    pub fn may_be_stale(&self, status: &Status) -> bool {
-        let has_other_leader = status.leader.is_some_and(|leader| leader != self.me);
-        has_other_leader
-            && (!self.has_leader_contact.load(Ordering::Relaxed) || status.last > status.committed)
-    }
-
-    /// The highest commit index received from a leader since the start. This member may not have that entry yet.
-    #[must_use]
-    pub fn leader_commit(&self) -> Option<LogIndex> {
-        Some(LogIndex(self.leader_commit.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
-    }
-
-    /// Asks the leader for a heartbeat, to learn its last entry and its commit index.
-    pub fn request_heartbeat(&self) {
-        let leader = self.raft.metrics().borrow_watched().current_leader;
-        if let Some(leader) = leader.filter(|leader| *leader != self.me) {
-            let recovery = Arc::clone(&self.recovery);
-            drop(Rt::spawn(async move {
-                let _retried_later = recovery.query_log_end(leader).await;
-            }));
-        }
-    }
-
     /// Handles a request that another member sent through its [`Transport`], and returns the response.
     ///
     /// # Errors

@@ -1,0 +1,44 @@
+//! A follower's side of an idle group, whose leader sends nothing until it is asked.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use natterjack_store::LogIndex;
+use openraft::AsyncRuntime;
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use crate::member::{Member, ServerId, Status};
+
+impl<Rt: AsyncRuntime> Member<Rt> {
+    /// Whether this follower may have missed the last entry or the commit index. The leader of an idle group sends
+    /// nothing, and its last message may predate this member's start.
+    #[must_use]
+    pub fn may_be_stale(&self, status: &Status) -> bool {
+        let has_other_leader = status.leader.is_some_and(|leader| leader != self.me);
+        has_other_leader
+            && (!self.has_leader_contact.load(Ordering::Relaxed) || status.last > status.committed)
+    }
+
+    /// The highest commit index received from a leader since the start. This member may not have that entry yet.
+    #[must_use]
+    pub fn leader_commit(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.leader_commit.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
+    }
+
+    /// Asks the leader for a heartbeat, to learn its last entry and its commit index.
+    pub fn request_heartbeat(&self) {
+        let leader = self.raft.metrics().borrow_watched().current_leader;
+        if let Some(leader) = leader.filter(|leader| *leader != self.me) {
+            self.request_heartbeat_from(leader);
+        }
+    }
+
+    /// Like [`Self::request_heartbeat`], for a member that has not heard from its `leader` yet.
+    #[doc(hidden)]
+    pub fn request_heartbeat_from(&self, leader: ServerId) {
+        let recovery = Arc::clone(&self.recovery);
+        drop(Rt::spawn(async move {
+            let _retried_later = recovery.query_log_end(leader).await;
+        }));
+    }
+}

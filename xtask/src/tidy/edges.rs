@@ -21,6 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/jetstream", &["jsapi", "store", "subject"]),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
+    ("crates/raft/null-histogram", &[]),
     (
         "crates/cluster",
         &["jsapi", "subject", "store", "jetstream", "raft"],

@@ -108,6 +108,8 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     leader_commit: AtomicU64,
     /// The index to apply in order to have caught up, or `u64::MAX` until a leader has sent its commit index.
     catch_up_to: AtomicU64,
+    /// Whether a read has waited for a commit since the last entries arrived.
+    has_waiting_reads: AtomicBool,
     has_restarted: bool,
     fence: epoch::EpochFence,
 }
@@ -212,6 +214,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             needs_snapshot: Mutex::default(),
             failed_transfer_term: AtomicU64::new(0),
             has_leader_contact: AtomicBool::new(false),
+            has_waiting_reads: AtomicBool::new(false),
             leader_commit: AtomicU64::new(0),
             catch_up_to: AtomicU64::new(u64::MAX),
         })
@@ -238,7 +241,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         });
     }
 
-    /// Enables lazy replication: followers that the quorum does not need receive batches of messages a few milliseconds
+    /// Enables lazy replication: in a busy group, followers that the quorum does not need receive entries up to 50 ms
     /// late, several at once. That suits groups whose followers serve no reads. Off by default.
     pub fn set_lazy_replication(&self, is_enabled: bool) {
         self.lazy_replication.set(is_enabled);
@@ -405,6 +408,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let to_io_error = |error: &dyn fmt::Display| io::Error::other(error.to_string());
         self.check_epoch(&call)?;
         let sender = call.sender().map(|(server, _)| server);
+        let has_waiting_reads = self.take_waiting_reads(&call);
         let reply = match call {
             Call::Append(append) => {
                 self.min_matched.store(append.min_matched, Ordering::Relaxed);
@@ -467,7 +471,11 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 self.on_snapshot_required(vote, at)
             }
         };
-        Ok(Response { reply: Some(reply) }.encode_to_vec().into())
+        let response = Response {
+            reply: Some(reply),
+            has_waiting_reads,
+        };
+        Ok(response.encode_to_vec().into())
     }
 
     /// Handles the leader's notice that it has purged the entries which this member needs, and has a checkpoint at

@@ -22,7 +22,7 @@ pub fn agree(request: Bytes) -> io::Result<Bytes> {
         Call::SnapshotRequired(_) => Reply::HasSnapshot(true),
         Call::QueryLogEnd(_) => Reply::LogEnd(LogEnd::new(false, None)),
     };
-    Ok(Response { reply: Some(reply) }.encode_to_vec().into())
+    Ok(Response::from(reply).encode_to_vec().into())
 }
 
 /// If `request` is a recovering member's query for the end of a log, responds that the queried member is lost, so that
@@ -34,6 +34,5 @@ pub fn report_lost(request: Bytes) -> Option<Bytes> {
     };
     let mut log_end = LogEnd::default();
     log_end.is_lost = true;
-    let reply = Some(Reply::LogEnd(log_end));
-    Some(Response { reply }.encode_to_vec().into())
+    Some(Response::from(Reply::LogEnd(log_end)).encode_to_vec().into())
 }

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Two kinds of request are delayed by a few milliseconds. A request that only advances the commit index waits for
-//! entries to piggyback on. Small batches for a follower that the quorum does not need wait to be merged with later
-//! ones (see `lazy_replication`).
+//! entries to piggyback on, unless the follower reports reads that wait for it. Small entries for a follower that the
+//! quorum does not need wait to be merged with later ones (see `lazy_replication`).
 //!
 //! Invariant: a request never overtakes an earlier one. Small and large requests use different channels, so a large
 //! request waits until the small ones are answered, and small requests follow large ones on the bulk channel.
@@ -30,6 +30,7 @@ use natterjack_store::EntryBody;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use openraft::{AsyncRuntime, Instant as _};
 
+use super::lazy_replication;
 use super::network::{Channel, Connection, Transport};
 use crate::member::log::body::Body;
 use crate::member::types::{MemberTypes, RaftLogId};
@@ -38,13 +39,13 @@ use crate::member::types::{MemberTypes, RaftLogId};
 const IN_FLIGHT_MAX: usize = 7;
 /// How long a request that only advances the commit index waits for entries to piggyback on.
 const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(2);
-/// How long entries are delayed for a follower that the quorum does not need.
-const LAZY_DELAY: Duration = Duration::from_millis(2);
-/// Minimum number of messages that counts as a batch. Replication is lazy only while batches arrive, since it gains
+/// Number of messages and commands in a burst from which a group is busy. Replication is lazy only then, since it gains
 /// little otherwise.
-const BATCH_MESSAGES_MIN: u32 = 16;
-/// Time without a batch after which lazy replication stops.
-const BATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(10);
+const BUSY_MESSAGES_MIN: u32 = 16;
+/// Time without entries that ends a burst.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(50);
+/// The latest response has a weight of one in this many in the average response time.
+const AVERAGE_DIVISOR: u32 = 4;
 /// Maximum size of a delayed request, in bytes. Larger requests gain nothing from sharing a sync.
 const LAZY_BYTES_MAX: usize = 96 * 1024;
 /// The pipeline accepts no new request while its oldest one has been unanswered for this long. openraft credits a
@@ -73,15 +74,17 @@ struct Queued<Rt: AsyncRuntime> {
     body: Option<Bytes>,
 }
 
-/// Returns the number of messages in `request`, if it contains only messages and is small enough to be delayed.
+/// Returns the number of messages and commands in `request`, if it has no other entries and is small enough to be
+/// delayed.
 fn small_batch_size<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Option<u32> {
     let (mut messages, mut bytes) = (0_u32, 0);
     for entry in &request.entries {
-        let Body::Entry(EntryBody::Messages(batch)) = &entry.payload else {
-            return None;
-        };
-        messages = messages.saturating_add(batch.count);
-        bytes += batch.body.len();
+        messages = messages.saturating_add(match &entry.payload {
+            Body::Entry(EntryBody::Messages(batch)) => batch.count,
+            Body::Entry(EntryBody::Command(_)) => 1,
+            Body::Blank | Body::Members(_) => return None,
+        });
+        bytes += entry.payload.size();
     }
     (messages > 0 && bytes <= LAZY_BYTES_MAX).then_some(messages)
 }
@@ -102,10 +105,10 @@ pub(crate) struct AppendPipeline<Rt: AsyncRuntime, S, T> {
     responses: FuturesOrdered<BoxFuture<'static, AppendResponse<Rt>>>,
     /// The channel of the last request sent.
     last_channel: Channel,
-    /// Whether the last undelayed request was answered within [`LAZY_DELAY`].
-    was_prompt: bool,
-    /// When the last request with a batch of messages arrived.
-    batched_at: Option<Rt::Instant>,
+    /// Moving average of the time that the follower takes to store entries; `None` before its first response.
+    response_time: Option<Duration>,
+    /// When the last entries arrived, and the number of messages and commands in their burst.
+    burst: Option<(Rt::Instant, u32)>,
 }
 
 impl<Rt, S, T> AppendPipeline<Rt, S, T>
@@ -122,8 +125,8 @@ where
             in_flight: VecDeque::new(),
             responses: FuturesOrdered::new(),
             last_channel: Channel::Quick,
-            was_prompt: false,
-            batched_at: None,
+            response_time: None,
+            burst: None,
         }
     }
 
@@ -131,11 +134,11 @@ where
     /// not accept the whole request.
     pub(super) async fn next_response(mut self) -> Option<(AppendResult<Rt>, Option<Self>)> {
         let (response, sent) = poll_fn(|context| self.poll(context)).await?;
-        if !sent.was_delayed {
-            self.was_prompt = sent.sent_at.elapsed() < LAZY_DELAY;
-        }
         if response.is_ok() && sent.prev != sent.last {
-            self.connection.record_answer_time(sent.sent_at.elapsed());
+            let took = sent.sent_at.elapsed();
+            self.connection.record_answer_time(took);
+            let average = self.response_time.unwrap_or(took);
+            self.response_time = Some(average - average / AVERAGE_DIVISOR + took / AVERAGE_DIVISOR);
         }
         let result = response.map(|response| response.into_stream_result(sent.prev, sent.last));
         let can_continue = matches!(&result, Ok(Ok(matching)) if *matching == sent.last);
@@ -182,11 +185,12 @@ where
         match request {
             // This replaces a delayed commit update, since it carries the commit index too.
             Some(request) => {
-                let is_lazy = self.may_delay(&request);
+                let lazy_delay = self.lazy_delay(&request);
+                let is_lazy = lazy_delay.is_some();
                 let delay = if request.entries.is_empty() {
-                    Some(COMMIT_UPDATE_DELAY)
+                    self.commit_update_delay()
                 } else {
-                    is_lazy.then_some(LAZY_DELAY)
+                    lazy_delay
                 };
                 self.queued = Some(Queued {
                     request,
@@ -205,19 +209,39 @@ where
         Poll::Ready(())
     }
 
-    /// Whether `request` may be delayed, because a quorum can commit it without this follower.
-    fn may_delay(&mut self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> bool {
-        let (Some(messages), Some(last)) = (small_batch_size(request), last_of(request)) else {
-            return false;
-        };
-        if messages >= BATCH_MESSAGES_MIN {
-            self.batched_at = Some(Rt::Instant::now());
+    /// Number of messages and commands since the group was last quiet.
+    fn burst_length(&self) -> u32 {
+        let burst = self.burst.filter(|(at, _)| at.elapsed() < BUSY_TIMEOUT);
+        burst.map_or(0, |(_, messages)| messages)
+    }
+
+    /// Whether replication is lazy at the moment.
+    fn is_lazy(&self) -> bool {
+        self.connection.is_lazy_enabled() && self.burst_length() >= BUSY_MESSAGES_MIN
+    }
+
+    /// Returns how long a request that only advances the commit index waits for entries to piggyback on.
+    fn commit_update_delay(&self) -> Option<Duration> {
+        if self.connection.has_waiting_reads() {
+            None
+        } else if self.is_lazy() {
+            Some(lazy_replication::delay_for(
+                self.response_time.unwrap_or_default(),
+            ))
+        } else {
+            Some(COMMIT_UPDATE_DELAY)
         }
-        let is_slow = |sent: &InFlight<Rt>| sent.was_delayed || sent.sent_at.elapsed() >= LAZY_DELAY;
-        let is_prompt = self.was_prompt && !self.in_flight.iter().any(is_slow);
-        self.batched_at
-            .is_some_and(|at| at.elapsed() < BATCH_IDLE_TIMEOUT)
-            && self.connection.may_delay(last, is_prompt)
+    }
+
+    /// Returns a delay for the entries of `request` if a quorum can commit them without this follower.
+    fn lazy_delay(&mut self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Option<Duration> {
+        let (messages, last) = (small_batch_size(request)?, last_of(request)?);
+        self.burst = Some((Rt::Instant::now(), self.burst_length().saturating_add(messages)));
+        let response_time = self.response_time.filter(|_| self.is_lazy())?;
+        let limit = lazy_replication::delay_for(response_time);
+        let is_slow = |sent: &InFlight<Rt>| sent.was_delayed || sent.sent_at.elapsed() >= limit;
+        let is_prompt = !self.in_flight.iter().any(is_slow);
+        self.connection.lazy_delay(last, response_time, is_prompt)
     }
 
     /// Merges the entries that arrived during the delay into the queued request.
@@ -328,6 +352,7 @@ mod tests {
         /// The last index and the channel of each received request.
         received: Sender<(u64, Channel)>,
         replies: Arc<Mutex<Receiver<Reply>>>,
+        has_waiting_reads: bool,
     }
 
     impl Transport for MockTransport {
@@ -340,7 +365,11 @@ mod tests {
             let last = last.or(append.prev_log_id).unwrap();
             self.received.try_send((last.index, channel)).unwrap();
             let reply = self.replies.lock().await.recv().await;
-            Ok(Response { reply }.encode_to_vec().into())
+            let response = Response {
+                reply,
+                has_waiting_reads: self.has_waiting_reads,
+            };
+            Ok(response.encode_to_vec().into())
         }
     }
 
@@ -397,6 +426,7 @@ mod tests {
             transport: MockTransport {
                 received,
                 replies: Arc::new(Mutex::new(replies)),
+                has_waiting_reads: false,
             },
             min_matched: Arc::default(),
             purged: Arc::default(),
@@ -409,9 +439,18 @@ mod tests {
 
     /// Connects to mock follower `to` in a group of three. The leader's connections share `lazy_replication`.
     async fn connect_follower_as(to: ServerId, lazy_replication: &Arc<LazyReplication>) -> MockFollower {
+        connect_mock(to, lazy_replication, false).await
+    }
+
+    async fn connect_mock(
+        to: ServerId,
+        lazy_replication: &Arc<LazyReplication>,
+        has_waiting_reads: bool,
+    ) -> MockFollower {
         let ((requests, mut queue), (received_tx, received)) = (channel(8), channel(8));
         let ((replies, replies_rx), (result_tx, results)) = (channel(8), channel(8));
         let mut network = network(received_tx, replies_rx, lazy_replication);
+        network.transport.has_waiting_reads = has_waiting_reads;
         let connection = RaftNetworkFactory::<Member>::new_client(&mut network, to, &()).await;
         let raft_requests = stream::poll_fn(move |context| queue.poll_recv(context));
         tokio::spawn(async move {
@@ -538,7 +577,9 @@ mod tests {
         assert_eq!(lazy.submit(messages(2, 20)).await, None);
         lazy.requests.try_send(messages(3, 20)).unwrap();
         // The first follower never answers, which must not block the second.
-        let received = timeout(LAZY_DELAY, lazy.received.recv()).await.unwrap();
+        let received = timeout(lazy_replication::DELAY_MIN, lazy.received.recv())
+            .await
+            .unwrap();
         assert_eq!(received, Some((3, Channel::Quick)));
         assert_eq!(lazy.acknowledge().await, Some(id(3)));
         assert_eq!(first.submit(messages(4, 20)).await, Some(4));
@@ -546,13 +587,59 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn single_messages_and_commands_are_never_delayed() {
+    async fn a_quiet_group_delays_nothing() {
         let (mut first, mut second) = prompt_pair().await;
         for next in [messages(2, 1), request(2, 3, 1)] {
             for follower in [&mut first, &mut second] {
                 assert!(follower.submit(next.clone()).await.is_some());
                 follower.acknowledge().await;
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_single_messages_makes_replication_lazy_until_a_pause() {
+        let (mut first, mut second) = prompt_pair().await;
+        let busy_at = u64::from(BUSY_MESSAGES_MIN);
+        for index in 2..busy_at {
+            for follower in [&mut first, &mut second] {
+                assert_eq!(follower.submit(messages(index, 1)).await, Some(index));
+                follower.acknowledge().await;
+            }
+        }
+        assert_eq!(first.submit(messages(busy_at, 1)).await, Some(busy_at));
+        first.acknowledge().await;
+        assert_eq!(second.submit(messages(busy_at, 1)).await, None);
+        assert_eq!(second.received.recv().await, Some((busy_at, Channel::Quick)));
+        second.acknowledge().await;
+        assert!(timeout(BUSY_TIMEOUT, first.received.recv()).await.is_err());
+        for follower in [&mut first, &mut second] {
+            assert!(follower.submit(messages(busy_at + 1, 1)).await.is_some());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_near_follower_never_leaves_the_quorum_to_a_distant_one() {
+        let (mut distant, mut near) = prompt_pair().await;
+        for index in 2..5 {
+            assert_eq!(distant.submit(messages(index, 1)).await, Some(index));
+            assert_eq!(near.submit(messages(index, 1)).await, Some(index));
+            near.acknowledge().await;
+            assert!(timeout(BUSY_TIMEOUT / 5, distant.results.recv()).await.is_err());
+            distant.acknowledge().await;
+        }
+        assert_eq!(distant.submit(messages(5, 20)).await, Some(5));
+        assert_eq!(near.submit(messages(5, 20)).await, Some(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_with_waiting_reads_learns_of_a_commit_at_once() {
+        for has_waiting_reads in [false, true] {
+            let mut follower = connect_mock(2, &Arc::default(), has_waiting_reads).await;
+            assert_eq!(follower.submit(messages(1, 1)).await, Some(1));
+            follower.acknowledge().await;
+            let update = follower.submit(request(1, 1, 0)).await;
+            assert_eq!(update.is_some(), has_waiting_reads);
         }
     }
 

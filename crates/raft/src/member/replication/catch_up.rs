@@ -1,4 +1,4 @@
-//! A follower's side of an idle group, whose leader sends nothing until it is asked.
+//! How a follower asks for the commit index, which a leader sends late, and in an idle group not at all.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,6 +7,7 @@ use natterjack_store::LogIndex;
 use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
+use super::wire::Call;
 use crate::member::{Member, ServerId, Status};
 
 impl<Rt: AsyncRuntime> Member<Rt> {
@@ -23,6 +24,22 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     #[must_use]
     pub fn leader_commit(&self) -> Option<LogIndex> {
         Some(LogIndex(self.leader_commit.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
+    }
+
+    /// Records that a read waits for a commit. The leader then sends commit updates without their usual delay.
+    #[doc(hidden)]
+    pub fn report_waiting_read(&self) {
+        self.has_waiting_reads.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether to report waiting reads in the response to `call`. New entries reset that.
+    pub(in crate::member) fn take_waiting_reads(&self, call: &Call) -> bool {
+        match call {
+            Call::Append(append) if !append.is_empty() => {
+                self.has_waiting_reads.swap(false, Ordering::Relaxed)
+            }
+            _ => self.has_waiting_reads.load(Ordering::Relaxed),
+        }
     }
 
     /// Asks the leader for a heartbeat, to learn its last entry and its commit index.

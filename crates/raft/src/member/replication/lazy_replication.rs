@@ -1,20 +1,41 @@
-//! Lazy replication: followers that the quorum does not need receive several entries in one call and one sync. A commit
-//! still waits for the same number of disks, and competes with less other work for CPU and I/O.
+//! Lazy replication: while a group is busy, followers that the quorum does not need receive several entries in one call
+//! and one sync. A commit still waits for the same number of disks, and competes with less other work for CPU and I/O.
+//!
+//! If a needed follower fails, a commit waits for the delay once. That follower then stops counting as prompt.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::member::log::body::{Members, ServerId};
 use crate::member::types::RaftLogId;
 
+/// Shortest delay of entries.
+pub(super) const DELAY_MIN: Duration = Duration::from_millis(2);
+/// Longest delay of entries.
+const DELAY_MAX: Duration = Duration::from_millis(50);
+/// The delay in response times of the needed followers, which is about the number of calls that are merged.
+const DELAY_FACTOR: u32 = 8;
+
+/// Returns how long entries may wait while followers that respond within `response_time` commit them.
+pub(super) fn delay_for(response_time: Duration) -> Duration {
+    (response_time * DELAY_FACTOR).clamp(DELAY_MIN, DELAY_MAX)
+}
+
+/// What was last sent to a follower that responds promptly.
+#[derive(Debug, Clone, Copy)]
+struct Sent {
+    last: RaftLogId,
+    response_time: Duration,
+}
+
 /// Shared by all connections of a leader.
 #[derive(Debug, Default)]
 pub(crate) struct LazyReplication {
     is_enabled: AtomicBool,
-    /// The last entry that was sent to each follower while it was responding promptly.
-    prompt: Mutex<BTreeMap<ServerId, RaftLogId>>,
+    prompt: Mutex<BTreeMap<ServerId, Sent>>,
 }
 
 impl LazyReplication {
@@ -22,22 +43,28 @@ impl LazyReplication {
         self.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
-    /// Whether `append` may be delayed, because its entries were already sent to prompt followers that form a quorum
-    /// with the leader. Otherwise it is sent now, and its follower counts towards that quorum if it is prompt.
-    pub(super) fn may_delay(&self, append: &PendingAppend<'_>) -> bool {
-        if !self.is_enabled.load(Ordering::Relaxed) {
-            return false;
-        }
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Returns a delay for `append` if its entries were already sent to prompt followers that form a quorum with the
+    /// leader, and that are not much slower than this one. Otherwise it is sent now, and its follower counts towards
+    /// that quorum if it is prompt.
+    pub(super) fn delay(&self, append: &PendingAppend<'_>) -> Option<Duration> {
         let mut prompt = self.prompt.lock();
-        let has_entries =
-            |id| id == append.leader || prompt.get(&id).is_some_and(|sent| *sent >= append.last);
+        let slowest = append.response_time * 2;
+        let counts = |sent: &Sent| sent.last >= append.last && sent.response_time <= slowest;
+        let has_entries = |id| id == append.leader || prompt.get(&id).is_some_and(counts);
         if append.members.has_quorum(|id| id != append.to && has_entries(id)) {
-            return true;
+            let needed = prompt.values().filter(|sent| counts(sent));
+            let response_time = needed.map(|sent| sent.response_time).max();
+            return Some(delay_for(response_time.unwrap_or_default()));
         }
         if append.is_prompt {
-            prompt.insert(append.to, append.last);
+            let (last, response_time) = (append.last, append.response_time);
+            prompt.insert(append.to, Sent { last, response_time });
         }
-        false
+        None
     }
 }
 
@@ -47,6 +74,8 @@ pub(crate) struct PendingAppend<'a> {
     pub(super) leader: ServerId,
     pub(super) to: ServerId,
     pub(super) last: RaftLogId,
+    /// The follower's average time to store entries.
+    pub(super) response_time: Duration,
     /// Whether the follower is likely to respond before the delay of the other followers ends.
     pub(super) is_prompt: bool,
 }

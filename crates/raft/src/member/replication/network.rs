@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -103,6 +103,8 @@ pub(crate) struct Connection<T> {
     reporter: Arc<Reporter>,
     voting: Arc<SharedVoting>,
     conflicts: Arc<AtomicU64>,
+    /// Whether the member's last response reported reads that wait for commits.
+    has_waiting_reads: Arc<AtomicBool>,
 }
 
 impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Network<T> {
@@ -118,6 +120,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             reporter: Arc::clone(&self.reporter),
             voting: Arc::clone(&self.voting),
             conflicts: Arc::clone(self.conflicts.entry(to).or_default()),
+            has_waiting_reads: Arc::default(),
         }
     }
 }
@@ -136,19 +139,35 @@ impl<T: Transport> Connection<T> {
     async fn send(&self, request: Bytes, channel: Channel) -> io::Result<Reply> {
         let encoded = self.transport.call(self.to, request, channel).await?;
         let response = Response::decode(encoded).map_err(io::Error::other)?;
+        self.has_waiting_reads
+            .store(response.has_waiting_reads, Ordering::Relaxed);
         response
             .reply
             .ok_or_else(|| io::Error::other("an empty response"))
     }
 
-    /// Whether the entries up to `last` may be delayed for this follower. See [`LazyReplication::may_delay`].
-    pub(super) fn may_delay(&self, last: RaftLogId, is_prompt: bool) -> bool {
+    pub(super) fn has_waiting_reads(&self) -> bool {
+        self.has_waiting_reads.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_lazy_enabled(&self) -> bool {
+        self.lazy_replication.is_enabled()
+    }
+
+    /// Returns how long the entries up to `last` may be delayed for this follower. See [`LazyReplication::delay`].
+    pub(super) fn lazy_delay(
+        &self,
+        last: RaftLogId,
+        response_time: Duration,
+        is_prompt: bool,
+    ) -> Option<Duration> {
         self.reporter.with_members(|leader, members| {
-            self.lazy_replication.may_delay(&PendingAppend {
+            self.lazy_replication.delay(&PendingAppend {
                 members,
                 leader,
                 to: self.to,
                 last,
+                response_time,
                 is_prompt,
             })
         })

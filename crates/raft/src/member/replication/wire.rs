@@ -227,6 +227,18 @@ pub(crate) enum Reply {
 pub(crate) struct Response {
     #[prost(oneof = "Reply", tags = "1, 4, 5, 6, 8, 9, 10, 11")]
     pub(crate) reply: Option<Reply>,
+    /// Whether reads on the sender have recently waited to learn of a commit.
+    #[prost(bool, tag = "16")]
+    pub(crate) has_waiting_reads: bool,
+}
+
+impl From<Reply> for Response {
+    fn from(reply: Reply) -> Self {
+        Self {
+            reply: Some(reply),
+            has_waiting_reads: false,
+        }
+    }
 }
 
 fn invalid(text: &'static str) -> io::Error {

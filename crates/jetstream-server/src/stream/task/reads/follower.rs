@@ -46,7 +46,8 @@ impl DeferredGets {
     pub(super) fn defer(&mut self, cx: &StreamContext, entry: Option<LogIndex>, read: Read) -> Option<Read> {
         let awaited = match &cx.log {
             Log::Member(replication) if cx.is_follower => {
-                entry.filter(|entry| *entry > replication.driver.applied())
+                let awaited = entry.filter(|entry| *entry > replication.driver.applied());
+                awaited.inspect(|_| replication.driver.member().report_waiting_read())
             }
             _ => None,
         };

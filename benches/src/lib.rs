@@ -3,11 +3,13 @@
 
 mod cases;
 mod meter;
+mod program;
 mod report;
 mod server;
 mod wire;
 
-pub use cases::{CASES, Case, Load};
+pub use cases::{Case, Load, all_cases};
 pub use meter::{Meter, Sample};
+pub use program::{Program, SyncDelay};
 pub use report::{Row, json, table};
 pub use server::Server;

@@ -1,12 +1,12 @@
 //! The command line of the load generator: which servers, which cases, how long.
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use natterjack_benches::{CASES, Case, Load, Row, Sample, Server, json, table};
+use natterjack_benches::{Case, Load, Program, Row, Sample, Server, SyncDelay, all_cases, json, table};
 
 /// Compares two NATS servers under the same load.
 #[derive(Debug, Parser)]
@@ -17,13 +17,19 @@ struct Arguments {
     /// The nats-server to compare with.
     #[arg(long)]
     peer: Option<PathBuf>,
+    /// Run nats-server with `sync_interval: always`, in the cases that do not set an interval.
+    #[arg(long, requires = "peer")]
+    peer_sync_always: bool,
+    /// Delay every sync of both servers by this time, such as 1ms or 500us. Needs strace.
+    #[arg(long, value_name = "TIME", value_parser = SyncDelay::parse)]
+    sync_delay: Option<SyncDelay>,
     /// Seconds of load in each case.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
     /// Times each case runs on each server; medians are shown.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Distinct subjects of the case `js_subjects`, messages of the cases `reopen`.
+    /// Distinct subjects of the case `js_subjects`, messages of the cases `reopen`, and at most the keys of `shapes`.
     #[arg(long, default_value_t = 1_000_000)]
     subjects: usize,
     /// Write the figures here as well.
@@ -39,14 +45,14 @@ fn say(text: &str) {
     let _nobody_reads = out.flush();
 }
 
-fn run(program: &Path, case: &Case, load: &Load) -> Result<Sample> {
+fn run(program: &Program, case: &Case, load: &Load) -> Result<Sample> {
     let server = if case.is_replicated {
         Server::start_three(program, case.config)?
     } else {
         Server::start(program, case.jetstream, case.config)?
     };
     (case.run)(&server, load)
-        .with_context(|| format!("{} on {}\n{}", case.name, program.display(), server.log()))
+        .with_context(|| format!("{} on {}\n{}", case.name, program.path.display(), server.log()))
 }
 
 fn main() -> Result<()> {
@@ -57,15 +63,26 @@ fn main() -> Result<()> {
         span: Duration::from_secs_f64(arguments.seconds.clamp(0.05, 600.0)),
         subjects: arguments.subjects,
     };
+    if let Some(delay) = arguments.sync_delay {
+        delay.check()?;
+    }
+    let program = |path: &PathBuf, syncs_always| Program {
+        path: path.clone(),
+        sync_delay: arguments.sync_delay,
+        syncs_always,
+    };
+    let ours = program(&arguments.ours, false);
+    let peer = arguments.peer.as_ref();
+    let peer = peer.map(|path| program(path, arguments.peer_sync_always));
     let wanted = |case: &&Case| {
         arguments.cases.is_empty() || arguments.cases.iter().any(|c| case.name.starts_with(c.as_str()))
     };
     let mut rows = Vec::new();
-    for case in CASES.iter().filter(wanted) {
+    for case in all_cases().filter(wanted) {
         let mut row = Row::new(case.name);
         for _ in 0..arguments.rounds.max(1) {
-            row.ours.push(run(&arguments.ours, case, &load)?);
-            if let Some(peer) = &arguments.peer {
+            row.ours.push(run(&ours, case, &load)?);
+            if let Some(peer) = &peer {
                 row.peer.push(run(peer, case, &load)?);
             }
         }

@@ -1,4 +1,4 @@
-//! Elapsed time, CPU time and memory of one run.
+//! Elapsed time, CPU time, disk writes and memory of one run.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,9 @@ pub struct Sample {
     pub rate: f64,
     /// Server CPU time per message, in microseconds.
     pub cpu_us: f64,
-    /// Peak server memory, in MiB.
+    /// Bytes that the servers wrote to disk per message.
+    pub disk_bytes: f64,
+    /// Peak memory of the largest server, in MiB.
     pub peak_mib: f64,
     /// Median latency in microseconds; 0 for cases without replies.
     pub p50_us: f64,
@@ -26,6 +28,7 @@ pub struct Sample {
 pub struct Meter<'a> {
     server: &'a Server,
     cpu_us: f64,
+    disk_bytes: f64,
     since: Instant,
 }
 
@@ -36,6 +39,7 @@ impl<'a> Meter<'a> {
         Self {
             server,
             cpu_us: server.cpu_us(),
+            disk_bytes: server.disk_bytes(),
             since: Instant::now(),
         }
     }
@@ -46,6 +50,7 @@ impl<'a> Meter<'a> {
         Self {
             server,
             cpu_us: 0.0,
+            disk_bytes: 0.0,
             since,
         }
     }
@@ -62,6 +67,7 @@ impl<'a> Meter<'a> {
         Sample {
             rate: messages / seconds,
             cpu_us: (self.server.cpu_us() - self.cpu_us) / messages,
+            disk_bytes: (self.server.disk_bytes() - self.disk_bytes) / messages,
             peak_mib: self.server.peak_mib(),
             ..Sample::default()
         }

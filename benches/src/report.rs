@@ -52,18 +52,31 @@ impl Row {
         }
     }
 
-    fn cells(&self) -> [String; 6] {
+    fn cells(&self) -> [String; 7] {
         let both = |of: fn(&Sample) -> f64| pair(median(&self.ours, of), median(&self.peer, of));
         let waits = median(&self.ours, |s| s.p50_us) > 0.0;
         let wait = |of: fn(&Sample) -> f64| if waits { both(of) } else { String::new() };
         [
             both(|s| s.rate),
             both(|s| s.cpu_us),
+            self.disk_cell(),
             both(|s| s.peak_mib),
             wait(|s| s.p50_us),
             wait(|s| s.p99_us),
             wait(|s| s.longest_us),
         ]
+    }
+
+    /// Empty for a case that stores nothing.
+    fn disk_cell(&self) -> String {
+        let [ours, peer] = [&self.ours, &self.peer].map(|samples| median(samples, |s| s.disk_bytes));
+        if ours.max(peer) < 1.0 {
+            String::new()
+        } else if peer <= 0.0 && !self.peer.is_empty() {
+            format!("{} / 0", figure(ours))
+        } else {
+            pair(ours, peer)
+        }
     }
 
     /// As one line of the table.
@@ -77,6 +90,7 @@ impl Row {
             json!({
                 "rate": median(samples, |s| s.rate),
                 "cpu_us": median(samples, |s| s.cpu_us),
+                "disk_bytes": median(samples, |s| s.disk_bytes),
                 "peak_mib": median(samples, |s| s.peak_mib),
                 "p50_us": median(samples, |s| s.p50_us),
                 "p99_us": median(samples, |s| s.p99_us),
@@ -92,8 +106,8 @@ impl Row {
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut out = String::from(
-        "| case | messages/s | server CPU µs/message | peak MiB | p50 µs | p99 µs | longest µs |\n\
-         | --- | --- | --- | --- | --- | --- | --- |\n",
+        "| case | messages/s | server CPU µs/message | disk bytes/message | peak MiB | p50 µs | p99 µs | longest µs |\n\
+         | --- | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     for row in rows {
         let _infallible = writeln!(out, "{}", row.line());
@@ -128,5 +142,25 @@ mod tests {
             row.line()
         );
         assert_eq!(json(&[row])[0]["ours"]["rate"], 20_000.0);
+    }
+
+    #[test]
+    fn disk_bytes_are_shown_if_either_server_wrote() {
+        let sample = |disk_bytes| Sample {
+            disk_bytes,
+            ..Sample::default()
+        };
+        let cell = |ours, peer| {
+            let (ours, peer) = (vec![sample(ours)], vec![sample(peer)]);
+            Row {
+                name: "x",
+                ours,
+                peer,
+            }
+            .disk_cell()
+        };
+        assert_eq!(cell(600.0, 200.0), "600 / 200 = 3.00");
+        assert_eq!(cell(600.0, 0.0), "600 / 0");
+        assert_eq!(cell(0.0, 0.0), "");
     }
 }

@@ -1,12 +1,13 @@
 //! The server of one benchmark run. It starts with an empty store, and its resource use is read from `/proc`.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use natterjack_launcher::{Launcher, Log, Signal, free_ports};
+
+use crate::program::Program;
 
 /// Opening a store of ten million messages takes a while.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -29,13 +30,11 @@ impl Server {
     ///
     /// # Errors
     /// It does not start.
-    pub fn start(program: &Path, jetstream: bool, config: &str) -> Result<Self> {
+    pub fn start(program: &Program, jetstream: bool, config: &str) -> Result<Self> {
         let launcher = Launcher {
-            config: (!config.is_empty()).then(|| config.to_owned()),
-            jetstream,
             log: Log::File,
             start_timeout: START_TIMEOUT,
-            ..Launcher::new(program)
+            ..program.launcher(jetstream, config)
         };
         Self::when_ready(launcher.spawn()?)
     }
@@ -44,7 +43,7 @@ impl Server {
     ///
     /// # Errors
     /// They do not start, or find no leader.
-    pub fn start_three(program: &Path, config: &str) -> Result<Self> {
+    pub fn start_three(program: &Program, config: &str) -> Result<Self> {
         // Leave a gap after each route port: older builds listen for raft on the next one.
         let ports: Vec<u16> = free_ports(6)?.into_iter().step_by(2).collect();
         let routes: Vec<String> = ports
@@ -86,8 +85,19 @@ impl Server {
     #[must_use]
     pub fn address_of(&self, name: &str) -> Option<SocketAddr> {
         let number = name.strip_prefix('n')?.parse().ok()?;
-        let mut all = std::iter::once(self).chain(&self.others);
-        all.nth(number).map(|server| server.address)
+        self.members().nth(number).map(|server| server.address)
+    }
+
+    /// Address of server number `n` of its cluster, counted round robin.
+    #[must_use]
+    pub fn member_address(&self, n: usize) -> SocketAddr {
+        let member = self.members().nth(n % (1 + self.others.len()));
+        member.unwrap_or(self).address
+    }
+
+    /// This server and the rest of its cluster.
+    fn members(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
     }
 
     fn when_ready(mut inner: natterjack_launcher::Server) -> Result<Self> {
@@ -104,7 +114,11 @@ impl Server {
     /// # Errors
     /// It does not start.
     pub fn beside(&self, config: &str) -> Result<Self> {
-        Self::start(&self.inner.launcher.program, false, config)
+        let program = Program {
+            path: self.inner.launcher.program.clone(),
+            ..Program::default()
+        };
+        Self::start(&program, false, config)
     }
 
     /// The address that follows `kind` in the log.
@@ -156,7 +170,7 @@ impl Server {
     /// CPU time used by the server and the rest of its cluster, in microseconds.
     #[must_use]
     pub fn cpu_us(&self) -> f64 {
-        self.own_cpu_us() + self.others.iter().map(Self::own_cpu_us).sum::<f64>()
+        self.members().map(Self::own_cpu_us).sum()
     }
 
     fn own_cpu_us(&self) -> f64 {
@@ -172,16 +186,24 @@ impl Server {
         ticks * 10_000.0
     }
 
-    fn memory_mib(&self, name: &str) -> f64 {
-        let status = self.proc_file("status");
-        let line = status.lines().find_map(|l| l.strip_prefix(name));
-        let kib = line.and_then(|l| l.trim().trim_end_matches(" kB").parse::<f64>().ok());
-        kib.unwrap_or(0.0) / 1024.0
+    /// The number after `name` in a file of `/proc`.
+    fn proc_field(&self, file: &str, name: &str) -> f64 {
+        let text = self.proc_file(file);
+        let line = text.lines().find_map(|l| l.strip_prefix(name));
+        let number = line.and_then(|l| l.split_whitespace().next()?.parse().ok());
+        number.unwrap_or(0.0)
     }
 
-    /// Peak resident memory, in MiB.
+    /// Bytes that the server and the rest of its cluster have written to disk, or to the page cache on their way there.
+    #[must_use]
+    pub fn disk_bytes(&self) -> f64 {
+        self.members().map(|s| s.proc_field("io", "write_bytes:")).sum()
+    }
+
+    /// Peak resident memory of the largest server of its cluster, in MiB.
     #[must_use]
     pub fn peak_mib(&self) -> f64 {
-        self.memory_mib("VmHWM:")
+        let peaks = self.members().map(|s| s.proc_field("status", "VmHWM:"));
+        peaks.fold(0.0, f64::max) / 1024.0
     }
 }

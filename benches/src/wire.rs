@@ -197,6 +197,11 @@ impl Wire {
         !b"PING\r\n".starts_with(&self.buffer[self.start..self.end])
     }
 
+    /// The same, but also counts bytes that are still in the socket.
+    pub(crate) fn has_input(&self) -> Result<bool> {
+        Ok(self.has_unread() || rustix::io::ioctl_fionread(self.stream.socket())? > 0)
+    }
+
     /// Length of the next line including CRLF, without consuming it.
     fn line_len(&mut self) -> Result<usize> {
         let mut seen = 0;

@@ -9,6 +9,7 @@ mod edges;
 mod jetstream;
 mod logins;
 mod request;
+mod shapes;
 mod streams;
 
 use std::time::{Duration, Instant};
@@ -132,7 +133,11 @@ const MEMORY: &str = "\"storage\":\"memory\"";
 const PACKED: &str = "\"storage\":\"file\",\"compression\":\"s2\"";
 
 /// All cases.
-pub const CASES: &[Case] = &[
+pub fn all_cases() -> impl Iterator<Item = &'static Case> {
+    CASES.iter().chain(shapes::CASES)
+}
+
+const CASES: &[Case] = &[
     core("pub/1x16", |s, l| core::publish(s, l, 1, 16)),
     core("pub/4x16", |s, l| core::publish(s, l, 4, 16)),
     core("one_to_one/16", |s, l| core::fan_out(s, l, 1, 16)),

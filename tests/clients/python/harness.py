@@ -67,6 +67,15 @@ async def fails(kind, action):
     raise AssertionError(f"expected {kind.__name__}, nothing was raised")
 
 
+async def flushed(client):
+    """Waits until the server has processed all that the client has sent.
+
+    One flush of nats-py does not: it writes its PING ahead of the commands that it still has in its buffer.
+    """
+    await client.flush()
+    await client.flush()
+
+
 def noise(seed, size):
     """The same bytes for the same seed on every machine."""
     return random.Random(seed).randbytes(size)

@@ -6,13 +6,13 @@ import sys
 import nats
 from nats.errors import MaxPayloadError, NoRespondersError
 
-from harness import Server, eventually, fails, run
+from harness import Server, eventually, fails, flushed, run
 
 
 async def case_publish_and_subscribe():
     async with Server() as server, await nats.connect(server.url) as one, await nats.connect(server.url) as two:
         inbox = await two.subscribe("greetings")
-        await two.flush()
+        await flushed(two)
         await one.publish("greetings", b"hello", reply="answers")
         message = await inbox.next_msg(5)
         assert (message.subject, message.data, message.reply) == ("greetings", b"hello", "answers")
@@ -26,7 +26,7 @@ async def case_wildcards():
         star, rest = await client.subscribe("a.*.c"), await client.subscribe("a.>")
         for subject in ("a", "a.b", "a.b.c", "a.b.c.d", "b.b.c"):
             await client.publish(subject)
-        await client.flush()
+        await flushed(client)
         assert (await star.next_msg(5)).subject == "a.b.c"
         assert [(await rest.next_msg(5)).subject for _ in range(3)] == ["a.b", "a.b.c", "a.b.c.d"]
         assert star.pending_msgs == rest.pending_msgs == 0
@@ -44,10 +44,10 @@ async def case_queue_group():
 
         for index in range(3):
             await client.subscribe("jobs", queue="workers", cb=member(index))
-        await client.flush()
+        await flushed(client)
         for _ in range(300):
             await client.publish("jobs")
-        await client.flush()
+        await flushed(client)
         await eventually("all jobs", lambda: sum(shares) == 300)
         assert all(shares), shares
 
@@ -81,7 +81,7 @@ async def case_unsubscribe_after_maximum():
         await limited.unsubscribe(limit=3)
         for n in range(6):
             await client.publish("limited", str(n).encode())
-        await client.flush()
+        await flushed(client)
         assert [(await plain.next_msg(5)).data for _ in range(6)] == [b"%d" % n for n in range(6)]
         assert [(await limited.next_msg(5)).data for _ in range(3)] == [b"0", b"1", b"2"]
         assert limited.pending_msgs == 0
@@ -96,10 +96,10 @@ async def case_drain():
             seen.append(message.data)
 
         await receiver.subscribe("draining", cb=take)
-        await receiver.flush()
+        await flushed(receiver)
         for n in range(200):
             await sender.publish("draining", str(n).encode())
-        await sender.flush()
+        await flushed(sender)
         await receiver.drain()
         assert len(seen) == 200, len(seen)
         assert receiver.is_closed

@@ -10,7 +10,7 @@ import re
 import nats
 import paho.mqtt.client as paho
 
-from harness import Server, eventually, run
+from harness import Server, eventually, flushed, run
 
 MQTT = 'mqtt { listen: "127.0.0.1:-1", ack_wait: "1s" }\n'
 USERS = """accounts { A { jetstream: enabled, users: [
@@ -109,7 +109,7 @@ async def case_messages_cross_between_nats_and_mqtt():
             await nc.publish(subject, b"hi")
         await client.hears(("from/nats", b"hi", 0, False), ("from/nats/a/b", b"hi", 0, False), ("any/dot.s/x", b"hi", 0, False))
         inbox = await nc.subscribe("to.>")
-        await nc.flush()
+        await flushed(nc)
         for qos in (0, 1, 2):
             await client.publish(f"to/nats/{qos}", b"x" * 5000, qos)
             message = await inbox.next_msg(WAIT_SECONDS)

@@ -14,7 +14,7 @@ import urllib.request
 import nats
 
 import test_tls
-from harness import Server, binary, eventually, run
+from harness import Server, binary, eventually, flushed, run
 
 KEY = "dGhlIHNhbXBsZSBub25jZQ=="
 USUAL = {"Host": "h", "Upgrade": "websocket", "Connection": "Upgrade", "Sec-WebSocket-Key": KEY,
@@ -190,8 +190,8 @@ async def case_nats_py_talks():
             page = await nats.connect(url, **({"tls": made} if made else {}))
             other = await nats.connect(server.url)
             inbox, back = await page.subscribe("to.page"), await other.subscribe("from.page")
-            await page.flush()
-            await other.flush()
+            await flushed(page)
+            await flushed(other)
             for size in (0, 100, 70_000, 1 << 20):
                 await other.publish("to.page", b"x" * size)
                 await page.publish("from.page", b"y" * size)

@@ -4,8 +4,8 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::broker::Broker;
 
@@ -13,6 +13,8 @@ use crate::broker::Broker;
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Longest delay with `connect_backoff`.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Shortest delay before the first early retry.
+const EARLY_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Bound of the random addition to a delay, so that two servers do not repeatedly dial each other at the same moment.
 const JITTER_MS: u64 = 100;
 
@@ -22,6 +24,8 @@ pub(super) struct Attempts {
     /// Attempts since the last connection, including one in progress.
     pub(super) count: u32,
     is_reconnect: bool,
+    /// Consecutive delays that were cut short.
+    early_retries: u32,
 }
 
 impl Attempts {
@@ -30,7 +34,7 @@ impl Attempts {
     }
 
     pub(super) const fn on_connected(&mut self) {
-        (self.count, self.is_reconnect) = (0, true);
+        (self.count, self.is_reconnect, self.early_retries) = (0, true, 0);
     }
 
     /// Whether `connect_error_reports` or `reconnect_error_reports` asks for this attempt to be logged.
@@ -45,12 +49,34 @@ impl Attempts {
             .saturating_mul(1 << self.count.saturating_sub(1).min(5))
             .min(RETRY_DELAY_MAX)
     }
+
+    /// Waits for `delay` plus jitter, or until `reachable` has a change that is not marked as seen.
+    ///
+    /// Consecutive early retries back off up to [`RETRY_DELAY`], since two servers whose attempts fail late could
+    /// otherwise keep waking each other.
+    pub(super) async fn wait_unless_reachable(
+        &mut self,
+        delay: Duration,
+        reachable: &mut watch::Receiver<()>,
+    ) {
+        let shortest = EARLY_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(self.early_retries));
+        let earliest = Instant::now() + shortest.min(RETRY_DELAY);
+        if timeout(with_jitter(delay), reachable.changed()).await.is_ok() {
+            self.early_retries = self.early_retries.saturating_add(1);
+            sleep_until(earliest).await;
+        } else {
+            self.early_retries = 0;
+        }
+    }
+}
+
+fn with_jitter(delay: Duration) -> Duration {
+    delay + Duration::from_millis(rand::random::<u64>() % JITTER_MS)
 }
 
 /// Waits for `delay` plus jitter, or until `changed` reports a new or lost connection.
 pub(super) async fn wait_to_retry(delay: Duration, changed: &Notify) {
-    let jitter = Duration::from_millis(rand::random::<u64>() % JITTER_MS);
-    let _timed_out = timeout(delay + jitter, changed.notified()).await;
+    let _timed_out = timeout(with_jitter(delay), changed.notified()).await;
 }
 
 /// Words a connect error as nats-server does, since that is what operators search logs for.

@@ -31,6 +31,7 @@ pub async fn begin_handshake(
     let address = stream.peer_addr()?;
     let mut link = gateways.open_link(broker, stream, address);
     let info = outbound::await_info(broker, gateways, &mut link, cluster, url).await?;
+    gateways.on_reachable(broker, cluster);
     if info.nj_raft.is_empty() {
         return Err(io::Error::other(format!(
             "server {:?} has no JetStream",

@@ -7,16 +7,24 @@ use natterjack_config::cluster::RouteUrl;
 use natterjack_net::dial::{self, CONNECT_TIMEOUT};
 use rand::seq::SliceRandom as _;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use super::{Gateways, outbound};
 use crate::broker::Broker;
-use crate::link::dial::{Attempts, RETRY_DELAY, dial_error_text, wait_to_retry};
+use crate::link::dial::{Attempts, RETRY_DELAY, dial_error_text};
 
 /// Maintains the outbound connection to `cluster` until shutdown. Gives up on a gossiped cluster after
-/// `connect_retries`, unless that cluster has an inbound connection.
-pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>, cluster: String) {
+/// `connect_retries`, unless that cluster has an inbound connection. A change of `reachable` during or after an
+/// attempt cuts the delay before the next one short.
+pub(super) async fn reconnect_loop(
+    broker: Arc<Broker>,
+    gateways: Arc<Gateways>,
+    cluster: String,
+    mut reachable: watch::Receiver<()>,
+) {
     let mut attempts = Attempts::default();
     loop {
+        reachable.mark_unchanged();
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.servers(&cluster);
         // Spread this cluster's connections over the servers of the other cluster.
@@ -45,8 +53,11 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>,
                 .iter()
                 .any(|inbound| inbound.cluster == cluster)
         };
-        if !is_configured && attempts.count > gateways.options.connect_retries && !has_inbound() {
-            gateways.known.lock().set_dialled(&cluster, false);
+        if !is_configured
+            && attempts.count > gateways.options.connect_retries
+            && !has_inbound()
+            && gateways.known.lock().end_dialling(&cluster, &reachable)
+        {
             return;
         }
         let delay = if was_connected {
@@ -56,8 +67,7 @@ pub(super) async fn reconnect_loop(broker: Arc<Broker>, gateways: Arc<Gateways>,
         } else {
             RETRY_DELAY
         };
-        // An inbound gateway connection cuts the delay short.
-        wait_to_retry(delay, &gateways.changed).await;
+        attempts.wait_unless_reachable(delay, &mut reachable).await;
     }
 }
 

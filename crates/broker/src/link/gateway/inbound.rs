@@ -87,6 +87,7 @@ async fn serve(broker: Arc<Broker>, gateways: Arc<Gateways>, arrival: NewConnect
     let info = match info {
         Ok(Purpose::Gateway(info)) => info,
         Ok(Purpose::Raft(connect)) => {
+            gateways.on_reachable(&broker, &connect.gateway);
             let served = Box::pin(channel::serve(&broker, &mut link, *connect)).await;
             return close(&broker, &link, served.err()).await;
         }
@@ -256,7 +257,7 @@ impl Task {
         self.gateways
             .discover(&self.broker, &info.gateway, &info.gateway_urls, false);
         self.gateways.register_peers(&self.broker, info, None);
-        self.gateways.changed.notify_waiters();
+        self.gateways.on_reachable(&self.broker, &info.gateway);
     }
 
     /// Whether the other cluster runs a separate JetStream, and so answers its clients' API requests itself.

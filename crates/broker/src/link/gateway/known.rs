@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::gateways::Remote;
 use natterjack_net::dial::TlsNames;
+use tokio::sync::watch;
 
 /// Most clusters remembered.
 const CLUSTERS_MAX: usize = 256;
@@ -21,6 +22,8 @@ struct Cluster {
     is_standalone: bool,
     /// Whether a reconnect loop runs for the cluster.
     is_dialled: bool,
+    /// Changes at each sign that the cluster is reachable.
+    reachable: watch::Sender<()>,
 }
 
 /// All known clusters, including this one.
@@ -119,11 +122,28 @@ impl KnownClusters {
             .choose(&url.host, url.port, configured.unwrap_or_default())
     }
 
-    /// Records whether a reconnect loop runs for `cluster`. Returns whether that changed.
-    pub(super) fn set_dialled(&mut self, cluster: &str, on: bool) -> bool {
-        self.others
-            .get_mut(cluster)
-            .is_some_and(|known| std::mem::replace(&mut known.is_dialled, on) != on)
+    /// Records that a reconnect loop runs for `cluster`, and returns its receiver for [`Self::mark_reachable`]. `None`
+    /// if a loop already runs, or the cluster is unknown.
+    pub(super) fn begin_dialling(&mut self, cluster: &str) -> Option<watch::Receiver<()>> {
+        let known = self.others.get_mut(cluster)?;
+        (!std::mem::replace(&mut known.is_dialled, true)).then(|| known.reachable.subscribe())
+    }
+
+    /// Records that the reconnect loop of `cluster` gives up. Returns `false` if it must go on instead, because
+    /// `reachable` has changed since its last attempt began.
+    pub(super) fn end_dialling(&mut self, cluster: &str, reachable: &watch::Receiver<()>) -> bool {
+        let goes_on = reachable.has_changed().unwrap_or(false);
+        if let Some(known) = self.others.get_mut(cluster) {
+            known.is_dialled = goes_on;
+        }
+        !goes_on
+    }
+
+    /// Wakes the reconnect loop of `cluster`.
+    pub(super) fn mark_reachable(&self, cluster: &str) {
+        if let Some(known) = self.others.get(cluster) {
+            known.reachable.send_replace(());
+        }
     }
 
     /// Names and addresses of all other clusters, for gossip.
@@ -181,14 +201,23 @@ mod tests {
         );
         assert!(known.set_has_peers("C", false) && !known.set_has_peers("C", false));
         assert!(known.with_peers().iter().eq(["A", "B"]));
-        assert!(
-            known.set_dialled("C", true) && !known.set_dialled("C", true) && known.set_dialled("C", false)
-        );
         let discovered: Vec<_> = known
             .gossip()
             .map(|(name, urls)| (name.as_str(), urls.len()))
             .collect();
         assert_eq!(discovered, [("B", 2), ("C", 1)]);
+    }
+
+    #[test]
+    fn a_reachable_cluster_is_not_given_up() {
+        let mut known = known();
+        let mut reachable = known.begin_dialling("B").unwrap();
+        known.mark_reachable("B");
+        assert!(!known.end_dialling("B", &reachable));
+        assert!(known.begin_dialling("B").is_none(), "its loop still runs");
+        reachable.mark_unchanged();
+        assert!(known.end_dialling("B", &reachable));
+        assert!(known.begin_dialling("B").is_some());
     }
 
     #[test]

@@ -32,7 +32,6 @@ use natterjack_net::tls::GatewayTls;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, RouteInfo};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
 
 use crate::account::Account;
 use crate::account::imports::Service;
@@ -79,8 +78,6 @@ pub struct Gateways {
     known: Mutex<KnownClusters>,
     outbound: RwLock<Vec<Arc<Gateway>>>,
     inbound: Mutex<Vec<Inbound>>,
-    /// Wakes the reconnect loops.
-    changed: Notify,
 }
 
 /// Sets up the gateways of `broker` from `options`. Call it before the first subscription.
@@ -98,7 +95,6 @@ pub fn init(broker: &Broker, options: gateways::Gateways, tls: GatewayTls) {
         known: Mutex::new(KnownClusters::new(&options.name, &options.remotes)),
         outbound: RwLock::default(),
         inbound: Mutex::default(),
-        changed: Notify::new(),
         options,
     });
     for account in broker.accounts.all() {
@@ -277,28 +273,31 @@ impl Gateways {
         urls: &[String],
         is_complete: bool,
     ) -> bool {
-        let (changed, is_configured) = {
-            let mut known = self.known.lock();
-            (
-                known.learn(cluster, urls, is_complete),
-                known.is_configured(cluster),
-            )
-        };
-        if is_configured || !self.options.reject_unknown {
-            self.start_dialling(broker, cluster);
-        }
+        let changed = self.known.lock().learn(cluster, urls, is_complete);
+        self.start_dialling(broker, cluster);
         changed
     }
 
-    /// Starts the reconnect loop for `cluster`, unless it already runs.
+    /// Handles a sign that `cluster` is reachable: dials it without the rest of the retry delay, unless it is connected.
+    fn on_reachable(self: &Arc<Self>, broker: &Arc<Broker>, cluster: &str) {
+        self.known.lock().mark_reachable(cluster);
+        self.start_dialling(broker, cluster);
+    }
+
+    /// Starts the reconnect loop for `cluster`, unless it already runs or `reject_unknown` forbids it.
     fn start_dialling(self: &Arc<Self>, broker: &Arc<Broker>, cluster: &str) {
-        if self.known.lock().set_dialled(cluster, true) {
-            tokio::spawn(dial::reconnect_loop(
-                Arc::clone(broker),
-                Arc::clone(self),
-                cluster.to_owned(),
-            ));
+        if self.options.reject_unknown && !self.is_configured(cluster) {
+            return;
         }
+        let Some(reachable) = self.known.lock().begin_dialling(cluster) else {
+            return;
+        };
+        tokio::spawn(dial::reconnect_loop(
+            Arc::clone(broker),
+            Arc::clone(self),
+            cluster.to_owned(),
+            reachable,
+        ));
     }
 
     /// Names of the clusters that may share a meta group, including this one.

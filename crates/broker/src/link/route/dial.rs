@@ -220,8 +220,10 @@ pub(super) async fn reconnect_loop(
             return targets.close(&cluster);
         }
         let settings = cluster.begin_handshake();
+        // Registered before the check, so that a route that closes in between is not missed.
+        let changed = cluster.changed.notified();
         let Some((slot, pinned)) = targets.next(&cluster, &url, &source) else {
-            let _timed_out = timeout(RETRY_DELAY, cluster.changed.notified()).await;
+            let _timed_out = timeout(RETRY_DELAY, changed).await;
             continue;
         };
         let mut delay = RETRY_DELAY;

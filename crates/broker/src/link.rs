@@ -12,6 +12,7 @@ pub(crate) mod link_counters;
 mod messages;
 pub mod raft_channel;
 mod read_loop;
+pub mod readiness;
 mod remote;
 pub mod route;
 mod tls;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -33,6 +34,8 @@ pub(crate) struct Server {
     pub(crate) monitoring: OnceLock<SocketAddr>,
     /// Request counts by monitoring path.
     pub(crate) http_requests: Mutex<BTreeMap<String, u64>>,
+    /// Whether `/healthz` still waits for the links to the other JetStream servers.
+    pub(crate) awaits_links: AtomicBool,
     pub(crate) cpu: Cpu,
 }
 
@@ -48,6 +51,7 @@ impl Server {
             config_time: ArcSwap::from_pointee(clock::wall()),
             monitoring: OnceLock::new(),
             http_requests: Mutex::default(),
+            awaits_links: AtomicBool::new(true),
             cpu: Cpu::default(),
         }))
     }

@@ -135,6 +135,7 @@ pub(crate) fn recover(server: &Arc<Server>) -> Result<Listeners, StartError> {
             .start()
             .map_err(|error| StartError::JetStream(error.into()))?;
     }
+    tokio::spawn(monitor::healthz::limit_wait_for_links(Arc::clone(server)));
     if let Some(mqtt) = mqtt::start(broker).map_err(StartError::listen)? {
         let _already_set = server.mqtt.set(mqtt);
     }

@@ -6,6 +6,7 @@ mod extension;
 mod gateways;
 mod link_options;
 mod migrate;
+mod readiness;
 mod replies;
 mod reserved_subjects;
 mod routing;

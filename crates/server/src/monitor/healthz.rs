@@ -1,15 +1,24 @@
 //! `/healthz`: whether the server is healthy, and if not, which component fails.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use hyper::StatusCode;
+use natterjack_broker::link::readiness;
 use natterjack_jetstream_server::JetStream;
 use natterjack_store::Health;
 use serde_json::{Map, Value, json};
+use tokio::time::sleep;
 
 use super::HttpError;
 use super::query::Query;
 use crate::server::Server;
+
+/// How long health waits for links, from when the server is first current with the meta leader.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which a starting server checks whether it is current.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 struct Unhealthy {
     status: StatusCode,
@@ -72,6 +81,40 @@ fn check_cluster(jetstream: &JetStream, meta_only: bool) -> Result<(), Unhealthy
         ),
         _ => Ok(()),
     }
+}
+
+/// Checks that client traffic can reach the JetStream servers that are online. nats-server's raft groups use the same
+/// links as its clients, so its health implies that. Once this check has passed, it never fails again.
+fn check_links(server: &Server, jetstream: &JetStream) -> Result<(), Unhealthy> {
+    let Some(node) = jetstream
+        .cluster_node()
+        .filter(|_| server.awaits_links.load(Ordering::Relaxed))
+    else {
+        return Ok(());
+    };
+    let peers = node.peers.all();
+    for peer in peers
+        .iter()
+        .filter(|peer| peer.is_online && peer.id != node.peers.me())
+    {
+        if let Err(link) = readiness::check(&server.broker, &peer.name, &peer.cluster, peer.is_observer) {
+            let text = format!("JetStream is waiting for the {link}");
+            return unhealthy(StatusCode::SERVICE_UNAVAILABLE, "JETSTREAM", text);
+        }
+    }
+    server.awaits_links.store(false, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Ends the wait for links after [`LINKS_TIMEOUT`], since some may never connect. This is a task, so that the time does
+/// not depend on when probes arrive.
+pub(crate) async fn limit_wait_for_links(server: Arc<Server>) {
+    let is_behind = |jetstream: Arc<JetStream>| check_cluster(&jetstream, true).is_err();
+    while server.jetstream().is_some_and(is_behind) {
+        sleep(POLL_INTERVAL).await;
+    }
+    sleep(LINKS_TIMEOUT).await;
+    server.awaits_links.store(false, Ordering::Relaxed);
 }
 
 /// Checks that streams without a replica on another server have lost no messages.
@@ -147,6 +190,7 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
         return Ok(());
     }
     check_cluster(&jetstream, on("js-meta-only"))?;
+    check_links(server, &jetstream)?;
     // As with damage in the store, a restart by Kubernetes would not bring lost messages back.
     if !is_probe && !on("js-meta-only") {
         check_single_replicas(&jetstream)?;

@@ -36,6 +36,7 @@ use tokio::task::AbortHandle;
 use crate::active_config::ReloadError;
 use crate::broker::{Broker, GO_VERSION};
 use crate::conn::CloseReason;
+use crate::link::readiness::has_interest;
 use crate::link::{ListenError, send_protocol};
 use extension::Extension;
 use link::Leaf;
@@ -210,6 +211,18 @@ impl LeafNodes {
     /// All connections, oldest first.
     pub fn links(&self) -> Vec<Arc<Leaf>> {
         self.links.lock().clone()
+    }
+
+    /// The account of an enabled remote whose hub is not connected, or has not sent its interest yet.
+    pub(super) fn unready_account(&self) -> Option<String> {
+        let links = self.links();
+        let is_ready = |remote: &Remote| {
+            let mut ready = links.iter().filter(|leaf| has_interest(&leaf.conn));
+            ready.any(|leaf| leaf.remote.as_ref().is_some_and(|own| own.is_same_hub(remote)))
+        };
+        let mut remotes = self.remotes().into_iter();
+        let unready = remotes.find(|remote| !remote.disabled && !is_ready(remote))?;
+        Some(unready.local_account().to_owned())
     }
 
     /// Address to advertise to leaf nodes; `local` is this server's end of an open connection.

@@ -35,6 +35,7 @@ use tokio::sync::{Notify, watch};
 use crate::account::Account;
 use crate::broker::Broker;
 use crate::conn::CloseReason;
+use crate::link::readiness::has_interest;
 use crate::link::remote::warn_if_insecure;
 use crate::link::{ListenError, send_protocol};
 pub use dial::accept;
@@ -338,6 +339,16 @@ impl Cluster {
     /// Whether the server `id` is connected.
     pub fn has_route_to(&self, id: &str) -> bool {
         self.members.lock().contains(id)
+    }
+
+    /// Whether all routes to the server `name` are connected, and have received its interest.
+    pub(super) fn has_ready_pool(&self, name: &str) -> bool {
+        let members = self.members.lock();
+        members.remotes().any(|remote| {
+            remote.info.server_name == name
+                && members.next_empty_slot(&remote.info.server_id).is_none()
+                && remote.routes().all(|route| has_interest(&route.conn))
+        })
     }
 
     /// Addresses at which other clusters reach this cluster's servers with JetStream, by name: their gateway, or their

@@ -2,6 +2,7 @@
 //! other, as far as accounts, permissions and JetStream's domains let them.
 
 mod acks;
+mod cluster_names;
 mod extension;
 mod gateways;
 mod link_options;

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use super::errors::SAME_CLUSTER;
 use super::rules::Rules;
 use super::task::{self, Terms, open_link};
-use super::{LeafNodes, compression, extension};
+use super::{LeafNodes, check_cluster_name, compression, extension};
 use crate::account::Account;
 use crate::broker::Broker;
 use crate::conn::{CloseReason, log_text};
@@ -193,10 +193,7 @@ fn validate_connect(
         let text = format!("Rejecting connection from gateway {gateway} on the leafnode port");
         return Err(Refused::with_error(text, CloseReason::IncorrectPort));
     }
-    if connect.cluster.contains(' ') {
-        let text = "cluster name cannot contain spaces";
-        return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
-    }
+    check_cluster_name(&connect.cluster)?;
     let own = broker.cluster.get().map(|cluster| cluster.name());
     if !connect.cluster.is_empty() && own.as_ref() == Some(&connect.cluster) {
         return Err(Refused::with_error(

@@ -37,7 +37,7 @@ use crate::active_config::ReloadError;
 use crate::broker::{Broker, GO_VERSION};
 use crate::conn::CloseReason;
 use crate::link::readiness::has_interest;
-use crate::link::{ListenError, send_protocol};
+use crate::link::{ListenError, Refused, send_protocol};
 use extension::Extension;
 use link::Leaf;
 
@@ -53,6 +53,15 @@ fn compression(options: &leafnodes::LeafNodes, remote: Option<&Remote>) -> Compr
         "" | "on" | "enabled" | "true" => Compression::Auto,
         mode => Compression::parse(mode).unwrap_or(Compression::Off),
     }
+}
+
+/// Rejects a cluster name of the other side that would break the protocol lines of routes, in which it is an argument.
+fn check_cluster_name(name: &str) -> Result<(), Refused> {
+    if name.bytes().any(|byte| byte.is_ascii_whitespace()) {
+        let text = "cluster name cannot contain spaces";
+        return Err(Refused::with_error(text, CloseReason::ProtocolViolation));
+    }
+    Ok(())
 }
 
 /// The connections of this server to leaf nodes and hubs.

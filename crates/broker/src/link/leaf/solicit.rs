@@ -21,7 +21,7 @@ use super::errors::log_error;
 use super::extension::Extension;
 use super::rules::Rules;
 use super::task::Terms;
-use super::{PROTOCOL, compression, credentials, websocket};
+use super::{PROTOCOL, check_cluster_name, compression, credentials, websocket};
 use crate::account::Account;
 use crate::active_config::tls_renewal;
 use crate::broker::Broker;
@@ -231,6 +231,7 @@ impl Solicited<'_> {
         } else {
             first
         };
+        check_cluster_name(&info.cluster)?;
         info.nj_extends &= connect.nj_extends;
         if *self.account.name == *self.broker.system_account() {
             self.extension.decide(self.broker, &info);

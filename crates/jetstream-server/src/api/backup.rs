@@ -121,9 +121,16 @@ async fn receive_and_restore(
     };
     let mut outbox = account.outbox();
     let name = config.name.clone();
-    let result = match account.jetstream.cluster_node() {
-        Some(node) => ClusterRestore { node, account }.run(config, received.path).await,
-        None => account.restore_stream(config, received.path).await.map(|info| {
+    let result = match (received.path, account.jetstream.cluster_node()) {
+        (Err(error), _) => {
+            tracing::warn!(
+                "Restore of stream '{} > {name}' failed: {error}",
+                account.account.name
+            );
+            Err(errors::stream_restore(error))
+        }
+        (Ok(path), Some(node)) => ClusterRestore { node, account }.run(config, path).await,
+        (Ok(path), None) => account.restore_stream(config, path).await.map(|info| {
             let mut out = Vec::new();
             response::record(&mut out, "stream_create_response", &info);
             out

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::future::Future;
-use std::io::{BufReader, Write as _};
+use std::io::{self, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +44,11 @@ impl MailboxQueue for Chunks {
     }
 }
 
+/// Bytes that a queued chunk counts in the mailbox.
+const fn queued_bytes(reply: &[u8], data: &[u8]) -> usize {
+    reply.len() + data.len() + 64
+}
+
 #[derive(Debug)]
 struct ChunkService(Arc<Mailbox<Chunks>>);
 
@@ -51,9 +56,8 @@ impl Service for ChunkService {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let reply = message.reply.unwrap_or_default().to_vec();
         let chunk = (reply, message.payload().to_vec());
-        let is_full = self
-            .0
-            .push(message.body.len() + 64, |chunks| chunks.0.push(chunk));
+        let bytes = queued_bytes(&chunk.0, &chunk.1);
+        let is_full = self.0.push(bytes, |chunks| chunks.0.push(chunk));
         if is_full {
             dispatcher.set_backpressure(&self.0.backpressure);
         }
@@ -85,34 +89,35 @@ pub(crate) fn subscribe(account: &JsAccount, name: &str) -> ArchiveReceiver {
     }
 }
 
-/// A completely received archive.
+/// The end of a transfer.
 pub(crate) struct ReceivedArchive {
-    /// The staging file.
-    pub(crate) path: PathBuf,
+    /// The complete staging file, or why it could not be written.
+    pub(crate) path: io::Result<PathBuf>,
     pub(crate) bytes: u64,
-    /// Reply subject of the final chunk, which gets the result.
+    /// Reply subject of the last chunk taken, which gets the result.
     pub(crate) reply: Vec<u8>,
 }
 
 impl ArchiveReceiver {
-    /// Writes chunks to the staging file until the empty final chunk. Returns `None` on a timeout or an I/O error.
+    /// Writes chunks to the staging file until the empty final chunk, or after an I/O error until a chunk that can be
+    /// answered. Returns `None` on a timeout.
     pub(crate) async fn receive(&self, account: &JsAccount) -> Option<ReceivedArchive> {
         let mut bytes = 0;
         let mut outbox = account.outbox();
         let mut chunks = Chunks::default();
-        let mut file = File::create(&self.path).ok()?;
+        let mut file = File::create(&self.path);
         loop {
             timeout(CHUNK_TIMEOUT, self.mailbox.wait_for_items()).await.ok()?;
             self.mailbox.take(&mut chunks);
             for (reply, chunk) in chunks.0.drain(..) {
-                self.mailbox.release(chunk.len() + 64);
-                if chunk.is_empty() {
-                    file.sync_data().ok()?;
-                    let path = self.path.clone();
+                self.mailbox.release(queued_bytes(&reply, &chunk));
+                bytes += chunk.len() as u64;
+                file = file.and_then(|mut file| file.write_all(&chunk).map(|()| file));
+                if chunk.is_empty() || (file.is_err() && !reply.is_empty()) {
+                    outbox.dispatcher.flush();
+                    let path = file.and_then(|file| file.sync_data()).map(|()| self.path.clone());
                     return Some(ReceivedArchive { path, bytes, reply });
                 }
-                bytes += chunk.len() as u64;
-                file.write_all(&chunk).ok()?;
                 if !reply.is_empty() {
                     outbox.send(&reply, None, &[], &[]);
                 }

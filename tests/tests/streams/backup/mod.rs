@@ -2,6 +2,7 @@
 
 mod chunks;
 mod consistency;
+mod staging;
 
 use async_nats::Subscriber;
 use async_nats::jetstream::stream::Config;

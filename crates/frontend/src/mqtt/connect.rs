@@ -99,7 +99,6 @@ impl Client {
         }
         // From here on, the end of the connection releases the session.
         let mut session = Session::new(id, connect.clean, &self.origin);
-        session.will = connect.will.as_ref().map(LastWill::from);
         session.owner = self.as_owner();
         let fail = |action, error| SessionError::Record {
             action,
@@ -119,6 +118,10 @@ impl Client {
         self.store_new_session()
             .await
             .map_err(|failure| fail("storing", failure))?;
+        // Only an accepted CONNECT has a will (MQTT-3.1.2-8).
+        if let Some(session) = &mut self.session {
+            session.will = connect.will.as_ref().map(LastWill::from);
+        }
         self.keep_alive_timeout_ns = u64::from(connect.keep_alive_s) * 1_500_000_000;
         let mut out = Vec::new();
         encode::connack(&mut out, is_resumed, encode::ACCEPTED);

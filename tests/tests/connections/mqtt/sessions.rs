@@ -169,3 +169,34 @@ async fn the_login_timeout_of_the_port_closes_without_a_refusal() -> Outcome {
     assert_eq!(within("the end of the connection", LIMIT, ended).await?, None);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_refused_connect_leaves_no_will() -> Outcome {
+    let server = Server::with_config(&config("")).await?;
+    let (at, nats) = (address(&server).await?, server.client().await?);
+    drop(Client::join(&at, "meter", false).await?);
+    // A record with another client id has the CONNECT refused.
+    let last = api(&nats, "STREAM.MSG.GET.$MQTT_sess", r#"{"last_by_subj":">"}"#).await?;
+    let subject = last["message"]["subject"].as_str().ok_or("no record")?;
+    nats.request(subject.to_owned(), r#"{"id":"other"}"#.into())
+        .await?;
+    let mut wills = nats.subscribe("wills").await?;
+    settled(&nats).await?;
+    for (id, is_accepted) in [("meter", false), ("accepted", true)] {
+        let mut client = Client::open(&at).await?;
+        let connect = [
+            text("MQTT"),
+            vec![4, 0x04, 0, 0],
+            text(id),
+            text("wills"),
+            text(id),
+        ];
+        client.send(0x10, &connect.concat()).await?;
+        assert_eq!(client.packet().await?.1[1] == 0, is_accepted);
+        // The socket closes after the will is published.
+        assert!(is_accepted || client.packet().await.is_err());
+    }
+    let first = within("a will", LIMIT, async { Ok(wills.next().await) }).await?;
+    assert_eq!(first.ok_or("the subscription ended")?.payload, "accepted");
+    Ok(())
+}

@@ -19,6 +19,23 @@ use super::session::Session;
 /// The highest supported client protocol version.
 const PROTOCOL_MAX: i64 = 1;
 
+/// Counts a client in its account until it is dropped, which also happens if the client's task panics.
+#[derive(Debug)]
+pub(super) struct AccountSlot(Arc<Account>);
+
+impl AccountSlot {
+    fn take(account: &Arc<Account>) -> Self {
+        Accounts::count_client(account);
+        Self(Arc::clone(account))
+    }
+}
+
+impl Drop for AccountSlot {
+    fn drop(&mut self) {
+        self.0.clients.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl Session {
     pub(super) fn on_connect(&mut self, json: &[u8]) {
         let parsed = if self.connected {
@@ -104,11 +121,11 @@ impl Session {
             let previous =
                 std::mem::replace(&mut self.dispatcher, Dispatcher::new(&self.broker, account)).account;
             if self.connected {
-                previous.clients.fetch_sub(1, Ordering::Relaxed);
+                self.account_slot = None;
                 system::publish_account_connections(&self.broker, &previous);
             }
         }
-        Accounts::count_client(account);
+        self.account_slot = Some(AccountSlot::take(account));
         if self.connected {
             system::publish_account_connections(&self.broker, account);
         }

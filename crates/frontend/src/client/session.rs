@@ -19,6 +19,7 @@ use natterjack_net::socket::keepalive::Keepalive;
 use natterjack_net::{clock, log};
 use natterjack_proto::{ClientOp, ClientParser, Connect, ParseError, ServerError, encode};
 
+use super::connect::AccountSlot;
 use super::limits::LoginExpiry;
 use super::login::PendingLogin;
 
@@ -35,6 +36,7 @@ pub(crate) struct Session {
     pub(super) connect: Connect,
     /// Whether a CONNECT was accepted.
     pub(crate) connected: bool,
+    pub(super) account_slot: Option<AccountSlot>,
     pub(super) party: Party,
     pub(super) permissions: Option<Arc<Permissions>>,
     pub(super) publish_cache: HashMap<Box<[u8]>, Verdict>,
@@ -79,6 +81,7 @@ impl Session {
             },
             connect: Connect::default(),
             connected: false,
+            account_slot: None,
             party: Party::Client,
             permissions: config.users().default_permissions(),
             publish_cache: HashMap::new(),

@@ -1,7 +1,6 @@
 //! Session teardown, shared by NATS and MQTT clients.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use natterjack_broker::conn::CloseReason;
@@ -26,13 +25,46 @@ impl Session {
         self.dispatcher.account.unsubscribe_all(&subs);
         subs.iter().for_each(|sub| conn.trace_unsubscribed(&sub.sid));
         self.flush();
-        if self.connected {
-            self.dispatcher.account.clients.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.account_slot = None;
         let reason = conn.state.lock().reason.unwrap_or(CloseReason::ClientClosed);
         if !reason.is_slow() && !matches!(reason, CloseReason::WriteError | CloseReason::ReadError) {
             let _timed_out = timeout(LINGER, drain(&conn)).await;
         }
         (reason, subs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+    use std::sync::atomic::Ordering;
+
+    use natterjack_broker::broker::Broker;
+    use natterjack_broker::conn::Conn;
+    use natterjack_broker::router::dispatcher::Dispatcher;
+    use natterjack_config::Options;
+    use natterjack_net::socket::io::Io;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_frees_the_slot_in_the_account() {
+        let broker = Broker::new(Options::default(), "test").unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let io = Io::tcp(TcpStream::connect(address).await.unwrap());
+        let account = broker.global_account();
+        let conn = Arc::new(Conn::new(1, io, address, Arc::clone(&account), 1024, false));
+        let mut session = Session::new(&broker, &conn, Dispatcher::new(&broker, &account));
+        session.on_connect(b"{}");
+        assert_eq!(account.clients.load(Ordering::Relaxed), 1);
+        let task = AssertUnwindSafe(move || {
+            let _session = session;
+            panic!("on purpose");
+        });
+        assert!(catch_unwind::<_, ()>(task).is_err());
+        conn.clean_up_after_panic();
+        assert_eq!(account.clients.load(Ordering::Relaxed), 0);
     }
 }

@@ -142,9 +142,21 @@ impl Cache {
         }
     }
 
-    /// Caches a response, unless the cache is off or full.
+    /// Removes the oldest response, and returns whether one could be removed. Revocations go last, since they still
+    /// reject a certificate while its responder is unreachable, and never with `preserve_revoked`.
+    fn evict(&mut self) -> bool {
+        let entries = self.entries.iter();
+        let oldest = entries
+            .filter(|(_, entry)| !(self.options.preserve_revoked && entry.status == Status::Revoked))
+            .min_by_key(|(_, entry)| (entry.status == Status::Revoked, entry.cached_at.0))
+            .map(|(fingerprint, _)| fingerprint.clone());
+        oldest.is_some_and(|fingerprint| self.entries.remove(&fingerprint).is_some())
+    }
+
+    /// Caches a response, unless the cache is off. A full cache evicts another.
     pub fn put(&mut self, fingerprint: String, subject: String, response: Vec<u8>, parsed: Response) {
-        if !self.options.is_on || self.entries.len() >= ENTRIES_MAX {
+        let needs_room = self.entries.len() >= ENTRIES_MAX && !self.entries.contains_key(&fingerprint);
+        if !self.options.is_on || (needs_room && !self.evict()) {
             return;
         }
         let second = |s: i64| GoTime(s.saturating_mul(1_000_000_000));
@@ -272,6 +284,29 @@ mod tests {
             (&page["cached_revoked_responses"], &page["cached_responses"]),
             (&1.into(), &1.into())
         );
+    }
+
+    #[test]
+    fn a_full_cache_evicts_the_oldest_response_that_is_no_revocation() {
+        let mut cache = Cache::default();
+        let put = |cache: &mut Cache, key: &str, status| {
+            cache.put(key.into(), String::new(), vec![1], response(status));
+        };
+        put(&mut cache, "revoked", Status::Revoked);
+        put(&mut cache, "old", Status::Good);
+        cache
+            .entries
+            .values_mut()
+            .for_each(|entry| entry.cached_at = GoTime(0));
+        for n in 2..ENTRIES_MAX {
+            put(&mut cache, &n.to_string(), Status::Good);
+        }
+        put(&mut cache, "2", Status::Revoked);
+        assert_eq!(cache.entries["2"].status, Status::Revoked);
+        assert!(cache.get("old").is_some(), "a replacement needs no room");
+        put(&mut cache, "new", Status::Good);
+        assert!(cache.get("new").is_some() && cache.get("revoked").is_some());
+        assert_eq!((cache.get("old"), cache.entries.len()), (None, ENTRIES_MAX));
     }
 
     #[test]

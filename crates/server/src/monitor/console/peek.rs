@@ -20,7 +20,7 @@ use natterjack_net::socket::io::Io;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -30,6 +30,8 @@ const MESSAGES_MAX: u64 = 20;
 const DATA_CHARS_MAX: usize = 4 * 2048;
 /// Timeout of the whole request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which a request checks whether its connection has ended.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Prefix of the reply subjects.
 const INBOX: &str = "_INBOX.console";
 
@@ -131,6 +133,14 @@ async fn fetch_messages(
         return http_error(StatusCode::UNAUTHORIZED, "Log in with a password or a token.");
     }
     let mut client = Client::open(broker, http_client.address)?;
+    let messages = read_messages(&mut client, stream, &params).await;
+    client.close(broker).await;
+    messages
+}
+
+/// Logs in with the credentials in `params`, and reads one page of the messages of `stream`.
+async fn read_messages(client: &mut Client, stream: &str, params: &Value) -> Result<Vec<Value>, HttpError> {
+    let text = |name: &str| params[name].as_str().unwrap_or_default();
     let mut connect = json!({
         "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1,
         "name": "Console", "lang": "console", "version": env!("CARGO_PKG_VERSION"),
@@ -208,6 +218,16 @@ impl Client {
             stream: BufReader::new(console_end),
             conn,
         })
+    }
+
+    /// Closes the connection and waits until the server has removed it, so that it does not count against the connection
+    /// limits of the user's next request.
+    async fn close(self, broker: &Broker) {
+        let id = self.conn.id;
+        drop(self);
+        while broker.connection(id).is_some() {
+            sleep(CLOSE_POLL_INTERVAL).await;
+        }
     }
 
     async fn send(&mut self, text: &str) -> Result<(), HttpError> {

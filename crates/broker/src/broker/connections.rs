@@ -94,6 +94,22 @@ impl Broker {
         all
     }
 
+    /// The open connections of clients, then those of routes, gateways and leaf nodes.
+    pub fn clients_and_links(&self) -> Vec<Arc<Conn>> {
+        let mut conns = self.connections();
+        if let Some(cluster) = self.cluster.get() {
+            conns.extend(cluster.routes().iter().map(|route| Arc::clone(&route.conn)));
+        }
+        if let Some(gateways) = self.gateways.get() {
+            conns.extend(gateways.outbound().iter().map(|link| Arc::clone(&link.conn)));
+            conns.extend(gateways.inbound().into_iter().map(|link| link.conn));
+        }
+        if let Some(leafs) = self.leafnodes.get() {
+            conns.extend(leafs.links().iter().map(|link| Arc::clone(&link.conn)));
+        }
+        conns
+    }
+
     /// Number of open connections.
     pub fn connection_count(&self) -> usize {
         self.conns.open.lock().len()

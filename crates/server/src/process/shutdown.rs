@@ -56,17 +56,8 @@ pub(crate) async fn stop(server: &Arc<Server>) {
     let _reload_guard = timeout(RELOAD_TIMEOUT, broker.reload_lock.lock()).await;
     server.jetstream_host.shut_down().await;
     system::on_shutdown(broker);
-    for conn in broker.connections() {
+    for conn in broker.clients_and_links() {
         conn.close(CloseReason::ServerShutdown);
-    }
-    if let Some(cluster) = broker.cluster.get() {
-        cluster.close_all();
-    }
-    if let Some(gateways) = broker.gateways.get() {
-        gateways.close_all();
-    }
-    if let Some(leafs) = broker.leafnodes.get() {
-        leafs.close_all();
     }
     let all_closed = async {
         while broker.connection_count() > 0 {

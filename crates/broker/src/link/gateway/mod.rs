@@ -358,16 +358,4 @@ impl Gateways {
         }
         Ok(())
     }
-
-    /// Closes all gateway connections.
-    pub fn close_all(&self) {
-        let outbound = self
-            .outbound()
-            .into_iter()
-            .map(|gateway| Arc::clone(&gateway.conn));
-        let inbound = self.inbound().into_iter().map(|inbound| inbound.conn);
-        for conn in outbound.chain(inbound) {
-            conn.close(CloseReason::ServerShutdown);
-        }
-    }
 }

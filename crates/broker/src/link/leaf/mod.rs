@@ -324,11 +324,4 @@ impl LeafNodes {
     fn remove(&self, leaf: &Arc<Leaf>) {
         self.links.lock().retain(|other| !Arc::ptr_eq(other, leaf));
     }
-
-    /// Closes all connections to leaf nodes and hubs.
-    pub fn close_all(&self) {
-        for leaf in self.links() {
-            leaf.conn.close(CloseReason::ServerShutdown);
-        }
-    }
 }

@@ -319,13 +319,6 @@ impl Cluster {
         }
     }
 
-    /// Closes all routes.
-    pub fn close_all(&self) {
-        for route in self.members.lock().routes() {
-            route.conn.close(CloseReason::ServerShutdown);
-        }
-    }
-
     /// All routes, by server and slot.
     pub fn routes(&self) -> Vec<Arc<Route>> {
         self.members.lock().routes()

@@ -35,7 +35,7 @@ pub(crate) enum ReloadError {
     /// An option that needs a restart has changed.
     #[error(transparent)]
     Unsupported(Cause),
-    /// A certificate, its OCSP status or the log's destination cannot be used.
+    /// A certificate's OCSP status or the log's destination cannot be used.
     #[error(transparent)]
     Resource(Cause),
 }
@@ -63,19 +63,18 @@ pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), ReloadError> {
     }
 }
 
-fn read_settings(server: &Server) -> Result<Settings, ReloadError> {
+fn load(server: &Server) -> Result<(Settings, LoadedTls), ReloadError> {
     if !server.config_source.has_file() {
         return Err(ReloadError::NoFile);
     }
-    let mut settings = server.config_source.settings()?;
+    let (mut settings, tls) = server.config_source.load()?;
     operator::retain_fetched_accounts(&server.broker, &mut settings);
-    Ok(settings)
+    Ok((settings, tls))
 }
 
 async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let broker = &server.broker;
-    let mut updated = read_settings(server)?;
-    let tls = LoadedTls::new(&updated).map_err(resource)?;
+    let (mut updated, tls) = load(server)?;
     let staplers = ocsp::staple::enable(&updated.options, &tls).await;
     let staplers = staplers.map_err(resource)?;
     let cluster = updated.cluster.clone();

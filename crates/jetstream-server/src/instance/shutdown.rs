@@ -40,9 +40,7 @@ impl JetStream {
                 stream.ask(|reply| Control::End(Ending::Stopped, reply)).await;
             }
         }
-        // Accounts refer back to JetStream, so this breaks a reference cycle.
-        self.accounts.lock().clear();
-        drop(self.lock.lock().take());
+        self.release();
     }
 
     /// Breaks the reference cycles of a stopped instance whose tasks have all ended, and unlocks its directory.

@@ -233,3 +233,30 @@ async fn damaged_objects_are_refused() {
     let wrong = store.get("a").await.unwrap().bytes().await;
     assert!(matches!(wrong, Err(GetObjectError::Digest)), "{wrong:?}");
 }
+
+#[tokio::test]
+async fn an_object_is_complete_if_its_metadata_is_stored_late() {
+    let server = Server::start();
+    let client = Client::connect(server.url()).await.unwrap();
+    let js = JetStream::new(client.clone());
+    let config = object_store::Config {
+        bucket: "files".into(),
+        ..Default::default()
+    };
+    let store = js.create_object_store(&config).await.unwrap();
+    // The test receives the metadata in place of the stream, and passes it on after the timeout.
+    let original = js.stream_info("OBJ_files").await.unwrap().config;
+    let mut only_chunks = original.clone();
+    only_chunks.subjects = vec!["$O.files.C.>".into()];
+    js.update_stream(&only_chunks).await.unwrap();
+    let mut delayed = client.subscribe("$O.files.M.>").await.unwrap();
+    let put = store.put("a", &mut &b"abc"[..]).await;
+    assert!(
+        matches!(put, Err(PutObjectError::Publish(PublishError::Timeout(_)))),
+        "{put:?}"
+    );
+    let metadata = delayed.next().await.unwrap();
+    js.update_stream(&original).await.unwrap();
+    js.publish(metadata.subject(), metadata.payload()).await.unwrap();
+    assert_eq!(store.get("a").await.unwrap().bytes().await.unwrap(), &b"abc"[..]);
+}

@@ -22,7 +22,8 @@ const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 impl ObjectStore {
     /// Stores the contents of `data` as an object, replacing any object with the same name. Readers see the old object
-    /// until the new one is complete. If the upload fails, the old object remains.
+    /// until the new one is complete. If the upload fails, the old object remains. If only the acknowledgement of
+    /// the metadata is missing, readers may see either object, and the chunks of both are kept.
     ///
     /// # Errors
     /// [`PutObjectError`].
@@ -58,7 +59,14 @@ impl ObjectStore {
             ..written
         };
         if let Err(error) = self.publish_info(&info).await {
-            drop(self.purge_chunks(&info.nuid).await);
+            // Metadata that is stored after all must find its chunks, since it has replaced the old object.
+            let may_be_stored = matches!(
+                error,
+                PublishError::Timeout(_) | PublishError::Disconnected | PublishError::Answer(_)
+            );
+            if !may_be_stored {
+                drop(self.purge_chunks(&info.nuid).await);
+            }
             return Err(error.into());
         }
         if let Some(old) = before.filter(|old| !old.nuid.is_empty() && !old.deleted) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use natterjack_client::HeaderBlock;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::select_stream;
+use super::{info, select_stream};
 use crate::input::values::{to_f64, truncate};
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::messaging::template::{self, Values};
@@ -32,6 +32,9 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         config = json!({"deliver_policy": "by_start_time", "opt_start_time": from.to_string()});
     }
     pull::set_filters(&mut config, args.all("subject"));
+    // Later messages are left out: they may be the replay's own, or arrive faster than it goes.
+    let stream_info = info(session, &stream).await?;
+    let last_seq = stream_info["state"]["last_seq"].as_u64().unwrap_or(0);
     let (consumer, mut pending) = pull::create_ephemeral(session, &stream, config).await?;
     let mut pull = Pull::new(session, &stream, &consumer).await?;
     let client = session.client().await?;
@@ -40,10 +43,12 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let mut origin: Option<(i64, tokio::time::Instant)> = None;
     'all: while pending > 0 {
         pull.request(BATCH, None).await?;
+        let before = count;
         while let Some(message) = pull.next().await? {
             let metadata = parse_metadata(&message).unwrap_or_default();
             pending = metadata.pending;
-            if metadata.time.0 > until {
+            if metadata.time.0 > until || metadata.stream_seq > last_seq {
+                pending = 0;
                 break 'all;
             }
             let (first, start) =
@@ -65,13 +70,28 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
                 .publish_with_headers(&template::expand(target, &values), &headers, message.payload())
                 .await?;
         }
+        if count == before {
+            // The rest may have been deleted or have expired meanwhile.
+            pending = pending_now(session, &stream, &consumer).await?;
+            break;
+        }
     }
     pull::delete_ephemeral(session, &stream, &consumer).await;
     client.flush().await?;
     if let Some(error) = take_server_error(&mut events) {
         bail!("the server rejected messages: {error}");
     }
+    if pending > 0 {
+        bail!("the replay stopped after {count} messages: the server does not deliver the other {pending}");
+    }
     Ok(outln!(session, "Published {count} messages from {stream}")?)
+}
+
+/// Number of messages that `consumer` has yet to deliver.
+async fn pending_now(session: &Session, stream: &str, consumer: &str) -> anyhow::Result<u64> {
+    let endpoint = format!("CONSUMER.INFO.{stream}.{consumer}");
+    let info = session.api(&endpoint, &Value::Null).await?;
+    Ok(info["num_pending"].as_u64().unwrap_or(0))
 }
 
 /// Delay from the start of the replay for a message stored `nanos` after the first one.

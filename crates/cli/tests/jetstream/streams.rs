@@ -72,6 +72,25 @@ fn a_stream_is_replayed() {
 }
 
 #[test]
+fn a_replay_into_its_own_stream_ends() {
+    let server = Server::start();
+    ok(&server, "str add S --subjects 's.*' --defaults");
+    // More than one batch, so that the first copies are stored while originals are still pending.
+    ok(&server, "pub s.a x --count 1200 -q");
+    ok(&server, "pub -J s.a x");
+    let said = ok(&server, "str replay S --speed 0 --to s.copy");
+    assert_eq!(said, "Published 1201 messages from S\n");
+}
+
+#[test]
+fn a_replay_ends_if_its_pulls_bring_nothing() {
+    let server = Server::configured("jetstream { limits { max_request_batch: 1 } }");
+    ok(&server, "str add S --subjects s --defaults");
+    ok(&server, "pub -J s x");
+    assert!(fails(&server, "str replay S --to copy").contains("stopped after 0 messages"));
+}
+
+#[test]
 fn consumers_are_copied_paused_and_edited() {
     let server = Server::start();
     ok(&server, "str add S --subjects s --defaults");

@@ -1,5 +1,5 @@
 //! Sharing between accounts: services, streams, JetStream and buckets of one account used by clients of another. Never
-//! compares with nats-server; `../conformance/imports.txt` does.
+//! compares with nats-server; `../conformance/accounts/imports.txt` does.
 
 use std::time::Duration;
 

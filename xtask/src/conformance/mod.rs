@@ -14,7 +14,7 @@ mod topology_step;
 mod transcript;
 mod wire;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -132,15 +132,36 @@ fn second_attempt(file: &Transcript, programs: Programs<'_>, judge: &Judge, firs
     judge.file(file, &play_pair(file, programs, &differs, SECOND_ANSWER_TIMEOUT))
 }
 
-fn load(folder: &Path) -> Result<Vec<Transcript>> {
-    let mut paths = Vec::new();
-    for entry in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
-        paths.push(entry?.path());
+/// The transcript files in `folder` and its subfolders, sorted by file name.
+fn paths(folder: &Path) -> Result<Vec<PathBuf>> {
+    let (mut folders, mut paths) = (vec![folder.to_owned()], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(&folder).with_context(|| folder.display().to_string())? {
+            let path = entry?.path();
+            if path.is_dir() {
+                folders.push(path);
+            } else {
+                paths.push(path);
+            }
+        }
     }
     paths.retain(|p| p.extension().is_some_and(|e| e == "txt"));
-    paths.sort();
+    paths.sort_by(|a, b| a.file_name().cmp(&b.file_name()));
     ensure!(!paths.is_empty(), "no transcripts in {FOLDER}");
-    paths
+    // Cases are named without their folder.
+    for (a, b) in paths.iter().zip(paths.iter().skip(1)) {
+        ensure!(
+            a.file_name() != b.file_name(),
+            "{} has the name of {}",
+            a.display(),
+            b.display()
+        );
+    }
+    Ok(paths)
+}
+
+fn load(folder: &Path) -> Result<Vec<Transcript>> {
+    paths(folder)?
         .iter()
         .map(|path| {
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
@@ -235,7 +256,7 @@ fn play_file(
 /// Writes nats-server's answers into the files.
 fn update(folder: &Path, files: &[Transcript], pairs: &[Pair]) -> Result<Outcome> {
     let mut outcome = Outcome::default();
-    for (file, pair) in files.iter().zip(pairs) {
+    for ((file, pair), path) in files.iter().zip(pairs).zip(paths(folder)?) {
         let mut answers = Vec::new();
         for (number, played) in pair.theirs.iter().flatten() {
             match played {
@@ -250,10 +271,7 @@ fn update(folder: &Path, files: &[Transcript], pairs: &[Pair]) -> Result<Outcome
             continue;
         }
         outcome.passed += answers.len() as u64;
-        std::fs::write(
-            folder.join(format!("{}.txt", file.name)),
-            file.with_answers(&answers),
-        )?;
+        std::fs::write(path, file.with_answers(&answers))?;
     }
     say(format_args!(
         "recorded: {} cases, {} failed",

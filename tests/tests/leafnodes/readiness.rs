@@ -224,3 +224,35 @@ fn an_inbound_gateway_cuts_the_retry_delay_short() -> Outcome {
                      INFO {\"server_id\":\"ID\",\"server_name\":\"B1\",\"gateway\":\"B\"}\r\n";
     run_within(LIMIT, retries_early_after(handshake))
 }
+
+#[test]
+fn a_server_that_joins_during_a_gateway_handshake_is_announced() -> Outcome {
+    run_within(LIMIT, async {
+        let ports = free_ports(3)?;
+        let (route, gateway) = (ports[0], ports[1]);
+        let config = |name: &str, own_route: &str, gateway: u16| {
+            format!(
+                "server_name: {name}, http_port: -1\n{ACCOUNTS}\n\
+                 cluster {{ name: A, listen: \"127.0.0.1:{own_route}\", routes: [\"nats://127.0.0.1:{route}\"] }}\n\
+                 gateway {{ name: A, listen: \"127.0.0.1:{gateway}\", authorization {{ timeout: 60 }} }}"
+            )
+        };
+        let first = start(None, config("a1", &route.to_string(), gateway)).await?;
+        let mut inbound = RawConnection::open(&format!("127.0.0.1:{gateway}")).await?;
+        let _second = start(None, config("a2", "-1", ports[2])).await?;
+        eventually("all routes", SOON, || async {
+            Ok((page(&first, "/routez").await?["num_routes"] == 4).then_some(()))
+        })
+        .await?;
+        let handshake = "CONNECT {\"name\":\"ID\",\"gateway\":\"B\"}\r\n\
+                         INFO {\"server_id\":\"ID\",\"server_name\":\"B1\",\"gateway\":\"B\"}\r\nPING\r\n";
+        inbound.send(handshake.as_bytes()).await?;
+        loop {
+            let line = inbound.line().await?;
+            assert_ne!(line, "PONG", "no INFO names the second server");
+            if line.starts_with("INFO ") && line.contains("\"nj_peers\":{\"a2\"") {
+                return Ok(());
+            }
+        }
+    })
+}

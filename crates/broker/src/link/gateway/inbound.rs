@@ -252,6 +252,11 @@ impl Task {
                 }
             }
             inbound.push(self.inbound.clone());
+            // Servers that joined this cluster during the handshake are in neither the first INFO nor an update.
+            let has_other_servers = self.gateways.known.lock().local_urls().next().is_some();
+            if has_other_servers {
+                self.gateways.send_info(&self.broker, &self.link.conn);
+            }
         }
         self.link.flush();
         self.gateways

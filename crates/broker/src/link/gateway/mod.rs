@@ -250,11 +250,15 @@ impl Gateways {
             return;
         }
         for inbound in self.inbound.lock().iter() {
-            let mut line = Vec::new();
-            self.info(broker, inbound.conn.io.local_address())
-                .encode(&mut line);
-            send_protocol(&inbound.conn, &line);
+            self.send_info(broker, &inbound.conn);
         }
+    }
+
+    /// Sends this server's current `INFO` over the inbound connection `conn`.
+    fn send_info(&self, broker: &Broker, conn: &Conn) {
+        let mut line = Vec::new();
+        self.info(broker, conn.io.local_address()).encode(&mut line);
+        send_protocol(conn, &line);
     }
 
     /// Handles gossip: records a cluster's addresses, and dials the cluster unless it is connected.

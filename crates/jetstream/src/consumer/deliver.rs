@@ -1,6 +1,8 @@
 //! Selects the next message and delivers it. Redeliveries go first; new messages wait while `max_ack_pending` is
 //! reached.
 
+use std::collections::BTreeSet;
+
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_store::{LoadError, Message, MsgStore, Seq};
@@ -27,6 +29,15 @@ const NO_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 struct NextMessage {
     message: Message,
     count: u64,
+}
+
+/// A wait for the repair of damaged messages. All that are known at its start share it, so that a lost segment does not
+/// cost one wait per message.
+#[derive(Debug)]
+pub(crate) struct RepairWait {
+    /// When the messages are skipped, monotonic.
+    until: u64,
+    seqs: BTreeSet<Seq>,
 }
 
 /// Why a consumer stops delivering for now.
@@ -110,7 +121,7 @@ impl Consumer {
             }
             match store.load(Seq(sseq)) {
                 Ok(message) => return Some(NextMessage { message, count }),
-                Err(LoadError::Lost) if self.awaits_repair(now) => return None,
+                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
                 Err(_) => {}
             }
             self.pop_redelivery();
@@ -122,12 +133,31 @@ impl Consumer {
         self.next_new(now, store)
     }
 
-    /// Pauses deliveries at a damaged message while another replica may still supply it. Returns `false` if it has to be skipped.
-    fn awaits_repair(&mut self, now: Now) -> bool {
-        let Some(until) = self.repair_until.as_mut().filter(|until| **until > now.mono_ns) else {
+    /// Pauses deliveries at the `damaged` messages while another replica may still supply them. Returns `false` if they
+    /// have to be skipped.
+    fn awaits_repair(&mut self, now: Now, store: &dyn MsgStore, damaged: &[Seq]) -> bool {
+        if !self.is_repairable || damaged.is_empty() {
             return false;
-        };
-        *until = now.mono_ns.saturating_add(REPAIR_WAIT_NS).min(*until);
+        }
+        self.repair_wait
+            .take_if(|wait| damaged.iter().any(|seq| !wait.seqs.contains(seq)));
+        let wait = self.repair_wait.get_or_insert_with(|| {
+            // The store finds damage on reading, and the other redeliveries may be in the same segment.
+            for sseq in &self.redeliver {
+                let _probed = store.load(Seq(*sseq));
+            }
+            RepairWait {
+                until: now.mono_ns.saturating_add(REPAIR_WAIT_NS),
+                seqs: store
+                    .lost(usize::MAX)
+                    .into_iter()
+                    .chain(damaged.iter().copied())
+                    .collect(),
+            }
+        });
+        if wait.until <= now.mono_ns {
+            return false;
+        }
         self.hold_until = now.mono_ns.saturating_add(REPAIR_POLL_NS);
         true
     }
@@ -150,7 +180,7 @@ impl Consumer {
         while let Some(sseq) = self.last_list.seqs.front().copied() {
             match store.load(Seq(sseq)) {
                 Ok(message) => return Some(NextMessage { message, count: 1 }),
-                Err(LoadError::Lost) if self.awaits_repair(now) => return None,
+                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
                 Err(_) => {}
             }
             self.last_list.seqs.pop_front();
@@ -160,12 +190,12 @@ impl Consumer {
         let found = store.next(&self.filters, Seq(from));
         // The search skips damaged messages, whose subjects may be unknown.
         let skipped = from..found.as_ref().map_or(u64::MAX, |message| message.seq().0);
-        if self.repair_until > Some(now.mono_ns)
-            && !skipped.is_empty()
-            && store.lost(usize::MAX).iter().any(|seq| skipped.contains(&seq.0))
-            && self.awaits_repair(now)
-        {
-            return None;
+        if self.is_repairable && !skipped.is_empty() {
+            let mut damaged = store.lost(usize::MAX);
+            damaged.retain(|seq| skipped.contains(&seq.0));
+            if self.awaits_repair(now, store, &damaged) {
+                return None;
+            }
         }
         let Some(message) = found else {
             let stream = store.state();

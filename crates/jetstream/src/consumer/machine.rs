@@ -10,6 +10,7 @@ use natterjack_store::{LoadError, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
 use super::config::{filters, sample_percent};
+use super::deliver::RepairWait;
 use super::persistence::delta::Change;
 use super::persistence::state::State;
 use super::pull::WaitingPull;
@@ -90,9 +91,10 @@ pub struct Consumer {
     pub(crate) paused_until: Option<GoTime>,
     /// Earliest time of the next delivery, monotonic. Set by replay, the rate limit, backpressure, repair and handover.
     pub(crate) hold_until: u64,
-    /// Deadline for the repair of damaged messages, monotonic: `u64::MAX` until one is found, `None` without other
-    /// replicas.
-    pub(crate) repair_until: Option<u64>,
+    /// Whether other replicas of the stream can repair damaged messages, as of the last run.
+    pub(crate) is_repairable: bool,
+    /// The latest wait for a repair, until the stream has no damaged messages.
+    pub(crate) repair_wait: Option<RepairWait>,
     /// No message between the cursor and this sequence matches the filters. Avoids a rescan.
     pub(crate) no_match_before: u64,
     /// Time at which the bytes sent so far would have left at exactly the rate limit, monotonic.
@@ -197,7 +199,8 @@ impl Consumer {
             last_delivered_wall: None,
             last_acked_wall: None,
             hold_until: 0,
-            repair_until: None,
+            is_repairable: false,
+            repair_wait: None,
             rate_limited_until: 0,
             is_rate_charged: false,
             no_match_before: 0,

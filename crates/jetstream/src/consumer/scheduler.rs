@@ -73,10 +73,8 @@ impl Consumers {
             }
             consumer.runnable = false;
             consumer.queued = false;
-            consumer.repair_until = consumer
-                .repair_until
-                .or(Some(u64::MAX))
-                .filter(|_| self.has_replicas);
+            consumer.is_repairable = self.has_replicas;
+            consumer.repair_wait.take_if(|_| store.state().lost_msgs == 0);
             consumer.is_replicated = self.has_replicas && !has_one_replica(&consumer.config, self.retention);
             let mut turn = TURN_MESSAGES.min(left);
             let before = turn;

@@ -1,7 +1,9 @@
 //! How consumers, gets and schedules handle a damaged message.
 
+use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::request::MsgGet;
 use natterjack_jsapi::stream::StreamConfig;
+use natterjack_store::Seq;
 
 use super::{SECOND, World};
 use crate::direct;
@@ -10,12 +12,20 @@ use crate::stream::Incoming;
 /// Flips a bit of the stored payload `second`.
 fn damage_second(world: &mut World) {
     world.checkpoint();
+    damage(world, "second");
+}
+
+/// Flips a bit of `payload`, which is in a segment.
+fn damage(world: &World, payload: &str) {
     let mut files = world.disk.files().into_iter().map(|(path, _)| path);
     let segment = files
         .find(|path| path.extension().is_some_and(|kind| kind == "dat"))
         .unwrap();
     let content = world.disk.content(&segment).unwrap();
-    let at = content.windows(6).position(|bytes| bytes == b"second").unwrap();
+    let at = content
+        .windows(payload.len())
+        .position(|bytes| bytes == payload.as_bytes())
+        .unwrap();
     assert!(world.disk.flip(&segment, at, 0));
 }
 
@@ -50,6 +60,41 @@ fn deliveries_and_redeliveries_wait_a_minute_for_a_repair() {
         let state = &world.group.consumers.get(id).unwrap().state;
         assert!(!state.pending.contains(2) && state.next_sseq == 4);
     }
+}
+
+/// A consumer without acks of a replicated stream whose second and fourth messages are damaged.
+fn damaged_twice() -> (World, u32) {
+    let mut world = World::new(|_| {});
+    for payload in ["first", "second", "third", "fourth", "fifth"] {
+        world.publish("s.a", payload);
+    }
+    let id = world.consumer("c", |config| config.ack_policy = AckPolicy::None);
+    damage_second(&mut world);
+    damage(&world, "fourth");
+    let mut world = world.restart(|_| {});
+    world.group.stream.config.num_replicas = 3;
+    (world, id)
+}
+
+#[test]
+fn damage_that_is_found_later_gets_its_own_minute() {
+    let (mut world, id) = damaged_twice();
+    assert_eq!(world.pull(id, "5"), ["first"]);
+    world.advance(61 * SECOND);
+    assert_eq!(world.take_deliveries(), ["third"]);
+    world.advance(59 * SECOND);
+    assert!(world.take_deliveries().is_empty());
+    world.advance(2 * SECOND);
+    assert_eq!(world.take_deliveries(), ["fifth"]);
+}
+
+#[test]
+fn messages_that_are_known_to_be_damaged_share_one_minute() {
+    let (mut world, id) = damaged_twice();
+    assert!(world.group.store().load(Seq(4)).is_err());
+    assert_eq!(world.pull(id, "5"), ["first"]);
+    world.advance(61 * SECOND);
+    assert_eq!(world.take_deliveries(), ["third", "fifth"]);
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub fn replicas(config: &ConsumerConfig, retention: Retention, stream_replicas: 
 impl Consumers {
     /// Adjusts the consumers' replica counts to a new stream configuration.
     pub(crate) fn clamp_replicas(&mut self, stream: &StreamConfig) {
-        for consumer in self.slots.iter_mut().flatten() {
+        for consumer in self.slots.values_mut() {
             clamp_replicas(&mut consumer.config, stream);
         }
     }

@@ -20,7 +20,7 @@ impl Consumers {
             {
                 *visits += 1;
             }
-            let slot = slots.get_mut(id as usize).and_then(Option::as_deref_mut);
+            let slot = slots.get_mut(&id);
             let Some(consumer) = slot else { return };
             // A consumer that starts at a later sequence ignores this message.
             if seq.0 < consumer.cursor() || consumer.is_remote {

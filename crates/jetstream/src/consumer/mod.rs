@@ -58,7 +58,8 @@ pub use crate::compat::{FOUNDED, How, Pair, Surroundings};
 #[derive(Debug, Default)]
 pub struct Consumers {
     names: Arc<Names>,
-    slots: Vec<Option<Box<Consumer>>>,
+    /// The consumers by id. Ids are not reused, so there are far more of them than consumers.
+    slots: BTreeMap<u32, Box<Consumer>>,
     by_name: BTreeMap<String, u32>,
     /// Number of consumers that the API does not list.
     hidden: usize,
@@ -147,7 +148,7 @@ impl Consumers {
     /// Number of consumers that count against `max_consumers`. Consumers of mirrors and sources are exempt.
     #[must_use]
     pub fn counted(&self) -> usize {
-        let all = self.slots.iter().flatten();
+        let all = self.slots.values();
         all.filter(|c| !c.config.direct && !c.config.sourcing).count()
     }
 
@@ -195,7 +196,7 @@ impl Consumers {
     /// Returns the consumer with this id.
     #[must_use]
     pub fn get(&self, id: u32) -> Option<&Consumer> {
-        self.slots.get(usize::try_from(id).ok()?)?.as_deref()
+        self.slots.get(&id).map(Box::as_ref)
     }
 
     /// Returns the consumer if this server serves it.
@@ -204,7 +205,7 @@ impl Consumers {
     }
 
     pub(crate) fn get_mut(&mut self, id: u32) -> Option<&mut Consumer> {
-        self.slots.get_mut(usize::try_from(id).ok()?)?.as_deref_mut()
+        self.slots.get_mut(&id).map(Box::as_mut)
     }
 
     /// Configuration of a consumer.
@@ -283,14 +284,10 @@ impl Consumers {
 
     fn add(&mut self, consumer: Consumer, now: Now) {
         let id = consumer.id;
-        let at = usize::try_from(id).unwrap_or(usize::MAX);
-        if self.slots.len() <= at {
-            self.slots.resize_with(at + 1, || None);
-        }
         self.by_name.insert(consumer.name.clone(), id);
         self.hidden += usize::from(consumer.config.direct);
         self.index(&consumer);
-        self.slots[at] = Some(Box::new(consumer));
+        self.slots.insert(id, Box::new(consumer));
         self.reschedule(id, now);
     }
 
@@ -304,10 +301,7 @@ impl Consumers {
     }
 
     fn unindex(&mut self, id: u32) {
-        let Some(at) = usize::try_from(id).ok() else {
-            return;
-        };
-        let Some(consumer) = self.slots.get(at).and_then(Option::as_deref) else {
+        let Some(consumer) = self.slots.get(&id) else {
             return;
         };
         for filter in consumer.filters.filters() {
@@ -354,11 +348,10 @@ impl Consumers {
             consumer.apply_new_filters(store);
             self.stale_pending.insert(id);
         }
-        let at = usize::try_from(id).unwrap_or(usize::MAX);
-        if let Some(consumer) = self.slots[at].take() {
+        if let Some(consumer) = self.slots.remove(&id) {
             self.index(&consumer);
             self.record_changed(id, &consumer.name, ChangeKind::Updated);
-            self.slots[at] = Some(consumer);
+            self.slots.insert(id, consumer);
         }
         self.advise_paused(id, now, fx);
         self.reschedule(id, now);
@@ -369,8 +362,7 @@ impl Consumers {
     pub fn apply_delete(&mut self, id: u32, line: &str, fx: &mut dyn Effects) -> Option<String> {
         self.unindex(id);
         self.stale_pending.remove(&id);
-        let at = usize::try_from(id).ok()?;
-        let mut consumer = self.slots.get_mut(at)?.take()?;
+        let mut consumer = self.slots.remove(&id)?;
         consumer.end_all(line, false, fx);
         self.by_name.remove(&consumer.name);
         self.hidden -= usize::from(consumer.config.direct);
@@ -385,7 +377,7 @@ impl Consumers {
 
     /// Ends all pull requests, as at shutdown.
     pub fn end_requests(&mut self, line: &str, fx: &mut dyn Effects) {
-        for consumer in self.slots.iter_mut().flatten() {
+        for consumer in self.slots.values_mut() {
             consumer.end_all(line, true, fx);
         }
     }

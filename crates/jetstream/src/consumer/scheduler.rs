@@ -24,7 +24,7 @@ pub(crate) struct TakenChanges {
 impl Consumers {
     /// Updates the run queue, the dirty list and the deadline of a consumer after its state changed.
     pub(super) fn reschedule(&mut self, id: u32, now: Now) {
-        let Some(consumer) = self.slots.get_mut(id as usize).and_then(Option::as_deref_mut) else {
+        let Some(consumer) = self.slots.get_mut(&id) else {
             return;
         };
         if consumer.runnable && !consumer.queued {
@@ -64,7 +64,7 @@ impl Consumers {
             let Some(id) = self.runnable.pop_front() else {
                 return false;
             };
-            let Some(consumer) = self.slots.get_mut(id as usize).and_then(Option::as_deref_mut) else {
+            let Some(consumer) = self.slots.get_mut(&id) else {
                 continue;
             };
             #[cfg(test)]
@@ -159,7 +159,7 @@ impl Consumers {
     }
 
     fn take_changes_at(&mut self, id: u32) -> Option<TakenChanges> {
-        let consumer = self.slots.get_mut(id as usize)?.as_deref_mut()?;
+        let consumer = self.slots.get_mut(&id)?;
         let counted = std::mem::take(&mut consumer.counted_bytes);
         self.changed_bytes = self.changed_bytes.saturating_sub(counted);
         consumer.is_dirty = false;
@@ -182,7 +182,7 @@ impl Consumers {
 
     /// Removes messages that filters no longer match from the lists of `last_per_subject`.
     pub(crate) fn refilter_last_lists(&mut self, store: &mut dyn MsgStore) {
-        for consumer in self.slots.iter_mut().flatten() {
+        for consumer in self.slots.values_mut() {
             if !consumer.last_list.seqs.is_empty() {
                 consumer.apply_new_filters(store);
             }

@@ -107,7 +107,7 @@ impl Consumers {
     /// Consumers that followers serve, each with its server; 0 if a handover to this server is not committed yet. Omits
     /// consumers with their own group.
     pub fn served_remotely(&self) -> impl Iterator<Item = (u32, u64)> {
-        let remote = self.slots.iter().flatten().filter(|c| c.is_remote);
+        let remote = self.slots.values().filter(|c| c.is_remote);
         let remote = remote.map(|c| (c.id, c.state.owner.server));
         remote.filter(|(_, server)| *server != OWN_GROUP)
     }

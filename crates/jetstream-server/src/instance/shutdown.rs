@@ -1,12 +1,16 @@
 //! Stops JetStream, with the server or while the rest of the server keeps running.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::JetStream;
 use crate::stream::requests::{Control, Ending};
 use crate::stream::{Stream, subscriptions};
+
+/// Longest wait at a stop until the consumers' last changes are committed. A stream may have no quorum.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl JetStream {
     /// Stops JetStream and releases its subscriptions, tasks and directory lock, so that it can be started again.
@@ -58,6 +62,10 @@ impl JetStream {
     /// Stops all streams and raft members, makes everything durable, and closes the store.
     pub async fn stop(&self) {
         let streams: Vec<Arc<Stream>> = self.accounts().iter().flat_map(|a| a.all_streams()).collect();
+        let flushing = streams
+            .iter()
+            .map(|stream| stream.ask_now(Control::FlushConsumers));
+        let _timed_out = tokio::time::timeout(FLUSH_TIMEOUT, futures_util::future::join_all(flushing)).await;
         // Stop the streams concurrently.
         let stopping: Vec<oneshot::Receiver<()>> = streams
             .iter()

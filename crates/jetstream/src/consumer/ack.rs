@@ -165,7 +165,8 @@ impl Consumer {
                 self.redeliver_set = self.redeliver_set.split_off(&(sseq + 1));
             }
         }
-        self.urgent = true;
+        // The ack of a mirror or source covers a whole window of messages.
+        self.urgent |= self.config.ack_policy == AckPolicy::FlowControl;
         self.runnable |= at_limit || !self.redeliver.is_empty();
     }
 
@@ -238,7 +239,6 @@ impl Consumer {
             .is_some_and(|p| p.delayed_until != until)
         {
             self.change(Change::Delay { sseq, until });
-            self.urgent = true;
         }
     }
 

@@ -115,7 +115,7 @@ pub struct Consumer {
     pub(crate) sample: u8,
     pub(crate) pin: super::priority::Pin,
     pub(crate) deltas: Vec<u8>,
-    /// Whether acks or removals wait until `deltas` is committed.
+    /// Whether `deltas` is logged and synced without delay.
     pub(crate) urgent: bool,
     /// Whether the consumer may have a message to deliver.
     pub(crate) runnable: bool,

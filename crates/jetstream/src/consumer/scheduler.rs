@@ -17,7 +17,7 @@ const TURN_MESSAGES: usize = 64;
 pub(crate) struct TakenChanges {
     pub(crate) id: u32,
     pub(crate) changes: Vec<u8>,
-    /// Whether an ack or removal waits for their commit.
+    /// Whether they are to be logged without delay.
     pub(crate) is_urgent: bool,
 }
 
@@ -123,7 +123,7 @@ impl Consumers {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Whether acks or removals wait until changes are committed.
+    /// Whether some changes are to be logged and synced without delay.
     #[must_use]
     pub fn has_urgent_changes(&self) -> bool {
         self.dirty

@@ -66,6 +66,7 @@ impl StreamGroup {
             .get_mut(id)
             .map(|c| std::mem::take(&mut c.unconfirmed_copies));
         for seq in copies.into_iter().flatten() {
+            self.removes_copies = true;
             self.release_messages(seq, seq);
         }
         let number = |name| std::str::from_utf8(value(block, name)?).ok()?.parse::<u64>().ok();

@@ -11,7 +11,7 @@ use crate::consumer::decode_reset;
 use crate::effect::Effects;
 use crate::limits::{ENTRY_BYTES, ENTRY_MESSAGES_MAX, IN_FLIGHT_ENTRIES_MAX};
 
-/// Delay before deliveries are logged, so that many share an entry, nanoseconds.
+/// Delay before deliveries and unconfirmed acks are logged, so that many share an entry, nanoseconds.
 const CHANGES_DELAY_NS: u64 = 10_000_000;
 /// `CHANGES_DELAY_NS` for replicated streams, where each entry is written to several disks.
 pub(super) const REPLICA_CHANGES_DELAY_NS: u64 = 50_000_000;
@@ -141,8 +141,10 @@ impl StreamGroup {
         self.route_changes_to_groups();
         let has_records = self.replica.as_ref().is_some_and(|r| r.groups.has_records());
         let is_awaited = !self.ack_replies.is_empty() || !self.deferred.is_empty() || has_records;
-        let urgent = is_awaited || self.consumers.has_urgent_changes() || !self.remove.is_empty();
-        if !urgent {
+        let needs_sync = is_awaited || self.consumers.has_urgent_changes();
+        // Removals are not delayed, since reads and limits depend on them. They need no sync: a power cut undoes them
+        // together with the acks that caused them.
+        if !needs_sync && self.remove.is_empty() {
             let has_retries = self.replica.as_ref().is_some_and(|r| !r.retry_changes.is_empty());
             if !self.consumers.has_changes() && !has_retries {
                 self.changes_due = None;
@@ -177,11 +179,27 @@ impl StreamGroup {
             ..Waiters::default()
         };
         let command = Command::Consumers { changes, remove };
+        let removes_copies = std::mem::take(&mut self.removes_copies);
         Some(Proposal {
             body: EntryBody::Command(command.encode()),
-            relaxed: !urgent,
+            relaxed: !needs_sync && !removes_copies,
             waiters,
         })
+    }
+
+    /// Ends the delay of the consumers' changes, so that the next proposals include them. Returns whether any changes
+    /// are not committed yet.
+    #[doc(hidden)]
+    pub fn expedite_changes(&mut self) -> bool {
+        let has_changes = self.consumers.has_changes();
+        if has_changes {
+            self.changes_due = Some(0);
+        }
+        has_changes
+            || self
+                .in_flight
+                .iter()
+                .any(|(.., waiters)| waiters.has_consumer_changes)
     }
 
     /// Proposes refused removals again when their delay is over.

@@ -143,6 +143,9 @@ pub struct StreamGroup {
     ack_replies: Vec<Vec<u8>>,
     /// Released messages, to be removed by the next entry.
     remove: Vec<(u64, u64)>,
+    /// Whether `remove` has unconfirmed copies of a mirror or source. Nothing would release those again after a power
+    /// cut, so their entry is synced.
+    removes_copies: bool,
     /// Outcomes of commands that release messages. They are reported after the removal, since the client may check for
     /// it.
     deferred: Vec<(Ticket, Outcome)>,
@@ -204,6 +207,7 @@ impl StreamGroup {
             in_flight: VecDeque::new(),
             ack_replies: Vec::new(),
             remove: Vec::new(),
+            removes_copies: false,
             deferred: Vec::new(),
             completed: Vec::new(),
             retry_removals: Vec::new(),

@@ -36,6 +36,8 @@ pub(crate) enum Control {
     },
     /// The store asks for upkeep.
     UpkeepSoon,
+    /// Logs the consumers' delayed changes, and replies once they are committed.
+    FlushConsumers(Reply<()>),
     /// Stops serving before a shutdown.
     Stop(Reply<()>),
     /// Ends the task after this round, and returns what is left of the stream.
@@ -83,6 +85,14 @@ impl Control {
                 None => reply.send(Outcome::Done),
             },
             Self::UpkeepSoon => task.upkeep.schedule_soon(),
+            Self::FlushConsumers(reply) => {
+                if !cx.is_follower && cx.group.expedite_changes() {
+                    let ticket = task.proposals.ticket(|_, _| reply.done());
+                    cx.group.notify_when_durable(ticket);
+                } else {
+                    reply.done();
+                }
+            }
             Self::Stop(reply) => {
                 task.stop();
                 reply.done();

@@ -165,6 +165,8 @@ impl StreamTask {
         }
         self.upkeep.wants_checkpoint = false;
         loop {
+            // Changes that the checkpoint includes must not be logged after it, or a restart would apply them twice.
+            self.cx.group.expedite_changes();
             self.force_write_proposals(time::now());
             if self.cx.group.is_settled() {
                 break;

@@ -4,5 +4,6 @@ mod advisories;
 mod consume;
 mod explain;
 mod lifetimes;
+mod syncs;
 mod waits;
 mod work;

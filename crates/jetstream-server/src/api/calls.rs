@@ -77,8 +77,12 @@ impl StreamCall {
         )
     }
 
-    pub(super) const fn is_single_message(&self) -> bool {
-        matches!(self, Self::GetMessage | Self::DeleteMessage)
+    /// Whether handling the call takes a time that does not grow with the stream.
+    pub(super) const fn is_quick(&self) -> bool {
+        matches!(
+            self,
+            Self::GetMessage | Self::DeleteMessage | Self::DeleteConsumer(_)
+        )
     }
 }
 

@@ -177,17 +177,13 @@ impl StreamApiRequest {
             Ok(id) => id,
             Err(error) => return self.finish(&mut task.cx, Err(error)),
         };
-        task.proposals.propose(
-            &mut task.cx,
-            Command::ConsumerDelete { id },
-            move |task, outcome| {
-                let result = match outcome {
-                    Outcome::Failed(why) => Err(errors::consumer_create(why)),
-                    _ => Ok(self.success_response()),
-                };
-                self.finish(&mut task.cx, result);
-            },
-        );
+        task.change_consumer(Command::ConsumerDelete { id }, move |task, outcome| {
+            let result = match outcome {
+                Outcome::Failed(why) => Err(errors::consumer_create(why)),
+                _ => Ok(self.success_response()),
+            };
+            self.finish(&mut task.cx, result);
+        });
     }
 
     pub(super) fn consumer_pause(self, task: &mut StreamTask, name: &str) {
@@ -199,23 +195,19 @@ impl StreamApiRequest {
             Err(error) => return self.finish(&mut task.cx, Err(error)),
         };
         let until = until.filter(|t| !t.is_zero());
-        task.proposals.propose(
-            &mut task.cx,
-            Command::ConsumerPause { id, until },
-            move |task, outcome| {
-                let result = match outcome {
-                    Outcome::Failed(why) => Err(errors::consumer_create(why)),
-                    _ => {
-                        let remaining = until.map_or(0, |t| t.0.saturating_sub(clock::wall().0));
-                        let mut out = Vec::new();
-                        let pause_until = until.unwrap_or(GoTime::ZERO);
-                        response::paused(&mut out, remaining > 0, pause_until, Nanos(remaining.max(0)));
-                        Ok(out)
-                    }
-                };
-                self.finish(&mut task.cx, result);
-            },
-        );
+        task.change_consumer(Command::ConsumerPause { id, until }, move |task, outcome| {
+            let result = match outcome {
+                Outcome::Failed(why) => Err(errors::consumer_create(why)),
+                _ => {
+                    let remaining = until.map_or(0, |t| t.0.saturating_sub(clock::wall().0));
+                    let mut out = Vec::new();
+                    let pause_until = until.unwrap_or(GoTime::ZERO);
+                    response::paused(&mut out, remaining > 0, pause_until, Nanos(remaining.max(0)));
+                    Ok(out)
+                }
+            };
+            self.finish(&mut task.cx, result);
+        });
     }
 
     pub(super) fn consumer_unpin(&self, cx: &mut StreamContext, name: &str) -> Result<Vec<u8>, ApiError> {

@@ -4,7 +4,7 @@
 //! 2. That task passes it to the stream's task.
 //! 3. It waits there until no other creation is in flight.
 //! 4. It is validated.
-//! 5. The consumer is proposed to the stream's log. The meta group has no part in this.
+//! 5. The consumer is proposed to the stream's log, unless it is unlogged. The meta group has no part in this.
 //! 6. Once the entry is committed, the durable consumer of a mirror or source is reset.
 //! 7. If another server serves the consumer, that server builds the consumer's info.
 //! 8. The stream's leader responds.
@@ -125,14 +125,28 @@ pub(crate) struct ConsumerCreation {
 impl ConsumerCreation {
     /// Step 3: waits for the earlier creations, so that the validation sees their consumers.
     pub(super) fn wait_for_turn(self: Box<Self>, task: &mut StreamTask) {
-        let is_slow = self.api.is_slow(&mut task.cx);
-        run_blocking(is_slow, || Creation::Requested(self).enqueue(task));
+        Creation::Requested(self).enqueue(task);
+    }
+
+    /// Parses the request, and runs steps 4 and 5, in `run_blocking` if they may be slow.
+    pub(crate) fn start(self, task: &mut StreamTask) {
+        let is_large = self.api.request.is_large();
+        let parsed = run_blocking(is_large, || {
+            let mut params: CreateRequest = self.api.parse("CreateConsumerRequest")?;
+            check_form(&task.cx.stream.name, self.names.form(), &mut params)?;
+            Ok(params)
+        });
+        match parsed {
+            Err(error) => self.api.finish(&mut task.cx, Err(error)),
+            Ok(params) => {
+                let is_slow = is_large || task.cx.group.is_creation_long(&params.config);
+                run_blocking(is_slow, || self.propose(task, params));
+            }
+        }
     }
 
     /// Step 4: checks the request against the stream, its consumers and the limits.
-    fn validate(&mut self, cx: &mut StreamContext) -> Result<Admitted, ApiError> {
-        let mut params: CreateRequest = self.api.parse("CreateConsumerRequest")?;
-        check_form(&cx.stream.name, self.names.form(), &mut params)?;
+    fn validate(&mut self, cx: &mut StreamContext, mut params: CreateRequest) -> Result<Admitted, ApiError> {
         let name = || {
             let mut name = String::new();
             random_name(NAME_CHARS, &mut rand::random, &mut name);
@@ -162,9 +176,9 @@ impl ConsumerCreation {
     }
 
     /// Step 5: proposes the validated consumer, unless an identical one exists.
-    pub(crate) fn propose(mut self, task: &mut StreamTask) {
+    fn propose(mut self, task: &mut StreamTask, params: CreateRequest) {
         let cx = &mut task.cx;
-        match self.validate(cx) {
+        match self.validate(cx, params) {
             Err(error) => self.api.finish(cx, Err(error)),
             Ok(Admitted::Existing(id)) => {
                 // nats-server treats this as an update.

@@ -62,13 +62,13 @@ impl StreamApiRequest {
     }
 
     /// Whether the size of the stream or of the request can make a call that scans messages slow.
-    pub(super) fn is_slow(&self, cx: &mut StreamContext) -> bool {
+    fn is_slow(&self, cx: &mut StreamContext) -> bool {
         cx.group.store().state().msgs >= LONG_MESSAGES_MIN || self.request.is_large()
     }
 
     /// Handles the call, in `run_blocking` if it may be slow.
     pub(crate) fn handle(self, call: StreamCall, task: &mut StreamTask) {
-        let is_slow = if call.is_single_message() {
+        let is_slow = if call.is_quick() {
             self.request.is_large()
         } else {
             self.is_slow(&mut task.cx)

@@ -114,6 +114,8 @@ pub struct Consumer {
     pub(crate) last_refusal: Option<(String, u64)>,
     pub(crate) sample: u8,
     pub(crate) pin: super::priority::Pin,
+    /// Whether neither the log nor checkpoints know the consumer.
+    pub(crate) is_unlogged: bool,
     pub(crate) deltas: Vec<u8>,
     /// Whether `deltas` is logged and synced without delay.
     pub(crate) urgent: bool,
@@ -211,6 +213,7 @@ impl Consumer {
             last_interest_check: now.mono_ns,
             last_refusal: None,
             pin: super::priority::Pin::default(),
+            is_unlogged: false,
             deltas: Vec::new(),
             urgent: false,
             runnable: false,
@@ -243,7 +246,9 @@ impl Consumer {
     /// Applies a change and records it for the log.
     pub(crate) fn change(&mut self, change: Change) {
         self.state.apply(self.config.ack_policy, change);
-        change.encode(&mut self.deltas);
+        if !self.is_unlogged {
+            change.encode(&mut self.deltas);
+        }
     }
 
     /// Sequence of the next message to consider.

@@ -49,7 +49,7 @@ pub(crate) use replication::own_group::{
 };
 pub(crate) use replication::owner::{ConsumerReport, LEADERSHIP_CHANGE, Owner};
 pub use reporting::explain::Reason;
-pub(crate) use start::starting_point;
+pub(crate) use start::{starting_point, starts_without_scan};
 
 #[allow(deprecated, reason = "keeps the released names")]
 pub use crate::compat::{FOUNDED, How, Pair, Surroundings};
@@ -175,6 +175,11 @@ impl Consumers {
     pub(crate) fn memory_consumers(&self) -> Vec<u32> {
         let is_in_memory = |id: &u32| self.config(*id).is_some_and(|c| c.mem_storage);
         self.ids().filter(is_in_memory).collect()
+    }
+
+    /// Whether the consumer exists, and neither the log nor checkpoints know it.
+    pub(crate) fn is_unlogged(&self, id: u32) -> bool {
+        self.get(id).is_some_and(|c| c.is_unlogged)
     }
 
     /// Returns the id of the consumer called `name`.

@@ -6,7 +6,9 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{ConsumerConfig, DeliverPolicy};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_store::{MsgStore, Seq};
+use natterjack_subject::is_valid_literal;
 
+use super::config::filters;
 use super::machine::filter_set;
 use super::persistence::delta::Change;
 use super::persistence::state::State;
@@ -37,6 +39,18 @@ impl LastPerSubject {
             Change::Reset { .. } => *self = Self::default(),
             _ => {}
         }
+    }
+}
+
+/// Whether lookups in the subject index suffice to find a new consumer's start and to count its pending messages.
+pub(crate) fn starts_without_scan(config: &ConsumerConfig) -> bool {
+    let filters = filters(config);
+    let is_one_subject = matches!(filters[..], [one] if is_valid_literal(one.as_bytes()));
+    match config.deliver_policy {
+        DeliverPolicy::New => true,
+        DeliverPolicy::All => is_one_subject || filters.is_empty(),
+        DeliverPolicy::LastPerSubject => is_one_subject,
+        DeliverPolicy::Last | DeliverPolicy::ByStartSequence | DeliverPolicy::ByStartTime => false,
     }
 }
 

@@ -10,8 +10,9 @@ use super::StreamGroup;
 use crate::clock::Now;
 use crate::command::Command;
 use crate::consumer::config::{check, check_update, filters};
-use crate::consumer::{CheckContext, Limits};
+use crate::consumer::{CheckContext, Limits, starts_without_scan};
 use crate::effect::Effects;
+use crate::limits::LONG_MESSAGES_MIN;
 
 /// Form of a create request, by its subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,8 +157,10 @@ impl StreamGroup {
             return Err(errors::CONSUMER_DOES_NOT_EXIST);
         }
         let own = self.stream.config().max_consumers;
-        let is_reached =
-            |max| usize::try_from(max).is_ok_and(|max| max > 0 && self.consumers.counted() >= max);
+        let is_reached = |max| {
+            usize::try_from(max)
+                .is_ok_and(|max| (1..=self.consumers.len()).contains(&max) && self.consumers.counted() >= max)
+        };
         let counted = !config.direct && !config.sourcing;
         if counted && (is_reached(own) || is_reached(limits.max_consumers)) {
             return Err(errors::MAXIMUM_CONSUMERS_LIMIT);
@@ -170,6 +173,16 @@ impl StreamGroup {
             config.name.clone()
         };
         Ok(Admitted::Proposed(self.prepare_consumer(named, config, now)))
+    }
+
+    /// Whether creating or updating a consumer with `config` may scan many messages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_creation_long(&self, config: &ConsumerConfig) -> bool {
+        let exists = |name: &str| self.consumers.lookup(name).is_some();
+        let is_new = !exists(&config.name) && !exists(&config.durable_name);
+        let is_quick = is_new && !config.direct && !config.sourcing && starts_without_scan(config);
+        !is_quick && self.stream.store.state().msgs >= LONG_MESSAGES_MIN
     }
 
     fn admit_existing(

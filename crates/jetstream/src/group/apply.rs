@@ -10,7 +10,7 @@ use natterjack_subject::Filter;
 use super::{Outcome, StreamGroup};
 use crate::clock::Now;
 use crate::command::{Command, push_range};
-use crate::consumer::Consumers;
+use crate::consumer::{Consumers, Created};
 use crate::effect::Effects;
 
 /// Collects the messages that the store removes while an entry is applied.
@@ -229,7 +229,7 @@ impl StreamGroup {
         }
     }
 
-    fn apply_command(&mut self, command: Command, now: Now, fx: &mut dyn Effects) -> Outcome {
+    pub(super) fn apply_command(&mut self, command: Command, now: Now, fx: &mut dyn Effects) -> Outcome {
         if !self.apply_to_replica(&command, now, fx) {
             return Outcome::Done;
         }
@@ -256,12 +256,7 @@ impl StreamGroup {
                 self.stream.late_ttls.next_ns(self.stream.store.as_ref());
                 Outcome::Done
             }
-            Command::ConsumerCreate(created) => {
-                self.consumers
-                    .apply_create(&created, self.stream.store.as_mut(), now);
-                self.consumers.advise_paused(created.id, now, fx);
-                Outcome::Consumer(created.id)
-            }
+            Command::ConsumerCreate(created) => self.apply_consumer_create(&created, now, fx),
             Command::ConsumerUpdate { id, config } => {
                 let refiltered =
                     self.consumers
@@ -301,6 +296,18 @@ impl StreamGroup {
                 Outcome::Done
             }
         }
+    }
+
+    fn apply_consumer_create(&mut self, created: &Created, now: Now, fx: &mut dyn Effects) -> Outcome {
+        // The entry may only record a consumer that was unlogged so far.
+        let is_known =
+            created.config.mem_storage && self.replica.is_none() && self.consumers.get(created.id).is_some();
+        if !is_known {
+            self.consumers
+                .apply_create(created, self.stream.store.as_mut(), now);
+            self.consumers.advise_paused(created.id, now, fx);
+        }
+        Outcome::Consumer(created.id)
     }
 
     fn notify_removed(&mut self, removed: RemovedMessages, quiet: bool, now: Now, fx: &mut dyn Effects) {

@@ -54,6 +54,12 @@ impl StreamGroup {
         match &mut self.replica {
             Some(replica) if replica.groups.serves(id) => replica.groups.queue_ack_reply(id, reply),
             Some(replica) if !replica.leads => replica.served.record_ack(id, reply),
+            // The ack changes nothing that outlives the process.
+            _ if self.stream.config.retention == Retention::Limits && self.consumers.is_unlogged(id) => {
+                if let Some(reply) = reply {
+                    fx.send(reply, None, &[], &[]);
+                }
+            }
             _ => self.ack_replies.extend(reply.map(<[u8]>::to_vec)),
         }
     }
@@ -155,7 +161,9 @@ impl StreamGroup {
             return self.tick_served(now, fx);
         }
         for id in self.consumers.on_tick(now, fx) {
-            self.commands.push_back((Command::ConsumerDelete { id }, None));
+            if let Err(command) = self.apply_unlogged(Command::ConsumerDelete { id }, now, fx) {
+                self.commands.push_back((command, None));
+            }
         }
         self.stream.dedup.expire(now.wall_ns);
         self.expire_batches(now, fx);
@@ -252,6 +260,9 @@ impl StreamGroup {
 
     /// Queues a command. Its outcome is reported with `ticket`.
     pub fn propose(&mut self, command: Command, ticket: Option<Ticket>) {
+        if matches!(&command, Command::Config(config) if config.retention == Retention::Interest) {
+            self.log_all_consumers();
+        }
         if let Some(last) = self.skip_target(&command) {
             self.propose_in_order(&command, ticket);
             self.stream.overlay.last_seq = last;

@@ -1,13 +1,13 @@
 //! Builds proposals from message batches, commands and consumer changes, and answers their clients on commit. The
 //! driver writes the log.
 
-use natterjack_jsapi::stream::PersistMode;
+use natterjack_jsapi::stream::{PersistMode, Retention};
 use natterjack_store::{Committed, EntryBody, LogIndex, Seq, seeded};
 
 use super::{Outcome, Proposal, StreamGroup, Ticket, Waiters};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::decode_reset;
+use crate::consumer::{decode_reset, starts_without_scan};
 use crate::effect::Effects;
 use crate::limits::{ENTRY_BYTES, ENTRY_MESSAGES_MAX, IN_FLIGHT_ENTRIES_MAX};
 
@@ -118,15 +118,25 @@ impl StreamGroup {
                 ticket,
                 has_consumer_changes: reset.is_some(),
                 reset,
+                is_quick: self.is_quick(&command),
                 ..Waiters::default()
             };
             return Some(Proposal {
                 body: EntryBody::Command(command.encode()),
-                relaxed: false,
+                relaxed: self.is_about_memory_consumer(&command),
                 waiters,
             });
         }
         self.take_changes(now)
+    }
+
+    /// Whether applying `command` takes a time that does not grow with the stream.
+    fn is_quick(&self, command: &Command) -> bool {
+        match command {
+            Command::ConsumerCreate(created) => starts_without_scan(&created.config),
+            Command::ConsumerDelete { .. } => self.stream.config.retention != Retention::Interest,
+            _ => false,
+        }
     }
 
     fn take_changes(&mut self, now: Now) -> Option<Proposal> {

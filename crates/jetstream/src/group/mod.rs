@@ -30,6 +30,7 @@ mod log;
 mod publish;
 mod replica;
 mod rollback;
+mod unlogged;
 mod upstream;
 mod views;
 
@@ -95,6 +96,8 @@ struct Waiters {
     /// Whether the entry has consumer changes. Only one such entry is in flight at a time; later changes go into the
     /// next.
     has_consumer_changes: bool,
+    /// Whether the entry is a command that is known to scan no messages.
+    is_quick: bool,
     /// Consumer and sequence of a reset in this entry.
     reset: Option<(u32, u64)>,
     /// Value of the removal counter that this entry completes, see [`StreamGroup::awaited_removal`].
@@ -168,6 +171,8 @@ pub struct StreamGroup {
     last_unacked: Seq,
     json: Vec<u8>,
     restoring: bool,
+    /// Whether a change to interest retention was proposed, after which no consumer may be unlogged.
+    logs_all_consumers: bool,
     /// Replication state, if the stream has other replicas.
     replica: Option<Box<replica::ReplicationState>>,
 }
@@ -221,6 +226,7 @@ impl StreamGroup {
             last_unacked: Seq::ZERO,
             json: Vec::new(),
             restoring: false,
+            logs_all_consumers: false,
             replica: None,
         }
     }
@@ -305,6 +311,7 @@ impl StreamGroup {
         let next = self.in_flight.front();
         let is_command = next.is_some_and(|(_, body, waiters)| {
             matches!(body, EntryBody::Command(_))
+                && !waiters.is_quick
                 && (!waiters.has_consumer_changes || waiters.reset.is_some())
         });
         is_command && self.stream.store.state().msgs >= crate::limits::LONG_MESSAGES_MIN

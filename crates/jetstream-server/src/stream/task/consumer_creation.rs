@@ -35,7 +35,7 @@ impl Creation {
 
     fn start(self, task: &mut StreamTask) {
         match self {
-            Self::Requested(creation) => creation.propose(task),
+            Self::Requested(creation) => creation.start(task),
             Self::Lost { name, config, reply } => recreate(task, name, *config, reply),
         }
     }
@@ -50,26 +50,39 @@ pub(super) struct CreationQueue {
     waiting: VecDeque<Creation>,
 }
 
-/// Proposes a consumer, passes the outcome to `continuation`, and then starts the next queued creations.
+/// Proposes a consumer, passes the outcome to `continuation`, and then starts the next queued creations. An unlogged
+/// consumer is created at once.
 pub(crate) fn propose_consumer(
     task: &mut StreamTask,
     command: Command,
     continuation: impl FnOnce(&mut StreamTask, Outcome) + Send + 'static,
 ) {
+    let command = match task
+        .cx
+        .group
+        .apply_unlogged(command, time::now(), &mut task.cx.outbox)
+    {
+        Ok(outcome) => return respond(task, outcome, continuation),
+        Err(command) => command,
+    };
     task.creations.in_flight = true;
     task.proposals
         .propose(&mut task.cx, command, move |task, outcome| {
             task.creations.in_flight = false;
-            continuation(task, outcome);
-            // Flush the response before this round delivers messages, since clients set up limits and names between the
-            // response and the first message.
-            task.cx.outbox.dispatcher.flush();
+            respond(task, outcome, continuation);
             while !task.creations.in_flight
                 && let Some(next) = task.creations.waiting.pop_front()
             {
                 next.start(task);
             }
         });
+}
+
+fn respond(task: &mut StreamTask, outcome: Outcome, continuation: impl FnOnce(&mut StreamTask, Outcome)) {
+    continuation(task, outcome);
+    // Flush the response before this round delivers messages, since clients set up limits and names between the
+    // response and the first message.
+    task.cx.outbox.dispatcher.flush();
 }
 
 fn recreate(task: &mut StreamTask, name: String, config: ConsumerConfig, reply: Reply<Outcome>) {

@@ -14,6 +14,7 @@ use super::StreamTask;
 use super::context::StreamContext;
 use super::log::Log;
 use crate::stream::inbox::Item;
+use crate::time;
 
 /// The rest of a request's handler, which runs once the outcome of its command is known. It never leaves the task.
 type Continuation = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
@@ -120,6 +121,20 @@ impl Proposals {
 }
 
 impl StreamTask {
+    /// Applies a command about a consumer at once if that consumer is unlogged, and proposes it otherwise. Passes the
+    /// outcome to `continuation`.
+    pub(crate) fn change_consumer(
+        &mut self,
+        command: Command,
+        continuation: impl FnOnce(&mut Self, Outcome) + Send + 'static,
+    ) {
+        let cx = &mut self.cx;
+        match cx.group.apply_unlogged(command, time::now(), &mut cx.outbox) {
+            Ok(outcome) => continuation(self, outcome),
+            Err(command) => self.proposals.propose(cx, command, continuation),
+        }
+    }
+
     /// Writes proposals to the log, unless the store is overloaded.
     pub(super) fn write_proposals(&mut self, now: Now) {
         if !self.cx.group.store().is_behind() {

@@ -25,12 +25,17 @@ impl CheckpointEntry<'_> {
         put_bytes(out, self.name.as_bytes());
         put_bytes(out, &json::to_vec(self.config));
         put(out, self.created.0.cast_unsigned());
-        let mut state = Vec::new();
-        self.state.encode(&mut state);
-        encode_list(self.last_list, self.replay_end, &mut state);
-        encode_tail(self.state, &mut state);
-        put_bytes(out, &state);
+        put_bytes(out, &encode_state(self.state, self.last_list, self.replay_end));
     }
+}
+
+/// Encodes [`Created::state`].
+fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    state.encode(&mut out);
+    encode_list(last_list, replay_end, &mut out);
+    encode_tail(state, &mut out);
+    out
 }
 
 /// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
@@ -73,11 +78,32 @@ pub(crate) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
 }
 
 impl Consumers {
-    /// Appends all consumers for a checkpoint.
+    /// Makes all unlogged consumers logged ones, and returns them in their present state, for the log.
+    pub(crate) fn start_logging_all(&mut self) -> Vec<Created> {
+        let unlogged = self.slots.values_mut().filter(|c| c.is_unlogged);
+        let created = unlogged.map(|consumer| {
+            consumer.is_unlogged = false;
+            Created {
+                id: consumer.id,
+                name: consumer.name.clone(),
+                config: consumer.config.clone(),
+                created: consumer.created,
+                state: encode_state(&consumer.state, &consumer.last_list, consumer.replay_end),
+            }
+        });
+        created.collect()
+    }
+
+    /// Appends all logged consumers for a checkpoint.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put(out, u64::from(self.next_id));
-        put(out, self.by_name.len() as u64);
-        for consumer in self.ids().filter_map(|id| self.get(id)) {
+        let logged = || {
+            self.ids()
+                .filter_map(|id| self.get(id))
+                .filter(|c| !c.is_unlogged)
+        };
+        put(out, logged().count() as u64);
+        for consumer in logged() {
             let entry = CheckpointEntry {
                 id: consumer.id,
                 name: &consumer.name,

@@ -1,9 +1,12 @@
 //! Which changes of consumers are logged, and which of those are synced.
 
 use natterjack_jsapi::ack::AckSubject;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::Retention;
 
-use crate::group::tests::{SECOND, World};
+use crate::Command;
+use crate::group::tests::{Outcome, SECOND, World};
+use crate::stream::Incoming;
 
 /// Delivers one message to consumer `id`, and acknowledges it without committing anything.
 fn consume(world: &mut World, id: u32, confirm_to: Option<&[u8]>) {
@@ -66,4 +69,88 @@ fn expedited_changes_are_due_at_once() {
     assert!(world.group.expedite_changes());
     assert_eq!(next_is_relaxed(&mut world), Some(true));
     assert!(!world.group.expedite_changes());
+}
+
+/// Tries to create the memory consumer `m` without the log.
+fn create_unlogged(world: &mut World) -> Result<u32, Command> {
+    let config = ConsumerConfig {
+        name: "m".into(),
+        ack_policy: AckPolicy::Explicit,
+        max_deliver: -1,
+        max_waiting: 10,
+        mem_storage: true,
+        ..ConsumerConfig::default()
+    };
+    let command = world.group.prepare_consumer("m".into(), config, world.now);
+    match world.group.apply_unlogged(command, world.now, &mut world.fx)? {
+        Outcome::Consumer(id) => Ok(id),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_memory_consumer_leaves_nothing_in_the_log_or_in_a_checkpoint() {
+    let mut world = World::new(|_| {});
+    let id = create_unlogged(&mut world).unwrap();
+    consume(&mut world, id, Some(b"confirm"));
+    assert_eq!(world.status("confirm"), Some(String::new()));
+    world.advance(SECOND);
+    world.advance(SECOND);
+    assert_eq!(world.group.applied().0, 1, "only the message");
+    assert!(!String::from_utf8_lossy(&world.group.checkpoint()).contains("mem_storage"));
+    let deleted = world
+        .group
+        .apply_unlogged(Command::ConsumerDelete { id }, world.now, &mut world.fx);
+    assert_eq!(deleted, Ok(Outcome::ConsumerGone("m".into())));
+    assert_eq!(next_is_relaxed(&mut world), None);
+}
+
+#[test]
+fn a_memory_consumer_confirms_an_ack_in_a_work_queue_once_the_removal_is_durable() {
+    let work_queue =
+        |config: &mut natterjack_jsapi::stream::StreamConfig| config.retention = Retention::WorkQueue;
+    let mut world = World::new(work_queue);
+    let id = create_unlogged(&mut world).unwrap();
+    consume(&mut world, id, Some(b"confirm"));
+    assert_eq!(world.status("confirm"), None);
+    world.settle();
+    assert_eq!(world.status("confirm"), Some(String::new()));
+    assert_eq!(world.crash(work_queue).group.state().messages, 0);
+}
+
+#[test]
+fn a_memory_consumer_of_an_interest_stream_is_logged_without_a_sync() {
+    let mut world = World::new(|config| config.retention = Retention::Interest);
+    let command = create_unlogged(&mut world).unwrap_err();
+    world.group.propose(command, None);
+    assert_eq!(next_is_relaxed(&mut world), Some(true));
+}
+
+#[test]
+fn a_memory_consumer_follows_a_message_whose_publisher_gets_no_ack() {
+    let mut world = World::new(|_| {});
+    let message = Incoming {
+        subject: b"s.a",
+        reply: None,
+        headers: b"",
+        payload: b"x",
+    };
+    world.group.publish(world.now, &message, &mut world.fx);
+    let command = create_unlogged(&mut world).unwrap_err();
+    assert_eq!(world.command(command), Outcome::Consumer(1));
+    assert_eq!(world.group.consumer_info(1, world.now).unwrap().num_pending, 1);
+}
+
+#[test]
+fn a_replayed_change_to_interest_retention_keeps_the_messages_of_a_memory_consumer() {
+    let mut world = World::new(|_| {});
+    let id = create_unlogged(&mut world).unwrap();
+    world.publish("s.a", "x");
+    let mut config = world.group.stream().config().clone();
+    config.retention = Retention::Interest;
+    world.command(Command::Config(Box::new(config)));
+    assert_eq!(world.group.consumer_info(id, world.now).unwrap().num_pending, 1);
+    let mut world = world.crash(|_| {});
+    world.settle();
+    assert_eq!(world.group.state().messages, 1);
 }

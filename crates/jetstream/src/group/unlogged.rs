@@ -1,0 +1,81 @@
+//! Unlogged consumers. A consumer with `mem_storage` ends with a standalone server, so it needs no place in the log or
+//! in checkpoints: its commands are applied at once, and its deliveries and acks are not recorded. Only the removal of
+//! messages that it acknowledges in a work queue is logged.
+//!
+//! Such a consumer is logged nevertheless, though without a sync, in two cases:
+//!
+//! - The stream has interest retention, where a replay must know which consumers retained messages. A change to that
+//!   retention first logs the consumers that exist.
+//! - A read would have to wait for entries in flight. The consumer must see their result, and the log gives that order.
+//!
+//! Replicas log all consumers, since the next leader continues them.
+
+use natterjack_jsapi::stream::Retention;
+
+use super::log::reset_of;
+use super::{Outcome, StreamGroup};
+use crate::clock::Now;
+use crate::command::Command;
+use crate::effect::Effects;
+
+impl StreamGroup {
+    /// Applies `command` at once, if it creates or changes an unlogged consumer.
+    ///
+    /// # Errors
+    /// Returns any other command, which the caller must [propose](Self::propose).
+    #[doc(hidden)]
+    pub fn apply_unlogged(
+        &mut self,
+        command: Command,
+        now: Now,
+        fx: &mut dyn Effects,
+    ) -> Result<Outcome, Command> {
+        let id = match &command {
+            Command::ConsumerCreate(created) if created.config.mem_storage && self.may_add_unlogged() => {
+                created.id
+            }
+            Command::ConsumerUpdate { id, .. }
+            | Command::ConsumerPause { id, .. }
+            | Command::ConsumerDelete { id }
+                if self.consumers.is_unlogged(*id) =>
+            {
+                *id
+            }
+            _ => return Err(command),
+        };
+        let outcome = self.apply_command(command, now, fx);
+        if let Some(consumer) = self.consumers.get_mut(id) {
+            consumer.is_unlogged = true;
+        }
+        Ok(outcome)
+    }
+
+    fn may_add_unlogged(&self) -> bool {
+        self.replica.is_none()
+            && self.stream.config.retention != Retention::Interest
+            && !self.logs_all_consumers
+            && self.awaited_message().is_none()
+            && self.awaited_removal().is_none()
+    }
+
+    /// Proposes the unlogged consumers, and logs all consumers from now on.
+    pub(super) fn log_all_consumers(&mut self) {
+        self.logs_all_consumers = true;
+        for created in self.consumers.start_logging_all() {
+            self.commands
+                .push_back((Command::ConsumerCreate(Box::new(created)), None));
+        }
+    }
+
+    /// Whether `command` concerns only a consumer that ends with this server, so that its entry needs no sync.
+    pub(super) fn is_about_memory_consumer(&self, command: &Command) -> bool {
+        let config = match command {
+            Command::ConsumerCreate(created) => Some(&created.config),
+            Command::ConsumerUpdate { id, .. }
+            | Command::ConsumerPause { id, .. }
+            | Command::ConsumerDelete { id } => self.consumers.config(*id),
+            _ => reset_of(command).and_then(|(id, _)| self.consumers.config(id)),
+        };
+        self.replica.is_none() && config.is_some_and(|config| config.mem_storage)
+    }
+}

@@ -32,8 +32,50 @@ pub(crate) fn folder(options: &Options) -> PathBuf {
     base.join("jetstream")
 }
 
+/// Creates the folder if needed, locks it for this process, and runs `open`. Returns the lock and the result of `open`
+/// once the folder is durable. Its syncs run beside those of `open`, so that a start does not wait for each in turn.
+pub(crate) fn lock_and_open<T>(folder: &Path, open: impl FnOnce() -> T) -> Result<(File, T), DirectoryError> {
+    let created = folder.ancestors().take_while(|path| is_missing(path));
+    let parents: Vec<&Path> = created.filter_map(Path::parent).collect();
+    let lock = lock(folder)?;
+    let mut syncs: Vec<FolderSync<'_>> = vec![(sync_folder, folder)];
+    for parent in parents {
+        syncs.push((sync_parent, parent));
+    }
+    std::thread::scope(|scope| {
+        let spawn = |&(sync, path): &FolderSync<'_>| {
+            let path = path.to_owned();
+            std::thread::Builder::new().spawn_scoped(scope, move || sync(&path))
+        };
+        let threads: Vec<_> = syncs.iter().map(spawn).collect();
+        let opened = open();
+        for (thread, (sync, path)) in threads.into_iter().zip(&syncs) {
+            // If the thread could not run, sync here.
+            let synced = thread.ok().and_then(|thread| thread.join().ok());
+            synced.unwrap_or_else(|| sync(path))?;
+        }
+        Ok((lock, opened))
+    })
+}
+
+/// A function that syncs a folder, and that folder.
+type FolderSync<'a> = (fn(&Path) -> Result<(), DirectoryError>, &'a Path);
+
+/// Whether `path` is yet to be created. The empty path is the working directory.
+fn is_missing(path: &Path) -> bool {
+    !path.as_os_str().is_empty() && !path.exists()
+}
+
+/// Syncs a folder above the storage directory, unless this process may not read it.
+fn sync_parent(parent: &Path) -> Result<(), DirectoryError> {
+    match sync_folder(&Path::new(".").join(parent)) {
+        Err(DirectoryError::Io { error, .. }) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
+    }
+}
+
 /// Creates the folder if needed, and locks it for this process.
-pub(crate) fn lock(folder: &Path) -> Result<File, DirectoryError> {
+fn lock(folder: &Path) -> Result<File, DirectoryError> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
         Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
@@ -57,7 +99,6 @@ pub(crate) fn lock(folder: &Path) -> Result<File, DirectoryError> {
             "Storage directory {name} is on a file system without locks ({error}): make sure that no other server uses it"
         ),
     }
-    sync_folder(folder)?;
     Ok(file)
 }
 

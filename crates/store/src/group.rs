@@ -55,7 +55,7 @@ pub(crate) fn read_group_checkpoint(
     Ok((newest, plain))
 }
 
-/// Writes both copies of a group's checkpoint.
+/// Syncs the name of a group's folder, and writes both copies of its checkpoint.
 pub(crate) fn write_group_checkpoint(
     context: &Context,
     dir: &Path,
@@ -68,6 +68,7 @@ pub(crate) fn write_group_checkpoint(
     let vault = context.pool.vault.as_deref();
     let file = crypto::encode_file(vault, GROUP_MAGIC, &dir.join(GROUP_NAMES[0]), &out.0)?;
     let disk = context.disk.as_ref();
+    disk.sync_dir(dir.parent().unwrap_or(dir))?;
     GROUP_NAMES
         .iter()
         .try_for_each(|name| replace_file(disk, &dir.join(name), &file))

@@ -151,9 +151,7 @@ impl Store {
         let journal_dir = root.join(recover::FOLDER);
         let numbers = folder_numbers(disk.as_ref(), &root.join("streams"))?;
         let lacks_journal = !numbers.is_empty() && !exists(disk.as_ref(), &journal_dir);
-        for dir in [root, &journal_dir, &root.join("streams"), &root.join("groups")] {
-            make_dir(disk.as_ref(), dir)?;
-        }
+        make_folders(disk.as_ref(), root)?;
         let damage = Arc::new(Damage::default());
         if options.encryption.is_some() && !keys_exist(disk.as_ref(), root)? {
             // Without `KEYS`, encrypted files are unreadable. Report that before a new key is created.
@@ -421,7 +419,8 @@ impl Store {
     /// The last checkpoint of a group without messages.
     pub(crate) fn open_group(&self, id: GroupId) -> io::Result<Option<(LogIndex, Bytes)>> {
         let dir = self.group_dir(id);
-        make_dir(self.context.disk.as_ref(), &dir)?;
+        // A checkpoint syncs the folder's name; until then the journal has everything.
+        self.context.disk.create_dir_all(&dir)?;
         let disk = self.context.disk.as_ref();
         let vault = self.context.pool.vault.as_deref();
         let (newest, plain) = read_group_checkpoint(disk, vault, &dir, &mut |path| {
@@ -563,6 +562,22 @@ impl Store {
         self.flush();
         self.context.journal.stop();
         self.context.worker.stop();
+    }
+}
+
+/// Creates `root` and its folders durably. They share one sync.
+fn make_folders(disk: &dyn Disk, root: &Path) -> io::Result<()> {
+    make_dir(disk, root)?;
+    let existing = disk.list(root)?;
+    let mut missing = vec![recover::FOLDER, "streams", "groups"];
+    missing.retain(|name| !existing.iter().any(|found| found == name));
+    for name in &missing {
+        disk.create_dir_all(&root.join(name))?;
+    }
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        disk.sync_dir(root)
     }
 }
 

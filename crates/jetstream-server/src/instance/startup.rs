@@ -26,8 +26,8 @@ use crate::backup::restore;
 use crate::host::Host;
 use crate::storage::catalog::CatalogLog;
 use crate::storage::{
-    self, StorageError, encryption, folder, inline_commit, lock, maintenance, memory_budget, reserve_bytes,
-    resource_limits,
+    self, StorageError, encryption, folder, inline_commit, lock_and_open, maintenance, memory_budget,
+    reserve_bytes, resource_limits,
 };
 
 impl JetStream {
@@ -37,13 +37,11 @@ impl JetStream {
     /// The directory cannot be used.
     pub fn open(host: Arc<Host>) -> Result<Arc<Self>, StartError> {
         let folder = folder(&host.broker.config.load_full().options);
-        let lock = lock(&folder)?;
-        restore::remove_staging_files(&folder);
         let sync = match host.options().jetstream.sync {
             Sync::Always => SyncMode::Always,
             Sync::Interval(ns) => SyncMode::Interval(std::time::Duration::from_nanos(ns)),
         };
-        let settings = StoreOptions {
+        let settings = || StoreOptions {
             sync,
             encryption: encryption(host.options()),
             memory_bytes_max: memory_budget(&host.broker.config.load_full().options),
@@ -51,7 +49,11 @@ impl JetStream {
             journal_files_max: storage::journal_files_max(&folder),
             ..StoreOptions::default()
         };
-        let store = Store::open(Arc::new(OsDisk), &folder, &settings)?;
+        let (lock, store) = lock_and_open(&folder, || {
+            restore::remove_staging_files(&folder);
+            Store::open(Arc::new(OsDisk), &folder, &settings())
+        })?;
+        let store = store?;
         let catalog = CatalogLog::open(&store)?;
         let (memory_max, store_max) = resource_limits(&host.broker.config.load_full().options, &folder);
         // The journal may hold entries of a stream that is not in the catalog, if a stop interrupted its restore.

@@ -47,6 +47,13 @@ use limits::server_limits;
 /// Fills a new stream with restored or imported data.
 pub(super) type FillFn = Box<dyn FnOnce(Arc<Stream>) -> BoxFuture<'static, Result<(), ApiError>> + Send>;
 
+/// Whether the catalog's log has the deletion of a stream that is destroyed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Deletion {
+    Logged,
+    Unlogged,
+}
+
 /// JetStream state of an account.
 #[derive(Debug)]
 pub struct JsAccount {
@@ -308,24 +315,53 @@ impl JsAccount {
         config: StreamConfig,
         template: &str,
     ) -> Result<(), StorageError> {
-        let assignment = Assignment {
+        self.create_reserved(self.reserve_stream(config, template)).await
+    }
+
+    /// Reserves the name, subjects and storage of a validated config, so that other streams are validated against it
+    /// while [`Self::create_reserved`] waits for the disk.
+    pub(super) fn reserve_stream(&self, config: StreamConfig, template: &str) -> Assignment {
+        let group = self.jetstream.allocate_group_id();
+        self.local_configs
+            .write()
+            .insert(u64::from(group.0), Arc::new(config.clone()));
+        Assignment {
             account: self.account.name.to_string(),
-            group: self.jetstream.allocate_group_id(),
+            group,
             created: clock::wall(),
             config,
             template: template.to_owned(),
-        };
+        }
+    }
+
+    /// Creates a reserved stream, or ends its reservation if that fails.
+    pub(super) async fn create_reserved(&self, assignment: Assignment) -> Result<(), StorageError> {
+        let name = assignment.config.name.clone();
+        match self.store_stream(assignment).await {
+            Ok(stream) => self.add_stream(stream),
+            Err(error) => {
+                self.local_configs.write().remove(&name);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a stream in the store and in the catalog, and starts its task.
+    async fn store_stream(&self, assignment: Assignment) -> Result<Arc<Stream>, StorageError> {
         let label = strays::label(&assignment);
         let (stream, task) = self.jetstream.create_stream(self, &assignment, label)?;
+        let storage = assignment.config.storage;
         let change = Change::Create(Box::new(assignment));
-        if let Err(error) = self.jetstream.update_catalog(change).await {
+        if storage == Storage::Memory {
+            self.jetstream.catalog.apply_unlogged(change);
+        } else if let Err(error) = self.jetstream.update_catalog(change).await {
             tokio::spawn(task.run());
-            self.destroy_stream(&stream).await;
+            self.destroy_stream(&stream, Deletion::Unlogged).await;
             return Err(error);
         }
         spawn_critical("A stream", task.run());
-        self.add_stream(stream);
-        Ok(())
+        Ok(stream)
     }
 
     /// Creates a standalone stream from the archive in `path`. The stream becomes visible once it is complete.
@@ -385,17 +421,20 @@ impl JsAccount {
                 .map_err(errors::stream_restore);
         }
         if let Err(error) = result {
-            self.destroy_stream(&stream).await;
+            self.destroy_stream(&stream, Deletion::Unlogged).await;
             return Err(error);
         }
         Ok(stream)
     }
 
     /// Ends a stream's task and deletes its data.
-    async fn destroy_stream(&self, stream: &Arc<Stream>) {
-        let ended = stream.ask(|reply| Control::End(Ending::Deleted, reply)).await;
-        // Record the deletion first, so that the next start does not adopt the folder as a stray.
+    async fn destroy_stream(&self, stream: &Arc<Stream>, deletion: Deletion) {
+        let mut ended = stream.ask(|reply| Control::End(Ending::Deleted, reply)).await;
+        // Mark the folder first, so that the next start does not adopt it as a stray. For a folder without files, the
+        // catalog's entry does that.
         if stream.config().storage == Storage::File
+            && (deletion == Deletion::Unlogged
+                || ended.as_mut().is_none_or(|ended| ended.group.store().has_files()))
             && let Err(error) = self.jetstream.disown(stream.group).await
         {
             tracing::warn!(
@@ -433,14 +472,23 @@ impl JsAccount {
 
     /// Deletes a stream with all its data.
     pub(super) async fn delete_stream(&self, stream: &Arc<Stream>) -> Result<(), StorageError> {
-        self.jetstream
-            .update_catalog(Change::Delete(stream.group))
-            .await?;
+        let (catalog, change) = (&self.jetstream.catalog, Change::Delete(stream.group));
+        if stream.config().storage == Storage::Memory {
+            catalog.apply_unlogged(change);
+            self.remove_stream(stream, Deletion::Unlogged).await;
+            return Ok(());
+        }
+        catalog
+            .change_then(change.into(), self.remove_stream(stream, Deletion::Logged))
+            .await
+    }
+
+    /// Removes a stream that has left the catalog from the account, and destroys it.
+    async fn remove_stream(&self, stream: &Arc<Stream>, deletion: Deletion) {
         subscriptions::unsubscribe_all(stream, &self.account);
         self.streams.write().remove(&stream.name);
         self.local_configs.write().remove(&stream.name);
         upstream::delete_origin_consumers(stream, self);
-        self.destroy_stream(stream).await;
-        Ok(())
+        self.destroy_stream(stream, deletion).await;
     }
 }

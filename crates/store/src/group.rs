@@ -207,7 +207,9 @@ impl Log {
         let (context, dir, id) = (Arc::clone(&self.context), self.dir.clone(), self.id);
         let state = state.to_vec();
         let _outcome = self.context.worker.submit(move || {
-            match write_group_checkpoint(&context, &dir, applied, &state) {
+            // The checkpoint may replace the only record that a stream was deleted, see `Store::finish_deletions`.
+            let synced = context.disk.sync_dir(&context.streams_dir);
+            match synced.and_then(|()| write_group_checkpoint(&context, &dir, applied, &state)) {
                 Ok(()) => context.journal.release(id, Some(applied)),
                 Err(error) => context
                     .damage

@@ -59,7 +59,7 @@ pub use batch::{Batch, BatchBuilder, Committed, EntryBody};
 pub use crypto::{Cipher, Encryption, Key};
 pub use disk::{Disk, DiskFile, OsDisk};
 pub use group::Log;
-pub use identity::label::read_plain_label;
+pub use identity::label::{has_only_label, read_plain_label};
 pub use identity::strays::Stray;
 pub use ids::{GroupId, LogIndex, Seq};
 pub use journal::{AppendError, Completion, InlineCommitter, InlineWriter, JournalStats, SyncMode};

@@ -36,6 +36,7 @@ pub use options::StoreOptions;
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) streams_dir: PathBuf,
     pub(crate) journal: Arc<Journal>,
     pub(crate) worker: Worker,
     pub(crate) damage: Arc<Damage>,
@@ -185,6 +186,7 @@ impl Store {
         let opener = Opener::new(Arc::clone(&disk));
         let context = Context {
             disk,
+            streams_dir: root.join("streams"),
             journal: Arc::new(journal),
             worker: if is_stepped {
                 Worker::inline()
@@ -226,7 +228,7 @@ impl Store {
     }
 
     pub(crate) fn streams_dir(&self) -> PathBuf {
-        self.root.join("streams")
+        self.context.streams_dir.clone()
     }
 
     pub(crate) fn stream_dir(&self, id: GroupId) -> PathBuf {

@@ -249,6 +249,11 @@ pub trait MsgStore: Send + Debug {
     fn set_label(&mut self, label: Bytes);
     /// Approximate memory in use, bytes.
     fn memory_bytes(&self) -> usize;
+    /// Whether the stream's folder has, or may be about to get, other files than its label.
+    #[doc(hidden)]
+    fn has_files(&self) -> bool {
+        true
+    }
     /// Removes all data.
     fn destroy(self: Box<Self>);
 }

@@ -2,6 +2,7 @@
 //! order.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, OnceLock};
 
@@ -46,6 +47,8 @@ struct Thread {
 pub(crate) struct Worker {
     thread: Arc<Thread>,
     notifier: Notifier,
+    /// Whether a job was submitted through this handle.
+    was_used: AtomicBool,
 }
 
 impl Worker {
@@ -59,6 +62,7 @@ impl Worker {
         Self {
             thread: Arc::new(thread),
             notifier: Notifier::default(),
+            was_used: AtomicBool::new(false),
         }
     }
 
@@ -78,6 +82,7 @@ impl Worker {
         Ok(Self {
             thread: Arc::new(thread),
             notifier: Notifier::default(),
+            was_used: AtomicBool::new(false),
         })
     }
 
@@ -86,6 +91,7 @@ impl Worker {
         Self {
             thread: Arc::clone(&self.thread),
             notifier: Notifier::default(),
+            was_used: AtomicBool::new(false),
         }
     }
 
@@ -94,8 +100,14 @@ impl Worker {
         let _already_set = self.notifier.0.set(wake);
     }
 
+    /// Whether a job was ever submitted through this handle.
+    pub(crate) fn was_used(&self) -> bool {
+        self.was_used.load(Ordering::Relaxed)
+    }
+
     /// Queues `job`.
     pub(crate) fn submit<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Outcome<T> {
+        self.was_used.store(true, Ordering::Relaxed);
         let slot = Arc::new(Mutex::new(None));
         let (result, notifier) = (Arc::clone(&slot), self.notifier.clone());
         let job: Job = Box::new(move || {

@@ -4,6 +4,9 @@
 //! local replica to its id in the store. A change is logged durably before it is applied. Checkpoints of the whole
 //! catalog let the store free old journal files. After a crash, the catalog is the last checkpoint plus the log entries
 //! after it; replaying an entry that the checkpoint already includes changes nothing.
+//!
+//! A deletion in the log also keeps a start from adopting the stream's folder, if that has only a label. No checkpoint
+//! replaces the entry before the folder's removal is queued in the store, which makes the removal durable first.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -32,7 +35,7 @@ pub(crate) struct CatalogLog {
 #[derive(Debug)]
 struct CatalogState {
     catalog: Meta,
-    /// Changes that were proposed but are not durable yet.
+    /// Changes that were proposed, but are not durable yet or still have their follow-up to run.
     in_flight: BTreeSet<LogIndex>,
     /// The highest index that was applied or has failed.
     last_completed: LogIndex,
@@ -65,7 +68,7 @@ impl CatalogState {
 }
 
 impl CatalogLog {
-    /// Reads the catalog from its checkpoint and log.
+    /// Reads the catalog from its checkpoint and log, and finishes the deletions that a crash has interrupted.
     ///
     /// # Errors
     /// An I/O error of the store.
@@ -76,14 +79,24 @@ impl CatalogLog {
             .and_then(|(_, bytes)| Meta::decode(bytes))
             .unwrap_or_default();
         let (mut unsaved_changes, last_completed) = (0, log.last_index());
+        let mut deleted = BTreeSet::new();
         for entry in log.replay() {
             unsaved_changes += 1;
             if let EntryBody::Command(bytes) = &entry.body
                 && let Some(entry) = LocalEntry::decode(bytes)
             {
+                if let LocalEntry::Change(Change::Delete(group)) = &entry {
+                    deleted.insert(*group);
+                }
                 catalog.apply_entry(entry);
             }
         }
+        // An imported stream continues as a replica, and an adopted one is created again.
+        let streams = catalog.streams().map(|stream| stream.group);
+        for group in streams.chain(catalog.replicas().map(|(_, local)| local)) {
+            deleted.remove(&group);
+        }
+        store.finish_deletions(&deleted)?;
         Ok(Self {
             log: Solo::durable(log),
             state: Mutex::new(CatalogState {
@@ -106,7 +119,7 @@ impl CatalogLog {
         reader(&self.state.lock().catalog)
     }
 
-    /// Applies a change without logging it. Only for changes that every restart repeats.
+    /// Applies a change without logging it. Only for memory streams, which every restart deletes.
     pub(crate) fn apply_unlogged(&self, change: Change) {
         self.state.lock().catalog.apply(change);
     }
@@ -128,6 +141,15 @@ impl CatalogLog {
 
     /// Logs a change, and applies it once it is durable.
     pub(crate) async fn change(&self, change: LocalEntry) -> Result<(), StorageError> {
+        self.change_then(change, std::future::ready(())).await
+    }
+
+    /// Like [`Self::change`], and then runs `follow_up`. The change stays in the log until that has ended.
+    pub(crate) async fn change_then(
+        &self,
+        change: LocalEntry,
+        follow_up: impl Future<Output = ()>,
+    ) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
         let body = EntryBody::Command(change.encode());
         let done = Box::new(move |result: Result<(), AppendError>| {
@@ -140,10 +162,13 @@ impl CatalogLog {
             index
         };
         let outcome = receiver.await;
+        if matches!(outcome, Ok(Ok(()))) {
+            self.state.lock().catalog.apply_entry(change);
+            follow_up.await;
+        }
         let mut state = self.state.lock();
         state.complete(index);
         outcome??;
-        state.catalog.apply_entry(change);
         if state.is_checkpoint_due(false) {
             self.write_checkpoint(&mut state);
         }
@@ -177,8 +202,8 @@ mod tests {
     use std::sync::Arc;
 
     use natterjack_jetstream::meta::Assignment;
-    use natterjack_store::disk::sim::SimDisk;
-    use natterjack_store::{GroupId, StoreOptions};
+    use natterjack_store::disk::sim::{Crash, SimDisk};
+    use natterjack_store::{GroupId, StoreOptions, StreamOptions};
 
     use super::*;
 
@@ -219,6 +244,26 @@ mod tests {
         let (store, log) = open(&disk);
         let groups: Vec<u32> = log.read(|catalog| catalog.streams().map(|s| s.group.0).collect());
         assert_eq!((groups, log.next_group()), (vec![2, 3], 4));
+        store.shutdown();
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_keeps_a_deletion_in_the_log_until_its_follow_up_has_run() {
+        let disk = SimDisk::default();
+        let (store, log) = open(&disk);
+        let _stream = store
+            .create_stream(GroupId(2), &StreamOptions::default())
+            .unwrap();
+        log.change(create(2).into()).await.unwrap();
+        let crash_after_a_checkpoint = async {
+            log.save();
+            store.flush();
+            let (crashed, _) = open(&disk.crash(disk.operations(), Crash::Keep));
+            assert_eq!(crashed.streams().unwrap(), []);
+            crashed.shutdown();
+        };
+        let deletion = Change::Delete(GroupId(2)).into();
+        log.change_then(deletion, crash_after_a_checkpoint).await.unwrap();
         store.shutdown();
     }
 

@@ -1,7 +1,7 @@
 //! The `fsck` command: checks or repairs a store directory, and exports its readable messages. The store crate does the
 //! checking; this module adds the checks that need the catalog, and formats the report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -10,11 +10,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use natterjack_jetstream::meta::{Assignment, LocalEntry, META_GROUP, Meta};
+use natterjack_jetstream::meta::{Assignment, Change, LocalEntry, META_GROUP, Meta};
 use natterjack_jetstream_server::storage::misplaced;
 use natterjack_jsapi::GoTime;
 use natterjack_store::fsck::{self, Content, Exported, Report};
-use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView, stream_folder};
+use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView, has_only_label, stream_folder};
 
 /// Exit status: no damage, or all of it was repaired.
 const CLEAN: u8 = 0;
@@ -67,7 +67,7 @@ pub(crate) fn run(
         let scan = CatalogScan::read(&disk, &root, encryption)?;
         report
             .damage
-            .extend(describe_strays(&disk, &root, encryption, &scan.catalog)?);
+            .extend(describe_strays(&disk, &root, encryption, &scan)?);
         report.damage.extend(scan.check_folders(&root));
         Ok(report)
     });
@@ -97,9 +97,9 @@ pub(crate) fn read_catalog(
     root: &Path,
     encryption: Option<&Encryption>,
 ) -> io::Result<(Meta, Vec<String>)> {
-    let catalog = CatalogScan::read(disk, root, encryption)?.catalog;
-    let strays = describe_strays(disk, root, encryption, &catalog)?;
-    Ok((catalog, strays))
+    let scan = CatalogScan::read(disk, root, encryption)?;
+    let strays = describe_strays(disk, root, encryption, &scan)?;
+    Ok((scan.catalog, strays))
 }
 
 /// Sequence range and number of one stream's messages in the journal.
@@ -120,6 +120,8 @@ impl JournaledRange {
 #[derive(Default)]
 struct CatalogScan {
     catalog: Meta,
+    /// The streams whose deletion is in the journal.
+    deleted: BTreeSet<GroupId>,
     journaled: BTreeMap<GroupId, JournaledRange>,
 }
 
@@ -140,6 +142,9 @@ impl CatalogScan {
             }
             Content::Command(bytes) if item.group == META_GROUP => {
                 if let Some(entry) = LocalEntry::decode(bytes) {
+                    if let LocalEntry::Change(Change::Delete(group)) = &entry {
+                        self.deleted.insert(*group);
+                    }
                     self.catalog.apply_entry(entry);
                 }
             }
@@ -184,15 +189,18 @@ impl CatalogScan {
     }
 }
 
-/// Describes the streams that have a folder but are not in `catalog`.
+/// Describes the streams that have a folder but are not in the catalog, except for those that the next start removes.
 fn describe_strays(
     disk: &Arc<dyn Disk>,
     root: &Path,
     encryption: Option<&Encryption>,
-    catalog: &Meta,
+    scan: &CatalogScan,
 ) -> io::Result<Vec<String>> {
+    let catalog = &scan.catalog;
     let strays = fsck::unnamed(disk, root, encryption, &mut |id| {
-        catalog.streams().any(|a| a.group == id) || catalog.replicas().any(|(_, local)| local == id)
+        catalog.streams().any(|a| a.group == id)
+            || catalog.replicas().any(|(_, local)| local == id)
+            || scan.deleted.contains(&id) && has_only_label(disk.as_ref(), &stream_folder(root, id))
     })?;
     let text = "is not in the catalog; the next start adopts it if it can, and quarantines it otherwise";
     let describe = |(path, messages): (PathBuf, u64)| {

@@ -1,6 +1,6 @@
 //! The label file, which identifies a stream if everything else is lost. It holds the owner's text and whether the
-//! stream was disowned. The text need not be synced. The disowned flag is synced before the owner reports the stream as
-//! deleted.
+//! stream was disowned. The text need not be synced. The disowned flag is synced before the owner reports a stream with
+//! other files as deleted.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -22,6 +22,14 @@ pub fn read_plain_label(disk: &dyn Disk, folder: &Path) -> Option<Bytes> {
     Label::read(disk, None, folder).map(|label| label.text)
 }
 
+/// Whether `dir` is known to hold no other file than a label.
+#[doc(hidden)]
+#[must_use]
+pub fn has_only_label(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.list(dir)
+        .is_ok_and(|names| names.iter().all(|name| name == NAME))
+}
+
 /// Content of the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Label {
@@ -31,6 +39,11 @@ pub(crate) struct Label {
 }
 
 impl Label {
+    pub(crate) const DISOWNED: Self = Self {
+        is_disowned: true,
+        text: Bytes::new(),
+    };
+
     /// Reads the label in `dir`; `None` if it is missing or damaged.
     pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> Option<Self> {
         let path = dir.join(NAME);

@@ -2,6 +2,7 @@
 //! streams. Describes them so that the owner can adopt them, and quarantines the rest. Removes only disowned and empty
 //! ones.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 
 use crate::damage::QUARANTINE_SUFFIX;
 use crate::disk::Disk;
-use crate::identity::label::Label;
+use crate::identity::label::{Label, has_only_label};
 use crate::ids::{GroupId, LogIndex};
 use crate::log::{Checkpoint, scan_segment_file, segments_in};
 use crate::segment::pool::SegmentContext;
@@ -131,11 +132,23 @@ impl Store {
     /// # Errors
     /// On an I/O error.
     pub fn disown(&self, id: GroupId) -> io::Result<()> {
-        let label = Label {
-            is_disowned: true,
-            text: Bytes::new(),
-        };
-        label.write(self.disk(), self.vault(), &self.stream_dir(id), true)
+        Label::DISOWNED.write(self.disk(), self.vault(), &self.stream_dir(id), true)
+    }
+
+    /// Removes the folders of `deleted` streams that hold only a label. A stream without
+    /// [files](crate::MsgStore::has_files) may be destroyed without being disowned, if its owner calls this at each
+    /// start for the deletions in its log. The removal is durable before the next [`Log::save`](crate::Log::save).
+    ///
+    /// # Errors
+    /// On an I/O error.
+    #[doc(hidden)]
+    pub fn finish_deletions(&self, deleted: &BTreeSet<GroupId>) -> io::Result<()> {
+        for id in self.streams()? {
+            if deleted.contains(&id) && has_only_label(self.disk(), &self.stream_dir(id)) {
+                self.remove_stray(id)?;
+            }
+        }
+        Ok(())
     }
 }
 

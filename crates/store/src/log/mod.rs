@@ -30,6 +30,7 @@ use natterjack_subject::{Filter, FilterSet};
 use parking_lot::Mutex;
 
 use crate::batch::Committed;
+use crate::identity::label::{Label, has_only_label};
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::UndrainedBytes;
 use crate::member;
@@ -390,13 +391,20 @@ impl MsgStore for StreamLog {
         self.subjects.memory_bytes() + self.tail_memory_bytes() + self.index_memory_bytes() + in_segments
     }
 
+    fn has_files(&self) -> bool {
+        self.worker.was_used() || !has_only_label(self.context.disk.as_ref(), &self.dir)
+    }
+
     fn destroy(self: Box<Self>) {
         self.context.journal.release(self.group, None);
         if self.storage == Storage::File {
             let (disk, dir) = (Arc::clone(&self.context.disk), self.dir.clone());
+            let vault = self.context.pool.vault.clone();
             let _outcome = self.worker.submit(move || {
-                // If this fails, the next start removes the folder.
-                let _ignored = disk.remove_dir_all(&dir);
+                if disk.remove_dir_all(&dir).is_err() {
+                    // The next start removes the folder then.
+                    let _ignored = Label::DISOWNED.write(disk.as_ref(), vault.as_deref(), &dir, true);
+                }
             });
         }
     }

@@ -5,15 +5,17 @@
     reason = "a test ends where something is not as it should be"
 )]
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use natterjack_store::disk::sim::{Crash, SimDisk};
-use natterjack_store::{EntryBody, GroupId, Health, Log, Store, StoreOptions};
+use natterjack_store::{EntryBody, GroupId, Health, Log, Store, StoreOptions, StreamOptions};
 
 use crate::commit::commit;
 
 const CATALOG: GroupId = GroupId(1);
+const STREAM: GroupId = GroupId(2);
 
 fn open(disk: &SimDisk) -> (Store, Log) {
     let store = Store::open(
@@ -53,4 +55,47 @@ fn the_first_entry_and_checkpoint_of_a_new_store_survive_a_power_cut() {
         );
         assert!(at < disk.operations() || catalog.checkpoint().is_some());
     });
+}
+
+fn labelled() -> StreamOptions {
+    StreamOptions {
+        label: b"S".as_slice().into(),
+        ..StreamOptions::default()
+    }
+}
+
+#[test]
+fn a_stream_without_files_stays_deleted_without_being_disowned() {
+    let disk = SimDisk::default();
+    let (store, catalog) = open(&disk);
+    let (_, stream) = store.create_stream(STREAM, &labelled()).unwrap();
+    let created = commit(&catalog, EntryBody::Command(b"create".as_slice().into())).unwrap();
+    catalog.save(created.index, b"created");
+    store.flush();
+    let deleted = commit(&catalog, EntryBody::Command(b"delete".as_slice().into())).unwrap();
+    assert!(!stream.has_files());
+    let acknowledged_at = disk.operations();
+    stream.destroy();
+    catalog.save(deleted.index, b"deleted");
+    store.shutdown();
+    each_crash(&disk, acknowledged_at, |at, store, catalog| {
+        let deletions: BTreeSet<GroupId> = catalog.replay().map(|_| STREAM).collect();
+        store.finish_deletions(&deletions).unwrap();
+        assert_eq!(store.streams().unwrap(), [], "{at}");
+    });
+}
+
+#[test]
+fn a_folder_with_files_is_not_removed_for_a_logged_deletion() {
+    let disk = SimDisk::default();
+    let (store, _) = open(&disk);
+    let (log, mut stream) = store.create_stream(STREAM, &labelled()).unwrap();
+    let entry = commit(&log, EntryBody::Command(b"change".as_slice().into())).unwrap();
+    stream.checkpoint(entry.index, b"state".as_slice().into());
+    assert!(stream.has_files());
+    store.shutdown();
+    let (store, _) = open(&disk);
+    store.finish_deletions(&BTreeSet::from([STREAM])).unwrap();
+    assert!(store.open_stream(STREAM, &labelled()).unwrap().1.has_files());
+    store.shutdown();
 }

@@ -189,6 +189,29 @@ async fn a_deleted_stream_stays_deleted() -> Outcome {
     Ok(())
 }
 
+/// A power cut can undo the removal of the folder.
+#[tokio::test]
+async fn the_label_of_a_deleted_stream_does_not_bring_it_back() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let mut server = Server::start().await?;
+    let context = server.jetstream().await?;
+    context.create_stream("S").await?;
+    let saved = server.dir().join("saved");
+    copy_over(&folder(&server, 2), &saved)?;
+    context.delete_stream("S").await?;
+    server.kill().await?;
+    copy_over(&saved, &folder(&server, 2))?;
+    let (code, report) = fsck(&server).await?;
+    assert_eq!(code, Some(0), "{report}");
+    server.restart().await?;
+    let names = api(&server.client().await?, "STREAM.NAMES", "").await?;
+    assert_eq!(names["total"], 0, "{names}");
+    assert!(!folder(&server, 2).exists());
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_segment_cut_short_under_the_server_is_damage() -> Outcome {
     if is_original().await? {

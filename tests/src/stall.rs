@@ -43,13 +43,26 @@ impl StallingDisk {
         self.0.path().join("stalled")
     }
 
+    fn record(&self) -> PathBuf {
+        self.0.path().join("syncs")
+    }
+
+    /// Number of syncs that have begun.
+    #[must_use]
+    pub fn syncs(&self) -> u64 {
+        self.record().metadata().map_or(0, |file| file.len())
+    }
+
     /// Options of a server with this disk.
     #[must_use]
     pub fn options(&self) -> Options {
         let (library, flag) = (self.0.path().join("stall.so"), self.flag());
         let (library, flag) = (library.display(), flag.display());
         Options {
-            prelude: Some(format!("export LD_PRELOAD='{library}' NATTERJACK_STALL='{flag}'")),
+            prelude: Some(format!(
+                "export LD_PRELOAD='{library}' NATTERJACK_STALL='{flag}' NATTERJACK_SYNCS='{}'",
+                self.record().display()
+            )),
             ..Options::default()
         }
     }

@@ -12,3 +12,5 @@ mod publish;
 #[cfg(target_os = "linux")]
 mod stalled_disk;
 mod streams;
+#[cfg(target_os = "linux")]
+mod syncs;

@@ -1,9 +1,10 @@
 //! The JetStream API of an account. One task per account takes the requests in order, validates them with
 //! `natterjack-jetstream`, and responds as nats-server does.
 //!
-//! That task creates, updates and deletes streams itself, one at a time. It passes other requests about a stream to the
-//! stream's task, which preserves their order. In clustered mode every server receives each request, and `cluster_role`
-//! picks the one that responds. `create_consumer` follows one request from here to its response.
+//! That task creates, updates and deletes streams itself; see `pending` for those that overlap. It passes other
+//! requests about a stream to the stream's task, which preserves their order. In clustered mode every server receives
+//! each request, and `cluster_role` picks the one that responds. `create_consumer` follows one request from here to its
+//! response.
 
 mod admission;
 mod audit;
@@ -16,6 +17,7 @@ mod create_consumer;
 mod list;
 mod message;
 mod missing_stream;
+mod pending;
 mod queue;
 mod stream;
 mod stream_request;
@@ -163,14 +165,15 @@ pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQ
         outbox: account.outbox(),
         mailbox: Arc::clone(&mailbox),
         deferred: election::Deferred::new(),
+        pending: pending::PendingChanges::default(),
         account,
     };
     let mut requests = RequestQueue::default();
     loop {
         if task.deferred.is_empty() {
-            mailbox.wait_for_items().await;
+            task.wait_for_requests().await;
         } else {
-            let _timed_out = timeout(election::POLL_INTERVAL, mailbox.wait_for_items()).await;
+            let _timed_out = timeout(election::POLL_INTERVAL, task.wait_for_requests()).await;
             task.handle_deferred().await;
         }
         mailbox.take(&mut requests);
@@ -183,6 +186,7 @@ pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<RequestQ
                 }
                 Work::PendingPublish(pending) => {
                     let bytes = pending.bytes();
+                    task.finish_pending().await;
                     task.create_stream_for(pending).await;
                     mailbox.release(bytes);
                 }
@@ -198,6 +202,7 @@ struct ApiTask {
     mailbox: Arc<Mailbox<RequestQueue>>,
     outbox: Outbox,
     deferred: election::Deferred,
+    pending: pending::PendingChanges,
 }
 
 impl ApiTask {
@@ -209,6 +214,7 @@ impl ApiTask {
         if request.reply.is_empty() && matches!(call, ApiCall::ConsumerReset { .. }) {
             return;
         }
+        self.wait_for_turn(request, &call).await;
         if let Some((stream, names)) = CreateNames::of(&call) {
             self.create_consumer(request, &call, stream, names);
         } else if let Some(mode) = self.take_responsibility(request, &call)
@@ -233,7 +239,7 @@ impl ApiTask {
             ApiCall::Info => self.account_info(request).await,
             ApiCall::StreamCreate { stream } => self.create(request, stream).await,
             ApiCall::StreamUpdate { stream } => self.update(request, stream).await,
-            ApiCall::StreamDelete { stream } => self.delete(request, stream).await,
+            ApiCall::StreamDelete { stream } => self.delete(request, stream),
             ApiCall::StreamSnapshot { stream } => self.snapshot(request, stream).await,
             ApiCall::StreamRestore { stream } => self.restore(request, stream),
             ApiCall::TemplateCreate { template } => self.template_create(request, template).await,

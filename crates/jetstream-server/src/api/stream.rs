@@ -1,6 +1,7 @@
 //! Stream requests: create, update and delete on a standalone server, and info and purge in the stream's task.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use natterjack_jetstream::limits::INFO_SUBJECTS_MAX;
 use natterjack_jetstream::stream::config::check_create_with;
@@ -9,12 +10,14 @@ use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::cluster::{ClusterInfo, InGroup};
 use natterjack_jsapi::request::{Purge, StreamInfoRequest};
 use natterjack_jsapi::response::{self, Page};
-use natterjack_jsapi::stream::StreamRequest;
+use natterjack_jsapi::stream::{StreamConfig, StreamRequest};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::spawn::run_blocking;
 use natterjack_subject::Filter;
 
+use super::pending::Action;
 use super::{ApiTask, Request, StreamApiRequest, audit};
+use crate::account::JsAccount;
 use crate::stream::requests::Query;
 use crate::stream::task::{StreamContext, StreamTask};
 use crate::time;
@@ -38,47 +41,79 @@ fn has_storage_field(request: &Request) -> bool {
     body.is_ok_and(|body| body.get("storage").is_some())
 }
 
+async fn created_response(account: &JsAccount, name: &str) -> Result<Vec<u8>, ApiError> {
+    let stream = account.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
+    let mut info = stream.ask(Query::Info).await.ok_or(errors::STREAM_NOT_FOUND)?;
+    // nats-server omits the domain here.
+    info.domain.clear();
+    let mut out = Vec::new();
+    response::created(&mut out, &info);
+    Ok(out)
+}
+
 impl ApiTask {
     fn parse_stream_config(&self, request: &Request) -> Result<StreamRequest, ApiError> {
         request.parse("StreamConfigRequest", self.account.is_strict())
     }
 
     pub(super) async fn create(&mut self, request: &Request, name: &str) {
-        let kind = "stream_create_response";
-        match self.try_create(request, name).await {
+        let result = match self.validate_create(request, name).await {
+            Ok(Create::New(config)) => return self.start_creation(request, config),
+            Ok(Create::Existing) => created_response(&self.account, name).await,
+            Err(error) => Err(error),
+        };
+        match result {
             Ok(out) => self.respond(request, &out),
-            Err(error) => self.respond_error(request, kind, &error),
+            Err(error) => self.respond_error(request, "stream_create_response", &error),
         }
     }
 
-    async fn try_create(&mut self, request: &Request, name: &str) -> Result<Vec<u8>, ApiError> {
+    /// Validates a create request as if all earlier requests had ended.
+    async fn validate_create(&mut self, request: &Request, name: &str) -> Result<Create, ApiError> {
+        let params = run_blocking(request.is_large(), || self.parse_stream_config(request))?;
+        let has_origins = params.config.mirror.is_some() || !params.config.sources.is_empty();
+        if !has_origins {
+            let checked = self.check_create(request, name, &params);
+            // A pending deletion may free the subjects or the storage that are missing.
+            if checked.is_ok() || self.pending.is_empty() {
+                return checked;
+            }
+        }
+        self.finish_pending().await;
+        self.check_create(request, name, &params)
+    }
+
+    fn check_create(
+        &self,
+        request: &Request,
+        name: &str,
+        params: &StreamRequest,
+    ) -> Result<Create, ApiError> {
         let checked = run_blocking(request.is_large(), || {
-            let params = self.parse_stream_config(request)?;
             let configs = self.account.configs();
             let has_room = |config: &_| match self.account.check_resources(config) {
                 Err(error) if has_storage_field(request) => Err(error),
                 _ => Ok(()),
             };
-            check_create_with(name, &params, &configs.context(params.pedantic), has_room)
-        });
-        match checked? {
-            Create::Existing => {}
-            Create::New(config) => {
-                self.account.check_resources(&config)?;
-                self.account
-                    .create_stream(config, "")
-                    .await
-                    .map_err(errors::stream_create)?;
-                audit::stream_action(&mut self.outbox, &self.account, name, "CREATED", "create");
-            }
+            check_create_with(name, params, &configs.context(params.pedantic), has_room)
+        })?;
+        if let Create::New(config) = &checked {
+            self.account.check_resources(config)?;
         }
-        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
-        let mut info = stream.ask(Query::Info).await.ok_or(errors::STREAM_NOT_FOUND)?;
-        // nats-server omits the domain here.
-        info.domain.clear();
-        let mut out = Vec::new();
-        response::created(&mut out, &info);
-        Ok(out)
+        Ok(checked)
+    }
+
+    fn start_creation(&mut self, request: &Request, config: StreamConfig) {
+        let (account, name) = (Arc::clone(&self.account), config.name.clone());
+        let assignment = account.reserve_stream(config, "");
+        self.pending.push(request, &name, Action::Create, async move {
+            let name = assignment.config.name.clone();
+            account
+                .create_reserved(assignment)
+                .await
+                .map_err(errors::stream_create)?;
+            created_response(&account, &name).await
+        });
     }
 
     pub(super) async fn update(&mut self, request: &Request, name: &str) {
@@ -106,7 +141,7 @@ impl ApiTask {
         Ok(out)
     }
 
-    pub(super) async fn delete(&mut self, request: &Request, name: &str) {
+    pub(super) fn delete(&mut self, request: &Request, name: &str) {
         let kind = "stream_delete_response";
         if !request.is_empty() {
             self.respond_error(request, kind, &errors::NOT_EMPTY_REQUEST);
@@ -116,15 +151,16 @@ impl ApiTask {
             self.respond_error(request, kind, &errors::STREAM_NOT_FOUND);
             return;
         };
-        match self.account.delete_stream(&stream).await {
-            Ok(()) => {
-                audit::stream_action(&mut self.outbox, &self.account, name, "DELETED", "delete");
-                let mut out = Vec::new();
-                response::success(&mut out, kind);
-                self.respond(request, &out);
-            }
-            Err(why) => self.respond_error(request, kind, &errors::stream_delete(why)),
-        }
+        let account = Arc::clone(&self.account);
+        self.pending.push(request, name, Action::Delete, async move {
+            account
+                .delete_stream(&stream)
+                .await
+                .map_err(errors::stream_delete)?;
+            let mut out = Vec::new();
+            response::success(&mut out, kind);
+            Ok(out)
+        });
     }
 }
 

@@ -113,7 +113,7 @@ pub(super) struct Writer {
     pub(super) synced: u64,
     /// Acknowledged entries that may not be durable yet.
     pub(super) unsynced: Vec<Entry>,
-    unsynced_bytes: usize,
+    pub(super) unsynced_bytes: usize,
     /// Whether `unsynced` is in no valid file, and must be rewritten first.
     pub(super) needs_rewrite: bool,
     /// Error of the last write, if it is transient.

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::journal::writer::Writer;
-use crate::journal::{Queue, Shared};
+use crate::journal::{Queue, Shared, SyncMode};
 
 /// Maximum size of an inline round, bytes. Larger rounds go to the journal thread, so that the caller can keep reading
 /// during the sync.
@@ -153,8 +153,13 @@ impl Shared {
 impl Writer {
     /// Whether the next round is likely to be a single fast write and sync.
     fn can_commit_inline(&self) -> bool {
+        // A few relaxed entries, such as a consumer's deliveries, ride on the next sync.
+        let can_carry_unsynced = self.settings.sync == SyncMode::Always
+            && self.unsynced_bytes <= BYTES_MAX
+            && !self.needs_rewrite
+            && !self.is_sync_due();
         self.sync_latency.0 <= SYNC_LATENCY_MAX
-            && self.unsynced.is_empty()
+            && (self.unsynced.is_empty() || can_carry_unsynced)
             && self.deferred.is_empty()
             && !self.hard_states.needs_release
     }

@@ -79,10 +79,7 @@ impl Writer {
         self.apply_releases(work.released);
         self.write_entries(work.pending);
         self.erase(work.erasures);
-        let due = self
-            .dirty_since
-            .is_some_and(|since| since.elapsed() >= self.sync_interval());
-        if due || work.stop || !work.flush.is_empty() {
+        if self.is_sync_due() || work.stop || !work.flush.is_empty() {
             self.sync_now();
         }
         drop(work.flush);
@@ -121,6 +118,12 @@ impl Writer {
         if self.marked < self.synced && !self.is_tail_uncached() {
             self.write_marker();
         }
+    }
+
+    /// Whether written entries have been unsynced for as long as they may.
+    pub(super) fn is_sync_due(&self) -> bool {
+        self.dirty_since
+            .is_some_and(|since| since.elapsed() >= self.sync_interval())
     }
 
     /// Longest time written entries may stay unsynced.

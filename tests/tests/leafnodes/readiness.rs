@@ -36,12 +36,10 @@ impl Gate {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut copies = JoinSet::new();
-            while let Ok((mut near, _)) = listener.accept().await {
+            while let Ok((near, _)) = listener.accept().await {
                 let passes = passes_all.load(Ordering::Relaxed)
                     || (admits_raft && (copies.is_empty() || is_raft_channel(&near).await));
-                if passes && let Ok(mut far) = TcpStream::connect(("127.0.0.1", to)).await {
-                    copies.spawn(async move { copy_bidirectional(&mut near, &mut far).await });
-                }
+                copies.spawn(forward(near, passes.then_some(to)));
             }
         });
         Ok(Self {
@@ -54,6 +52,12 @@ impl Gate {
     fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
+}
+
+/// Connects `near` to the port `to`, or drops it if there is none.
+async fn forward(mut near: TcpStream, to: Option<u16>) -> Option<(u64, u64)> {
+    let mut far = TcpStream::connect(("127.0.0.1", to?)).await.ok()?;
+    copy_bidirectional(&mut near, &mut far).await.ok()
 }
 
 /// Whether the CONNECT on a connection to a route port requests a raft channel.

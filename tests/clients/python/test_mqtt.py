@@ -152,7 +152,8 @@ async def case_each_subscription_has_its_qos():
 
 
 async def case_many_messages_are_acknowledged_at_once():
-    async with Server(MQTT) as server:
+    # The default ack_wait: a busy subscriber takes over a second, and would rightly get duplicates.
+    async with Server('mqtt { listen: "127.0.0.1:-1" }\n') as server:
         at = await port(server)
         publisher, subscriber = await joined(at, "many", inflight=500), await joined(at, "listener")
         await subscriber.subscribe(("many", 1))

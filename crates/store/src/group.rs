@@ -207,7 +207,8 @@ impl Log {
         let (context, dir, id) = (Arc::clone(&self.context), self.dir.clone(), self.id);
         let state = state.to_vec();
         let _outcome = self.context.worker.submit(move || {
-            // The checkpoint may replace the only record that a stream was deleted, see `Store::finish_deletions`.
+            // Make the removal of stream folders durable first. This checkpoint frees the log entries of their
+            // deletion, without which a restart would adopt the folders again. See `Store::finish_deletions`.
             let synced = context.disk.sync_dir(&context.streams_dir);
             match synced.and_then(|()| write_group_checkpoint(&context, &dir, applied, &state)) {
                 Ok(()) => context.journal.release(id, Some(applied)),

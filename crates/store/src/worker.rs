@@ -47,7 +47,7 @@ struct Thread {
 pub(crate) struct Worker {
     thread: Arc<Thread>,
     notifier: Notifier,
-    /// Whether a job was submitted through this handle.
+    /// Whether a job was submitted through this handle. If not, no job is about to create a file for its stream.
     was_used: AtomicBool,
 }
 

@@ -27,7 +27,7 @@ struct Gate {
 }
 
 impl Gate {
-    /// Leads to the port `to`. With `admits_raft`, it always passes the first route and all raft channels.
+    /// Forwards to the port `to`. With `admits_raft`, it always passes the first route and all raft channels.
     async fn to(to: u16, admits_raft: bool) -> Outcome<Self> {
         let port = free_ports(1)?[0];
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
@@ -96,7 +96,7 @@ async fn gated_clusters() -> Outcome<(Server, Server, Gate)> {
     Ok((a, b, gate))
 }
 
-/// Waits until `/healthz` of `server` fails for want of `link`. It must not succeed before.
+/// Waits until `/healthz` of `server` fails because `link` is missing. It must not succeed before.
 async fn lacks(server: &Server, link: &str) -> Outcome {
     eventually(link, SOON, || async {
         let health = page(server, "/healthz").await?;
@@ -194,8 +194,8 @@ fn health_waits_for_the_hub_of_each_account() -> Outcome {
     })
 }
 
-/// Plays the cluster B, which fails each of A's attempts after it has connected to A with `handshake`. Without early
-/// retries, the backoff exceeds the deadline of the sixth attempt.
+/// Mocks cluster B. Whenever server A dials it, B connects back with `handshake`, and then fails A's attempt. That must
+/// make A redial early: with its usual backoff, the sixth attempt would miss the deadline.
 async fn retries_early_after(handshake: &str) -> Outcome {
     let ports = free_ports(2)?;
     let listener = TcpListener::bind(("127.0.0.1", ports[1])).await?;

@@ -16,14 +16,14 @@ use super::{Case, Clock, Load, jetstream, replicated};
 use crate::meter::{Meter, Sample};
 use crate::server::Server;
 
-/// Time allowed until the servers of a cluster know each other, or a new stream.
+/// How long the set-up retries while a cluster forms, or while a new stream elects its leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Longest pause between the set-up and the measurement.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Publishes in flight while a stream is filled.
 const FILL_DEPTH: u64 = 256;
-/// Cases with large payloads end early after this much, so that a long run does not fill the disk.
+/// Bytes stored after which a case with large payloads stops, so that a long run does not fill the disk.
 const STORED_BYTES_MAX: usize = 2 << 30;
 
 macro_rules! on_one_and_three {
@@ -61,7 +61,7 @@ fn together(server: &Server, count: usize) -> Result<Vec<Client>> {
     (0..count).map(|id| Client::connect(server, 0, id)).collect()
 }
 
-/// Repeats a step of the set-up while a cluster refuses it.
+/// Retries a step of the set-up until the cluster is ready for it.
 fn when_ready(server: &Server, mut step: impl FnMut() -> Result<()>) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {

@@ -5,8 +5,8 @@
 //! catalog let the store free old journal files. After a crash, the catalog is the last checkpoint plus the log entries
 //! after it; replaying an entry that the checkpoint already includes changes nothing.
 //!
-//! A deletion in the log also keeps a start from adopting the stream's folder, if that has only a label. No checkpoint
-//! replaces the entry before the folder's removal is queued in the store, which makes the removal durable first.
+//! A deletion's log entry also acts as a tombstone: start-up removes the stream's folder instead of adopting it, if the
+//! folder holds only a label. No checkpoint frees that entry until the folder's removal is durable.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -6,7 +6,8 @@
 //!
 //! - The stream has interest retention, where a replay must know which consumers retained messages. A change to that
 //!   retention first logs the consumers that exist.
-//! - A read would have to wait for entries in flight. The consumer must see their result, and the log gives that order.
+//! - A publish without a reply subject, or a removal, is not applied yet. The client expects the new consumer to see
+//!   its result, so the creation is ordered after it through the log.
 //!
 //! Replicas log all consumers, since the next leader continues them.
 

@@ -142,8 +142,8 @@ impl Cache {
         }
     }
 
-    /// Removes the oldest response, and returns whether one could be removed. Revocations go last, since they still
-    /// reject a certificate while its responder is unreachable, and never with `preserve_revoked`.
+    /// Evicts the oldest response, and returns whether it did. Revocations are evicted last, since they still reject a
+    /// certificate while its responder is unreachable. With `preserve_revoked` they are never evicted.
     fn evict(&mut self) -> bool {
         let entries = self.entries.iter();
         let oldest = entries

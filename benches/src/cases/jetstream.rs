@@ -1,17 +1,16 @@
 //! JetStream: acknowledged publishes, pull consumers, keys and values.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 
 use super::core::join;
+use super::ready::when_ready;
 use super::{COPIES, Clock, FILE, Load};
 use crate::meter::{Meter, Sample};
 use crate::server::Server;
 use crate::wire::Wire;
 
-/// Time allowed until the servers of a cluster know each other.
-const PEERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Messages a pull asks for.
 const PULL: usize = 500;
 /// Messages a pull case reads.
@@ -40,16 +39,8 @@ pub(super) fn with_stream(server: &Server, more: &str) -> Result<Wire> {
     let mut wire = Wire::connect(server.address)?;
     wire.send(b"SUB inbox.> 1\r\n")?;
     let config = format!("{{\"name\":\"BENCH\",{more}}}");
-    let since = Instant::now();
-    loop {
-        match api(&mut wire, "STREAM.CREATE.BENCH", &config) {
-            // Servers of a new cluster may not know all others yet.
-            Err(_) if server.is_clustered() && since.elapsed() < PEERS_TIMEOUT => {
-                std::thread::sleep(Duration::from_millis(100));
-            }
-            made => return made.map(|()| wire),
-        }
-    }
+    when_ready(server, || api(&mut wire, "STREAM.CREATE.BENCH", &config))?;
+    Ok(wire)
 }
 
 /// Sends the requests from `next`, with `depth` in flight, until it has no more. Returns the number of replies.

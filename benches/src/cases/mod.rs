@@ -8,6 +8,7 @@ mod disk;
 mod edges;
 mod jetstream;
 mod logins;
+mod ready;
 mod request;
 mod shapes;
 mod streams;

@@ -12,13 +12,11 @@ use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
 
 use self::client::Client;
+use super::ready::when_ready;
 use super::{Case, Clock, Load, jetstream, replicated};
 use crate::meter::{Meter, Sample};
 use crate::server::Server;
 
-/// How long the set-up retries while a cluster forms, or while a new stream elects its leader.
-const READY_TIMEOUT: Duration = Duration::from_secs(20);
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Longest pause between the set-up and the measurement.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Publishes in flight while a stream is filled.
@@ -59,17 +57,6 @@ fn spread(server: &Server, count: usize) -> Result<Vec<Client>> {
 /// Connects `count` clients to the first server, as the tasks of one application.
 fn together(server: &Server, count: usize) -> Result<Vec<Client>> {
     (0..count).map(|id| Client::connect(server, 0, id)).collect()
-}
-
-/// Retries a step of the set-up until the cluster is ready for it.
-fn when_ready(server: &Server, mut step: impl FnMut() -> Result<()>) -> Result<()> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    loop {
-        match step() {
-            Err(_) if server.is_clustered() && Instant::now() < deadline => std::thread::sleep(RETRY_DELAY),
-            outcome => return outcome,
-        }
-    }
 }
 
 /// The configuration of a file stream on `<name>.>` with a replica on every server, overridden by the fields of `more`.

@@ -364,16 +364,16 @@ fn confirm(seed: &Seed, body: &[u8], frame: Frame, at: usize) -> Integrity {
 
 /// Returns the next offset from `at` on that has an intact frame header of this file.
 pub(crate) fn next_frame(seed: &Seed, content: &[u8], mut at: usize) -> Option<usize> {
+    // The rest of a file that was never full is zeros, and no frame begins with a length of zero.
+    const ZEROS: [u8; 32 * record::ALIGN] = [0; _];
     while at + BODY_AT <= content.len() {
-        // The rest of a file that was never full is zeros.
-        if content[at..].iter().take(4096).all(|b| *b == 0) {
-            let skip = content[at..].iter().position(|b| *b != 0)?;
-            at += skip / record::ALIGN * record::ALIGN;
-        }
-        if Frame::read(seed, content.get(at..)?) != Parsed::Absent {
+        if content[at..].starts_with(&ZEROS) {
+            at += ZEROS.len();
+        } else if Frame::read(seed, &content[at..]) == Parsed::Absent {
+            at += record::ALIGN;
+        } else {
             return Some(at);
         }
-        at += record::ALIGN;
     }
     None
 }

@@ -9,6 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use memchr::memmem;
 use natterjack_store::disk::read_file;
 use natterjack_store::disk::sim::{Crash, SimDisk};
 use natterjack_store::{
@@ -147,14 +148,14 @@ fn apply(log: &mut dyn MsgStore, entry: &Committed) {
 /// Files in which any eight bytes of message `seq` are.
 fn holding(disk: &dyn Disk, root: &Path, seq: u64) -> Vec<PathBuf> {
     let secret = payload(seq);
-    let parts: Vec<&[u8]> = secret.chunks(8).collect();
+    let holds_a_part = |content: &[u8]| secret.chunks(8).any(|part| memmem::find(content, part).is_some());
     let mut found = Vec::new();
     let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
         for name in disk.list(&folder).unwrap() {
             let path = folder.join(name);
             match read_file(disk, &path) {
-                Ok(content) if content.windows(8).any(|w| parts.contains(&w)) => found.push(path),
+                Ok(content) if holds_a_part(&content) => found.push(path),
                 Ok(_) => {}
                 Err(_) => folders.push(path),
             }

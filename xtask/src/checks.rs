@@ -4,13 +4,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 
+use crate::child::{self, Priority};
 use crate::outcome::Outcome;
 use crate::report::say;
 use crate::suite::{Selection, Suite};
 use crate::workspace::Workspace;
-use crate::{cargo, child, clients, cluster, codegen, conformance, deny, sim, tidy};
+use crate::{cargo, clients, cluster, codegen, conformance, deny, sim, tidy};
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
@@ -26,47 +27,54 @@ pub(crate) fn test(workspace: &Workspace) -> Outcome {
 }
 
 /// Runs everything that [`test`] leaves out.
+///
+/// The steps in the foreground mostly wait for servers. Whatever only computes runs beside them at a low priority.
 pub(crate) fn verify(workspace: &Workspace) -> Outcome {
     let mut steps = Steps::default();
+    let mut background = Vec::new();
+    let suite = steps.build(workspace);
+    if let Some(suite) = &suite {
+        let seeds = sim::default_seeds(workspace);
+        let seeds = child::in_background(Priority::Lowest, move || cargo::counted(&mut seeds?));
+        background.push(("sim", seeds));
+        background.push((
+            "slow tests that only compute",
+            suite.start_computing(Selection::Verify),
+        ));
+    }
     steps.run("fmt", || cargo::fmt(workspace));
     steps.run("tidy", || tidy::run(workspace));
     steps.run("deny", || deny::run(workspace));
     steps.run("codegen --check", || codegen::run(workspace, true));
     steps.run("doc tests", || cargo::doc_tests(workspace));
-    let suite = steps.build(workspace);
-    // Clippy uses the CPU time that the next steps leave while they wait for servers. It holds the lock on the target
-    // directory, so it starts after the build.
+    // Clippy holds the lock on the target directory. It starts after the builds above, and the Rust client waits for it.
     let copy = workspace.clone();
-    let clippy = child::in_background(move || cargo::clippy(&copy));
+    let clippy = child::in_background(Priority::Low, move || cargo::clippy(&copy));
+    background.push(("clippy", clippy));
     if let Some(suite) = &suite {
-        steps.run("slow tests and tests with tools", || suite.run(Selection::Verify));
-        steps.run("cluster-test", || {
-            cluster::test(workspace, &cluster::Arguments::default())
-        });
-        with_clients(workspace, &mut steps);
-        // Last, because the Go clients have built the nats CLI in the background by now.
-        steps.run("tests with the nats CLI", || suite.run(Selection::NatsCli));
+        with_servers(workspace, suite, &mut steps);
     }
-    steps.run("clippy", || {
-        clippy.join().map_err(|_| anyhow!("the clippy thread panicked"))?
-    });
+    for (name, work) in background {
+        steps.run(name, || child::wait_for(work));
+    }
     steps.finish()
 }
 
-/// Runs conformance and the clients. They mostly wait, so the clients are built and the simulation runs meanwhile.
-fn with_clients(workspace: &Workspace, steps: &mut Steps) {
-    let seeds = sim::in_background(workspace);
-    let seeds = std::thread::spawn(move || cargo::counted(&mut seeds?));
+/// Runs the steps that start servers, while the clients are built in the background.
+fn with_servers(workspace: &Workspace, suite: &Suite, steps: &mut Steps) {
     let clients = clients::Preparation::start(workspace, &clients::Arguments::default());
+    steps.run("slow tests and tests with tools", || {
+        suite.run_foreground(Selection::Verify)
+    });
+    steps.run("cluster-test", || {
+        cluster::test(workspace, &cluster::Arguments::default())
+    });
     steps.run("conformance", || {
         conformance::run(workspace, &conformance::Arguments::default())
     });
     steps.run("clients", || clients?.run());
-    steps.run("sim", || {
-        seeds
-            .join()
-            .map_err(|_| anyhow!("the simulation thread panicked"))?
-    });
+    // Last, because the Go clients have built the nats CLI by now.
+    steps.run("tests with the nats CLI", || suite.run(Selection::NatsCli));
 }
 
 /// The results of the steps so far.
@@ -153,6 +161,8 @@ fn describe(name: &str, outcome: &Outcome, time: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
+
     use super::*;
 
     #[test]

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::thread::JoinHandle;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::report::say;
 use crate::workspace::Workspace;
@@ -70,13 +70,30 @@ pub(crate) fn run_watched(command: &mut Command, mut on_line: impl FnMut(&str)) 
     Ok(child.wait()?.success())
 }
 
-/// Runs `work` in a thread of the lowest priority, which the programs that it starts inherit.
-pub(crate) fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+/// The nice value of work in the background.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Priority {
+    /// A later step waits for the work.
+    Low = 12,
+    /// Only the summary waits for the work.
+    Lowest = 19,
+}
+
+/// Runs `work` in a thread of that priority, which the threads and programs that it starts inherit.
+pub(crate) fn in_background<T: Send + 'static>(
+    priority: Priority,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
     std::thread::spawn(move || {
         // On Linux this affects the calling thread only.
-        let _as_before = rustix::process::nice(19);
+        let _as_before = rustix::process::nice(priority as i32);
         work()
     })
+}
+
+/// Waits for work in the background, and returns its result.
+pub(crate) fn wait_for<T>(work: JoinHandle<Result<T>>) -> Result<T> {
+    work.join().map_err(|_| anyhow!("a background thread panicked"))?
 }
 
 fn describe(command: &Command) -> String {

@@ -21,19 +21,21 @@ pub(crate) struct Arguments {
 /// Builds the program and runs it. Without options it runs the seeds of the tests, on the libraries that these have built.
 pub(crate) fn run_seeds(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
     if arguments.given.is_empty() {
-        return counted(&mut in_background(workspace)?);
+        return counted(&mut default_seeds(workspace)?);
     }
     build_with_mutants(workspace)?;
     let program = workspace.target().join("sim/natterjack-sim");
     counted(command(workspace, program, &[]).args(&arguments.given))
 }
 
-/// Builds the command that runs the seeds of the tests, with the lowest priority.
-pub(crate) fn in_background(workspace: &Workspace) -> Result<Command> {
+/// Builds the command that runs the seeds of the tests.
+pub(crate) fn default_seeds(workspace: &Workspace) -> Result<Command> {
     cargo::build(workspace, "natterjack-sim")?;
-    let mut seeds = command(workspace, "nice", &["-n", "19"]);
-    seeds.arg(workspace.target().join("debug/natterjack-sim"));
-    Ok(seeds)
+    Ok(command(
+        workspace,
+        workspace.target().join("debug/natterjack-sim"),
+        &[],
+    ))
 }
 
 /// Builds with optimisation and with the mutants: deliberate bugs that the simulation must find.

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 
 pub(crate) use self::languages::nats_cli;
 use crate::cargo;
-use crate::child;
+use crate::child::{self, Priority};
 use crate::failures::Failures;
 use crate::outcome::Outcome;
 use crate::report::say;
@@ -82,7 +82,7 @@ impl Preparation {
         }
         let (count, workspace) = (wanted.len(), workspace.clone());
         let (sender, languages) = sync_channel(count);
-        child::in_background(move || {
+        child::in_background(Priority::Low, move || {
             let mut prepared = wanted
                 .into_iter()
                 .map(|(name, prepare)| (name, prepare(&workspace)));

@@ -47,7 +47,7 @@ impl Program {
 }
 
 /// One `#[test]` function.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Test {
     pub(super) program: Program,
     /// Its path within the program.

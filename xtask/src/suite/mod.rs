@@ -16,12 +16,14 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
+use std::thread::JoinHandle;
 use std::time::Instant;
 
 use anyhow::Result;
 use natterjack_launcher::WITHOUT_NATS_SERVER;
 
 use self::discover::Test;
+use crate::child::{self, Priority};
 use crate::outcome::Outcome;
 use crate::report::say;
 use crate::workspace::Workspace;
@@ -29,6 +31,15 @@ use crate::{cargo, clients, venv};
 
 /// Tests that start servers mostly wait, so this many run on each core.
 const SERVER_TESTS_PER_CORE: usize = 2;
+
+/// Prefixes of the tests that compute for long and have no deadline. They get the CPU time that the other tests leave.
+const COMPUTE_ONLY: &[&str] = &[
+    "crash ",
+    "natterjack_jetstream ",
+    "runs ",
+    "store corruption::damage::",
+    "store erase::",
+];
 
 /// Prefixes of the tests that have additional cases with nats-server. `test` runs them without it, and `verify` again with
 /// it. A test that asks for nats-server and is missing here fails.
@@ -124,10 +135,37 @@ impl Suite {
         })
     }
 
-    /// Installs the tool that `selection` needs, and runs its tests.
+    /// Runs all tests of `selection`.
     pub(crate) fn run(&self, selection: Selection) -> Result<Outcome> {
-        let is_selected = |test: &&Test| selection.includes(&test.label, test.ignored.as_deref());
-        let tests: Vec<&Test> = self.tests.iter().filter(is_selected).collect();
+        let computing = self.start_computing(selection);
+        let outcome = self.run_foreground(selection);
+        let computed = child::wait_for(computing)?;
+        let mut outcome = outcome?;
+        outcome.add(&computed);
+        if selection == Selection::Default {
+            outcome.ignored += (self.tests.len() - self.selected(selection).count()) as u64;
+        }
+        Ok(outcome)
+    }
+
+    fn selected(&self, selection: Selection) -> impl Iterator<Item = &Test> {
+        let tests = self.tests.iter();
+        tests.filter(move |test| selection.includes(&test.label, test.ignored.as_deref()))
+    }
+
+    /// Starts the tests of `selection` that only compute, in the background.
+    pub(crate) fn start_computing(&self, selection: Selection) -> JoinHandle<Result<Outcome>> {
+        let tests = self.selected(selection).filter(|test| only_computes(test));
+        let tests: Vec<Test> = tests.cloned().collect();
+        child::in_background(Priority::Lowest, move || {
+            Ok(run_all(&Vec::from_iter(&tests), &[]))
+        })
+    }
+
+    /// Installs the tool that `selection` needs, and runs the tests that [`Self::start_computing`] leaves.
+    pub(crate) fn run_foreground(&self, selection: Selection) -> Result<Outcome> {
+        let tests = self.selected(selection).filter(|test| !only_computes(test));
+        let tests: Vec<&Test> = tests.collect();
         if tests.is_empty() {
             return Ok(Outcome::default());
         }
@@ -141,12 +179,12 @@ impl Suite {
             Ok(tool) => env.extend(tool),
             Err(why) => return Ok(Outcome::skipped(why)),
         }
-        let mut outcome = run_all(&tests, &env);
-        if selection == Selection::Default {
-            outcome.ignored += (self.tests.len() - tests.len()) as u64;
-        }
-        Ok(outcome)
+        Ok(run_all(&tests, &env))
     }
+}
+
+fn only_computes(test: &Test) -> bool {
+    COMPUTE_ONLY.iter().any(|prefix| test.label.starts_with(prefix))
 }
 
 /// Runs the tests that start servers, then the others with one worker per core. `RUST_TEST_THREADS` sets both numbers.

@@ -38,7 +38,7 @@ impl<T> Draft<T> {
 pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
     title: "authorization",
     place: "authorization { … }",
-    about: "Either one user, or a token, or a list of users; the first two not beside accounts with users.",
+    about: "One user, a token, or a list of users. The first two cannot be combined with accounts that have users.",
     keys: &[
         Key {
             names: &["user", "username"],
@@ -75,7 +75,7 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
         Key {
             names: &["users"],
             default: "",
-            example: "[ { user: a, password: b } ]",
+            example: "[ { user: shop, password: s3cret } ]",
             reload: Reload::Live,
             about: "Users: see below.",
             read: |_, value, auth, f| match value.as_list() {
@@ -113,12 +113,12 @@ pub(crate) static AUTHORIZATION: Section<Authorization> = Section {
 pub(crate) static USER: Section<Draft<User>> = Section {
     title: "users",
     place: "users: [ { … } ]",
-    about: "A user has a name and a password, or a public nkey. Names are the same for all accounts.",
+    about: "A user has a name and a password, or a public nkey. Names must be unique across accounts.",
     keys: &[
         Key {
             names: &["user", "username"],
             default: "",
-            example: "c",
+            example: "shop",
             reload: Reload::Live,
             about: "Name.",
             read: |_, value, draft, f| draft.put(f.text(value), |user| &mut user.name),
@@ -136,7 +136,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             default: "",
             example: "\"\"",
             reload: Reload::Live,
-            about: "Public key of a user who signs instead.",
+            about: "Public nkey of the user, instead of a name and password.",
             read: |_, value, draft, f| {
                 let key = f.text(value).map(|key| Some(key).filter(|key| !key.is_empty()));
                 draft.put(key, |user| &mut user.nkey);
@@ -155,7 +155,7 @@ pub(crate) static USER: Section<Draft<User>> = Section {
             default: "",
             example: "[ STANDARD ]",
             reload: Reload::Live,
-            about: "Kinds of connection that the user may log in by; all without it.",
+            about: "Connection types that the user may use; all by default.",
             read: |_, value, draft, f| draft.value.connection_types = read::connection_types(value, f),
         },
         Key {
@@ -172,8 +172,8 @@ pub(crate) static USER: Section<Draft<User>> = Section {
 pub(crate) static PERMISSIONS: Section<Permissions> = Section {
     title: "permissions",
     place: "permissions: { … }",
-    about: "Subjects, which may have wildcards: one, a list, or a block with `allow` and `deny`. An empty list allows everything. \
-            Behind a subject to subscribe to may stand a queue group.",
+    about: "Each is a subject, a list, or a block with `allow` and `deny`. Wildcards are allowed, and an empty list \
+            allows everything. A subscribe subject may be followed by a queue group.",
     keys: &[
         Key {
             names: &["publish", "pub", "import"],
@@ -212,7 +212,7 @@ pub(crate) static RESPONSES: Section<ResponseRules> = Section {
             default: "1",
             example: "5",
             reload: Reload::Live,
-            about: "Answers to a request; -1 is no limit.",
+            about: "Maximum responses per request; -1 is no limit.",
             read: |_, value, rules, f| match f.integer(value) {
                 Some(0) | None => {}
                 Some(n) => rules.max = n,
@@ -223,7 +223,7 @@ pub(crate) static RESPONSES: Section<ResponseRules> = Section {
             default: "\"2m\"",
             example: "\"5s\"",
             reload: Reload::Live,
-            about: "Time for them; negative is no limit.",
+            about: "Time allowed for responding; negative is no limit.",
             read: |_, value, rules, f| read::expires(value, rules, f),
         },
     ],
@@ -253,7 +253,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
         Key {
             names: &["users"],
             default: "",
-            example: "[ { user: c, password: d } ]",
+            example: "[ { user: shop, password: s3cret } ]",
             reload: Reload::Live,
             about: "Users, as above.",
             read: |_, value, account, f| match value.as_list() {
@@ -280,7 +280,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             default: "disabled",
             example: "enabled",
             reload: Reload::Live,
-            about: "Whether the account has streams, or a block with what they may use.",
+            about: "Enables JetStream for the account: `enabled`, or a [block](#accountsjetstream) with limits.",
             read: |_, value, account, f| account.jetstream = accounts::jetstream(value, f),
         },
         Key {
@@ -288,15 +288,15 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             default: "",
             example: "{ max_connections: 10 }",
             reload: Reload::Live,
-            about: "What its clients may use.",
+            about: "Limits for its clients: see below.",
             read: |_, value, account, f| accounts::limits(value, account, f),
         },
         Key {
             names: &["mappings", "maps"],
             default: "",
-            example: "{ a: b }",
+            example: "{ \"orders.old\": \"orders.new\" }",
             reload: Reload::Live,
-            about: "Subjects that become others when they are published to.",
+            about: "Subject mappings.",
             read: |_, value, account, f| account.mappings = mappings::read(value, f),
         },
         Key {
@@ -344,7 +344,7 @@ pub(crate) static ACCOUNT_LIMITS: Section<Account> = Section {
             default: "",
             example: "10",
             reload: Reload::Live,
-            about: "Connections at a time, on all servers together.",
+            about: "Maximum connections, over all servers.",
             read: |_, value, account, f| account.max_connections = f.count(value),
         },
         Key {
@@ -352,7 +352,7 @@ pub(crate) static ACCOUNT_LIMITS: Section<Account> = Section {
             default: "",
             example: "100",
             reload: Reload::Live,
-            about: "Subscriptions of a connection.",
+            about: "Maximum subscriptions per connection.",
             read: |_, value, account, f| account.max_subscriptions = f.count(value),
         },
         Key {
@@ -360,7 +360,7 @@ pub(crate) static ACCOUNT_LIMITS: Section<Account> = Section {
             default: "",
             example: "1KB",
             reload: Reload::Live,
-            about: "Headers and payload of a message.",
+            about: "Maximum size of a message, with headers.",
             read: |_, value, account, f| account.max_payload_bytes = f.size(value),
         },
         Key {
@@ -368,7 +368,7 @@ pub(crate) static ACCOUNT_LIMITS: Section<Account> = Section {
             default: "",
             example: "1",
             reload: Reload::Live,
-            about: "Leaf nodes at a time, on all servers together.",
+            about: "Maximum leaf nodes, over all servers.",
             read: |_, value, _, f| {
                 f.integer(value);
             },
@@ -402,7 +402,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             default: "-1",
             example: "10",
             reload: Reload::Live,
-            about: "Streams.",
+            about: "Maximum number of streams.",
             read: |key, value, draft, f| draft.put(f.number(key, value), |js| &mut js.max_streams),
         },
         Key {
@@ -410,7 +410,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             default: "-1",
             example: "100",
             reload: Reload::Live,
-            about: "Consumers.",
+            about: "Maximum number of consumers.",
             read: |key, value, draft, f| draft.put(f.number(key, value), |js| &mut js.max_consumers),
         },
         Key {
@@ -418,7 +418,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Whether each stream must say how large it may grow.",
+            about: "Requires `max_bytes` on every stream.",
             read: |key, value, draft, f| match value.kind {
                 natterjack_conf::Kind::Bool(on) => draft.value.max_bytes_required = on,
                 _ => f.expected(value, &format!("a parseable bool for {key:?}")),
@@ -429,7 +429,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             default: "-1",
             example: "1MB",
             reload: Reload::Live,
-            about: "Size of a stream in memory.",
+            about: "Maximum `max_bytes` of a memory stream.",
             read: |key, value, draft, f| {
                 draft.put(f.number(key, value), |js| &mut js.memory_max_stream_bytes);
             },
@@ -439,7 +439,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             default: "-1",
             example: "1GB",
             reload: Reload::Live,
-            about: "Size of a stream on disk.",
+            about: "Maximum `max_bytes` of a file stream.",
             read: |key, value, draft, f| {
                 draft.put(f.number(key, value), |js| &mut js.disk_max_stream_bytes);
             },
@@ -449,7 +449,7 @@ pub(crate) static ACCOUNT_JETSTREAM: Section<Draft<AccountJetStream>> = Section 
             default: "-1",
             example: "1000",
             reload: Reload::Live,
-            about: "Unacknowledged messages of a consumer.",
+            about: "Maximum `max_ack_pending` of a consumer.",
             read: |key, value, draft, f| draft.put(f.number(key, value), |js| &mut js.max_ack_pending),
         },
         Key {

@@ -84,7 +84,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
         Key {
             names: &["authorization"],
             default: "",
-            example: "{ user: a, password: b }",
+            example: "{ user: shop, password: s3cret }",
             reload: Reload::Custom("yes, servers log in again"),
             about: "The `user` and `password` that the servers present to each other, and the `timeout` of that login.",
             read: |_, value, c, f| read::login(value, c, f),

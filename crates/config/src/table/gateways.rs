@@ -28,7 +28,7 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             default: "",
             example: "\"127.0.0.1:7222\"",
             reload: RESTART,
-            about: "Address and port that other clusters are listened for on.",
+            about: "Address and port on which the server accepts gateways.",
             read: |_, value, gateways, f| f.address(value, &mut gateways.host, &mut gateways.port),
         },
         Key {
@@ -50,7 +50,7 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
         Key {
             names: &["authorization"],
             default: "",
-            example: "{ user: a, password: b }",
+            example: "{ user: shop, password: s3cret }",
             reload: RESTART,
             about: "The user that all clusters present to each other, with `timeout`.",
             read: |_, value, gateways, f| read::login(value, gateways, f),
@@ -76,7 +76,7 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             default: "0",
             example: "5",
             reload: RESTART,
-            about: "Attempts after the first to reach a cluster that others told of. Those in `gateways` are tried for ever.",
+            about: "Retries to reach a discovered cluster. Those in `gateways` are retried forever.",
             read: |_, value, gateways, f| {
                 let retries = f.count(value).and_then(|n| u32::try_from(n).ok());
                 set(&mut gateways.connect_retries, retries);
@@ -146,7 +146,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "\"nats://user:password@west:7222\"",
             reload: REMOTE_RESTART,
-            about: "Address of one of its servers; it tells of the others.",
+            about: "URL of one of its servers; the others are discovered.",
             read: |_, value, remote, f| remote.urls = read::servers(value, f),
         },
         Key {
@@ -168,7 +168,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "{ verify: true }",
             reload: Reload::Custom("certificates"),
-            about: "TLS for connections to this cluster, where it is not that of all.",
+            about: "TLS for connections to this cluster, instead of the gateway's: see [tls](#tls).",
             read: |_, value, remote, f| remote.tls = tls::read(value, true, f),
         },
     ],

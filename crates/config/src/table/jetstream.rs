@@ -17,7 +17,7 @@ pub(crate) static BLOCK: Section<JetStream> = Section {
 pub(crate) static LIMITS: Section<JetStream> = Section {
     title: "jetstream.limits",
     place: "jetstream { limits { … } }",
-    about: "What streams and consumers may ask for.",
+    about: "Limits for all streams and consumers.",
     keys: LIMIT_KEYS,
 };
 /// Limits of atomic batches.
@@ -82,7 +82,8 @@ const KEYS: &[Key<JetStream>] = &[
         default: "",
         example: "512MB",
         reload: Reload::Custom("while JetStream is off"),
-        about: "Natterjack's own: memory for indexes and caches of streams on disk; without it a share of the machine's.",
+        about: "Natterjack only: memory for indexes and caches of file streams; see [Limits](limits.md#streams) for \
+                the default.",
         read: |key, value, js, f| js.memory_budget_bytes = bytes(key, value, f),
     },
     Key {
@@ -90,7 +91,8 @@ const KEYS: &[Key<JetStream>] = &[
         default: "always",
         example: "\"2m\"",
         reload: Reload::Custom("restart"),
-        about: "When messages are forced to disk: `always` does so before they are acknowledged.",
+        about: "When to sync: `always`, before each ack, or at this interval, which [risks acknowledged \
+                messages](durability.md).",
         read: |_, value, js, f| match value.as_text() {
             Some(text) if text.eq_ignore_ascii_case("always") => js.sync = Sync::Always,
             _ => {
@@ -105,7 +107,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "true",
         example: "false",
         reload: Reload::Restart("NoJetStreamStrict", |js| (!js.strict).to_string()),
-        about: "Refuses requests with fields that do not exist.",
+        about: "Refuses API requests with unknown fields.",
         read: |_, value, js, f| match &value.kind {
             Kind::Bool(on) => js.strict = *on,
             _ => {
@@ -120,7 +122,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "\"\"",
         example: "hub",
         reload: Reload::Restart("JetStreamDomain", |js| js.domain.clone()),
-        about: "Domain, by which clients reach this JetStream from elsewhere.",
+        about: "JetStream domain, by which clients reach it across leaf nodes.",
         read: |_, value, js, f| js.domain = f.text(value).unwrap_or_default(),
     },
     Key {
@@ -128,7 +130,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "\"\"",
         example: "$JS_KEY",
         reload: Reload::Custom("restart"),
-        about: "Key that encrypts what is stored; take it from the environment.",
+        about: "Key for [encryption at rest](encryption.md).",
         read: |_, value, js, f| js.key = secret(value, f),
     },
     Key {
@@ -136,7 +138,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "\"\"",
         example: "$OLD_JS_KEY",
         reload: Reload::Custom("restart"),
-        about: "Key that did so before.",
+        about: "The previous key, during a key rotation.",
         read: |_, value, js, f| js.previous_key = secret(value, f),
     },
     Key {
@@ -150,7 +152,7 @@ const KEYS: &[Key<JetStream>] = &[
             };
             name.to_owned()
         }),
-        about: "Cipher for it: `chachapoly` or `aes`.",
+        about: "Cipher for encryption at rest: `chachapoly` or `aes`.",
         read: |_, value, js, f| {
             let Some(name) = f.text(value) else { return };
             match name.to_lowercase().as_str() {
@@ -165,7 +167,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "",
         example: "{ max_ack_pending: 5 }",
         reload: AS_LIMITS,
-        about: "What streams and consumers may ask for: see below.",
+        about: "Limits for streams and consumers: see below.",
         read: |_, value, js, f| read::limits(value, js, f),
     },
     Key {
@@ -175,7 +177,7 @@ const KEYS: &[Key<JetStream>] = &[
         reload: Reload::Restart("JetStreamRequestQueueLimit", |js| {
             reported_queue_limit(js).to_string()
         }),
-        about: "Requests of the API that may wait before they are dropped; 0 makes clients wait instead.",
+        about: "Queued API requests beyond which more are dropped; 0 applies backpressure instead.",
         read: |key, value, js, f| js.request_queue_limit = read::queue_limit(f.number(key, value)),
     },
     Key {
@@ -187,7 +189,7 @@ const KEYS: &[Key<JetStream>] = &[
                 .unwrap_or_else(|| reported_queue_limit(js))
                 .to_string()
         }),
-        about: "The same for requests that only ask what is there.",
+        about: "The same for info and list requests.",
         read: |key, value, js, f| js.info_queue_limit = read::queue_limit(f.number(key, value)),
     },
     Key {
@@ -197,7 +199,7 @@ const KEYS: &[Key<JetStream>] = &[
         reload: Reload::Restart("StreamMaxBufferedMsgs", |js| {
             js.max_buffered_messages.unwrap_or(0).to_string()
         }),
-        about: "Messages that may wait for a stream before they are refused; 0 makes publishers wait instead.",
+        about: "Messages queued for a stream beyond which more are refused; 0 applies backpressure instead.",
         read: |key, value, js, f| js.max_buffered_messages = read::queue_limit(f.number(key, value)),
     },
     Key {
@@ -207,7 +209,7 @@ const KEYS: &[Key<JetStream>] = &[
         reload: Reload::Restart("StreamMaxBufferedSize", |js| {
             js.max_buffered_bytes.unwrap_or(0).to_string()
         }),
-        about: "The same by their size.",
+        about: "The same in bytes.",
         read: |key, value, js, f| js.max_buffered_bytes = read::queue_limit(f.storage(key, value)),
     },
     Key {
@@ -215,7 +217,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "\"\"",
         example: "\"az:\"",
         reload: Reload::Restart("JetStreamUniqueTag", |js| js.unique_tag.clone()),
-        about: "Prefix of server tags that keeps replicas apart: no two servers of a stream have the same tag with it.",
+        about: "Tag prefix, such as `az:`, in which the servers of a stream's replicas must differ.",
         read: |_, value, js, f| js.unique_tag = f.text(value).unwrap_or_default(),
     },
     Key {
@@ -231,7 +233,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "0",
         example: "64MB",
         reload: Reload::Restart("JetStreamMaxCatchup", |js| js.max_catchup_bytes.to_string()),
-        about: "No effect: for replicas that catch up.",
+        about: "No effect: nats-server's limit for replicas that are catching up.",
         read: |key, value, js, f| js.max_catchup_bytes = f.storage(key, value).unwrap_or(0),
     },
     Key {
@@ -250,7 +252,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "0",
         example: "10",
         reload: Reload::Live,
-        about: "No effect: the list of streams is saved after 1,000 changes or a minute.",
+        about: "No effect: the meta group is compacted after 1,000 changes or a minute.",
         read: |key, value, _, f| {
             if !matches!(value.kind, Kind::Integer(0..)) {
                 f.expected(value, &format!("an absolute size for {key:?}"));
@@ -262,7 +264,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "0",
         example: "1MB",
         reload: Reload::Live,
-        about: "No effect: the list of streams is saved after 1,000 changes or a minute.",
+        about: "No effect: the meta group is compacted after 1,000 changes or a minute.",
         read: |key, value, _, f| {
             if f.storage(key, value).is_some_and(|n| n < 0) {
                 f.expected(value, &format!("an absolute size for {key:?}"));
@@ -274,7 +276,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "false",
         example: "true",
         reload: Reload::Live,
-        about: "No effect: the list of streams is saved after 1,000 changes or a minute.",
+        about: "No effect: the meta group is compacted after 1,000 changes or a minute.",
         read: |_, value, _, f| {
             f.flag(value);
         },
@@ -295,7 +297,7 @@ const LIMIT_KEYS: &[Key<JetStream>] = &[
         default: "0",
         example: "1000",
         reload: AS_LIMITS,
-        about: "Unacknowledged messages of a consumer; 0 is no limit.",
+        about: "Maximum `max_ack_pending` of a consumer; 0 is no limit.",
         read: |_, value, js, f| js.max_ack_pending = f.integer(value).unwrap_or(0),
     },
     Key {
@@ -303,7 +305,8 @@ const LIMIT_KEYS: &[Key<JetStream>] = &[
         default: "0",
         example: "100",
         reload: AS_LIMITS,
-        about: "Raft groups of a server, from which it gets no more streams: its replicated streams and the meta group.",
+        about: "No more streams are placed on a server with this many raft groups, counting its replicated streams and \
+                the meta group; 0 is no limit.",
         read: |_, value, js, f| js.max_ha_assets = f.integer(value).unwrap_or(0),
     },
     Key {
@@ -311,7 +314,7 @@ const LIMIT_KEYS: &[Key<JetStream>] = &[
         default: "0",
         example: "250",
         reload: AS_LIMITS,
-        about: "Messages that a pull may ask for; 0 is no limit.",
+        about: "Maximum batch size of a pull request; 0 is no limit.",
         read: |_, value, js, f| js.max_request_batch = f.integer(value).unwrap_or(0),
     },
     Key {
@@ -319,7 +322,7 @@ const LIMIT_KEYS: &[Key<JetStream>] = &[
         default: "\"0s\"",
         example: "\"1h\"",
         reload: AS_LIMITS,
-        about: "Longest window in which a stream knows duplicates; 0 is no limit.",
+        about: "Maximum duplicate window of a stream; 0 is no limit.",
         read: |_, value, js, f| js.max_duplicate_window_ns = f.bare_duration(value).unwrap_or(0),
     },
     Key {
@@ -327,7 +330,7 @@ const LIMIT_KEYS: &[Key<JetStream>] = &[
         default: "1000",
         example: "100",
         reload: AS_LIMITS,
-        about: "Consumers of a stream that sets no limit itself.",
+        about: "Maximum consumers of a stream that sets no limit itself.",
         read: |_, value, js, f| {
             js.default_max_consumers = f.integer(value).unwrap_or(js.default_max_consumers);
         },
@@ -348,7 +351,7 @@ const BATCH_KEYS: &[Key<JetStream>] = &[
         default: "",
         example: "10",
         reload: AS_LIMITS,
-        about: "Batches of a stream at a time.",
+        about: "Maximum open batches per stream.",
         read: |_, value, js, f| js.max_batch_inflight_per_stream = f.size(value),
     },
     Key {
@@ -356,7 +359,7 @@ const BATCH_KEYS: &[Key<JetStream>] = &[
         default: "",
         example: "100",
         reload: AS_LIMITS,
-        about: "Batches of the server at a time.",
+        about: "Maximum open batches per server.",
         read: |_, value, js, f| js.max_batch_inflight_total = f.size(value),
     },
     Key {
@@ -364,7 +367,7 @@ const BATCH_KEYS: &[Key<JetStream>] = &[
         default: "1000",
         example: "100",
         reload: AS_LIMITS,
-        about: "Messages of a batch.",
+        about: "Maximum messages in a batch.",
         read: |_, value, js, f| js.max_batch_size = f.size(value).unwrap_or(js.max_batch_size),
     },
     Key {
@@ -372,7 +375,7 @@ const BATCH_KEYS: &[Key<JetStream>] = &[
         default: "\"10s\"",
         example: "\"1s\"",
         reload: AS_LIMITS,
-        about: "How long a batch may stand still before it is given up.",
+        about: "Idle time after which a batch is abandoned.",
         read: |_, value, js, f| js.batch_timeout_ns = f.bare_duration(value).unwrap_or(js.batch_timeout_ns),
     },
 ];

@@ -45,14 +45,14 @@ pub(crate) fn compression(value: &Value, yes: &str, f: &mut Diagnostics) -> (Str
 pub(crate) static BLOCK: Section<LeafNodes> = Section {
     title: "leafnodes",
     place: "leafnodes { … }",
-    about: "Connects servers that are no cluster: see [Leaf nodes](leafnodes.md).",
+    about: "Connections between leaf nodes and hubs: see [Leaf nodes](leafnodes.md).",
     keys: &[
         Key {
             names: &["listen"],
             default: "",
             example: "\"127.0.0.1:7422\"",
             reload: RESTART,
-            about: "Address and port that leaf nodes are listened for on; none without it.",
+            about: "Address and port on which the server accepts leaf nodes; none by default.",
             read: |_, value, leafnodes, f| f.address(value, &mut leafnodes.host, &mut leafnodes.port),
         },
         Key {
@@ -90,18 +90,18 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
         Key {
             names: &["authorization"],
             default: "",
-            example: "{ user: a, password: b, account: \"$G\" }",
+            example: "{ user: shop, password: s3cret, account: \"$G\" }",
             reload: RESTART,
-            about: "Who may come: `user` and `password` or `nkey`, with `account`; or a list of `users` of such; `proxy_required`, \
-                    for all or one of them; and `timeout`. Without it leaf nodes log in as clients do.",
+            about: "Who may connect: `user` and `password`, or `nkey`, with `account`; or a list of such `users`. Also \
+                    `proxy_required` and `timeout`. By default leaf nodes log in like clients.",
             read: |_, value, leafnodes, f| read::login(value, leafnodes, f),
         },
         Key {
             names: &["tls"],
             default: "",
             example: "{ verify: true }",
-            reload: RESTART,
-            about: "TLS of leaf nodes that come: see [tls](#tls).",
+            reload: Reload::Custom("certificates"),
+            about: "TLS for inbound leaf nodes: see [tls](#tls).",
             read: |_, value, leafnodes, f| leafnodes.tls = tls::read(value, true, f),
         },
         Key {
@@ -109,7 +109,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             default: "\"1s\"",
             example: "\"5s\"",
             reload: RESTART,
-            about: "Pause before a hub is tried again; up to as much comes on top by chance.",
+            about: "Delay before reconnecting to a hub, plus a random delay of up to the same.",
             read: |key, value, leafnodes, f| {
                 set(&mut leafnodes.reconnect_ns, positive(f.duration(key, value)))
             },
@@ -147,7 +147,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             default: "false",
             example: "true",
             reload: RESTART,
-            about: "Tells leaf nodes nothing of what other leaf nodes listen to.",
+            about: "Does not pass one leaf node's interest on to other leaf nodes.",
             read: |_, value, leafnodes, f| set(&mut leafnodes.isolate, f.flag(value)),
         },
         Key {
@@ -194,8 +194,8 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "[ \"nats://hub:7422\" ]",
             reload: REMOTE_RESTART,
-            about: "Servers of the hub, one or a list. `tls://` asks for TLS, `ws://` and `wss://` for a WebSocket; user and password \
-                    may stand in it.",
+            about: "URLs of the hub, one or a list, optionally with user and password. `tls://` requires TLS; `ws://` \
+                    and `wss://` use WebSocket.",
             read: |_, value, remote, f| remote.urls = read::urls(value, f),
         },
         Key {
@@ -203,7 +203,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "\"\"",
             example: "\"$G\"",
             reload: REMOTE_RESTART,
-            about: "The account here that is connected; `$G` without it.",
+            about: "The local account to connect; `$G` by default.",
             read: |_, value, remote, f| set(&mut remote.account, f.text(value)),
         },
         Key {
@@ -226,7 +226,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             names: &["tls"],
             default: "",
             example: "{ insecure: true }",
-            reload: REMOTE_RESTART,
+            reload: Reload::Custom("certificates"),
             about: "Certificate to show and authorities to trust: see [tls](#tls).",
             read: |_, value, remote, f| remote.tls = tls::read(value, true, f),
         },
@@ -259,7 +259,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "false",
             example: "true",
             reload: REMOTE_RESTART,
-            about: "Tries URLs in the order in which they stand.",
+            about: "Tries the URLs in the order listed.",
             read: |_, value, remote, f| switch(value, &mut remote.no_randomize, f),
         },
         Key {
@@ -267,7 +267,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "false",
             example: "true",
             reload: REMOTE_RESTART,
-            about: "Goes only to servers that are listed here.",
+            about: "Connects only to the listed URLs, not to discovered servers.",
             read: |_, value, remote, f| switch(value, &mut remote.ignore_discovered, f),
         },
         Key {
@@ -285,7 +285,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "\"3s\"",
             example: "\"5s\"",
             reload: REMOTE_RESTART,
-            about: "How long the hub may take to say who it is.",
+            about: "Time allowed for the hub's first INFO.",
             read: |key, value, remote, f| {
                 set(
                     &mut remote.first_info_timeout_ns,
@@ -306,7 +306,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "false",
             example: "true",
             reload: REMOTE_RESTART,
-            about: "Tells the hub nothing of what this server's own leaf nodes listen to.",
+            about: "Does not pass the interest of this server's own leaf nodes on to the hub.",
             read: |_, value, remote, f| switch(value, &mut remote.isolate, f),
         },
         Key {
@@ -314,7 +314,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "false",
             example: "true",
             reload: REMOTE_RESTART,
-            about: "Asks the hub to tell nothing of what its other leaf nodes listen to.",
+            about: "Asks the hub not to send the interest of its other leaf nodes.",
             read: |_, value, remote, f| switch(value, &mut remote.request_isolation, f),
         },
         Key {
@@ -322,7 +322,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Leaves this hub alone.",
+            about: "Disables this remote.",
             read: |_, value, remote, f| switch(value, &mut remote.disabled, f),
         },
         Key {
@@ -330,8 +330,8 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "{ leader_migrate_delay: \"30s\" }",
             reload: REMOTE_RESTART,
-            about: "Has servers that still reach the hub lead the account's replicated streams while this one does not; with \
-                    `leader_migrate_delay` only after that time.",
+            about: "While this server cannot reach the hub, moves the leadership of the account's replicated streams \
+                    to servers that can; optionally after `leader_migrate_delay`.",
             read: |_, value, remote, f| remote.migrate_after_ns = read::migration(value, f),
         },
         Key {
@@ -344,7 +344,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "true",
             reload: REMOTE_RESTART,
-            about: "Compresses messages where the hub is reached by WebSocket and can take it.",
+            about: "Compresses messages over WebSocket, if the hub supports it.",
             read: |_, value, remote, f| switch(value, &mut remote.ws_compression, f),
         },
         Key {
@@ -352,8 +352,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "true",
             reload: REMOTE_RESTART,
-            about: "Sends frames of a WebSocket without masks, which saves time, if the hub agrees. Some HTTP proxies do not let \
-                    them pass.",
+            about: "Sends WebSocket frames unmasked, if the hub agrees. Some HTTP proxies reject them.",
             read: |_, value, remote, f| switch(value, &mut remote.ws_no_masking, f),
         },
         Key {
@@ -361,9 +360,8 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             default: "",
             example: "{ url: \"http://proxy:3128\" }",
             reload: REMOTE_RESTART,
-            about: "HTTP proxy before a hub that is reached by WebSocket: `url`, and if it asks for them `username` and \
-                    `password`; `timeout` is how long it may take to connect. With `https://` the way to the proxy is encrypted, \
-                    as [tls](#tls) in this block says.",
+            about: "HTTP proxy for a WebSocket remote: `url`, and optionally `username`, `password` and a connection \
+                    `timeout`. An `https://` URL uses the `tls` in this block.",
             read: |_, value, remote, f| remote.proxy = read::proxy(value, f),
         },
     ],

@@ -51,7 +51,7 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             default: "",
             example: "\"news.>\"",
             reload: Reload::Live,
-            about: "Subject whose messages others may hear.",
+            about: "Subject whose messages other accounts may receive.",
             read: |_, value, draft, f| read::export_subject(Kind::Stream, value, draft, f),
         },
         Key {
@@ -75,7 +75,7 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             default: "",
             example: "2",
             reload: Reload::Live,
-            about: "The wildcard of the subject that each importer must fill with its name, as a number of the token from 1.",
+            about: "Position, from 1, of the wildcard token that each importer must fill with its own name.",
             read: |_, value, draft, f| token_position(value, draft, f),
         },
         Key {
@@ -116,8 +116,8 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             default: "",
             example: "{ subject: latency.orders, sampling: 10 }",
             reload: Reload::Live,
-            about: "Subject on which is published how long answers took, and for which share of requests: percent, or `headers` for \
-                    those that are traced.",
+            about: "Subject for latency measurements, and their sampling: a percentage, or `headers` for traced \
+                    requests.",
             read: |_, value, draft, f| {
                 draft.note_kind_specific(value, "Detected latency directive on non-service");
                 draft.value.latency = read::latency(value, f);
@@ -129,7 +129,7 @@ pub(crate) static EXPORT: Section<Draft<Export>> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Whether traces of requests go on in this account.",
+            about: "Lets message traces of requests continue in this account.",
             read: |_, value, draft, f| {
                 draft.note_kind_specific(value, "Detected allow_trace directive on non-service");
                 match f.flag(value) {
@@ -151,7 +151,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             default: "",
             example: "{ account: SHOP, subject: \"news.>\" }",
             reload: Reload::Live,
-            about: "Messages to hear.",
+            about: "Stream export to import.",
             read: |_, value, draft, f| read::import_source(Kind::Stream, value, draft, f),
         },
         Key {
@@ -159,7 +159,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             default: "",
             example: "{ account: SHOP, subject: \"orders.*\" }",
             reload: Reload::Live,
-            about: "Service to use.",
+            about: "Service export to import.",
             read: |_, value, draft, f| read::import_source(Kind::Service, value, draft, f),
         },
         Key {
@@ -178,7 +178,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             default: "",
             example: "shop",
             reload: Reload::Live,
-            about: "What stands before the subject of a stream in this account.",
+            about: "Prefix for the subjects of an imported stream.",
             read: |_, value, draft, f| match f.text(value) {
                 Some(prefix) => draft.value.prefix = prefix,
                 None => draft.is_invalid = true,
@@ -189,7 +189,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Whether the service learns which client asks.",
+            about: "Shares the requesting client's details with the service.",
             read: |_, value, draft, f| match f.flag(value) {
                 Some(on) => draft.value.share = on,
                 None => draft.is_invalid = true,
@@ -200,7 +200,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Whether traces of a stream's messages go on in this account.",
+            about: "Lets message traces of an imported stream continue in this account.",
             read: |_, value, draft, f| {
                 draft.note_kind_specific(value, "Detected allow_trace directive on a non-stream");
                 match f.flag(value) {

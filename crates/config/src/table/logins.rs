@@ -24,7 +24,7 @@ fn key(value: &Value, what: &str, is_valid: fn(&str) -> bool, f: &mut Diagnostic
 pub(crate) static CALLOUT: Section<Draft<Callout>> = Section {
     title: "authorization.auth_callout",
     place: "authorization { auth_callout { … } }",
-    about: "A service in one of the accounts decides who clients are: see [Security](security.md#auth-callout-a-service-decides).",
+    about: "Delegates authentication to a service: see [Security](security.md#auth-callout-a-service-decides).",
     keys: &[
         Key {
             names: &["issuer"],
@@ -55,7 +55,7 @@ pub(crate) static CALLOUT: Section<Draft<Callout>> = Section {
             default: "",
             example: "[ auth ]",
             reload: Reload::Live,
-            about: "Users, by name or key, about whom the server decides itself. The service is one of them. Required.",
+            about: "Users, by name or key, that bypass the callout, including the service itself. Required.",
             read: |_, value, draft, f| {
                 draft.put(read::names("auth_users field", value, f), |callout| {
                     &mut callout.auth_users
@@ -78,7 +78,7 @@ pub(crate) static CALLOUT: Section<Draft<Callout>> = Section {
             default: "",
             example: "[ APP ]",
             reload: Reload::Live,
-            about: "Accounts about whose configured users the service decides; all without it.",
+            about: "Accounts whose configured users go through the callout; all by default.",
             read: |_, value, draft, f| {
                 let accounts = read::names("allowed accounts field", value, f);
                 draft.put(accounts, |callout| &mut callout.allowed_accounts);
@@ -90,13 +90,13 @@ pub(crate) static CALLOUT: Section<Draft<Callout>> = Section {
 pub(crate) static PROXIES: Section<Proxies> = Section {
     title: "proxies",
     place: "proxies { … }",
-    about: "Proxies show who they are by a signature in CONNECT (`proxy_sig`).",
+    about: "Proxies identify themselves by a signature in CONNECT (`proxy_sig`).",
     keys: &[Key {
         names: &["trusted"],
         default: "",
         example: "[ { key: UDXU4RCSJNZOIQHZNWXHXORDPRTGNJAHAHFRGZNEEJCPQTT2M7NLCNF4 } ]",
         reload: Reload::Live,
-        about: "Public keys of the proxies that are trusted. Clients of one that is taken out have to leave.",
+        about: "Public keys of the trusted proxies. Removing one disconnects its clients.",
         read: |_, value, proxies, f| proxies.trusted = read::trusted(value, f),
     }],
 };

@@ -79,7 +79,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "0",
             example: "1883",
             reload: Reload::Custom("restart"),
-            about: "Port alone: 0 serves nobody, -1 takes a free one.",
+            about: "Port alone; 0 disables it, -1 picks a free one.",
             read: |_, value, mqtt, f| mqtt.port = f.port(value).unwrap_or(0),
         },
         Key {
@@ -93,7 +93,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
         Key {
             names: &["authorization", "authentication"],
             default: "",
-            example: "{ user: a, password: b }",
+            example: "{ user: shop, password: s3cret }",
             reload: Reload::Live,
             about: "`user` and `password`, or `token`, for these clients alone, where there are no other users; `timeout` as in \
                     [authorization](#authorization).",
@@ -104,7 +104,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "\"\"",
             example: "guest",
             reload: Reload::Live,
-            about: "User of those without credentials; without it that of all clients.",
+            about: "User for MQTT clients that send no credentials; the top-level one by default.",
             read: |_, value, mqtt, f| mqtt.no_auth_user = f.name(value),
         },
         Key {
@@ -120,8 +120,8 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "1024",
             example: "100",
             reload: Reload::Live,
-            about: "Messages on their way to a subscription with QoS 1 or 2. All subscriptions of a client may have 65,535 \
-                    together.",
+            about: "Maximum unacknowledged QoS 1 and 2 messages per client. This value times the client's QoS 1 and 2 \
+                    subscriptions may not exceed 65,535.",
             read: |_, value, mqtt, f| {
                 let Some(n) = f.integer(value) else { return };
                 match u16::try_from(n) {
@@ -135,7 +135,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "5s",
             example: "\"10s\"",
             reload: Reload::Live,
-            about: "How long an answer of JetStream is waited for.",
+            about: "Timeout of the server's JetStream API requests for MQTT.",
             read: |key, value, mqtt, f| set(&mut mqtt.api_timeout_ns, duration(key, value, f)),
         },
         Key {
@@ -151,7 +151,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "0",
             example: "3",
             reload: Reload::Live,
-            about: "Replicas of the streams when they are made; 0 is one for each server of a cluster, up to 3.",
+            about: "Replicas of the MQTT streams when they are created; 0 is one per server, up to 3.",
             read: |_, value, mqtt, f| mqtt.stream_replicas = f.integer(value).unwrap_or(0),
         },
         Key {
@@ -173,7 +173,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Keeps in memory how far subscriptions with QoS 1 and 2 have come.",
+            about: "Uses memory storage for the consumers of QoS 1 and 2 subscriptions.",
             read: |_, value, mqtt, f| mqtt.consumer_memory_storage = f.flag(value).unwrap_or(false),
         },
         Key {
@@ -181,7 +181,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "0s",
             example: "\"24h\"",
             reload: Reload::Live,
-            about: "Time after which subscriptions with QoS 1 and 2 of a client that stays away end; 0 is never.",
+            about: "Time after which an offline client's QoS 1 and 2 subscriptions are removed; 0 is never.",
             read: |key, value, mqtt, f| {
                 mqtt.consumer_inactive_threshold_ns = f.duration(key, value).unwrap_or(0)
             },
@@ -199,7 +199,7 @@ pub(crate) static BLOCK: Section<Mqtt> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Gives subscriptions that ask for QoS 2 QoS 1.",
+            about: "Downgrades QoS 2 subscriptions to QoS 1.",
             read: |_, value, mqtt, f| mqtt.downgrade_qos2_subscribe = f.flag(value).unwrap_or(false),
         },
     ],

@@ -18,7 +18,7 @@ use crate::security::operator::{Folder, Resolver, Written};
 pub(crate) static TOP: Section<OperatorMode> = Section {
     title: "Operator mode",
     place: "",
-    about: "Accounts and users come by signed tokens: see [Security](security.md#operators-accounts-and-users-by-jwt).",
+    about: "Accounts and users are defined by JWTs: see [Security](security.md#operators-accounts-and-users-by-jwt).",
     keys: &[
         Key {
             names: &[
@@ -32,7 +32,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             default: "",
             example: "operator.jwt",
             reload: Reload::Custom("restart"),
-            about: "Files with the tokens of operators, or the tokens themselves: whose accounts the server serves.",
+            about: "JWTs of the trusted operators, or files that contain them.",
             read: |_, value, mode, f| {
                 let named = texts(value, "operators", f);
                 mode.operators = named
@@ -49,7 +49,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             default: "",
             example: "[ \"OD…\" ]",
             reload: Reload::Custom("restart"),
-            about: "Public keys of operators instead of their tokens.",
+            about: "Public keys of the trusted operators, instead of their JWTs.",
             read: |_, value, mode, f| {
                 mode.trusted_keys = texts(value, "trusted", f);
                 for key in mode.trusted_keys.iter().filter(|key| !nkey::is_operator(key)) {
@@ -63,10 +63,10 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             default: "",
             example: "MEMORY",
             reload: Reload::Custom("restart"),
-            about: "Where tokens of accounts are: `MEMORY` for those of `resolver_preload`; `URL(http://…)` for an account server; \
-                    `{ type: full, dir: … }` for a folder that `nsc push` fills, there also `allow_delete`, `hard_delete`, `limit`, \
-                    `interval` and `timeout`; `{ type: cache, dir: … }` for one with the accounts that were needed, there also \
-                    `limit`, `ttl` and `timeout`.",
+            about: "Source of account JWTs: `MEMORY` for `resolver_preload`; `URL(…)` for an account server; a block \
+                    with `type: full` and `dir` for pushed accounts, with optional `allow_delete`, `hard_delete`, \
+                    `limit`, `interval` and `timeout`; or with `type: cache` and `dir` for accounts fetched on demand, \
+                    with optional `limit`, `ttl` and `timeout`.",
             read: |_, value, mode, f| mode.resolver = resolver(value, f),
         },
         Key {
@@ -82,7 +82,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             default: "",
             example: "{ \"AD…\": \"eyJ…\" }",
             reload: Reload::Live,
-            about: "Tokens of accounts by their public keys.",
+            about: "Account JWTs by public key.",
             read: |_, value, mode, f| preload(value, mode, f),
         },
         Key {
@@ -90,7 +90,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             default: "",
             example: "[ \"AD…\" ]",
             reload: Reload::Live,
-            about: "The only accounts, beside that of the system, whose users may connect.",
+            about: "Public keys of the only accounts whose users may connect, besides the system account.",
             read: |_, value, mode, f| mode.pinned_accounts = texts(value, "resolver_pinned_accounts", f),
         },
         Key {
@@ -98,7 +98,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
             default: "",
             example: "\"eyJ…\"",
             reload: Reload::Live,
-            about: "The token, without a need to sign, of clients that present none.",
+            about: "Bearer JWT for clients that present none.",
             read: |_, value, mode, f| {
                 if let Some(token) = f.name(value) {
                     mode.default_sentinel = Some(token);

@@ -83,7 +83,7 @@ pub(crate) static REPORTS: Section<Presentation> = Section {
             reload: Reload::Logged(|a, b| {
                 value_line("connect_error_reports", &a.connect_reports, &b.connect_reports)
             }),
-            about: "Logs one in so many attempts to reach a server for the first time.",
+            about: "Logs every nth failed attempt to reach a server for the first time.",
             read: |_, value, p, f| {
                 set(
                     &mut p.connect_reports,

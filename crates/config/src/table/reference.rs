@@ -4,16 +4,16 @@ use std::fmt::Write as _;
 
 use super::tls::ocsp;
 use super::{
-    Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
+    Key, Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
     presentation, server, tls, websocket,
 };
 
 const HEAD: &str = "\
 # Configuration
 
-`natterjack-server -c FILE` reads the configuration files of nats-server; `-t` only checks one. Flags win over the file.
-`SIGHUP` reads it again: the column *reload* says which changes count at once. A file with a change that needs a restart
-is refused as a whole, and the log names the option.
+`natterjack-server -c FILE` reads the configuration files of nats-server; `-t` only checks one. Flags override the file.
+`SIGHUP` reloads it, and the column *reload* says which changes apply then. If any change needs a restart, the whole reload
+is refused, and the log names the option.
 
 | write | for |
 | --- | --- |
@@ -25,8 +25,16 @@ is refused as a whole, and the log names the option.
 | `$NAME` | another value of the file, or an environment variable |
 | `include ./users.conf` | the content of another file, named relative to this one; also within a block |
 
-Files are UTF-8, or UTF-16 with a byte-order mark. This page is written from the tables that the server reads files by.
+Files are UTF-8, or UTF-16 with a byte-order mark. This page is generated from the parser's tables.
 ";
+
+/// Every key has an example for the tests. Readers need none that is a placeholder or a bare switch, or for a key that
+/// has no effect or has a table of its own.
+fn has_useful_example<T>(key: &Key<T>) -> bool {
+    let is_placeholder = ["\"\"", "true"].contains(&key.example) || key.example.contains('…');
+    let has_table = key.about.contains("see below") || key.about.contains("](#");
+    !is_placeholder && !has_table && !key.about.starts_with("No effect")
+}
 
 /// One row for each key that is supported.
 fn write_section<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
@@ -48,7 +56,8 @@ fn write_section<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result
         };
         let names: Vec<String> = key.names.iter().map(|name| format!("`{name}`")).collect();
         let (default, example) = match key.default {
-            "" => (String::new(), format!(" Such as `{}`.", key.example)),
+            "" if has_useful_example(key) => (String::new(), format!(" Example: `{}`.", key.example)),
+            "" => (String::new(), String::new()),
             default => (format!("`{default}`"), String::new()),
         };
         let (names, about) = (names.join(", "), key.about);
@@ -113,7 +122,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
     write_section(page, &leafnodes::BLOCK)?;
     write_section(page, &leafnodes::REMOTE)?;
     page.push_str(
-        "\n## Not supported yet\n\nA server does not start with these, because leaving them out would not be safe.\n\n\
+        "\n## Not supported\n\nThe server refuses to start with these, because ignoring them would not be safe.\n\n\
          | feature | keys |\n| --- | --- |\n",
     );
     write_unsupported(page, &tls::BLOCK)?;

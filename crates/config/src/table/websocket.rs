@@ -13,8 +13,7 @@ use crate::websocket::WebSocket;
 pub(crate) static BLOCK: Section<WebSocket> = Section {
     title: "websocket",
     place: "websocket { … }",
-    about: "Clients that come by a WebSocket, such as web pages: [WebSocket](websocket.md) has a set-up to copy. `ws` is \
-            another name of the block.",
+    about: "WebSocket clients: see [WebSocket](websocket.md). `ws` is an alias of the block.",
     keys: KEYS,
 };
 
@@ -27,7 +26,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "0",
         example: "8080",
         reload: RESTART,
-        about: "Port to listen on; 0 listens for nobody, -1 takes a free one.",
+        about: "Port to listen on; 0 disables it, -1 picks a free one.",
         read: |_, value, w, f| w.port = f.port(value).unwrap_or(0),
     },
     Key {
@@ -70,7 +69,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "false",
         example: "true",
         reload: RESTART,
-        about: "Does without TLS: for tests, and behind a proxy that has it.",
+        about: "Disables TLS: for tests, or behind a proxy that terminates it.",
         read: |_, value, w, f| w.no_tls = f.flag(value).unwrap_or(false),
     },
     Key {
@@ -78,7 +77,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "false",
         example: "true",
         reload: RESTART,
-        about: "Refuses web pages of other hosts.",
+        about: "Refuses pages whose origin differs from the request's host.",
         read: |_, value, w, f| w.same_origin = f.flag(value).unwrap_or(false),
     },
     Key {
@@ -93,7 +92,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "",
         example: "[ \"https://shop.example.com\" ]",
         reload: RESTART,
-        about: "Refuses web pages from anywhere else.",
+        about: "The only origins whose pages may connect.",
         read: |_, value, w, f| w.allowed_origins = f.texts("allowed origins", value),
     },
     Key {
@@ -101,7 +100,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "false",
         example: "true",
         reload: RESTART,
-        about: "Compresses messages for clients that can take it.",
+        about: "Compresses messages for clients that support it.",
         read: |_, value, w, f| w.compression = f.flag(value).unwrap_or(false),
     },
     Key {
@@ -109,7 +108,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "",
         example: "\"2s\"",
         reload: RESTART,
-        about: "How long a client may take until its request is whole; 5 seconds without it.",
+        about: "Time allowed for the HTTP request; 5 seconds by default.",
         read: |_, value, w, f| w.handshake_timeout_ns = read::handshake_timeout(value, f).unwrap_or(0),
     },
     Key {
@@ -117,7 +116,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "",
         example: "{ X-Served-By: north }",
         reload: RESTART,
-        about: "Headers of the answer that opens the WebSocket.",
+        about: "Extra headers in the upgrade response.",
         read: |_, value, w, f| w.headers = read::headers(value, f),
     },
     Key {
@@ -133,7 +132,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "",
         example: "guest",
         reload: RESTART,
-        about: "User of these clients when they say nothing.",
+        about: "User for WebSocket clients that send no credentials.",
         read: |_, value, w, f| w.no_auth_user = f.name(value),
     },
     Key {
@@ -141,7 +140,7 @@ const KEYS: &[Key<WebSocket>] = &[
         default: "",
         example: "jwt",
         reload: RESTART,
-        about: "Cookie with the user's token of operator mode, for clients that send none.",
+        about: "Cookie with the user's JWT, for clients that send none.",
         read: |_, value, w, f| w.jwt_cookie = f.name(value),
     },
     Key {
@@ -182,7 +181,7 @@ const KEYS: &[Key<WebSocket>] = &[
 pub(crate) static LOGIN: Section<WebSocket> = Section {
     title: "websocket.authorization",
     place: "websocket { authorization { … } }",
-    about: "Takes the place of the server's own `authorization`, which must have no list of users then.",
+    about: "Replaces the top-level `authorization`, which must not have a list of users.",
     keys: &[
         Key {
             names: &["user", "username"],

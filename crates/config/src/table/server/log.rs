@@ -19,7 +19,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         default: "0",
         example: "100MB",
         reload: Reload::Restart("LogSizeLimit", |o| o.logging.size_limit_bytes.to_string()),
-        about: "Size at which the log file is set aside and a new one begun; 0 is never.",
+        about: "Size at which the log file is rotated; 0 is never.",
         read: |_, value, o, f| set(&mut o.logging.size_limit_bytes, f.count(value)),
     },
     Key {
@@ -27,7 +27,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         default: "0",
         example: "10",
         reload: Reload::Restart("LogMaxFiles", |o| o.logging.max_files.to_string()),
-        about: "Log files kept, the one in use among them; 0 keeps all.",
+        about: "Log files to keep, including the current one; 0 keeps all.",
         read: |_, value, o, f| set(&mut o.logging.max_files, f.count(value)),
     },
     Key {
@@ -35,7 +35,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         default: "true",
         example: "false",
         reload: Reload::Logged(|a, b| value_line("logtime", &a.logging.time, &b.logging.time)),
-        about: "Begins lines with the time.",
+        about: "Adds timestamps to the log.",
         read: |_, value, o, f| set(&mut o.logging.time, f.flag(value)),
     },
     Key {
@@ -51,7 +51,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         default: "false",
         example: "true",
         reload: Reload::Logged(|a, b| value_line("debug", &a.logging.debug, &b.logging.debug)),
-        about: "Logs how connections come and go.",
+        about: "Enables debug logging.",
         read: |_, value, o, f| set(&mut o.logging.debug, f.flag(value)),
     },
     Key {
@@ -73,7 +73,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
                 &b.logging.trace_verbose,
             )
         }),
-        about: "The same, with the system account.",
+        about: "Like `trace`, including the system account.",
         read: |_, value, o, f| {
             set(&mut o.logging.trace_verbose, f.flag(value));
             o.logging.trace |= o.logging.trace_verbose;
@@ -90,7 +90,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
                 &b.logging.trace_headers,
             )
         }),
-        about: "The same, with headers instead of whole payloads.",
+        about: "Like `trace`, with headers instead of payloads.",
         read: |_, value, o, f| {
             set(&mut o.logging.trace_headers, f.flag(value));
             o.logging.trace |= o.logging.trace_headers;
@@ -112,7 +112,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         default: "",
         example: "\"127.0.0.1:8222\"",
         reload: Reload::Restart("HTTPHost", |o| o.http_host.clone()),
-        about: "Address and port of the monitoring pages, or the port alone.",
+        about: "Address and port for monitoring, or the port alone.",
         read: |_, value, o, f| match listen(value) {
             Ok((host, port)) => (o.http_host, o.http_port) = (host, port),
             Err(text) => f.error(value, text),
@@ -123,7 +123,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         default: "0",
         example: "8222",
         reload: Reload::Restart("HTTPPort", |o| o.http_port.to_string()),
-        about: "Port of the monitoring pages; 0 is none, -1 takes a free one.",
+        about: "Port for monitoring; 0 disables it, -1 picks a free one.",
         read: |_, value, o, f| set(&mut o.http_port, f.port(value)),
     },
     Key {
@@ -133,7 +133,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         reload: Reload::Restart("HTTPBasePath", |o| {
             o.http_base_path.trim_end_matches('/').to_owned()
         }),
-        about: "What stands before the paths of the pages.",
+        about: "Path prefix of the monitoring endpoints.",
         read: |_, value, o, f| set(&mut o.http_base_path, f.text(value)),
     },
 ];

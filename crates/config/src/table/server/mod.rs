@@ -56,7 +56,7 @@ const CLIENTS: &[Key<Options>] = &[
         default: "",
         example: "north",
         reload: Reload::Restart("ServerName", |o| o.server_name.clone()),
-        about: "Name of the server; without one its id.",
+        about: "Name of the server; its id by default.",
         read: |_, value, o, f| match f.text(value) {
             Some(name) if name.contains(' ') => f.error(value, "server name cannot contain spaces"),
             name => set(&mut o.server_name, name),
@@ -67,7 +67,7 @@ const CLIENTS: &[Key<Options>] = &[
         default: "0.0.0.0",
         example: "127.0.0.1",
         reload: Reload::Restart("Host", |o| o.host.clone()),
-        about: "Address on which clients are served.",
+        about: "Address to listen on for clients.",
         read: |_, value, o, f| set(&mut o.host, f.text(value)),
     },
     Key {
@@ -75,7 +75,7 @@ const CLIENTS: &[Key<Options>] = &[
         default: "4222",
         example: "5222",
         reload: Reload::Restart("Port", |o| o.port.to_string()),
-        about: "Port on which clients are served; -1 takes a free one.",
+        about: "Port for clients; -1 picks a free one.",
         read: |_, value, o, f| set(&mut o.port, f.port(value)),
     },
     Key {
@@ -102,7 +102,7 @@ const CLIENTS: &[Key<Options>] = &[
             let changed = a.client_advertise != b.client_advertise;
             changed.then(|| format!("Reload: client_advertise = {}", b.client_advertise))
         }),
-        about: "Address that this server advertises to clients, where they cannot reach the one that is listened on.",
+        about: "Address to advertise to clients, if they cannot reach the listen address.",
         read: |_, value, o, f| set(&mut o.client_advertise, f.text(value)),
     },
     Key {
@@ -110,7 +110,7 @@ const CLIENTS: &[Key<Options>] = &[
         default: "false",
         example: "true",
         reload: Reload::Restart("ProxyProtocol", |o| o.proxy_protocol.to_string()),
-        about: "Whether a proxy says in a PROXY header where clients come from.",
+        about: "Reads each client's address from a PROXY protocol header.",
         read: |_, value, o, f| set(&mut o.proxy_protocol, f.flag(value)),
     },
     Key {
@@ -118,7 +118,7 @@ const CLIENTS: &[Key<Options>] = &[
         default: "false",
         example: "true",
         reload: Reload::Restart("NoHeaderSupport", |o| o.no_header_support.to_string()),
-        about: "Refuses headers of messages.",
+        about: "Disables message headers.",
         read: |_, value, o, f| set(&mut o.no_header_support, f.flag(value)),
     },
     Key {
@@ -126,7 +126,7 @@ const CLIENTS: &[Key<Options>] = &[
         default: "false",
         example: "true",
         reload: Reload::Restart("NoSublistCache", |o| o.no_sublist_cache.to_string()),
-        about: "Looks each subject up anew instead of remembering who listens.",
+        about: "Disables the cache of subscription matches.",
         read: |_, value, o, f| set(&mut o.no_sublist_cache, f.flag(value)),
     },
     Key {
@@ -138,7 +138,7 @@ const CLIENTS: &[Key<Options>] = &[
             let changed = a.no_fast_producer_stall != b.no_fast_producer_stall;
             change_line(&format!("fast producers will {not}be stalled"), changed)
         }),
-        about: "Never makes a publisher wait for a slow receiver.",
+        about: "Never stalls a publisher for a slow subscriber.",
         read: |_, value, o, f| set(&mut o.no_fast_producer_stall, f.flag(value)),
     },
 ];
@@ -153,7 +153,7 @@ const LIMITS: &[Key<Options>] = &[
             let reported = |o| if max(o) == 0 { -1 } else { max(o) };
             value_line("max_connections", &reported(a), &reported(b))
         }),
-        about: "Client connections at a time; 0 and -1 admit no client.",
+        about: "Maximum client connections; 0 and -1 admit none.",
         // `Logins::refuses_clients` distinguishes a configured 0 from the 0 that means unlimited in `Options`.
         read: |_, value, o, f| {
             let max = f.integer(value).map(|n| u64::try_from(n).unwrap_or(0));
@@ -165,7 +165,7 @@ const LIMITS: &[Key<Options>] = &[
         default: "0",
         example: "1000",
         reload: Reload::Restart("MaxSubs", |o| o.limits.max_subscriptions.to_string()),
-        about: "Subscriptions of a connection; 0 is no limit.",
+        about: "Maximum subscriptions per connection; 0 is no limit.",
         read: |_, value, o, f| set(&mut o.limits.max_subscriptions, f.count(value)),
     },
     Key {
@@ -173,7 +173,7 @@ const LIMITS: &[Key<Options>] = &[
         default: "0",
         example: "16",
         reload: Reload::Restart("MaxSubTokens", |o| o.limits.max_subscription_tokens.to_string()),
-        about: "Tokens of a subscription's subject, up to 255; 0 is no limit.",
+        about: "Maximum tokens in a subscription's subject, up to 255; 0 is no limit.",
         read: |key, value, o, f| match f.integer(value) {
             Some(n @ 0..=255) => o.limits.max_subscription_tokens = usize::try_from(n).unwrap_or(0),
             Some(n) if n < 0 => f.error(value, format!("{key} value can not be negative")),
@@ -193,7 +193,7 @@ const LIMITS: &[Key<Options>] = &[
                 &b.max_control_line_bytes,
             )
         }),
-        about: "Arguments of an operation: subjects, queue group, sizes.",
+        about: "Maximum length of a protocol line, with its subjects and queue group.",
         read: |_, value, o, f| match f.integer(value) {
             Some(n) if n > i64::from(i32::MAX) => f.error(value, "max_control_line value is too big"),
             Some(n) => set(
@@ -214,7 +214,7 @@ const LIMITS: &[Key<Options>] = &[
                 &b.limits.max_payload_bytes,
             )
         }),
-        about: "Headers and payload of a message.",
+        about: "Maximum size of a message, with headers.",
         read: |_, value, o, f| match f.integer(value) {
             Some(n) if n > i64::from(i32::MAX) => f.error(value, "max_payload value is too big"),
             Some(n) => set(&mut o.limits.max_payload_bytes, positive(usize::try_from(n).ok())),
@@ -226,7 +226,7 @@ const LIMITS: &[Key<Options>] = &[
         default: "64MB",
         example: "16MB",
         reload: Reload::Restart("MaxPending", |o| o.limits.max_pending_bytes.to_string()),
-        about: "What may wait for a client before it is closed as a slow consumer.",
+        about: "Bytes queued for a client before it is disconnected as a slow consumer.",
         read: |_, value, o, f| set(&mut o.limits.max_pending_bytes, positive(f.size(value))),
     },
     Key {
@@ -237,7 +237,7 @@ const LIMITS: &[Key<Options>] = &[
             let (a, b) = (a.limits.write_deadline_ns, b.limits.write_deadline_ns);
             value_line("write_deadline", &go_duration(a), &go_duration(b))
         }),
-        about: "How long a client may take nothing of what waits for it.",
+        about: "How long a write to a client may block.",
         read: |key, value, o, f| set(&mut o.limits.write_deadline_ns, positive(f.duration(key, value))),
     },
     Key {
@@ -247,7 +247,7 @@ const LIMITS: &[Key<Options>] = &[
         reload: Reload::Restart("WriteTimeout", |o| {
             if o.limits.write_retry { "retry" } else { "" }.to_owned()
         }),
-        about: "What happens at the deadline: `close`, or `retry` as long as the client takes something.",
+        about: "What happens at the deadline: `close`, or `retry` as long as the client reads something.",
         read: |_, value, o, f| {
             o.limits.write_retry = crate::topology::link::write_timeout(value, f) == Some(true)
         },
@@ -260,7 +260,7 @@ const LIMITS: &[Key<Options>] = &[
             let (a, b) = (a.limits.ping_interval_ns, b.limits.ping_interval_ns);
             value_line("ping_interval", &go_duration(a), &go_duration(b))
         }),
-        about: "Silence after which a client is asked whether it is there.",
+        about: "Idle time after which a client is pinged.",
         read: |key, value, o, f| set(&mut o.limits.ping_interval_ns, positive(f.duration(key, value))),
     },
     Key {
@@ -268,7 +268,7 @@ const LIMITS: &[Key<Options>] = &[
         default: "2",
         example: "5",
         reload: Reload::Logged(|a, b| value_line("ping_max", &a.limits.ping_max, &b.limits.ping_max)),
-        about: "Unanswered pings before it is closed.",
+        about: "Unanswered pings before a client is disconnected.",
         read: |_, value, o, f| {
             let max = positive(f.count(value)).and_then(|n| u32::try_from(n).ok());
             set(&mut o.limits.ping_max, max);
@@ -290,7 +290,7 @@ const LIMITS: &[Key<Options>] = &[
             let (a, b) = (&a.limits, &b.limits);
             value_line("pre_auth_max_bytes", &a.pre_auth_bytes_max, &b.pre_auth_bytes_max)
         }),
-        about: "Natterjack's own: what a client may send before it has logged in.",
+        about: "Natterjack only: bytes that a client may send before its login.",
         read: |_, value, o, f| set(&mut o.limits.pre_auth_bytes_max, f.size(value)),
     },
     Key {
@@ -305,7 +305,7 @@ const LIMITS: &[Key<Options>] = &[
                 &b.pre_auth_connections_max,
             )
         }),
-        about: "Natterjack's own: connections that have not logged in yet; 0 is no limit.",
+        about: "Natterjack only: maximum connections that have not logged in; 0 is no limit.",
         read: |_, value, o, f| set(&mut o.limits.pre_auth_connections_max, f.count(value)),
     },
     Key {
@@ -316,7 +316,7 @@ const LIMITS: &[Key<Options>] = &[
             let max = |o: &Options| o.limits.pre_auth_connections_per_address_max;
             value_line("pre_auth_max_connections_per_ip", &max(a), &max(b))
         }),
-        about: "Natterjack's own: the same for each address.",
+        about: "Natterjack only: the same limit per IP address.",
         read: |_, value, o, f| set(&mut o.limits.pre_auth_connections_per_address_max, f.count(value)),
     },
 ];
@@ -341,7 +341,7 @@ const IDENTITY: &[Key<Options>] = &[
                 &file(&b.ports_file_dir),
             )
         }),
-        about: "Folder for a file that says which ports are listened on.",
+        about: "Folder for a file that lists the ports in use.",
         read: |_, value, o, f| o.ports_file_dir = f.text(value).filter(|path| !path.is_empty()),
     },
     Key {
@@ -367,7 +367,7 @@ const IDENTITY: &[Key<Options>] = &[
         reload: Reload::Restart("LameDuckGracePeriod", |o| {
             go_duration(o.limits.lame_duck_grace_ns).to_string()
         }),
-        about: "Time that it gives them to leave first.",
+        about: "Time before lame duck mode disconnects the first client.",
         read: |key, value, o, f| match f.go_duration(key, value) {
             Some(ns) if ns.0 < 0 => f.error(value, "invalid lame_duck_grace_period, needs to be positive"),
             other => set(&mut o.limits.lame_duck_grace_ns, other.map(Nanos::as_u64)),
@@ -378,7 +378,7 @@ const IDENTITY: &[Key<Options>] = &[
         default: "",
         example: "[\"region:north\"]",
         reload: Reload::Logged(|a, b| change_line("tags", a.tags != b.tags)),
-        about: "Tags by which requests to the system account choose servers.",
+        about: "Tags for stream placement, and for selecting servers in system requests.",
         read: |_, value, o, f| match &value.kind {
             Kind::List(items) if items.iter().any(|item| item.as_text().is_none()) => f.error(
                 value,
@@ -400,7 +400,7 @@ const IDENTITY: &[Key<Options>] = &[
         default: "",
         example: "{ rack: \"7\" }",
         reload: Reload::Logged(|a, b| change_line("metadata", a.metadata != b.metadata)),
-        about: "Names and values that the server shows of itself.",
+        about: "Key-value pairs that the server reports about itself.",
         read: |_, value, o, f| {
             for (name, value) in f.entries("metadata", value) {
                 if let Some(text) = f.text(value) {
@@ -418,7 +418,7 @@ const IDENTITY: &[Key<Options>] = &[
             let flags: Vec<String> = flags.map(|(name, on)| format!("{name}:{on}")).collect();
             format!("map[{}]", flags.join(" "))
         }),
-        about: "Switches for what is about to become usual; `/varz` lists them.",
+        about: "Switches for upcoming default behaviour; `/varz` lists them.",
         read: |_, value, o, f| {
             for (name, value) in f.entries("feature flags", value) {
                 match value.kind {
@@ -438,17 +438,17 @@ const BLOCKS: &[Key<Options>] = &[
     Key {
         names: &["authorization"],
         default: "",
-        example: "{ user: a, password: b }",
+        example: "{ user: shop, password: s3cret }",
         reload: Reload::Live,
-        about: "Who may connect, where there are no accounts.",
+        about: "Who may connect, if there are no accounts: see [authorization](#authorization).",
         read: |_, value, o, f| authorization::read(value, &mut o.authorization, f),
     },
     Key {
         names: &["accounts"],
         default: "",
-        example: "{ A { users: [ { user: a, password: b } ] } }",
+        example: "{ A { users: [ { user: shop, password: s3cret } ] } }",
         reload: Reload::Live,
-        about: "Accounts by name: each has subjects, users and streams of its own.",
+        about: "Accounts by name, each with its own subjects, users and streams: see [accounts](#accounts).",
         read: |_, value, o, f| accounts::read(value, &mut o.accounts, f),
     },
     Key {
@@ -456,7 +456,7 @@ const BLOCKS: &[Key<Options>] = &[
         default: "\"\"",
         example: "a",
         reload: Reload::Live,
-        about: "User that clients without credentials are.",
+        about: "User for clients that send no credentials.",
         read: |_, value, o, f| o.no_auth_user = f.name(value),
     },
     Key {
@@ -464,7 +464,7 @@ const BLOCKS: &[Key<Options>] = &[
         default: "\"\"",
         example: "SYS",
         reload: Reload::Restart("SystemAccount", |o| o.system_account.clone()),
-        about: "Account with the events and requests of the server; without one it is `$SYS`.",
+        about: "Account for the server's events and administration; `$SYS` by default.",
         read: |_, value, o, f| match value.as_text() {
             Some(name) => name.clone_into(&mut o.system_account),
             None => f.error(value, "system account name must be a string"),
@@ -475,7 +475,7 @@ const BLOCKS: &[Key<Options>] = &[
         default: "false",
         example: "true",
         reload: Reload::Restart("NoSystemAccount", |o| o.no_system_account.to_string()),
-        about: "Goes without a system account.",
+        about: "Disables the system account.",
         read: |_, value, o, f| set(&mut o.no_system_account, f.flag(value)),
     },
     Key {
@@ -483,7 +483,7 @@ const BLOCKS: &[Key<Options>] = &[
         default: "",
         example: "{ \"orders.*\": \"shop.orders.{{wildcard(1)}}\" }",
         reload: Reload::Live,
-        about: "Subjects that become others when they are published to, outside of accounts.",
+        about: "Subject mappings of the global account.",
         read: |_, value, o, f| o.mappings = mappings::read(value, f),
     },
     Key {
@@ -491,7 +491,7 @@ const BLOCKS: &[Key<Options>] = &[
         default: "false",
         example: "{ store_dir: \"/data\" }",
         reload: Reload::Live,
-        about: "Streams and consumers: a block, or whether they are on.",
+        about: "Enables JetStream: `true`, or a [block](#jetstream).",
         read: |_, value, o, f| jetstream::read(value, &mut o.jetstream, f),
     },
     Key {
@@ -517,7 +517,7 @@ const BLOCKS: &[Key<Options>] = &[
             let domains: Vec<String> = domains.map(|(name, domain)| format!("{name}:{domain}")).collect();
             format!("map[{}]", domains.join(" "))
         }),
-        about: "Domains in which accounts have their JetStream, by account.",
+        about: "Default JetStream domain of each account.",
         read: |_, value, o, f| jetstream::default_domains(value, &mut o.default_domains, f),
     },
 ];

@@ -35,7 +35,7 @@ pub(crate) static TOP: Section<Encryption> = Section {
             default: "true",
             example: "{ mode: always }",
             reload: Reload::Live,
-            about: "Shows clients that the server's certificate is not revoked: see [ocsp](#ocsp).",
+            about: "OCSP stapling: see [ocsp](#ocsp).",
             read: |_, value, e, f| e.ocsp = ocsp::stapling(value, f),
         },
         Key {
@@ -43,7 +43,7 @@ pub(crate) static TOP: Section<Encryption> = Section {
             default: "true",
             example: "false",
             reload: Reload::Live,
-            about: "Remembers answers about certificates of others: see [ocsp_cache](#ocsp_cache).",
+            about: "Cache of OCSP responses about peers: see [ocsp_cache](#ocsp_cache).",
             read: |_, value, e, f| e.ocsp_cache = ocsp::cache(value, f),
         },
         Key {
@@ -51,7 +51,7 @@ pub(crate) static TOP: Section<Encryption> = Section {
             default: "false",
             example: "true",
             reload: Reload::Custom("restart"),
-            about: "Leaves it to clients whether they use TLS.",
+            about: "Also admits clients without TLS.",
             read: |_, value, e, f| e.allow_non_tls = f.flag(value).unwrap_or(false),
         },
         Key {
@@ -80,8 +80,8 @@ pub(crate) static TOP: Section<Encryption> = Section {
 pub(crate) static BLOCK: Section<Tls> = Section {
     title: "tls",
     place: "tls { … }",
-    about: "Also in `websocket`, and in `cluster`, where both servers always show their certificates. A reload reads the files anew and closes \
-            nobody.",
+    about: "Also in `websocket`, `mqtt`, `leafnodes`, `cluster` and `gateway`. On routes and gateways both ends \
+            present a certificate. A reload reads the files again.",
     keys: KEYS,
 };
 
@@ -113,7 +113,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "",
         example: "[ { cert_file: server.pem, key_file: server.key } ]",
         reload: Reload::Live,
-        about: "Several certificates instead: a client is shown the first that names the host it asks for.",
+        about: "Several certificates instead: a client gets the first that matches the host it asks for.",
         read: |_, value, t, f| {
             t.is_list = true;
             t.certificates = pairs(value, f);
@@ -124,7 +124,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "",
         example: "ca.pem",
         reload: Reload::Live,
-        about: "Authorities whose certificates are accepted; without it those of the system.",
+        about: "CA certificates to trust; the system's by default.",
         read: |key, value, t, f| t.ca_file = Some(file(key, value, f)).filter(|file| !file.is_empty()),
     },
     Key {
@@ -140,7 +140,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "false",
         example: "true",
         reload: Reload::Custom("restart"),
-        about: "The same, and the certificate says which user a client is: by an e-mail address, DNS name or URI in it, or its subject.",
+        about: "Like `verify`, and maps the certificate to a user by an e-mail address, DNS name, URI or its subject.",
         read: |key, value, t, f| {
             t.map = flag(key, value, f);
             t.verify |= t.map;
@@ -173,7 +173,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "false",
         example: "true",
         reload: Reload::Live,
-        about: "In `cluster`: does not check the servers that are connected to.",
+        about: "For outbound connections: does not verify the other server's certificate.",
         read: |key, value, t, f| t.insecure = flag(key, value, f),
     },
     Key {
@@ -189,8 +189,8 @@ const KEYS: &[Key<Tls>] = &[
         default: "false",
         example: "auto",
         reload: Reload::Live,
-        about: "Begins with the handshake instead of INFO. `auto` or a duration says how long a client may take to begin it \
-                before it gets INFO after all.",
+        about: "Performs the TLS handshake before sending INFO. With `auto` or a duration, a client that has not begun \
+                it by then gets INFO first.",
         read: |key, value, t, f| t.handshake = handshake(key, value, f),
     },
     Key {
@@ -198,7 +198,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "0",
         example: "100",
         reload: Reload::Custom("restart"),
-        about: "Handshakes of a second; 0 is no limit.",
+        about: "Maximum handshakes per second; 0 is no limit.",
         read: |key, value, t, f| match value.kind {
             Kind::Integer(n) => t.rate_limit = u64::try_from(n).unwrap_or(0),
             _ => f.error(value, format!("error parsing tls config, '{key}' wrong type")),
@@ -209,7 +209,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "\"1.2\"",
         example: "\"1.3\"",
         reload: Reload::Live,
-        about: "Oldest version of TLS that is spoken.",
+        about: "Minimum TLS version.",
         read: |key, value, t, f| t.only_tls13 = min_version(key, value, f),
     },
     Key {
@@ -264,7 +264,7 @@ const KEYS: &[Key<Tls>] = &[
         default: "false",
         example: "true",
         reload: Reload::Live,
-        about: "Asks authorities whether certificates of clients were revoked: see [tls.ocsp_peer](#tlsocsp_peer).",
+        about: "Checks client certificates by OCSP: see [tls.ocsp_peer](#tlsocsp_peer).",
         read: |_, value, t, f| t.ocsp_peer = ocsp::peer(value, f),
     },
 ];

@@ -15,15 +15,15 @@ const SAVE_INTERVAL_MIN_NS: u64 = 1_000_000_000;
 pub(crate) static STAPLING: Section<Stapling> = Section {
     title: "ocsp",
     place: "ocsp { … }",
-    about: "How the server shows clients that its certificate is not revoked: see [Security](security.md#revoked-certificates).",
+    about: "OCSP stapling for the server's own certificate: see [Security](security.md#revoked-certificates).",
     keys: &[
         Key {
             names: &["mode"],
             default: "auto",
             example: "always",
             reload: Reload::Live,
-            about: "`auto` shows the status where the certificate asks for it, `must` also ends the server when it is revoked, `always` does \
-                    both for every certificate, `never` neither.",
+            about: "`auto` staples for \"must staple\" certificates, `must` also stops the server if one is revoked, \
+                    `always` does both for every certificate, `never` neither.",
             read: |_, value, stapling, f| {
                 stapling.mode = match f.text(value).map(|mode| mode.to_lowercase()).as_deref() {
                     Some("always") => Mode::Always,
@@ -62,14 +62,14 @@ pub(crate) static STAPLING: Section<Stapling> = Section {
 pub(crate) static CACHE: Section<Cache> = Section {
     title: "ocsp_cache",
     place: "ocsp_cache { … }",
-    about: "Where answers about the certificates of others are remembered. Used only where a `tls` block has `ocsp_peer`.",
+    about: "The cache of OCSP responses about peers. Used only if a `tls` block has `ocsp_peer`.",
     keys: &[
         Key {
             names: &["type"],
             default: "local",
             example: "none",
             reload: Reload::Live,
-            about: "`local` remembers them in memory and in a file, `none` asks each time.",
+            about: "`local` caches in memory and in a file; `none` asks each time.",
             read: |key, value, cache, f| {
                 let Some(kind) = value.as_text() else {
                     return unknown(key, value, f);
@@ -102,7 +102,7 @@ pub(crate) static CACHE: Section<Cache> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Keeps revocations when their time is over, so that they count while no responder answers.",
+            about: "Keeps expired revocations, so that they apply while the responder is unreachable.",
             read: |key, value, cache, f| match value.kind {
                 Kind::Bool(flag) => cache.preserve_revoked = flag,
                 _ => unknown(key, value, f),
@@ -130,7 +130,7 @@ pub(crate) static CACHE: Section<Cache> = Section {
 pub(crate) static PEER: Section<PeerCheck> = Section {
     title: "tls.ocsp_peer",
     place: "tls { ocsp_peer { … } }",
-    about: "Asks the authorities of clients' certificates whether these were revoked. Needs `verify`, except in `remotes` of leaf nodes.",
+    about: "Checks by OCSP whether a peer's certificate is revoked. Needs `verify`, except in `remotes` of leaf nodes.",
     keys: &[
         Key {
             names: &["verify"],
@@ -157,7 +157,7 @@ pub(crate) static PEER: Section<PeerCheck> = Section {
             default: "30",
             example: "0.5",
             reload: Reload::Live,
-            about: "How far the clocks of server and responder may be apart, likewise.",
+            about: "Allowed clock skew between server and responder, in seconds or as a duration.",
             read: |_, value, check, f| match seconds(value) {
                 Ok(ns) => set(&mut check.skew_ns, ns),
                 Err(_) => f.error(value, conversion("unexpected type")),
@@ -168,7 +168,7 @@ pub(crate) static PEER: Section<PeerCheck> = Section {
             default: "3600",
             example: "60",
             reload: Reload::Live,
-            about: "How long an answer counts that does not say so itself, likewise.",
+            about: "How long to cache a response without a next update, in seconds or as a duration.",
             read: |_, value, check, f| match seconds(value) {
                 Ok(ns) => set(&mut check.ttl_ns, ns),
                 Err(reason) => f.error(value, conversion(reason.as_deref().unwrap_or("unexpected type"))),
@@ -179,7 +179,7 @@ pub(crate) static PEER: Section<PeerCheck> = Section {
             default: "false",
             example: "true",
             reload: Reload::Live,
-            about: "Only logs what is wrong, and refuses nobody.",
+            about: "Logs failed checks, but admits the peer.",
             read: |key, value, check, f| flag(key, value, &mut check.warn_only, f),
         },
         Key {

@@ -4,6 +4,7 @@ use anyhow::Context as _;
 use natterjack_client::{Client, ConnectOptions, Event};
 
 use crate::context::Context;
+use crate::view::human::plural;
 use crate::view::output::log;
 
 /// Connects with the URL, credentials and TLS settings of `context`.
@@ -24,7 +25,8 @@ pub(crate) async fn open(context: &Context, options: ConnectOptions) -> anyhow::
                 Event::LameDuck => log("The server entered lame duck mode and will shut down"),
                 Event::SlowConsumer { subject, dropped } => {
                     log(format_args!(
-                        "Slow consumer: {dropped} messages on {subject} were dropped"
+                        "Slow consumer: dropped {} on {subject}",
+                        plural(dropped, "message")
                     ));
                 }
                 _ => {}
@@ -87,10 +89,17 @@ fn read_credentials(location: &str) -> anyhow::Result<String> {
     if let Some(data) = location.strip_prefix("data:") {
         let data = data.rsplit(',').next().unwrap_or_default();
         let text = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, data)?;
-        return Ok(String::from_utf8(text)?);
+        return Ok(normalize_line_ends(&String::from_utf8(text)?));
     }
     let path = location.strip_prefix("file://").unwrap_or(location);
-    std::fs::read_to_string(path).with_context(|| path.to_owned())
+    Ok(normalize_line_ends(
+        &std::fs::read_to_string(path).with_context(|| path.to_owned())?,
+    ))
+}
+
+/// Makes `lines` work on credentials whose lines end in CR alone.
+pub(crate) fn normalize_line_ends(text: &str) -> String {
+    text.replace('\r', "\n")
 }
 
 /// Names the credentials for error messages, without exposing embedded data.
@@ -129,6 +138,25 @@ pub(crate) fn without_password(urls: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_may_have_any_line_end() {
+        let seed = nkeys::KeyPair::new_user().seed().unwrap();
+        let lines = [
+            "-----BEGIN NATS USER JWT-----",
+            "ey.x.y",
+            "---",
+            "-----BEGIN USER NKEY SEED-----",
+            &seed,
+            "---",
+        ];
+        for end in ["\n", "\r\n", "\r"] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), lines.join(end)).unwrap();
+            let text = read_credentials(file.path().to_str().unwrap()).unwrap();
+            assert!(ConnectOptions::new().credentials(&text).is_ok(), "{end:?}");
+        }
+    }
 
     #[test]
     fn passwords_are_not_shown() {

@@ -13,12 +13,15 @@ use tokio::sync::OnceCell;
 use crate::connect;
 use crate::context::Context;
 use crate::input::args::Args;
-use crate::input::prompt;
+use crate::input::{fields, prompt};
 use crate::view::Output;
 use crate::view::output::log;
 
 /// Maximum messages buffered per subscription.
 const SUBSCRIPTION_CAPACITY: usize = 512 * 1024;
+
+/// The API error of a cluster without a meta leader.
+pub(crate) const NO_META_LEADER: u16 = 10008;
 
 /// A running command.
 #[derive(Debug)]
@@ -113,10 +116,17 @@ impl Session {
             }
             Err(error) => return Err(error.context(format!("{call} failed"))),
         };
-        parse_response(reply.payload())
+        parse_response(reply.payload()).map_err(|error| {
+            if is_api_error(&error, NO_META_LEADER) {
+                error.context("the cluster has no meta leader")
+            } else {
+                error
+            }
+        })
     }
 
-    /// Calls a paged API and returns the entries of `field` from all pages.
+    /// Calls a paged API for names and returns the entries of `field` from all pages. Lists of infos can have gaps, which
+    /// `jetstream::listing` handles.
     pub(crate) async fn api_paged(&self, call: &str, body: Value, field: &str) -> anyhow::Result<Vec<Value>> {
         let mut all: Vec<Value> = Vec::new();
         loop {
@@ -144,6 +154,18 @@ impl Session {
             bail!("{name} is missing, and there is no terminal to prompt on");
         }
         prompt::line(question, "")
+    }
+
+    /// Prints the differences between two configurations. Returns whether there are any.
+    pub(crate) fn show_differences(&self, old: &Value, new: &Value) -> anyhow::Result<bool> {
+        let differences = fields::differences(old, new).join("\n");
+        if differences.is_empty() {
+            log("No difference in configuration");
+        } else {
+            self.out
+                .status(format_args!("Differences (-old +new):\n{differences}\n"))?;
+        }
+        Ok(!differences.is_empty())
     }
 
     /// Prompts for confirmation of a destructive action, unless `--force` is set. Fails if there is no terminal.

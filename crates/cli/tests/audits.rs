@@ -37,7 +37,7 @@ fn an_archive_answers_in_place_of_servers() {
         &server,
         &format!("{system} audit gather --no-server-profiles --output {archive}"),
     );
-    assert!(said.contains("Captured 1 streams"), "{said}");
+    assert!(said.contains("Captured 1 stream\n"), "{said}");
 
     // Another server, which knows nothing of all this.
     let server = Server::start();

@@ -70,7 +70,7 @@ fn the_system_account_sees_servers() {
     assert!(system("server ls 1").contains("│ one "));
     assert!(system("server info").contains("Server information for one"));
     assert!(system("server info one").contains("Server information for one"));
-    assert!(system("server ping").contains("1 replies"));
+    assert!(system("server ping").contains("1 reply "));
     assert!(system("server check server --name one --js-required").starts_with("OK one"));
     for report in ["connections", "accounts", "cpu", "mem", "jetstream", "health"] {
         assert!(

@@ -12,6 +12,7 @@ use super::archive::{SERVER_ENDPOINTS, Tags, Writer, tags_of};
 use crate::input::values::now;
 use crate::server::system::gather_raw;
 use crate::session::Session;
+use crate::view::human::plural;
 
 /// Per-account monitoring endpoints, each with the artifact type of its responses.
 const ACCOUNT_ENDPOINTS: [(&str, &str); 5] = [
@@ -102,7 +103,7 @@ impl Gatherer<'_> {
             );
         }
         let count = self.servers.len();
-        self.log_progress(format_args!("Discovered {count} servers"))
+        self.log_progress(format_args!("Discovered {}", plural(count, "server")))
     }
 
     /// Accounts known to any server, except the system account.
@@ -121,7 +122,7 @@ impl Gatherer<'_> {
                     .map(str::to_owned),
             );
         }
-        self.log_progress(format_args!("Discovered {} accounts", accounts.len()))?;
+        self.log_progress(format_args!("Discovered {}", plural(accounts.len(), "account")))?;
         Ok(accounts.into_iter().collect())
     }
 
@@ -132,7 +133,7 @@ impl Gatherer<'_> {
                 count += self.endpoint(&id, endpoint, &tags_of(&server, kind)).await?;
             }
         }
-        self.log_progress(format_args!("Captured {count} server responses"))
+        self.log_progress(format_args!("Captured {}", plural(count, "server response")))
     }
 
     /// Captures one endpoint of one server, paging if the endpoint supports it. Returns the number of responses.
@@ -208,7 +209,7 @@ impl Gatherer<'_> {
                 count += 1;
             }
         }
-        self.log_progress(format_args!("Captured {count} server profiles"))
+        self.log_progress(format_args!("Captured {}", plural(count, "server profile")))
     }
 
     async fn account_endpoints(&mut self, accounts: &[String]) -> anyhow::Result<()> {
@@ -224,7 +225,7 @@ impl Gatherer<'_> {
                 }
             }
         }
-        self.log_progress(format_args!("Captured {count} account responses"))
+        self.log_progress(format_args!("Captured {}", plural(count, "account response")))
     }
 
     async fn streams(&mut self, accounts: &[String]) -> anyhow::Result<()> {
@@ -254,7 +255,7 @@ impl Gatherer<'_> {
                 }
             }
         }
-        self.log_progress(format_args!("Captured {} streams", found.len()))
+        self.log_progress(format_args!("Captured {}", plural(found.len(), "stream")))
     }
 }
 

@@ -86,9 +86,10 @@ pub(super) fn slow_consumers(
         let count = number(&file.data()["slow_consumers"]);
         if count > 0.0 {
             findings.add(format!(
-                "{}/{}: {count} slow consumers",
+                "{}/{}: {}",
                 file.tag("cluster"),
-                file.tag("server")
+                file.tag("server"),
+                human::plural(count, "slow consumer")
             ));
         }
     }

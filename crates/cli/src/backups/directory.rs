@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::session::Session;
 use crate::stream::backup::{ARCHIVE, META, OLD_ARCHIVE};
+use crate::view::human::plural;
 use crate::view::progress::{Progress, Unit};
 
 /// Temporary file for the entries of a new archive, until the state entry that precedes them is known.
@@ -69,7 +70,7 @@ impl EntryOrder {
         };
         if left > 0 {
             if !name.starts_with(CONSUMERS) {
-                bail!("{left} consumers are missing before {name:?}");
+                bail!("expected {} before {name:?}", plural(left, "more consumer"));
             }
             self.consumers_left = Some(left - 1);
             return Ok(Item::Consumer(entry));
@@ -91,7 +92,8 @@ impl Backup {
         let archive = dir.join(ARCHIVE);
         if !archive.is_file() && dir.join(OLD_ARCHIVE).is_file() {
             bail!(
-                "{} was made by a server older than 2.15: restore it, then back up the stream again",
+                "{} was made by a server older than 2.15, whose format this command cannot read: restore it to natterjack-server, \
+                 then back up the stream again",
                 dir.display()
             );
         }

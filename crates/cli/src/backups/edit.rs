@@ -14,6 +14,7 @@ use super::obfuscate::Obfuscator;
 use crate::input::args::Args;
 use crate::input::values::now;
 use crate::session::Session;
+use crate::view::human::plural;
 use crate::view::{Sheet, human, outln};
 
 /// Flags recorded in `backup.json` to document how the copy was made.
@@ -282,8 +283,8 @@ fn warnings(report: &Report, config: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(max) = limit("max_msgs").filter(|max| report.kept > *max) {
         warnings.push(format!(
-            "max_msgs is {max}: a restore discards the oldest {} messages",
-            report.kept - max
+            "max_msgs is {max}: a restore discards the oldest {}",
+            plural(report.kept - max, "message")
         ));
     }
     if let Some(max) = limit("max_bytes").filter(|max| report.bytes > *max) {
@@ -293,8 +294,8 @@ fn warnings(report: &Report, config: &Value) -> Vec<String> {
     }
     if report.too_old > 0 {
         warnings.push(format!(
-            "{} messages are older than max_age: a restore discards them",
-            report.too_old
+            "a restore discards {} older than max_age",
+            plural(report.too_old, "message")
         ));
     }
     warnings

@@ -14,6 +14,7 @@ use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use crate::session::Session;
+use crate::view::human::plural;
 use crate::view::{Cell, Sheet, Table, human, outln};
 use directory::{Backup, Item, stored_size};
 pub(crate) use record::Recorder;
@@ -86,11 +87,11 @@ fn validate(session: &Session) -> anyhow::Result<()> {
     };
     Ok(outln!(
         session,
-        "OK: {} entries, {} consumers, {} messages, {} subjects, {sequences}",
-        content.entries,
-        content.consumers.len(),
-        content.messages,
-        content.subjects.len()
+        "OK: {}, {}, {}, {}, {sequences}",
+        plural(content.entries, "entry"),
+        plural(content.consumers.len(), "consumer"),
+        plural(content.messages, "message"),
+        plural(content.subjects.len(), "subject")
     )?)
 }
 
@@ -176,7 +177,10 @@ fn info(session: &Session) -> anyhow::Result<()> {
     }
     session.out.sheet(&sheet)?;
     if list_subjects {
-        let title = format!("{} Subjects in backup of stream {name}", content.subjects.len());
+        let title = format!(
+            "{} in backup of stream {name}",
+            plural(content.subjects.len(), "Subject")
+        );
         let mut table = Table::new(title, &["Subject", "Messages"]);
         for (subject, count) in &content.subjects {
             table.row([Cell::from(subject), (*count).into()]);

@@ -14,12 +14,13 @@ use crate::input::expression::Expression;
 use crate::input::values::{self, now, to_f64};
 use crate::input::{fields, prompt};
 use crate::jetstream::balance::{self, Group};
+use crate::jetstream::listing::{self, Listing};
 use crate::monitoring::graph;
 use crate::session::{Session, from_value, validate_name};
 use crate::stream;
 use crate::stream::report::{leaders, number, replicas};
 use crate::stream::show::capitalize;
-use crate::view::output::log;
+
 use crate::view::{Cell, Table, human, outln};
 
 /// Runs the command `path`.
@@ -56,16 +57,16 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             session.confirm(&format!(
                 "move consumer {consumer} of stream {stream} off server {peer}"
             ))?;
-            session
+            let response = session
                 .api(
                     &format!("CONSUMER.PEER.EVACUATE.{stream}.{consumer}"),
                     &json!({"peer": peer}),
                 )
                 .await?;
-            Ok(outln!(
-                session,
-                "Consumer {stream} > {consumer} is being moved off server {peer}"
-            )?)
+            session.out.done(
+                &response,
+                format_args!("Consumer {stream} > {consumer} is being moved off server {peer}"),
+            )
         }
         "consumer graph" => {
             let (stream, consumer) = select_stream_and_consumer(session).await?;
@@ -238,13 +239,8 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
             new[key] = old[key].clone();
         }
     }
-    let differences = fields::differences(&old, &new);
-    if differences.is_empty() {
-        log("No difference in configuration");
+    if !session.show_differences(&old, &new)? {
         return Ok(());
-    }
-    if !session.out.json {
-        outln!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
     }
     if args.is_on("dry-run") {
         bail!("nothing was changed because of --dry-run");
@@ -257,13 +253,6 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
         create_or_update(session, &stream, &new, "update").await?,
         false,
     )
-}
-
-async fn list_infos(session: &Session, stream: &str) -> anyhow::Result<Vec<ConsumerInfo>> {
-    let all = session
-        .api_paged(&format!("CONSUMER.LIST.{stream}"), json!({}), "consumers")
-        .await?;
-    all.iter().map(from_value).collect()
 }
 
 async fn list(session: &Session) -> anyhow::Result<()> {
@@ -280,11 +269,11 @@ async fn list(session: &Session) -> anyhow::Result<()> {
         }
         return Ok(());
     }
-    let consumers = list_infos(session, &stream).await?;
-    if consumers.is_empty() {
+    let Listing { found, unavailable } = listing::consumers(session, &stream).await?;
+    if found.is_empty() && unavailable.is_empty() {
         return Ok(outln!(session, "No Consumers defined")?);
     }
-    session.out.table(&table(&consumers))
+    listing::print(session, &table(&found), "Consumers", &unavailable)
 }
 
 fn table(consumers: &[ConsumerInfo]) -> Table {
@@ -325,7 +314,10 @@ async fn report(session: &Session) -> anyhow::Result<()> {
     let messages = stream::info(session, &stream).await?["state"]["messages"]
         .as_u64()
         .unwrap_or(0);
-    let consumers = list_infos(session, &stream).await?;
+    let Listing {
+        found: consumers,
+        unavailable,
+    } = listing::consumers(session, &stream).await?;
     let headers = [
         "Consumer",
         "Mode",
@@ -338,7 +330,16 @@ async fn report(session: &Session) -> anyhow::Result<()> {
         "API Level",
         "Cluster",
     ];
-    let title = format!("Consumer report for {stream} with {} consumers", consumers.len());
+    let is_unlisted = |name: &str| consumers.iter().all(|consumer| consumer.name != name);
+    let count = consumers.len()
+        + unavailable
+            .iter()
+            .filter(|consumer| is_unlisted(&consumer.name))
+            .count();
+    let title = format!(
+        "Consumer report for {stream} with {}",
+        human::plural(count, "consumer")
+    );
     let mut table = Table::new(title, &headers);
     for consumer in &consumers {
         let config = &consumer.config;
@@ -366,7 +367,7 @@ async fn report(session: &Session) -> anyhow::Result<()> {
             Cell::from(replicas(consumer.cluster.as_ref())),
         ]);
     }
-    session.out.table(&table)?;
+    listing::print(session, &table, "Consumers", &unavailable)?;
     if session.args.is_on("leaders") {
         let groups = consumers.iter().filter_map(|consumer| consumer.cluster.as_ref());
         session.out.table(&leaders(groups, "Consumers"))?;
@@ -384,7 +385,11 @@ async fn matching(session: &Session) -> anyhow::Result<Vec<ConsumerInfo>> {
     let stream = stream::select_stream(session).await?;
     let conditions = conditions(session)?;
     let wanted = !args.is_on("invert");
-    let mut consumers = list_infos(session, &stream).await?;
+    let Listing {
+        found: mut consumers,
+        unavailable,
+    } = listing::consumers(session, &stream).await?;
+    listing::warn("consumer", &unavailable);
     consumers.retain(|consumer| conditions.iter().all(|condition| condition(consumer) == wanted));
     Ok(consumers)
 }

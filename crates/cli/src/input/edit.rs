@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use crate::input::{prompt, values};
+use crate::input::{fields, prompt, values};
 
 /// Opens `file` in the editor and waits until it is closed.
 pub(crate) fn file(file: &std::path::Path) -> anyhow::Result<()> {
@@ -27,7 +27,7 @@ pub(crate) fn json(value: &Value) -> anyhow::Result<Value> {
     std::fs::write(copy.path(), serde_json::to_vec_pretty(value)?)?;
     loop {
         file(copy.path())?;
-        match serde_json::from_slice(&std::fs::read(copy.path())?) {
+        match fields::parse_json(&std::fs::read(copy.path())?) {
             Ok(edited) => return Ok(edited),
             Err(error)
                 if prompt::is_interactive()

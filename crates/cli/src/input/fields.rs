@@ -76,11 +76,35 @@ fn choices(words: &[(&str, &str)]) -> String {
     format!("expected one of {}", words.join(", "))
 }
 
+/// Parses a configuration. Whole numbers that other tools write as `1000.0` or `1e9` become integers, which servers
+/// require.
+pub(crate) fn parse_json(text: &[u8]) -> serde_json::Result<Value> {
+    let mut value = serde_json::from_slice(text)?;
+    convert_whole_numbers(&mut value);
+    Ok(value)
+}
+
+fn convert_whole_numbers(value: &mut Value) {
+    match value {
+        Value::Array(list) => list.iter_mut().for_each(convert_whole_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(convert_whole_numbers),
+        Value::Number(number) if number.is_f64() => {
+            // A whole number is displayed without a fraction or an exponent.
+            if let Some(whole) = number
+                .as_f64()
+                .and_then(|float| float.to_string().parse::<i64>().ok())
+            {
+                *value = whole.into();
+            }
+        }
+        _ => {}
+    }
+}
+
 /// Reads a configuration from a JSON file that holds either the configuration itself or a stream or consumer info.
 pub(crate) fn from_file(path: &str) -> anyhow::Result<Value> {
     let text = std::fs::read(path).with_context(|| path.to_owned())?;
-    let mut value: Value =
-        serde_json::from_slice(&text).with_context(|| format!("{path} is not valid JSON"))?;
+    let mut value = parse_json(&text).with_context(|| format!("{path} is not valid JSON"))?;
     if value["config"].is_object() {
         value = value["config"].take();
     }
@@ -160,6 +184,16 @@ mod tests {
         let old = json!({"a": 1, "b": ["x", "y"], "c": false, "d": 5});
         let new = json!({"a": 2, "b": ["y", "x"]});
         assert_eq!(differences(&old, &new), ["- a: 1", "+ a: 2", "- d: 5"]);
+    }
+
+    #[test]
+    fn whole_numbers_become_integers() {
+        let parsed =
+            parse_json(br#"{"a": 1000.0, "b": [{"c": 1e9}], "d": -1.0, "e": 0.5, "f": 1e30}"#).unwrap();
+        assert_eq!(
+            parsed,
+            json!({"a": 1000, "b": [{"c": 1_000_000_000}], "d": -1, "e": 0.5, "f": 1e30})
+        );
     }
 
     #[test]

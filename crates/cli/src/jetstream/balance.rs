@@ -12,7 +12,7 @@ use crate::monitoring::account::nanos;
 use crate::server::connections;
 use crate::server::system::{request_one, with_server_filters};
 use crate::session::{Session, sleep};
-use crate::view::{human, outln};
+use crate::view::human;
 
 /// A raft group whose leader can be moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,9 @@ pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -
     let moves = plan_moves(groups);
     for (name, from, to) in &moves {
         let shown = name.replace('.', " > ");
-        outln!(session, "Moving the leader of {shown} from {from} to {to}")?;
+        session
+            .out
+            .status(format_args!("Moving the leader of {shown} from {from} to {to}"))?;
         session
             .api(
                 &format!("{kind}.LEADER.STEPDOWN.{name}"),
@@ -96,7 +98,10 @@ pub(crate) async fn leaders(session: &Session, kind: &str, groups: Vec<Group>) -
             )
             .await?;
     }
-    Ok(outln!(session, "Balanced {} leaders", moves.len())?)
+    session.out.done(
+        &json!({"balanced": moves.len()}),
+        format_args!("Balanced {}", human::plural(moves.len(), "leader")),
+    )
 }
 
 /// Kicks clients from servers with more than their share of connections, so that they reconnect elsewhere.
@@ -160,12 +165,14 @@ pub(crate) async fn clients(session: &Session) -> anyhow::Result<()> {
     } else {
         delay * u32::try_from(surplus.len() - 1)?
     };
-    Ok(outln!(
-        session,
-        "Balanced {} connections in {}",
-        surplus.len(),
-        human::duration(nanos(took))
-    )?)
+    let (count, took) = (
+        human::plural(surplus.len(), "connection"),
+        human::duration(nanos(took)),
+    );
+    session.out.done(
+        &json!({"balanced": surplus.len()}),
+        format_args!("Balanced {count} in {took}"),
+    )
 }
 
 #[cfg(test)]

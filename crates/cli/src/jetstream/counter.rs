@@ -91,7 +91,11 @@ async fn add(session: &Session, subtracts: bool) -> anyhow::Result<()> {
     let is_negative = step.starts_with('-') != subtracts;
     let step = format!("{}{digits}", if is_negative { '-' } else { '+' });
     let headers = HeaderBlock::new().with(INCREMENT, &step)?;
-    let ack = parse_response(session.request_with(subject, &headers, b"").await?.payload())?;
+    let ack = parse_response(
+        super::publish::request(session, subject, &headers, b"")
+            .await?
+            .payload(),
+    )?;
     let value = ack["val"]
         .as_str()
         .with_context(|| format!("{subject} is stored by a stream that is not a counter stream"))?;

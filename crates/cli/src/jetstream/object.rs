@@ -223,7 +223,7 @@ impl Store<'_> {
                 break;
             }
             digest.update(&data);
-            let reply = self.session.request(&subject, &data).await;
+            let reply = super::publish::request(self.session, &subject, &HeaderBlock::new(), &data).await;
             if reply.is_err()
                 && let Some(error) = take_server_error(&mut events)
             {
@@ -239,10 +239,8 @@ impl Store<'_> {
     async fn publish_meta(&self, name: &str, meta: &Value) -> anyhow::Result<()> {
         let headers = HeaderBlock::new().with(ROLLUP, "sub")?;
         let payload = serde_json::to_vec(meta)?;
-        let reply = self
-            .session
-            .request_with(&self.meta_subject(name), &headers, &payload)
-            .await?;
+        let reply =
+            super::publish::request(self.session, &self.meta_subject(name), &headers, &payload).await?;
         parse_response(reply.payload()).map(drop)
     }
 
@@ -430,9 +428,9 @@ impl Store<'_> {
                     let size = human::bytes(meta["size"].as_u64().unwrap_or(0));
                     outln!(
                         self.session,
-                        "[{time}] PUT {} > {file}: {size} bytes in {} chunks",
+                        "[{time}] PUT {} > {file}: {size} bytes in {}",
                         self.name,
-                        meta["chunks"]
+                        human::plural(&meta["chunks"], "chunk")
                     )?;
                 }
                 self.session.out.flush()?;

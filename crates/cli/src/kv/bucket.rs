@@ -1,5 +1,7 @@
 //! Creates, edits and shows KV and object store buckets through their backing streams.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::StreamInfo;
@@ -7,10 +9,12 @@ use serde_json::{Value, json};
 
 use crate::input::args::Args;
 use crate::input::fields::{self, Field, FieldType};
+use crate::input::prompt;
+use crate::jetstream::listing::{self, Listing};
 use crate::session::{Session, from_value, is_api_error, validate_name};
-use crate::stream::config::placement;
-use crate::stream::show::capitalize;
-use crate::view::{Cell, Sheet, Table, human};
+use crate::stream::config::{placement, removes_messages};
+use crate::stream::show::{self, capitalize};
+use crate::view::{Cell, Sheet, Table, human, outln};
 
 const STORAGE: FieldType = FieldType::Keyword(&[
     ("file", "file"),
@@ -56,6 +60,11 @@ impl Kind {
         Ok(format!("{}{}", self.prefix(), validate_name(bucket)?))
     }
 
+    /// Name of the bucket whose backing stream is `stream`.
+    fn bucket(self, stream: &str) -> &str {
+        stream.strip_prefix(self.prefix()).unwrap_or(stream)
+    }
+
     fn subjects(self, bucket: &str) -> Vec<String> {
         match self {
             Self::KeyValue => vec![format!("$KV.{bucket}.>")],
@@ -95,9 +104,20 @@ pub(crate) async fn add(session: &Session, kind: Kind) -> anyhow::Result<()> {
 /// Updates a bucket from the arguments.
 pub(crate) async fn edit(session: &Session, kind: Kind) -> anyhow::Result<()> {
     let bucket = session.args.require("bucket")?;
-    let mut config = info(session, kind, bucket).await?["config"].take();
-    fields::strip_server_metadata(&mut config);
+    let mut current = info(session, kind, bucket).await?;
+    let mut old = current["config"].take();
+    fields::strip_server_metadata(&mut old);
+    let mut config = old.clone();
     apply(&mut config, &session.args, kind)?;
+    // The `nats` CLI never asks here, so scripts written for it pass no `--force`.
+    if session.show_differences(&old, &config)?
+        && prompt::is_interactive()
+        && removes_messages(&current["state"], &config)
+    {
+        session.confirm(&format!(
+            "edit bucket {bucket} and delete the data beyond its new limits"
+        ))?;
+    }
     let info = session
         .api(&format!("STREAM.UPDATE.{}", kind.stream(bucket)?), &config)
         .await?;
@@ -130,10 +150,8 @@ fn apply(config: &mut Value, args: &Args, kind: Kind) -> anyhow::Result<()> {
             json!({"src": source, "dest": destination, "headers_only": args.is_on("republish-headers")});
     }
     placement(config, args);
-    let bucket_name = config["name"]
-        .as_str()
-        .unwrap_or_default()
-        .trim_start_matches("KV_")
+    let bucket_name = kind
+        .bucket(config["name"].as_str().unwrap_or_default())
         .to_owned();
     if let Some(mirror) = args.non_empty("mirror") {
         config["mirror"] = json!({"name": kind.stream(mirror)?});
@@ -194,7 +212,7 @@ pub(crate) async fn delete(session: &Session, kind: Kind, bucket: &str) -> anyho
 pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Result<()> {
     let info: StreamInfo = from_value(info)?;
     let (config, state) = (&info.config, &info.state);
-    let bucket = config.name.trim_start_matches(kind.prefix());
+    let bucket = kind.bucket(&config.name);
     let mut sheet = Sheet::new(format!(
         "Information for {} {bucket} created {}",
         kind.name(),
@@ -238,49 +256,40 @@ pub(crate) fn print(session: &Session, info: &Value, kind: Kind) -> anyhow::Resu
         } else {
             "Sources Information"
         });
-        sheet.row("Origin Bucket", source.name.trim_start_matches(kind.prefix()));
+        sheet.row("Origin Bucket", kind.bucket(&source.name));
         sheet.row(
             "Last Seen",
             if source.active.0 > 0 {
                 source.active.into()
             } else {
-                Cell::from("never")
+                Cell::never()
             },
         );
         sheet.row("Lag", source.lag);
     }
-    if let Some(cluster) = info.cluster.filter(|cluster| !cluster.leader.is_empty()) {
-        sheet.section("Cluster Information");
-        sheet.row("Name", &cluster.name);
-        sheet.row("Leader", &cluster.leader);
-    }
+    show::cluster(&mut sheet, info.cluster.as_ref());
     session.out.sheet(&sheet)
 }
 
 /// Prints all buckets of a kind.
 pub(crate) async fn list(session: &Session, kind: Kind) -> anyhow::Result<()> {
-    let mut buckets: Vec<StreamInfo> = Vec::new();
-    for info in session.api_paged("STREAM.LIST", json!({}), "streams").await? {
-        if info["config"]["name"]
-            .as_str()
-            .is_some_and(|name| name.starts_with(kind.prefix()))
-        {
-            buckets.push(from_value(&info)?);
-        }
+    let Listing {
+        found: mut buckets,
+        mut unavailable,
+    } = listing::streams(session, None).await?;
+    buckets.retain(|stream| stream.config.name.starts_with(kind.prefix()));
+    unavailable.retain(|stream| stream.name.starts_with(kind.prefix()));
+    for stream in &mut unavailable {
+        stream.name = kind.bucket(&stream.name).to_owned();
     }
-    let name = |bucket: &StreamInfo| bucket.config.name.trim_start_matches(kind.prefix()).to_owned();
+    let name = |stream: &StreamInfo| kind.bucket(&stream.config.name).to_owned();
     if session.args.is_on("names") {
-        let names: Vec<String> = buckets.iter().map(name).collect();
+        let offline = unavailable.into_iter().map(|bucket| bucket.name);
+        let names: BTreeSet<String> = buckets.iter().map(name).chain(offline).collect();
         if session.out.json {
-            return session.out.json(&names.into());
+            return session.out.json(&names.into_iter().collect());
         }
-        return Ok(session.out.bytes(
-            names
-                .iter()
-                .map(|name| format!("{name}\n"))
-                .collect::<String>()
-                .as_bytes(),
-        )?);
+        return Ok(names.iter().try_for_each(|name| outln!(session, "{name}"))?);
     }
     buckets.sort_by_key(|bucket| bucket.state.bytes);
     let mut table = match kind {
@@ -313,5 +322,5 @@ pub(crate) async fn list(session: &Session, kind: Kind) -> anyhow::Result<()> {
         row.push(Cell::since(state.last_ts, bucket.ts));
         table.row(row);
     }
-    session.out.table(&table)
+    listing::print(session, &table, "Buckets", &unavailable)
 }

@@ -115,7 +115,7 @@ impl Bucket<'_> {
         } else {
             format!("{api}{subject}")
         };
-        let reply = self.session.request_with(&subject, headers, value).await;
+        let reply = crate::jetstream::publish::request(self.session, &subject, headers, value).await;
         let reply = reply.with_context(|| format!("bucket {:?} did not respond", self.name))?;
         Ok(parse_response(reply.payload())?["seq"].as_u64().unwrap_or(0))
     }

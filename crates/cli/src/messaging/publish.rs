@@ -6,17 +6,17 @@ use std::io::{BufRead, IsTerminal, Read};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use natterjack_client::{Client, Events, HeaderBlock, RequestError};
+use natterjack_client::{Client, Events, HeaderBlock};
 use natterjack_jsapi::headers;
 use serde_json::{Value, json};
 
-use crate::ids;
 use crate::input::values::{self, now};
 use crate::messaging::template::{self, Values};
 use crate::session::{Session, parse_response, sleep, take_server_error};
 use crate::view::human;
 use crate::view::output::log;
 use crate::view::progress::{Progress, Unit};
+use crate::{ids, jetstream};
 
 /// Above this many messages, a progress bar replaces the per-message lines.
 const LINES_MAX: u64 = 20;
@@ -156,12 +156,7 @@ async fn publish_to_stream(
     payload: &[u8],
     verbose: bool,
 ) -> anyhow::Result<()> {
-    let reply = match session.request_with(subject, headers, payload).await {
-        Err(error) if matches!(error.downcast_ref(), Some(RequestError::NoResponders)) => {
-            bail!("no stream listens on subject {subject:?}");
-        }
-        reply => reply?,
-    };
+    let reply = jetstream::publish::request(session, subject, headers, payload).await?;
     let ack = parse_response(reply.payload())?;
     if verbose {
         report_published(session, subject, payload.len(), Some(&ack))?;
@@ -184,7 +179,10 @@ fn report_published(
         }
         return Ok(session.out.json_line(&report)?);
     }
-    log(format_args!("Published {bytes} bytes to {subject:?}"));
+    log(format_args!(
+        "Published {} to {subject:?}",
+        human::plural(bytes, "byte")
+    ));
     if let Some(ack) = ack {
         log(format_ack(ack));
     }
@@ -282,9 +280,9 @@ async fn batch(session: &Session, headers: &HeaderBlock, payloads: &[Vec<u8>]) -
             headers.push(headers::BATCH_COMMIT, "1")?;
         }
         let payload = expand_payload(session, payload, &values);
-        let reply = session
-            .request_with(&template::expand(subject, &values), &headers, &payload)
-            .await?;
+        let reply =
+            jetstream::publish::request(session, &template::expand(subject, &values), &headers, &payload)
+                .await?;
         if !reply.payload().is_empty() {
             let ack = parse_response(reply.payload())?;
             if is_last && !session.args.is_on("quiet") {

@@ -69,7 +69,7 @@ async fn info(session: &Session) -> anyhow::Result<()> {
         if expires > 0 {
             Cell::from(Nanos(expires))
         } else {
-            Cell::from("never")
+            Cell::never()
         },
     );
     sheet.row("Client ID", server.client_id);

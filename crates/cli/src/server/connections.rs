@@ -9,7 +9,7 @@ use super::system;
 use crate::input::expression::Expression;
 use crate::input::values::now;
 use crate::session::Session;
-use crate::view::{Cell, Table};
+use crate::view::{Cell, Table, human};
 
 /// `--sort` values that sort in descending order, with their CONNZ fields.
 const SORT_KEYS: [(&str, &str); 5] = [
@@ -129,8 +129,8 @@ fn table(all: &[(&Value, &Value)], max: usize, sort: &str) -> Table {
     headers.extend(has_closed.then_some("Reason"));
     let mut table = Table::new(
         format!(
-            "Top {} Connections out of {} by {sort}",
-            max.min(all.len()),
+            "Top {} out of {} by {sort}",
+            human::plural(max.min(all.len()), "Connection"),
             all.len()
         ),
         &headers,

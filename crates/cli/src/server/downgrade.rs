@@ -88,6 +88,9 @@ async fn accounts(session: &Session) -> anyhow::Result<Vec<Value>> {
             "accounts": true, "streams": true, "consumer": true, "config": true, "limit": PAGE_SIZE, "offset": next_offset(&all),
         });
         let responses = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &request).await?;
+        if all.is_empty() {
+            super::meta::warn_of_offline(&responses);
+        }
         let page = |response: &Value| {
             response["data"]["account_details"]
                 .as_array()

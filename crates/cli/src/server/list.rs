@@ -29,7 +29,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 fn check_expected(session: &Session, found: usize) -> anyhow::Result<()> {
     match session.args.count("expect")? {
         Some(expected) if expected > found as u64 => {
-            bail!("{found} servers responded, {expected} were expected")
+            bail!("only {found} of {expected} servers responded")
         }
         _ => Ok(()),
     }
@@ -70,9 +70,16 @@ fn compare((a, rtt_a): &TimedResponse, (b, rtt_b): &TimedResponse, key: &str) ->
     }
 }
 
+async fn ping_all(session: &Session) -> anyhow::Result<Vec<TimedResponse>> {
+    let servers = gather_timed(session, PING, &empty_body()).await?;
+    let responses: Vec<Value> = servers.iter().map(|(response, _)| response.clone()).collect();
+    super::meta::warn_of_offline(&responses);
+    Ok(servers)
+}
+
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let mut servers = gather_timed(session, PING, &empty_body()).await?;
+    let mut servers = ping_all(session).await?;
     let key = args.text("sort").unwrap_or("rtt");
     servers.sort_by(|a, b| compare(a, b, key));
     if args.is_on("reverse") {
@@ -142,7 +149,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
 }
 
 pub(super) async fn ping(session: &Session) -> anyhow::Result<()> {
-    let servers = gather_timed(session, PING, &empty_body()).await?;
+    let servers = ping_all(session).await?;
     let millis = |nanos: Nanos| to_f64(nanos.0.unsigned_abs()) / 1e6;
     let times: Vec<f64> = servers.iter().map(|(_, rtt)| millis(nanos(*rtt))).collect();
     if session.out.json {
@@ -169,7 +176,8 @@ pub(super) async fn ping(session: &Session) -> anyhow::Result<()> {
     let count = times.len();
     outln!(
         session,
-        "\n---- ping statistics ----\n{count} replies max: {max:.2} min: {min:.2} avg: {average:.2}"
+        "\n---- ping statistics ----\n{} max: {max:.2} min: {min:.2} avg: {average:.2}",
+        human::plural(count, "reply")
     )?;
     if session.args.is_on("graph") {
         let bars = plot::histogram(&times, 10, |time| format!("{time:.2}ms"));

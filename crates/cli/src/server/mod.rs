@@ -1,10 +1,12 @@
 //! `server`: server administration, reports and checks. Most commands need the system account.
 
+mod accounts;
 pub(crate) mod check;
 pub(crate) mod connections;
 mod downgrade;
 mod generate;
 mod list;
+pub(crate) mod meta;
 mod replicas;
 pub(crate) mod report;
 mod request;
@@ -40,29 +42,33 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
             let response = session
                 .api(&format!("ACCOUNT.PURGE.{account}"), &Value::Null)
                 .await?;
-            session.out.json(&response)
+            session.out.done(
+                &response,
+                format_args!("The streams of account {account} are being deleted"),
+            )
         }
-        "server cluster step-down" => step_down(session).await,
+        "server cluster step-down" => meta::step_down(session).await,
         "server cluster balance" => crate::jetstream::balance::clients(session).await,
         "server cluster rescue" => rescue::run(session).await,
         "server cluster evacuate" => {
             let peer = session.require_or_prompt("peer", "Server to evacuate")?;
             session.confirm(&format!("move all streams off server {peer}"))?;
-            session.api("SERVER.EVACUATE", &json!({"peer": peer})).await?;
-            Ok(outln!(session, "All streams are being moved off server {peer}")?)
+            let response = session.api("SERVER.EVACUATE", &json!({"peer": peer})).await?;
+            session.out.done(
+                &response,
+                format_args!("All streams are being moved off server {peer}"),
+            )
         }
-        "server cluster peer-remove" => {
-            let name = session.args.require("name")?;
-            session.confirm(&format!("remove server {name} from the cluster"))?;
-            let response = session.api("SERVER.REMOVE", &json!({"peer": name})).await?;
-            session.out.json(&response)
-        }
+        "server cluster peer-remove" => meta::remove_peer(session).await,
         "server config reload" => {
             let id = session.args.require("id")?;
             session.confirm(&format!("reload the configuration of server {id}"))?;
-            session
-                .out
-                .json(&system::request_one(session, id, "RELOAD", system::empty_body()).await?)
+            let response = system::request_one(session, id, "RELOAD", system::empty_body()).await?;
+            let name = response["server"]["name"].as_str().unwrap_or(id);
+            session.out.done(
+                &response,
+                format_args!("Server {name} reloaded its configuration"),
+            )
         }
         "server stream-check" | "server consumer-check" => replicas::run(session, path).await,
         path if path.starts_with("server report ") => report::run(session, path).await,
@@ -70,29 +76,6 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         path if path.starts_with("server request ") => request::run(session, path).await,
         _ => bail!("{path} is not implemented"),
     }
-}
-
-async fn step_down(session: &Session) -> anyhow::Result<()> {
-    let args = &session.args;
-    let mut placement = json!({});
-    for (flag, key) in [("cluster", "cluster"), ("host", "preferred")] {
-        if let Some(value) = args.non_empty(flag) {
-            placement[key] = value.into();
-        }
-    }
-    if args.given("tags") {
-        placement["tags"] = args.list("tags").into();
-    }
-    let is_placed = placement
-        .as_object()
-        .is_some_and(|placement| !placement.is_empty());
-    let body = if is_placed {
-        json!({"placement": placement})
-    } else {
-        Value::Null
-    };
-    let response = session.api("META.LEADER.STEPDOWN", &body).await?;
-    session.out.json(&response)
 }
 
 /// Prints the bcrypt hash of a password, for use in a server configuration.

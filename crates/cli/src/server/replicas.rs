@@ -235,6 +235,7 @@ async fn fetch_jsz(session: &Session, for_consumers: bool) -> anyhow::Result<Vec
         "accounts": true, "streams": true, "consumer": for_consumers, "raft": true, "limit": ACCOUNTS_MAX
     });
     let responses = gather(session, "$SYS.REQ.SERVER.PING.JSZ", &request).await?;
+    super::meta::warn_of_offline(&responses);
     if let Some(expected) = args.count("expected")?.filter(|n| *n > responses.len() as u64) {
         let received = responses.len();
         session

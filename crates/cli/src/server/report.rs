@@ -6,8 +6,9 @@ use anyhow::bail;
 use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
+use super::meta::{self, MetaGroup};
 use super::system::{gather, with_server_filters};
-use super::{connections, list};
+use super::{accounts, connections, list};
 use crate::input::values::{now, to_f64, truncate};
 use crate::session::{Session, sleep};
 use crate::view::output::{clear, terminal_size};
@@ -39,7 +40,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
 async fn report_once(session: &Session, path: &str) -> anyhow::Result<()> {
     match path {
         "server report connections" => connections::report(session, "$SYS.REQ.SERVER.PING.CONNZ").await,
-        "server report accounts" => accounts(session).await,
+        "server report accounts" => accounts::report(session, limit(session)?).await,
         "server report cpu" => bars(session, "CPU Usage", "cpu", human::float).await,
         "server report mem" => {
             bars(session, "Memory Usage", "mem", |bytes| {
@@ -50,7 +51,12 @@ async fn report_once(session: &Session, path: &str) -> anyhow::Result<()> {
         "server report jetstream" => jetstream(session).await,
         "server report health" => health(session).await,
         "server report routes" => {
-            let columns = [("Account", "account"), ("Address", "ip"), ("ID", "rid")];
+            let columns = [
+                ("Remote", "remote_name"),
+                ("Account", "account"),
+                ("Address", "ip"),
+                ("ID", "rid"),
+            ];
             server_connections(session, "Cluster Report", "ROUTEZ", "routes", &columns).await
         }
         "server report leafnodes" => {
@@ -68,6 +74,7 @@ fn limit(session: &Session) -> anyhow::Result<usize> {
 
 async fn bars(session: &Session, title: &str, key: &str, show: fn(f64) -> String) -> anyhow::Result<()> {
     let servers = list::all(session).await?;
+    meta::warn_of_offline(&servers);
     let value = |response: &Value| {
         let name = response["server"]["name"].as_str().unwrap_or_default().to_owned();
         (name, response["statsz"][key].as_f64().unwrap_or(0.0))
@@ -87,72 +94,6 @@ async fn bars(session: &Session, title: &str, key: &str, show: fn(f64) -> String
         "{}",
         plot::bars(title, &data, (terminal_size().0 / 2).min(60), show)
     )?)
-}
-
-/// Reports connection and traffic totals per account.
-async fn accounts(session: &Session) -> anyhow::Result<()> {
-    let args = &session.args;
-    let responses = gather(
-        session,
-        "$SYS.REQ.ACCOUNT.PING.STATZ",
-        &with_server_filters(session, json!({})),
-    )
-    .await?;
-    let mut sums: std::collections::BTreeMap<String, [u64; 6]> = std::collections::BTreeMap::new();
-    for account in responses
-        .iter()
-        .flat_map(|response| response["data"]["account_statz"].as_array().into_iter().flatten())
-    {
-        let name = account["acc"].as_str().unwrap_or_default();
-        let (received, sent) = (&account["received"], &account["sent"]);
-        let counts = [
-            &account["conns"],
-            &received["msgs"],
-            &sent["msgs"],
-            &received["bytes"],
-            &sent["bytes"],
-            &account["num_subscriptions"],
-        ];
-        for (sum, count) in sums.entry(name.to_owned()).or_default().iter_mut().zip(counts) {
-            *sum += number(count);
-        }
-    }
-    if let Some(wanted) = args.non_empty("account") {
-        sums.retain(|name, _| name == wanted);
-    }
-    let mut rows: Vec<(String, [u64; 6])> = sums.into_iter().collect();
-    let keys = ["conns", "in-msgs", "out-msgs", "in-bytes", "out-bytes", "subs"];
-    let by = keys
-        .iter()
-        .position(|key| args.text("sort") == Some(key))
-        .unwrap_or(5);
-    rows.sort_by_key(|(_, counts)| std::cmp::Reverse(counts[by]));
-    if args.is_on("reverse") {
-        rows.reverse();
-    }
-    rows.truncate(limit(session)?);
-    let headers = [
-        "Account",
-        "Connections",
-        "In Msgs",
-        "Out Msgs",
-        "In Bytes",
-        "Out Bytes",
-        "Subs",
-    ];
-    let mut table = Table::new(format!("{} Accounts Overview", rows.len()), &headers);
-    for (name, [connections, received, sent, bytes_in, bytes_out, subscriptions]) in rows {
-        table.row([
-            name.into(),
-            connections.into(),
-            received.into(),
-            sent.into(),
-            Cell::bytes(bytes_in),
-            Cell::bytes(bytes_out),
-            subscriptions.into(),
-        ]);
-    }
-    session.out.table(&table)
 }
 
 async fn jetstream(session: &Session) -> anyhow::Result<()> {
@@ -222,7 +163,13 @@ async fn jetstream(session: &Session) -> anyhow::Result<()> {
             .chain(count_cells(sums)),
     );
     session.out.table(&table)?;
-    meta(session, &responses)
+    if session.out.json {
+        meta::warn_of_offline(&responses);
+        return Ok(());
+    }
+    MetaGroup::all(&responses)
+        .iter()
+        .try_for_each(|group| session.out.table(&group.table()))
 }
 
 fn count_cells(counts: [u64; 9]) -> impl Iterator<Item = Cell> {
@@ -235,52 +182,7 @@ fn count_cells(counts: [u64; 9]) -> impl Iterator<Item = Cell> {
     })
 }
 
-/// Prints the members of the meta group, if there is one.
-fn meta(session: &Session, responses: &[Value]) -> anyhow::Result<()> {
-    let group = responses
-        .iter()
-        .map(|response| &response["data"]["meta_cluster"])
-        .find(|group| group["replicas"].is_array());
-    let Some(group) = group.filter(|_| !session.out.json) else {
-        return Ok(());
-    };
-    let mut table = Table::new(
-        "RAFT Meta Group Information",
-        &[
-            "Connection Name",
-            "ID",
-            "Leader",
-            "Current",
-            "Online",
-            "Active",
-            "Lag",
-        ],
-    );
-    let leader = text(&group["leader"]);
-    table.row([
-        leader,
-        text(&group["peer"]),
-        "yes".into(),
-        true.into(),
-        true.into(),
-        Cell::default(),
-        0u64.into(),
-    ]);
-    for peer in group["replicas"].as_array().into_iter().flatten() {
-        table.row([
-            text(&peer["name"]),
-            text(&peer["peer"]),
-            Cell::default(),
-            Cell::from(peer["current"] == true),
-            Cell::from(peer["offline"] != true),
-            Cell::from(natterjack_jsapi::Nanos(peer["active"].as_i64().unwrap_or(0))),
-            Cell::from(number(&peer["lag"])),
-        ]);
-    }
-    session.out.table(&table)
-}
-
-async fn health(session: &Session) -> anyhow::Result<()> {
+fn health_request(session: &Session) -> Value {
     let args = &session.args;
     let mut request = json!({"details": true});
     for (flag, key) in [
@@ -296,6 +198,11 @@ async fn health(session: &Session) -> anyhow::Result<()> {
             request[key] = value.into();
         }
     }
+    request
+}
+
+async fn health(session: &Session) -> anyhow::Result<()> {
+    let request = health_request(session);
     let responses = gather(
         session,
         "$SYS.REQ.SERVER.PING.HEALTHZ",
@@ -340,14 +247,42 @@ async fn health(session: &Session) -> anyhow::Result<()> {
             ]);
         }
     }
-    let sum = format!("ok: {} / err: {failed}", responses.len() - failed);
+    let offline = add_offline_servers(session, &mut table).await;
+    let sum = format!("ok: {} / err: {}", responses.len() - failed, failed + offline);
     table.footer([
-        responses.len().into(),
+        (responses.len() + offline).into(),
         Cell::default(),
         Cell::default(),
         sum.into(),
     ]);
     session.out.table(&table)
+}
+
+/// Adds a row for each offline member of the meta group, which cannot report its own health. Returns their number.
+async fn add_offline_servers(session: &Session, table: &mut Table) -> usize {
+    // The tags and host of an offline server are unknown, so filters cannot be applied.
+    if session.args.given("archive") || with_server_filters(session, json!({})) != json!({}) {
+        return 0;
+    }
+    let responses = meta::gather_members(session).await.unwrap_or_default();
+    let mut count = 0;
+    for group in MetaGroup::all(&responses) {
+        for name in [group.offline(), group.unresponsive()].concat() {
+            table.row(
+                [
+                    name,
+                    "",
+                    &group.domain,
+                    "offline",
+                    "",
+                    "the server does not respond",
+                ]
+                .map(Cell::from),
+            );
+            count += 1;
+        }
+    }
+    count
 }
 
 /// Reports routes or leaf node connections.

@@ -76,7 +76,7 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         .count("wait")?
         .filter(|expected| *expected > responses.len() as u64)
     {
-        bail!("{} servers responded, {expected} were expected", responses.len());
+        bail!("only {} of {expected} servers responded", responses.len());
     }
     Ok(())
 }
@@ -122,7 +122,9 @@ async fn kick(session: &Session) -> anyhow::Result<()> {
         json!({"cid": client}),
     )
     .await?;
-    session.out.json(&response)
+    session
+        .out
+        .done(&response, format_args!("Client {client} was disconnected"))
 }
 
 async fn profile(session: &Session) -> anyhow::Result<()> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::system;
 use crate::input::prompt;
 use crate::session::Session;
-use crate::view::{Cell, Table, outln};
+use crate::view::{Cell, Table, human, outln};
 
 /// Shows each server's view of the meta group, and lowers the quorum.
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -28,7 +28,10 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         Some(text) => text.to_owned(),
         None if prompt::is_interactive() => prompt::line("New quorum size", &min_online.to_string())?,
         None => {
-            bail!("quorum is missing, and there is no terminal to prompt on: {min_online} servers are online")
+            bail!(
+                "quorum is missing, and there is no terminal to prompt on, with {} online",
+                human::plural(min_online, "server")
+            )
         }
     };
     let quorum: usize = quorum

@@ -48,29 +48,56 @@ pub(crate) async fn gather_raw(
     subject: &str,
     body: &[u8],
 ) -> anyhow::Result<Vec<(Value, Duration)>> {
+    let (responses, times) = collect(session, subject, body, |_| true).await?;
+    if responses.is_empty() {
+        bail!("no server responded; this command requires a system account user");
+    }
+    Ok(responses.into_iter().zip(times).collect())
+}
+
+/// Sends a request and waits for slow servers, up to the timeout, until `is_complete` accepts the responses. Returns
+/// whatever arrived, which may be nothing.
+pub(crate) async fn gather_until(
+    session: &Session,
+    subject: &str,
+    body: &Value,
+    is_complete: impl Fn(&[Value]) -> bool,
+) -> anyhow::Result<Vec<Value>> {
+    Ok(collect(session, subject, &serde_json::to_vec(body)?, is_complete)
+        .await?
+        .0)
+}
+
+/// Returns the responses to a request, and their round-trip times.
+async fn collect(
+    session: &Session,
+    subject: &str,
+    body: &[u8],
+    is_complete: impl Fn(&[Value]) -> bool,
+) -> anyhow::Result<(Vec<Value>, Vec<Duration>)> {
     let client = session.client().await?;
     let inbox = client.new_inbox();
     let mut replies = client.subscribe(&inbox).await?;
     let sent = Instant::now();
     client.publish_request(subject, &inbox, body).await?;
-    let mut responses = Vec::new();
+    let (mut responses, mut times) = (Vec::new(), Vec::new());
     let mut wait = session.timeout;
     while let Ok(Some(reply)) = tokio::time::timeout(wait, replies.next()).await {
         if matches!(reply.status(), Some((503, _))) {
             break;
         }
-        if responses.is_empty() {
-            wait = (sent.elapsed() * 4).clamp(RESPONSE_GAP.0, RESPONSE_GAP.1);
-        }
-        responses.push((serde_json::from_slice(reply.payload())?, sent.elapsed()));
+        responses.push(serde_json::from_slice(reply.payload())?);
+        times.push(sent.elapsed());
         if responses.len() == RESPONSES_MAX {
             break;
         }
+        wait = if is_complete(&responses) {
+            (times[0] * 4).clamp(RESPONSE_GAP.0, RESPONSE_GAP.1)
+        } else {
+            session.timeout.saturating_sub(sent.elapsed())
+        };
     }
-    if responses.is_empty() {
-        bail!("no server responded; this command requires a system account user");
-    }
-    Ok(responses)
+    Ok((responses, times))
 }
 
 /// Adds the server filters from the flags to a request body.

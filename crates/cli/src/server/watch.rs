@@ -1,6 +1,7 @@
 //! `server watch`: live views of servers, accounts, `JetStream` and its API, refreshed every second.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -10,8 +11,8 @@ use tokio::time::Instant;
 
 use super::list;
 use super::system::gather;
-use crate::session::{Session, sleep};
-use crate::view::compact::NameShortener;
+use crate::session::{Session, sleep, take_server_error};
+
 use crate::view::output::{clear, log, terminal_size};
 use crate::view::{Cell, Table, human};
 
@@ -19,8 +20,11 @@ use crate::view::{Cell, Table, human};
 const TABLE_OVERHEAD_LINES: usize = 9;
 /// Maximum number of distinct (type, account, asset) keys counted.
 const REQUESTS_MAX: usize = 10_000;
-/// Maximum number of timestamps kept per key.
-const TIMESTAMPS_MAX: usize = 100_000;
+/// Number of slices into which the `--rate` window is divided.
+const SLICES_MAX: u32 = 60;
+/// Characters of a name that `--compact` keeps.
+const NAME_MAX: usize = 40;
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
@@ -31,24 +35,34 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     if path == "server watch api requests" {
         return requests(session).await;
     }
+    let mut has_drawn = false;
     loop {
-        let mut rows = match path {
-            "server watch servers" => servers(session).await?,
-            "server watch accounts" => accounts(session).await?,
-            "server watch jetstream" => jetstream(session).await?,
+        let rows = match path {
+            "server watch servers" => servers(session).await,
+            "server watch accounts" => accounts(session).await,
+            "server watch jetstream" => jetstream(session).await,
             _ => bail!("{path} is not implemented"),
         };
-        rows.sort(session);
-        clear(&session.out)?;
-        session.out.table(&rows.table(session)?)?;
-        session.out.flush()?;
-        sleep(Duration::from_secs(1)).await;
+        match rows {
+            Ok(mut rows) => {
+                rows.sort(session);
+                clear(&session.out)?;
+                session.out.table(&rows.table(session)?)?;
+                session.out.flush()?;
+                has_drawn = true;
+            }
+            // The view outlasts a restart of its server.
+            Err(error) if has_drawn => log(format_args!("The table is out of date: {error:#}")),
+            Err(error) => return Err(error),
+        }
+        sleep(REFRESH_INTERVAL).await;
     }
 }
 
 /// Table contents. Each row has a name and numeric columns, some of which are byte sizes.
 struct Rows {
-    title: &'static str,
+    /// What a row is, in the singular.
+    noun: &'static str,
     headers: Vec<&'static str>,
     /// `--sort` values, each with the index of its column.
     keys: &'static [(&'static str, usize)],
@@ -68,7 +82,11 @@ impl Rows {
     }
 
     fn table(&self, session: &Session) -> anyhow::Result<Table> {
-        let fitting = terminal_size().1.saturating_sub(TABLE_OVERHEAD_LINES).max(1);
+        let fitting = if std::io::stdout().is_terminal() {
+            terminal_size().1.saturating_sub(TABLE_OVERHEAD_LINES).max(1)
+        } else {
+            usize::MAX
+        };
         let wanted = session.args.count("number")?.filter(|wanted| *wanted > 0);
         let max = wanted.map_or(fitting, |wanted| usize::try_from(wanted).unwrap_or(fitting));
         let cells = |numbers: &[u64]| -> Vec<Cell> {
@@ -81,19 +99,11 @@ impl Rows {
             };
             numbers.iter().enumerate().map(cell).collect()
         };
-        let mut table = Table::new(format!("{} {}", self.rows.len(), self.title), &self.headers);
-        // Account names are not shortened: that command has no `--compact`.
-        let plain = |name: &'_ str| name.trim_end_matches('*').to_owned();
-        let plains: Vec<String> = self.rows.iter().map(|(name, _)| plain(name)).collect();
-        let names = if session.args.is_on("compact") {
-            NameShortener::new(plains.iter().map(String::as_str))
-        } else {
-            NameShortener::default()
-        };
-        for ((name, numbers), plain) in self.rows.iter().zip(&plains).take(max) {
-            let mut cell = names.cell(plain);
-            cell.text += &name[plain.len()..];
-            table.row(std::iter::once(cell).chain(cells(numbers)));
+        let mut table = Table::new(human::plural(self.rows.len(), self.noun), &self.headers);
+        for (name, numbers) in self.rows.iter().take(max) {
+            // The meta leader's mark is not part of its name.
+            let name = Cell::new(name, name.strip_suffix('*').unwrap_or(name));
+            table.row(std::iter::once(name).chain(cells(numbers)));
         }
         let mut sums = vec![0; self.headers.len() - 1];
         for (_, numbers) in &self.rows {
@@ -131,7 +141,7 @@ async fn servers(session: &Session) -> anyhow::Result<Rows> {
         )
     };
     Ok(Rows {
-        title: "Servers",
+        noun: "Server",
         headers: vec![
             "Server",
             "Connections",
@@ -190,7 +200,7 @@ async fn accounts(session: &Session) -> anyhow::Result<Rows> {
         }
     }
     Ok(Rows {
-        title: "Accounts",
+        noun: "Account",
         headers: vec![
             "Account",
             "Servers",
@@ -238,7 +248,7 @@ async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
         .iter()
         .filter(|response| response["statsz"]["jetstream"].is_object());
     Ok(Rows {
-        title: "Servers with JetStream",
+        noun: "JetStream Server",
         headers: vec![
             "Server",
             "HA Assets",
@@ -254,11 +264,37 @@ async fn jetstream(session: &Session) -> anyhow::Result<Rows> {
     })
 }
 
-/// Request count and recent timestamps for one (type, account, asset) key.
+/// Request counts for one (type, account, asset) key.
 #[derive(Default)]
 struct RequestStats {
     count: u64,
-    timestamps: VecDeque<Instant>,
+    /// The recent requests in time slices, each with its start, oldest first.
+    slices: VecDeque<(Instant, u64)>,
+}
+
+impl RequestStats {
+    fn add(&mut self, now: Instant, window: Duration) {
+        self.count += 1;
+        match self.slices.back_mut() {
+            Some((start, count)) if now - *start < window / SLICES_MAX => *count += 1,
+            _ => self.slices.push_back((now, 1)),
+        }
+        self.expire(now, window);
+    }
+
+    fn expire(&mut self, now: Instant, window: Duration) {
+        while self
+            .slices
+            .front()
+            .is_some_and(|(start, _)| now - *start >= window)
+        {
+            self.slices.pop_front();
+        }
+    }
+
+    fn recent(&self) -> u64 {
+        self.slices.iter().map(|(_, count)| count).sum()
+    }
 }
 
 /// Subscribes to the `JetStream` API subjects and counts the requests.
@@ -267,38 +303,49 @@ async fn requests(session: &Session) -> anyhow::Result<()> {
     let wanted = args.non_empty("account").map(Regex::new).transpose()?;
     let rate = args
         .duration("rate")?
-        .map_or(60_000_000_000, |rate| rate.as_u64().max(1));
+        .map_or(60_000_000_000, |rate| rate.as_u64());
+    let rate = Duration::from_nanos(rate).max(REFRESH_INTERVAL);
     let client = session.client().await?;
+    let mut events = client.events();
     let mut messages = client.subscribe("$JS.API.>").await?;
     client.flush().await?;
+    if let Some(error) = take_server_error(&mut events) {
+        bail!("the server rejected the subscription: {error}");
+    }
     log("Listening for requests");
     let mut kinds: HashMap<[String; 3], RequestStats> = HashMap::new();
-    let mut due = Instant::now() + Duration::from_secs(1);
+    let mut due = Instant::now() + REFRESH_INTERVAL;
     loop {
-        if let Ok(next) = tokio::time::timeout_at(due, messages.next()).await {
-            let message = next.context("the connection was lost")?;
-            let info = message.headers().get("Nats-Request-Info").map(<[u8]>::to_vec);
-            let info: Value = serde_json::from_slice(&info.unwrap_or_default()).unwrap_or_default();
-            let account = info["acc"].as_str().unwrap_or_default().to_owned();
-            if wanted.as_ref().is_some_and(|wanted| !wanted.is_match(&account)) {
-                continue;
-            }
-            let (kind, asset) = classify_request(&message.subject(), args.is_on("record-consumer"));
-            let key = [kind, account, asset];
-            if kinds.len() < REQUESTS_MAX || kinds.contains_key(&key) {
-                let kind = kinds.entry(key).or_default();
-                kind.count += 1;
-                kind.timestamps.push_back(Instant::now());
-                kind.timestamps.truncate(TIMESTAMPS_MAX);
-            }
+        // Checked first, because under load the wait below never times out.
+        if Instant::now() >= due {
+            clear(&session.out)?;
+            session.out.table(&activity(session, &mut kinds, rate)?)?;
+            session.out.flush()?;
+            due = Instant::now() + REFRESH_INTERVAL;
+        }
+        let Ok(next) = tokio::time::timeout_at(due, messages.next()).await else {
+            continue;
+        };
+        let message = next.context("the connection was lost")?;
+        let info = message.headers().get("Nats-Request-Info").unwrap_or_default();
+        let info: Value = serde_json::from_slice(info).unwrap_or_default();
+        let account = info["acc"].as_str().unwrap_or_default().to_owned();
+        if wanted.as_ref().is_some_and(|wanted| !wanted.is_match(&account)) {
             continue;
         }
-        due = Instant::now() + Duration::from_secs(1);
-        clear(&session.out)?;
-        session
-            .out
-            .table(&activity(session, &mut kinds, Duration::from_nanos(rate))?)?;
-        session.out.flush()?;
+        let (kind, asset) = classify_request(&message.subject(), args.is_on("record-consumer"));
+        let key = [kind, account, asset];
+        if kinds.len() < REQUESTS_MAX || kinds.contains_key(&key) {
+            kinds.entry(key).or_default().add(Instant::now(), rate);
+        }
+    }
+}
+
+/// Shortens a long account key or generated name for display, unless `--no-compact` is given.
+fn compact(session: &Session, name: &str) -> Cell {
+    match name.char_indices().nth(NAME_MAX) {
+        Some((end, _)) if session.args.is_on("compact") => Cell::new(format!("{}…", &name[..end]), name),
+        _ => name.into(),
     }
 }
 
@@ -309,7 +356,7 @@ fn classify_request(subject: &str, with_consumer: bool) -> (String, String) {
         |token: &&str| ["STREAM", "CONSUMER", "DIRECT", "META", "SERVER", "ACCOUNT"].contains(token);
     let tokens: Vec<&str> = call.split('.').collect();
     let words = match tokens.as_slice() {
-        [first, "MSG" | "LEADER" | "PEER" | "DURABLE", ..] if is_word(first) => 3,
+        [first, "MSG" | "LEADER" | "PEER" | "DURABLE" | "TEMPLATE", ..] if is_word(first) => 3,
         [first, ..] if is_word(first) => 2,
         _ => 1,
     };
@@ -332,12 +379,11 @@ fn activity(
     let top = args.count("top")?.unwrap_or(10);
     let now = Instant::now();
     for kind in kinds.values_mut() {
-        kind.timestamps
-            .retain(|timestamp| now.duration_since(*timestamp) < rate);
+        kind.expire(now, rate);
     }
     let mut sorted: Vec<(&[String; 3], &RequestStats)> = kinds.iter().collect();
-    sorted
-        .sort_by(|a, b| (b.1.timestamps.len(), b.1.count, a.0).cmp(&(a.1.timestamps.len(), a.1.count, b.0)));
+    sorted.sort_by_cached_key(|(key, stats)| (std::cmp::Reverse((stats.recent(), stats.count)), *key));
+    sorted.truncate(usize::try_from(top)?);
     if args.is_on("reverse") {
         sorted.reverse();
     }
@@ -347,13 +393,13 @@ fn activity(
     );
     let headers = ["Type", "Account", "Count", rate_header.as_str(), "Asset"];
     let mut table = Table::new(format!("Top {top} JS API activity"), &headers);
-    for ([kind, account, asset], counts) in sorted.into_iter().take(usize::try_from(top)?) {
+    for ([kind, account, asset], counts) in sorted {
         table.row([
             Cell::from(kind),
-            Cell::from(account),
+            compact(session, account),
             Cell::from(counts.count),
-            Cell::from(counts.timestamps.len()),
-            Cell::from(asset),
+            Cell::from(counts.recent()),
+            compact(session, asset),
         ]);
     }
     Ok(table)
@@ -361,7 +407,22 @@ fn activity(
 
 #[cfg(test)]
 mod tests {
-    use super::classify_request;
+    use super::*;
+
+    #[test]
+    fn a_busy_key_is_counted_in_full_in_bounded_memory() {
+        let (start, window) = (Instant::now(), Duration::from_secs(60));
+        let mut stats = RequestStats::default();
+        for n in 0..300_000 {
+            stats.add(start + Duration::from_micros(n * 400), window);
+        }
+        assert_eq!(
+            (stats.count, stats.recent(), stats.slices.len()),
+            (300_000, 150_000, 60)
+        );
+        stats.expire(start + window * 3, window);
+        assert_eq!(stats.recent(), 0);
+    }
 
     #[test]
     fn requests_have_a_kind_and_an_asset() {

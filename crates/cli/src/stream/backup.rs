@@ -101,8 +101,9 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     }
     outln!(
         session,
-        "Received {} compressed data in {count} chunks for stream {name:?} in {elapsed_ms}ms",
-        human::bytes(received)
+        "Received {} compressed data in {} for stream {name:?} in {elapsed_ms}ms",
+        human::bytes(received),
+        human::plural(count, "chunk")
     )?;
     Ok(())
 }

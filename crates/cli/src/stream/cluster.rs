@@ -5,15 +5,16 @@ use serde_json::{Value, json};
 
 use super::{print, select_stream, validate_name};
 use crate::jetstream::balance::{self, Group};
-use crate::jetstream::step_down;
+use crate::jetstream::{listing, step_down};
 use crate::monitoring::graph;
 use crate::session::Session;
-use crate::view::outln;
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     if path == "stream cluster balance" {
         let streams = super::report::matching(session).await?;
+        listing::warn("stream", &streams.unavailable);
         let groups = streams
+            .found
             .iter()
             .filter_map(|stream| Group::new(stream.config.name.clone(), stream.cluster.as_ref()));
         return balance::leaders(session, "STREAM", groups.collect()).await;
@@ -27,28 +28,34 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "stream cluster peer-remove" => {
             let peer = session.require_or_prompt("peer", "Replica to remove")?;
             session.confirm(&format!("remove replica {peer} of stream {stream}"))?;
-            session
+            let response = session
                 .api(&format!("STREAM.PEER.REMOVE.{stream}"), &json!({"peer": peer}))
                 .await?;
-            Ok(outln!(session, "Replica {peer} of stream {stream} was removed")?)
+            session.out.done(
+                &response,
+                format_args!("Replica {peer} of stream {stream} was removed"),
+            )
         }
         "stream cluster evacuate" => {
             let peer = session.require_or_prompt("peer", "Server to evacuate")?;
             session.confirm(&format!("move stream {stream} off server {peer}"))?;
-            session
+            let response = session
                 .api(&format!("STREAM.PEER.EVACUATE.{stream}"), &json!({"peer": peer}))
                 .await?;
-            Ok(outln!(
-                session,
-                "Stream {stream} is being moved off server {peer}"
-            )?)
+            session.out.done(
+                &response,
+                format_args!("Stream {stream} is being moved off server {peer}"),
+            )
         }
         "stream cluster cancel-move" => {
             session.confirm(&format!("cancel the move of stream {stream}"))?;
-            session
+            let response = session
                 .api(&format!("STREAM.CANCEL_MOVE.{stream}"), &Value::Null)
                 .await?;
-            Ok(outln!(session, "The move of stream {stream} was canceled")?)
+            session.out.done(
+                &response,
+                format_args!("The move of stream {stream} was canceled"),
+            )
         }
         "stream graph" => {
             let title = format!("Statistics of stream {stream}");

@@ -219,8 +219,8 @@ fn source(text: &str) -> anyhow::Result<Value> {
         None if text.starts_with('{') => text.to_owned(),
         None => return Ok(json!({"name": text})),
     };
-    let source: Value =
-        serde_json::from_str(&json).with_context(|| format!("{text} is not a valid source configuration"))?;
+    let source = fields::parse_json(json.as_bytes())
+        .with_context(|| format!("{text} is not a valid source configuration"))?;
     if source["name"].as_str().unwrap_or_default().is_empty() {
         bail!("{text} does not name a stream");
     }
@@ -228,7 +228,7 @@ fn source(text: &str) -> anyhow::Result<Value> {
 }
 
 /// Whether the limits in `config` would remove messages from a stream in `state`.
-pub(super) fn removes_messages(state: &Value, config: &Value) -> bool {
+pub(crate) fn removes_messages(state: &Value, config: &Value) -> bool {
     let is_over = |key: &str, current: i64| {
         config[key]
             .as_i64()

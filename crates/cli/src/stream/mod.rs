@@ -14,9 +14,10 @@ use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
 use crate::input::{fields, prompt};
+use crate::jetstream::listing::{self, Listing};
 use crate::session::{Session, from_value, validate_name};
-use crate::view::output::log;
-use crate::view::{Cell, Table, outln};
+
+use crate::view::{Cell, Table, human, outln};
 
 /// Runs the command `path`.
 pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
@@ -155,19 +156,18 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     };
     new["name"] = name.as_str().into();
     config::apply(&mut new, args)?;
-    let differences = fields::differences(&old, &new);
-    if differences.is_empty() {
-        log("No difference in configuration");
+    if !session.show_differences(&old, &new)? {
         return Ok(());
-    }
-    if !session.out.json {
-        outln!(session, "Differences (-old +new):\n{}\n", differences.join("\n"))?;
     }
     if args.is_on("dry-run") {
         bail!("nothing was changed because of --dry-run");
     }
     // Without a terminal, only an edit that may remove messages needs confirmation.
-    if prompt::is_interactive() || config::removes_messages(&current["state"], &new) {
+    if config::removes_messages(&current["state"], &new) {
+        session.confirm(&format!(
+            "edit stream {name} and delete the messages beyond its new limits"
+        ))?;
+    } else if prompt::is_interactive() {
         session.confirm(&format!("edit stream {name}"))?;
     }
     let info = session.api(&format!("STREAM.UPDATE.{name}"), &new).await?;
@@ -195,10 +195,14 @@ async fn list(session: &Session) -> anyhow::Result<()> {
         }
         return Ok(());
     }
-    let mut streams = list_infos(session, filter).await?;
-    let before = streams.len();
+    let Listing {
+        found: mut streams,
+        mut unavailable,
+    } = listing::streams(session, args.non_empty("subject")).await?;
+    let before = streams.len() + unavailable.len();
     streams.retain(|stream| is_shown(&stream.config.name));
-    if streams.is_empty() {
+    unavailable.retain(|stream| is_shown(&stream.name));
+    if streams.is_empty() && unavailable.is_empty() {
         let hint = if before > 0 {
             ", pass -a to include system streams"
         } else {
@@ -210,17 +214,7 @@ async fn list(session: &Session) -> anyhow::Result<()> {
         || "Streams".to_owned(),
         |subject| format!("Streams matching {subject}"),
     );
-    session.out.table(&table(&title, &mut streams))
-}
-
-/// Lists all streams with their state.
-async fn list_infos(session: &Session, filter: Value) -> anyhow::Result<Vec<StreamInfo>> {
-    session
-        .api_paged("STREAM.LIST", filter, "streams")
-        .await?
-        .iter()
-        .map(from_value)
-        .collect()
+    listing::print(session, &table(&title, &mut streams), "Streams", &unavailable)
 }
 
 fn table(title: &str, streams: &mut [StreamInfo]) -> Table {
@@ -283,7 +277,11 @@ async fn purge(session: &Session) -> anyhow::Result<()> {
     }
     let response = session.api(&format!("STREAM.PURGE.{name}"), &request).await?;
     if !session.out.json {
-        outln!(session, "Purged {} messages from {name}\n", response["purged"])?;
+        outln!(
+            session,
+            "Purged {} from {name}\n",
+            human::plural(&response["purged"], "message")
+        )?;
     }
     print(session, info(session, &name).await?, true)
 }

@@ -12,6 +12,7 @@ use crate::input::values::{to_f64, truncate};
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::messaging::template::{self, Values};
 use crate::session::{Session, sleep, take_server_error};
+use crate::view::human::plural;
 use crate::view::outln;
 
 const BATCH: u64 = 500;
@@ -82,9 +83,16 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         bail!("the server rejected messages: {error}");
     }
     if pending > 0 {
-        bail!("the replay stopped after {count} messages: the server does not deliver the other {pending}");
+        bail!(
+            "the replay stopped after {}: the server does not deliver the other {pending}",
+            plural(count, "message")
+        );
     }
-    Ok(outln!(session, "Published {count} messages from {stream}")?)
+    Ok(outln!(
+        session,
+        "Published {} from {stream}",
+        plural(count, "message")
+    )?)
 }
 
 /// Number of messages that `consumer` has yet to deliver.

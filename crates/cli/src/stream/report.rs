@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use natterjack_jsapi::cluster::ClusterInfo;
 use natterjack_jsapi::stream::{SourceInfo, StreamInfo};
 use regex::Regex;
-use serde_json::json;
 
-use super::{list_infos, table};
+use super::table;
 use crate::input::expression::{Expression, fields};
 use crate::input::values::now;
+use crate::jetstream::listing::{self, Listing};
 use crate::session::Session;
 use crate::view::{Cell, Table, human, outln};
 
@@ -53,10 +53,10 @@ fn size(session: &Session, bytes: u64) -> Cell {
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let args = &session.args;
-    let filter = args
-        .non_empty("subject")
-        .map_or_else(|| json!({}), |subject| json!({"subject": subject}));
-    let mut streams = list_infos(session, filter).await?;
+    let Listing {
+        found: mut streams,
+        mut unavailable,
+    } = listing::streams(session, args.non_empty("subject")).await?;
     if let Some(wanted) = args.non_empty("cluster") {
         streams.retain(|stream| {
             stream
@@ -64,8 +64,14 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
                 .as_ref()
                 .is_some_and(|cluster| cluster.name == wanted)
         });
+        unavailable.retain(|stream| {
+            stream
+                .cluster
+                .as_ref()
+                .is_none_or(|cluster| cluster.name == wanted)
+        });
     }
-    if streams.is_empty() && !session.out.json {
+    if streams.is_empty() && unavailable.is_empty() && !session.out.json {
         return Ok(outln!(session, "No Streams defined")?);
     }
     streams.sort_by(|a, b| match () {
@@ -75,7 +81,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         () if args.is_on("storage") => a.config.storage.as_str().cmp(b.config.storage.as_str()),
         () => a.state.bytes.cmp(&b.state.bytes),
     });
-    session.out.table(&comparison(session, &streams))?;
+    listing::print(session, &comparison(session, &streams), "Streams", &unavailable)?;
     let has_replication = streams
         .iter()
         .any(|stream| stream.mirror.is_some() || !stream.sources.is_empty());
@@ -166,7 +172,7 @@ fn replication(streams: &[StreamInfo]) -> Table {
                 if active {
                     source.active.into()
                 } else {
-                    "never".into()
+                    Cell::never()
                 },
                 Cell::from(source.lag),
                 Cell::from(
@@ -235,28 +241,35 @@ pub(crate) fn leaders<'a>(groups: impl Iterator<Item = &'a ClusterInfo>, what: &
     table
 }
 
-/// The streams that match the filter flags.
-pub(super) async fn matching(session: &Session) -> anyhow::Result<Vec<StreamInfo>> {
+/// The streams that match the filter flags. Those whose state is unknown may or may not match, and are all returned.
+pub(super) async fn matching(session: &Session) -> anyhow::Result<Listing<StreamInfo>> {
     let args = &session.args;
-    let filter = args
-        .non_empty("subject")
-        .map_or_else(|| json!({}), |subject| json!({"subject": subject}));
-    let mut streams = list_infos(session, filter).await?;
+    let mut streams = listing::streams(session, args.non_empty("subject")).await?;
     let conditions = conditions(session)?;
     let wanted = !args.is_on("invert");
-    streams.retain(|stream| conditions.iter().all(|condition| condition(stream) == wanted));
+    streams
+        .found
+        .retain(|stream| conditions.iter().all(|condition| condition(stream) == wanted));
     Ok(streams)
 }
 
 pub(super) async fn find(session: &Session) -> anyhow::Result<()> {
-    let mut streams = matching(session).await?;
-    if session.args.is_on("names") && !session.out.json {
-        for stream in streams {
+    let Listing {
+        mut found,
+        unavailable,
+    } = matching(session).await?;
+    // Scripts act on the result, so it must not contain a stream that is not known to match.
+    if session.out.json {
+        session.out.table(&table("Streams", &mut found))?;
+    } else if session.args.is_on("names") {
+        for stream in found {
             outln!(session, "{}", stream.config.name)?;
         }
-        return Ok(());
+    } else {
+        return listing::print(session, &table("Streams", &mut found), "Streams", &unavailable);
     }
-    session.out.table(&table("Streams", &mut streams))
+    listing::warn("stream", &unavailable);
+    Ok(())
 }
 
 type Condition = Box<dyn Fn(&StreamInfo) -> bool>;

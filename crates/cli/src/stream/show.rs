@@ -45,7 +45,7 @@ pub(super) fn sheet(info: &StreamInfo, only_state: bool) -> Sheet {
     sheet
 }
 
-fn configuration(sheet: &mut Sheet, config: &StreamConfig) {
+pub(super) fn configuration(sheet: &mut Sheet, config: &StreamConfig) {
     sheet.text("Description", &config.description);
     sheet.row_if(
         !config.subjects.is_empty(),
@@ -195,10 +195,22 @@ pub(crate) fn cluster(sheet: &mut Sheet, cluster: Option<&natterjack_jsapi::clus
     sheet.section("Cluster Information");
     sheet.row("Name", &cluster.name);
     sheet.text("Cluster Group", &cluster.raft_group);
-    sheet.row("Leader", &cluster.leader);
+    let leader = if cluster.leader.is_empty() {
+        "none"
+    } else {
+        &cluster.leader
+    };
+    sheet.row("Leader", Cell::new(leader, cluster.leader.as_str()));
     for replica in &cluster.replicas {
         let mut state = vec![replica.name.clone()];
-        state.push(if replica.current { "current" } else { "outdated" }.to_owned());
+        state.push(
+            if replica.current && !replica.offline {
+                "current"
+            } else {
+                "outdated"
+            }
+            .to_owned(),
+        );
         if replica.offline {
             state.push("OFFLINE".to_owned());
         }
@@ -210,7 +222,10 @@ pub(crate) fn cluster(sheet: &mut Sheet, cluster: Option<&natterjack_jsapi::clus
         };
         state.push(seen);
         if replica.lag > 0 {
-            state.push(format!("{} operations behind", human::count(replica.lag.into())));
+            state.push(format!(
+                "{} behind",
+                human::plural(human::count(replica.lag.into()), "operation")
+            ));
         }
         sheet.row("Replica", state.join(", "));
     }
@@ -234,14 +249,7 @@ fn source(sheet: &mut Sheet, info: &SourceInfo) {
     }
     sheet.row("Lag", info.lag);
     let seen = (1..i64::MAX).contains(&info.active.0);
-    sheet.row(
-        "Last Seen",
-        if seen {
-            info.active.into()
-        } else {
-            Cell::new("never", -1)
-        },
-    );
+    sheet.row("Last Seen", if seen { info.active.into() } else { Cell::never() });
     if let Some(external) = &info.external {
         sheet.row("Ext. API Prefix", &external.api);
         sheet.text("Ext. Delivery Prefix", &external.deliver);

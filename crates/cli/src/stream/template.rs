@@ -5,8 +5,8 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::config;
-use crate::session::{Session, validate_name};
-use crate::view::{Table, outln};
+use crate::session::{Session, from_value, validate_name};
+use crate::view::{Cell, Sheet, Table, outln};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     // Check for JetStream first: a server without templates has no responder, which would be reported as JetStream
@@ -26,7 +26,7 @@ async fn command(session: &Session, path: &str) -> anyhow::Result<()> {
             let info = session
                 .api(&format!("STREAM.TEMPLATE.INFO.{name}"), &Value::Null)
                 .await?;
-            session.out.json(&info)
+            print(session, &info)
         }
         "stream template rm" => {
             let name = validate_name(session.args.require("template")?)?;
@@ -59,7 +59,7 @@ async fn add(session: &Session) -> anyhow::Result<()> {
     if !session.out.json {
         outln!(session, "Template {name} was created\n")?;
     }
-    session.out.json(&info)
+    print(session, &info)
 }
 
 async fn list(session: &Session) -> anyhow::Result<()> {
@@ -71,4 +71,24 @@ async fn list(session: &Session) -> anyhow::Result<()> {
         table.row([name.into()]);
     }
     session.out.table(&table)
+}
+
+fn print(session: &Session, info: &Value) -> anyhow::Result<()> {
+    if session.out.json {
+        return session.out.json(info);
+    }
+    let template = &info["config"];
+    let name = template["name"].as_str().unwrap_or_default();
+    let mut sheet = Sheet::new(format!("Information for Stream Template {name}"));
+    let max = template["max_streams"]
+        .as_i64()
+        .filter(|max| *max < u32::MAX.into());
+    sheet.row("Maximum Streams", Cell::limit(max.unwrap_or(-1)));
+    let streams = info["streams"].as_array().into_iter().flatten();
+    sheet.text(
+        "Streams",
+        &streams.filter_map(Value::as_str).collect::<Vec<_>>().join(", "),
+    );
+    super::show::configuration(&mut sheet, &from_value(&template["config"])?);
+    session.out.sheet(&sheet)
 }

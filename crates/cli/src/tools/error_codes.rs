@@ -6,6 +6,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::session::Session;
+use crate::view::human::plural;
 use crate::view::{Cell, Sheet, Table, outln};
 
 fn codes(session: &Session) -> anyhow::Result<Vec<Value>> {
@@ -139,7 +140,7 @@ fn validate(session: &Session) -> anyhow::Result<()> {
     if broken > 0 {
         bail!("{broken} of {} error codes are invalid", codes.len());
     }
-    Ok(outln!(session, "Validated {} errors", codes.len())?)
+    Ok(outln!(session, "Validated {}", plural(codes.len(), "error"))?)
 }
 
 /// Edits an error code of a file in `$EDITOR`, or adds one after the highest code.

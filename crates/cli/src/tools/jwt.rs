@@ -22,7 +22,7 @@ pub(crate) fn decode(session: &Session) -> anyhow::Result<()> {
     // The argument may name a credentials file, in which the JWT is one line.
     let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
     let token = text
-        .lines()
+        .split(['\r', '\n'])
         .map(str::trim)
         .find(|line| line.starts_with("ey"))
         .context("not a valid JWT")?;

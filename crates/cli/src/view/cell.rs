@@ -25,9 +25,14 @@ impl Cell {
         Self::new(human::bytes(bytes), bytes)
     }
 
+    /// A time or duration of something that has not happened; null in JSON.
+    pub(crate) fn never() -> Self {
+        Self::new("never", Value::Null)
+    }
+
     /// A timestamp.
     pub(crate) fn time(time: GoTime) -> Self {
-        let value = if time.is_zero() {
+        let value = if time.is_zero() || time.0 == 0 {
             Value::Null
         } else {
             time.to_string().into()
@@ -117,6 +122,9 @@ impl From<usize> for Cell {
 
 impl From<Nanos> for Cell {
     fn from(duration: Nanos) -> Self {
+        if duration.0 == i64::MAX {
+            return Self::never();
+        }
         Self::new(human::duration(duration), duration.0)
     }
 }

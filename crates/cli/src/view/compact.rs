@@ -1,5 +1,7 @@
 //! Shortens server names by removing their common domain suffix, to keep tables narrow.
 
+use std::net::IpAddr;
+
 use super::Cell;
 
 /// The domain that several host names share.
@@ -10,10 +12,11 @@ pub(crate) struct NameShortener {
 }
 
 impl NameShortener {
-    /// Finds the common suffix of `names`. Every name keeps at least its first label.
+    /// Finds the common suffix of `names`. Every name keeps at least its first label, and IP addresses stay whole.
     pub(crate) fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut names = names
             .into_iter()
+            .filter(|name| name.parse::<IpAddr>().is_err())
             .map(|name| name.split('.').rev().collect::<Vec<_>>());
         let Some(mut shared) = names.next() else {
             return Self::default();
@@ -57,6 +60,7 @@ mod tests {
         assert_eq!(short(&["n1.a.net"]), ["n1"]);
         assert_eq!(short(&["n1", "n2"]), ["n1", "n2"]);
         assert_eq!(short(&["a.net", "n1.a.net"]), ["a", "n1.a"]);
+        assert_eq!(short(&["127.0.0.1", "127.0.0.1"]), ["127.0.0.1"; 2]);
         assert_eq!(short(&[]), Vec::<String>::new());
     }
 }

@@ -109,9 +109,54 @@ pub(crate) fn payload(bytes: &[u8]) -> String {
     }
 }
 
+/// Formats `count` with the singular `noun` or its plural.
+pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    match noun.strip_suffix('y') {
+        _ if count == "1" => format!("1 {noun}"),
+        Some(stem) if !stem.ends_with(['a', 'e', 'o']) => format!("{count} {stem}ies"),
+        _ => format!("{count} {noun}s"),
+    }
+}
+
+/// Escapes control characters, on which a terminal would act.
+pub(crate) fn printable(text: &str) -> String {
+    let escape = |c: char| {
+        if c.is_control() {
+            c.escape_default().to_string()
+        } else {
+            c.to_string()
+        }
+    };
+    text.chars().map(escape).collect()
+}
+
+/// Lists the first few of `names`, and how many more there are.
+pub(crate) fn first_few<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
+    const SHOWN: usize = 5;
+    let more = names.len().saturating_sub(SHOWN);
+    let shown = names.take(SHOWN).map(printable).collect::<Vec<_>>().join(", ");
+    if more > 0 {
+        format!("{shown} and {more} more")
+    } else {
+        shown
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nouns_agree_with_their_count() {
+        let texts = [
+            plural(0, "key"),
+            plural(1, "entry"),
+            plural(2, "entry"),
+            plural(1.0, "peer"),
+        ];
+        assert_eq!(texts, ["0 keys", "1 entry", "2 entries", "1 peer"]);
+    }
 
     #[test]
     fn formats_match_the_nats_cli() {

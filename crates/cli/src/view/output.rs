@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use std::sync::LazyLock;
 
 use jiff::Zoned;
 use parking_lot::Mutex;
@@ -16,10 +17,18 @@ macro_rules! outln {
 }
 pub(crate) use outln;
 
+/// The buffer of standard output. It is global, like the stream itself, so that every prompt can flush it first.
+static STDOUT: LazyLock<Mutex<BufWriter<Stdout>>> =
+    LazyLock::new(|| Mutex::new(BufWriter::new(io::stdout())));
+
+/// Writes the buffered results to standard output.
+pub(crate) fn flush_stdout() -> io::Result<()> {
+    STDOUT.lock().flush()
+}
+
 /// Buffered standard output of a command, with its format settings.
 #[derive(Debug)]
 pub(crate) struct Output {
-    lines: Mutex<BufWriter<Stdout>>,
     /// Whether tables and sheets are printed as JSON.
     pub(crate) json: bool,
     color: Option<&'static str>,
@@ -30,18 +39,17 @@ impl Output {
     pub(crate) fn new(json: bool, scheme: &str) -> Self {
         let has_color = io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         Self {
-            lines: Mutex::new(BufWriter::new(io::stdout())),
             json,
             color: color_code(scheme).filter(|_| has_color),
         }
     }
 
     pub(crate) fn line(&self, text: fmt::Arguments<'_>) -> io::Result<()> {
-        writeln!(self.lines.lock(), "{text}")
+        writeln!(STDOUT.lock(), "{text}")
     }
 
     pub(crate) fn bytes(&self, bytes: &[u8]) -> io::Result<()> {
-        self.lines.lock().write_all(bytes)
+        STDOUT.lock().write_all(bytes)
     }
 
     /// Prints a progress message, to standard error if results are JSON.
@@ -53,13 +61,22 @@ impl Output {
         self.line(text)
     }
 
+    /// Reports a completed action as `text`, or with `--json` as the server's `response`.
+    pub(crate) fn done(&self, response: &Value, text: fmt::Arguments<'_>) -> anyhow::Result<()> {
+        if self.json {
+            self.json(response)
+        } else {
+            Ok(self.line(text)?)
+        }
+    }
+
     /// Prints `value` as one line of JSON, for streaming output.
     pub(crate) fn json_line(&self, value: &Value) -> io::Result<()> {
         self.line(format_args!("{value}"))
     }
 
     pub(crate) fn flush(&self) -> io::Result<()> {
-        self.lines.lock().flush()
+        flush_stdout()
     }
 
     /// Pretty-prints `value`.
@@ -104,6 +121,8 @@ fn color_code(scheme: &str) -> Option<&'static str> {
 
 /// Writes a timestamped status line to standard error.
 pub(crate) fn log(text: impl fmt::Display) {
+    // Keeps the order of results and messages on a terminal. A failure shows again at the last flush.
+    drop(flush_stdout());
     let time = Zoned::now().strftime("%H:%M:%S");
     // There is nowhere to report a failure to write to standard error.
     drop(writeln!(io::stderr().lock(), "{time} {text}"));

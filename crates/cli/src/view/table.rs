@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
 
 use super::cell::Cell;
@@ -63,17 +63,30 @@ impl Table {
         self.footer = cells.into_iter().collect();
     }
 
-    /// Converts to a JSON array with one object per row.
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    /// The JSON key of each column.
+    pub(crate) fn json_keys(&self) -> Vec<String> {
+        self.headers.iter().map(|header| json_key(header)).collect()
+    }
+
+    /// One JSON object per row.
+    pub(crate) fn json_rows(&self) -> Vec<Value> {
+        let keys = self.json_keys();
         let object = |row: &Vec<Cell>| {
-            let fields = self
-                .headers
-                .iter()
+            keys.iter()
                 .zip(row)
-                .map(|(header, cell)| (json_key(header), cell.value.clone()));
-            Value::Object(fields.collect::<Map<_, _>>())
+                .map(|(key, cell)| (key, cell.value.clone()))
+                .collect()
         };
         self.rows.iter().map(object).collect()
+    }
+
+    /// Converts to a JSON array with one object per row.
+    pub(crate) fn to_json(&self) -> Value {
+        self.json_rows().into()
     }
 
     pub(crate) fn render(&self, style: Style) -> String {

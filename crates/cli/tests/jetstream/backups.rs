@@ -86,7 +86,7 @@ fn a_backup_is_read_and_edited_without_a_server() {
     fill(&server);
     ok(&server, &format!("backup stream S {at}/full"));
     let valid = ok(&server, &format!("backup validate {at}/full"));
-    let wanted = "OK: 53 entries, 1 consumers, 50 messages, 50 subjects, sequences 1 to 50\n";
+    let wanted = "OK: 53 entries, 1 consumer, 50 messages, 50 subjects, sequences 1 to 50\n";
     assert!(valid.ends_with(wanted), "{valid}");
     let info = json(&server, &format!("backup info {at}/full --subjects -j"));
     assert_eq!(

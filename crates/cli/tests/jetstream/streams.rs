@@ -110,5 +110,5 @@ fn consumers_are_copied_paused_and_edited() {
     ok(&server, "con resume S B");
     assert!(fails(&server, "con next S B --wait 100ms").contains("no messages within 100ms"));
     ok(&server, "con rm S B -f");
-    assert!(ok(&server, "con report S").contains("Consumer report for S with 1 consumers"));
+    assert!(ok(&server, "con report S").contains("Consumer report for S with 1 consumer "));
 }

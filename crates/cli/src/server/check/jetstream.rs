@@ -10,10 +10,11 @@ use super::outcome::{Metric, Outcome};
 use super::thresholds::Thresholds;
 use super::{seconds, threshold};
 use crate::input::values::{now, to_f64};
+use crate::jetstream::listing::{self, Listing, Unavailable};
 use crate::kv::bucket::{self, Kind};
 use crate::server::report::percent;
 use crate::session::{Session, from_value};
-use crate::view::human;
+use crate::view::human::{self, plural};
 
 pub(super) async fn run(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let args = &session.args;
@@ -58,7 +59,7 @@ pub(crate) fn stream(
             help,
             ..Metric::default()
         });
-        let text = format!("{} messages", info.state.messages);
+        let text = plural(info.state.messages, "message");
         match messages {
             count_value if critical > 0.0 && count_value <= critical => outcome.critical(text),
             count_value if warning > 0.0 && count_value <= warning => outcome.warn(text),
@@ -79,7 +80,7 @@ pub(crate) fn stream(
             help,
             ..Metric::default()
         });
-        let text = format!("{} subjects", info.state.num_subjects);
+        let text = plural(info.state.num_subjects, "subject");
         // If warning < critical, the thresholds are upper bounds; otherwise they are lower bounds.
         let is_exceeded = |limit: f64| {
             if warning < critical {
@@ -111,10 +112,17 @@ fn replicas(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) -
         return Ok(());
     }
     let peers = group.replicas.len() as u64 + 1;
-    if expected > 0.0 && to_f64(peers) != expected {
-        outcome.critical(format!("Expected {expected} replicas got {peers}"));
+    // A stream that is being moved has more replicas than configured.
+    let configured = to_f64(info.config.num_replicas.unsigned_abs());
+    let expected = if expected > 0.0 {
+        expected
     } else {
-        outcome.ok(format!("{peers} peers"));
+        configured.max(to_f64(peers))
+    };
+    if to_f64(peers) != expected {
+        outcome.critical(format!("Expected {} got {peers}", plural(expected, "replica")));
+    } else {
+        outcome.ok(plural(peers, "peer"));
     }
     let (lag, seen) = (
         limits.count("peer-lag-critical")?,
@@ -133,7 +141,7 @@ fn replicas(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) -
         .count();
     for (count, what) in [(offline, "offline"), (lagged, "lagged"), (inactive, "inactive")] {
         if count > 0 {
-            outcome.critical(format!("{count} replicas {what}"));
+            outcome.critical(format!("{} {what}", plural(count, "replica")));
         }
     }
     Ok(())
@@ -152,7 +160,7 @@ fn sources(limits: &Thresholds<'_>, outcome: &mut Outcome, info: &StreamInfo) ->
         help,
         ..Metric::default()
     });
-    let text = format!("{count} sources");
+    let text = plural(count, "source");
     if count < min || (max > 0.0 && count > max) {
         outcome.critical(text);
     } else {
@@ -182,6 +190,9 @@ pub(crate) fn consumer(
     outcome: &mut Outcome,
     info: &ConsumerInfo,
 ) -> anyhow::Result<()> {
+    if let Some(consumer) = Unavailable::if_leaderless(&info.name, info.cluster.as_ref()) {
+        outcome.critical(consumer.reason);
+    }
     let count = |count: i64| to_f64(count.unsigned_abs());
     let (acks, pulls, redelivered) = (
         count(info.num_ack_pending),
@@ -233,7 +244,7 @@ pub(crate) fn consumer(
         } else if pinned < groups {
             outcome.critical(format!("{pinned} / {groups} pinned clients"));
         } else {
-            outcome.ok(format!("{pinned} pinned clients"));
+            outcome.ok(plural(pinned, "pinned client"));
         }
     }
     Ok(())
@@ -297,7 +308,7 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
                     value >= limit
                 }
         };
-        let text = format!("{value} values");
+        let text = plural(value, "value");
         match () {
             () if is_exceeded(critical) => outcome.critical(text),
             () if is_exceeded(warning) => outcome.warn(text),
@@ -324,6 +335,18 @@ async fn kv(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
         help: "Bytes stored in the bucket",
         ..Metric::default()
     });
+    let replicas = to_f64(info.config.num_replicas.unsigned_abs());
+    outcome.add_metric(
+        "replicas",
+        replicas,
+        0.0,
+        0.0,
+        "",
+        "Configured replicas of the bucket",
+    );
+    if let Some(stream) = Unavailable::if_leaderless(name, info.cluster.as_ref()) {
+        outcome.critical(stream.reason);
+    }
     Ok(())
 }
 
@@ -384,9 +407,7 @@ async fn account(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()>
     if session.args.switch("replicas") == Some(false) {
         return Ok(());
     }
-    let streams = session.api_paged("STREAM.LIST", json!({}), "streams").await?;
-    let streams: anyhow::Result<Vec<StreamInfo>> = streams.iter().map(from_value).collect();
-    health(session, outcome, &streams?)
+    health(session, outcome, &listing::streams(session, None).await?)
 }
 
 /// Replica health states of a stream, as metric name and help text.
@@ -425,13 +446,15 @@ fn state(stream: &StreamInfo, lag: f64, seen: f64) -> usize {
 }
 
 /// Checks that the replicas of all streams are online and current.
-fn health(session: &Session, outcome: &mut Outcome, streams: &[StreamInfo]) -> anyhow::Result<()> {
+fn health(session: &Session, outcome: &mut Outcome, streams: &Listing<StreamInfo>) -> anyhow::Result<()> {
     let lag = threshold(session, "replica-lag-critical")?;
     let seen = seconds(session, "replica-seen-critical")?;
     let mut counts = [0u64; 6];
-    for stream in streams {
+    let has_leader = |stream: &&StreamInfo| Unavailable::if_leaderless("", stream.cluster.as_ref()).is_none();
+    for stream in streams.found.iter().filter(has_leader) {
         counts[state(stream, lag, seen)] += 1;
     }
+    counts[1] += streams.unavailable.len() as u64;
     for ((name, help), count) in STATES.iter().zip(counts) {
         let (critical, unit) = match *name {
             "replicas_lagged" => (lag, ""),
@@ -442,7 +465,7 @@ fn health(session: &Session, outcome: &mut Outcome, streams: &[StreamInfo]) -> a
     }
     let unhealthy: u64 = counts[1..].iter().sum();
     if unhealthy > 0 {
-        outcome.critical(format!("{unhealthy} unhealthy streams"));
+        outcome.critical(plural(unhealthy, "unhealthy stream"));
     }
     Ok(())
 }

@@ -231,7 +231,7 @@ fn credential(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let file = session.args.require("credential")?;
     let text = std::fs::read_to_string(file).context("credential not accessible")?;
     let token = text
-        .lines()
+        .split(['\r', '\n'])
         .map(str::trim)
         .find(|line| line.starts_with("ey"))
         .context("the file does not contain a JWT")?;

@@ -11,6 +11,7 @@ use crate::server::report::gather_endpoint;
 use crate::server::system::{empty_body, request_one};
 use crate::session::Session;
 use crate::view::human;
+use crate::view::human::plural;
 
 pub(super) async fn server(session: &Session, outcome: &mut Outcome) -> anyhow::Result<()> {
     let args = &session.args;
@@ -140,7 +141,7 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
     let expected = threshold(session, "expect")?;
     outcome.add_metric("peers", peers, expected, expected, "", "Configured RAFT peers");
     if expected > 0.0 && (peers - expected).abs() > 0.5 {
-        outcome.critical(format!("{peers} peers of expected {expected}"));
+        outcome.critical(format!("{} of expected {expected}", plural(peers, "peer")));
     }
     let (lag, seen) = (
         threshold(session, "lag-critical")?,
@@ -168,7 +169,7 @@ pub(super) async fn meta(session: &Session, outcome: &mut Outcome) -> anyhow::Re
         }
     }
     if outcome.criticals.is_empty() {
-        outcome.ok(format!("{peers} peers led by {leader}"));
+        outcome.ok(format!("{} led by {leader}", plural(peers, "peer")));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use crate::support::Server;
-use crate::tool::{command, fails, ok, run, said, start};
+use crate::tool::{command, fails, json, ok, run, said, start};
 
 #[test]
 fn messages_are_published_and_printed() {
@@ -74,6 +74,56 @@ fn streams_are_read_by_subscribers() {
     assert_eq!(
         ok(&server, "sub --stream S --durable D --ack --count 2 --raw"),
         "one\ntwo\n"
+    );
+}
+
+#[test]
+fn direct_gets_read_without_a_consumer() {
+    let server = Server::start();
+    ok(&server, "str add S --subjects 's.*' --retention work --defaults");
+    for line in ["s.a one", "s.b two -H K:v", "s.a three", "s.c four"] {
+        ok(&server, &format!("pub -J {line}"));
+    }
+    for (flags, wanted) in [
+        ("--direct", "one\ntwo\nthree\nfour\n"),
+        ("--all", "one\ntwo\nthree\nfour\n"),
+        ("--direct s.a", "one\nthree\n"),
+        ("--direct s.b s.c", "two\nfour\n"),
+        ("--direct s.a --last", "three\n"),
+        ("--direct --last-per-subject", "two\nthree\nfour\n"),
+        ("--direct --start-sequence 2 --count 1", "two\n"),
+        ("--direct --since 1h s.c", "four\n"),
+        ("--direct --new", ""),
+    ] {
+        assert_eq!(
+            ok(&server, &format!("sub --stream S -T --raw {flags}")),
+            wanted,
+            "{flags}"
+        );
+    }
+    let message = json(&server, "sub s.b --direct -T --json");
+    assert_eq!((&message["subject"], &message["seq"]), (&"s.b".into(), &2.into()));
+    assert_eq!(message["headers"], serde_json::json!({"K": ["v"]}));
+    let follower = start(&server, "sub --stream S --direct --new --count 1");
+    assert_eq!(ok(&server, "con ls S -n"), "");
+    ok(&server, "pub -J s.a five");
+    assert!(follower.rest().contains("seq: 5"));
+    assert!(fails(&server, "sub s.a --direct --durable D").contains("--durable"));
+    ok(&server, "str edit S --no-allow-direct");
+    assert!(fails(&server, "sub s.a --direct").contains("does not allow direct gets"));
+}
+
+#[test]
+fn a_result_that_is_cut_short_says_so() {
+    let server = Server::start();
+    ok(&server, "str add S --subjects s --defaults");
+    ok(&server, "con add S C --pull --defaults");
+    ok(&server, "pub -J s x --count 3");
+    assert!(fails(&server, "con next S C --count 5 --wait 500ms").contains("only 3 of 5"));
+    let page = run(&server, "str view S 2");
+    assert!(
+        page.code == 0 && page.err.contains("1 more; the next page begins at --id 3"),
+        "{page:?}"
     );
 }
 

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use natterjack_client::Message;
+
 use natterjack_jetstream::archive::Entry;
 use natterjack_jsapi::GoTime;
 use serde_json::{Value, json};
 
 use super::directory::{BackupWriter, stored_size};
 use crate::input::values::now;
-use crate::jetstream::pull::parse_metadata;
+use crate::messaging::received::Received;
 use crate::session::validate_name;
 
 /// Appends received messages to a new backup.
@@ -67,11 +67,11 @@ impl Recorder {
         })
     }
 
-    pub(crate) fn add(&mut self, message: &Message) -> anyhow::Result<()> {
-        let metadata = parse_metadata(message);
-        let seq = match &metadata {
+    pub(crate) fn add(&mut self, message: &Received<'_>) -> anyhow::Result<()> {
+        let metadata = message.metadata.as_ref();
+        let seq = match metadata {
             Some(metadata) if self.is_from_stream => metadata.stream_seq,
-            None if self.is_from_stream => bail!("a message on {} has no stream sequence", message.subject()),
+            None if self.is_from_stream => bail!("a message on {} has no stream sequence", message.subject),
             _ => self.last + 1,
         };
         // Skip redeliveries.
@@ -79,11 +79,11 @@ impl Recorder {
             return Ok(());
         }
         let entry = Entry {
-            name: message.subject().as_bytes().to_vec(),
+            name: message.subject.as_bytes().to_vec(),
             ts_ns: metadata.map_or_else(now, |metadata| metadata.time).0,
             seq,
-            headers: message.headers().as_bytes().to_vec(),
-            payload: message.payload().to_vec(),
+            headers: message.header_block.to_vec(),
+            payload: message.payload.to_vec(),
         };
         self.target.add(&entry)?;
         if self.count == 0 {

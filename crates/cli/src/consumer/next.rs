@@ -49,13 +49,12 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         show(session, &message, needs_ack).await?;
         session.out.flush()?;
     }
-    if received == 0 {
-        bail!(
-            "no messages within {}",
-            human::duration(Nanos(i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX)))
-        );
+    let waited = human::duration(crate::monitoring::account::nanos(wait));
+    match received {
+        0 => bail!("no messages within {waited}"),
+        _ if received < count => bail!("received only {received} of {count} messages within {waited}"),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 async fn show(session: &Session, message: &Message, needs_ack: bool) -> anyhow::Result<()> {
@@ -73,10 +72,10 @@ async fn show(session: &Session, message: &Message, needs_ack: bool) -> anyhow::
             metadata.stream_seq,
             human::count(metadata.pending.into())
         )?;
-        payload::print_headers(session, message)?;
+        payload::print_headers(session, &message.into())?;
     }
     if is_json {
-        payload::print_json(session, message).await?;
+        payload::print_json(session, &message.into()).await?;
     } else {
         payload::print(session, message.payload(), &subject, &metadata.stream).await?;
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod payload;
 pub(crate) mod publish;
+pub(crate) mod received;
 pub(crate) mod request;
 pub(crate) mod service;
 pub(crate) mod template;

@@ -5,13 +5,13 @@ use std::process::Stdio;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use natterjack_client::Message;
+
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use crate::input::values;
-use crate::jetstream::pull::parse_metadata;
+use crate::messaging::received::Received;
 use crate::messaging::template::{self, Values};
 use crate::session::Session;
 use crate::view::outln;
@@ -86,12 +86,13 @@ pub(crate) async fn print(
 }
 
 /// Prints a message as one line of JSON. A UTF-8 payload goes in `payload`, any other in `data` as base64.
-pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::Result<()> {
-    let metadata = parse_metadata(message);
-    let subject = message.subject();
+pub(crate) async fn print_json(session: &Session, message: &Received<'_>) -> anyhow::Result<()> {
+    let Received {
+        subject, metadata, ..
+    } = message;
     let stream = metadata.as_ref().map_or("", |metadata| metadata.stream.as_str());
     let mut line = json!({"subject": subject});
-    match &metadata {
+    match metadata {
         Some(metadata) => {
             line["stream"] = metadata.stream.as_str().into();
             line["seq"] = metadata.stream_seq.into();
@@ -99,16 +100,16 @@ pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::
             line["pending"] = metadata.pending.into();
             line["tries"] = metadata.delivered.into();
         }
-        None => line["reply"] = message.reply().into(),
+        None => line["reply"] = message.reply.as_deref().into(),
     }
-    for (name, value) in message.headers().iter() {
+    for (name, value) in &message.headers {
         let (name, value) = (String::from_utf8_lossy(name), String::from_utf8_lossy(value));
         match line["headers"][name.as_ref()].as_array_mut() {
             Some(values) => values.push(value.into()),
             None => line["headers"][name.as_ref()] = json!([value]),
         }
     }
-    match String::from_utf8(translate(session, message.payload(), &subject, stream).await?) {
+    match String::from_utf8(translate(session, message.payload, subject, stream).await?) {
         Ok(text) => line["payload"] = text.into(),
         Err(error) => line["data"] = STANDARD.encode(error.as_bytes()).into(),
     }
@@ -116,8 +117,8 @@ pub(crate) async fn print_json(session: &Session, message: &Message) -> anyhow::
 }
 
 /// Prints one header per line, followed by an empty line.
-pub(crate) fn print_headers(session: &Session, message: &Message) -> anyhow::Result<()> {
-    let headers: Vec<String> = headers(message.headers().iter());
+pub(crate) fn print_headers(session: &Session, message: &Received<'_>) -> anyhow::Result<()> {
+    let headers = headers(message.headers.iter().copied());
     for header in &headers {
         outln!(session, "{header}")?;
     }

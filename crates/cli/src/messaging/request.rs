@@ -114,7 +114,7 @@ async fn request_once(
 
 async fn show(session: &Session, reply: &Message, rtt: Duration, verbose: bool) -> anyhow::Result<()> {
     if session.out.json {
-        return payload::print_json(session, reply).await;
+        return payload::print_json(session, &reply.into()).await;
     }
     if verbose {
         log(format_args!("Received with rtt {rtt:?}"));
@@ -153,7 +153,7 @@ pub(crate) async fn reply(session: &Session) -> anyhow::Result<()> {
             "[#{count}] Received on subject {:?}:",
             request.subject()
         ));
-        payload::print_headers(session, &request)?;
+        payload::print_headers(session, &(&request).into())?;
         outln!(session, "{}\n", String::from_utf8_lossy(request.payload()))?;
         session.out.flush()?;
         if max > 0 {

@@ -239,7 +239,7 @@ async fn serve(session: &Session) -> anyhow::Result<()> {
 
 async fn echo(session: &Session, request: &Message) -> anyhow::Result<()> {
     log(format_args!("Handling request on subject {}", request.subject()));
-    payload::print_headers(session, request)?;
+    payload::print_headers(session, &request.into())?;
     session.out.flush()?;
     if let Some(reply) = request.reply() {
         let headers = session.args.headers()?;

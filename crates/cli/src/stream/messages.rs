@@ -12,6 +12,7 @@ use crate::input::{prompt, values};
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::messaging::payload;
 use crate::session::Session;
+use crate::view::output::log;
 use crate::view::{Table, human, outln};
 
 /// Maximum page size of `stream view`, as in the official `nats` CLI.
@@ -138,7 +139,7 @@ pub(super) async fn subjects(session: &Session) -> anyhow::Result<()> {
         return Ok(outln!(session, "No subjects found")?);
     }
     let mut table = Table::new(
-        format!("{} Subjects in stream {stream}", counts.len()),
+        format!("{} in stream {stream}", human::plural(counts.len(), "Subject")),
         &["Subject", "Count"],
     );
     for (subject, count) in counts {
@@ -172,7 +173,7 @@ pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
         return Ok(outln!(session, "No deleted messages in {stream}")?);
     }
     let mut table = Table::new(
-        format!("{} gaps found in {stream}", gaps.len()),
+        format!("{} found in {stream}", human::plural(gaps.len(), "gap")),
         &["First Message", "Last Message", "Count"],
     );
     for (first, last) in gaps {
@@ -184,7 +185,7 @@ pub(super) async fn gaps(session: &Session) -> anyhow::Result<()> {
 /// Prints a stored message with its sequence, subject and timestamp.
 async fn print(session: &Session, message: &Message) -> anyhow::Result<()> {
     if session.out.json {
-        return payload::print_json(session, message).await;
+        return payload::print_json(session, &message.into()).await;
     }
     let metadata = parse_metadata(message).unwrap_or_default();
     let subject = message.subject();
@@ -195,7 +196,7 @@ async fn print(session: &Session, message: &Message) -> anyhow::Result<()> {
             metadata.stream_seq,
             human::time(metadata.time)
         )?;
-        payload::print_headers(session, message)?;
+        payload::print_headers(session, &message.into())?;
     }
     payload::print(session, message.payload(), &subject, &metadata.stream).await?;
     if !session.args.is_on("raw") {
@@ -219,15 +220,24 @@ pub(super) async fn view(session: &Session) -> anyhow::Result<()> {
     let mut pull = Pull::new(session, &stream, &consumer).await?;
     while pending > 0 {
         pull.request(page, None).await?;
+        let mut last_seq = None;
         while let Some(message) = pull.next().await? {
-            pending = parse_metadata(&message).map_or(0, |metadata| metadata.pending);
+            let metadata = parse_metadata(&message).unwrap_or_default();
+            (pending, last_seq) = (metadata.pending, Some(metadata.stream_seq));
             print(session, &message).await?;
         }
         session.out.flush()?;
-        if !prompt::is_interactive()
-            || pending == 0
-            || !prompt::confirm(&format!("{pending} more. Next page"), true)?
-        {
+        let Some(last_seq) = last_seq.filter(|_| pending > 0) else {
+            break;
+        };
+        if !prompt::is_interactive() {
+            log(format_args!(
+                "{pending} more; the next page begins at --id {}",
+                last_seq.saturating_add(1)
+            ));
+            break;
+        }
+        if !prompt::confirm(&format!("{pending} more. Next page"), true)? {
             break;
         }
     }

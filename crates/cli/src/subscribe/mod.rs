@@ -1,5 +1,6 @@
 //! `subscribe`: prints messages from core NATS subscriptions or from a stream.
 
+mod direct;
 mod stream;
 mod tally;
 
@@ -13,8 +14,8 @@ use natterjack_jsapi::Nanos;
 use tokio::sync::mpsc;
 
 use crate::backups::Recorder;
-use crate::jetstream::pull::parse_metadata;
 use crate::messaging::payload;
+use crate::messaging::received::Received;
 use crate::session::{Session, take_server_error};
 use crate::view::output::log;
 use crate::view::{human, outln};
@@ -75,13 +76,16 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     if let Some(recorder) = printer.recorder.take() {
         let count = recorder.finish()?;
         let dir = args.non_empty("backup").unwrap_or_default();
-        log(format_args!("Backup of {count} messages written to {dir}"));
+        log(format_args!(
+            "Backup of {} written to {dir}",
+            human::plural(count, "message")
+        ));
     }
     Ok(())
 }
 
 /// Waits for Ctrl-C or SIGTERM.
-async fn interrupted() {
+pub(crate) async fn interrupted() {
     #[cfg(unix)]
     {
         let terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
@@ -129,7 +133,7 @@ async fn receive(
         .duration("wait")?
         .filter(|wait| wait.0 > 0)
         .map(|Nanos(n)| Duration::from_nanos(n.unsigned_abs()));
-    while printer.count < printer.limit {
+    while !printer.is_done() {
         let next = match idle_timeout {
             Some(idle_timeout) => match tokio::time::timeout(idle_timeout, messages.recv()).await {
                 Ok(next) => next,
@@ -138,7 +142,7 @@ async fn receive(
             None => messages.recv().await,
         };
         let message = next.context("the connection was lost")?;
-        printer.print(client, &message).await?;
+        printer.print(client, &(&message).into()).await?;
     }
     Ok(())
 }
@@ -184,8 +188,8 @@ struct Printer<'a> {
     started: Instant,
     count: u64,
     limit: u64,
-    /// Requests that still await a reply, for `--match-replies`.
-    waiting: Vec<Message>,
+    /// Reply subjects of the requests that still await a reply, for `--match-replies`.
+    waiting: Vec<String>,
     /// Records received messages for `--backup`.
     recorder: Option<Recorder>,
 }
@@ -194,13 +198,17 @@ struct Printer<'a> {
 const WAITING_MAX: usize = 1024;
 
 impl Printer<'_> {
-    async fn print(&mut self, client: &Client, message: &Message) -> anyhow::Result<()> {
+    const fn is_done(&self) -> bool {
+        self.count >= self.limit
+    }
+
+    async fn print(&mut self, client: &Client, message: &Received<'_>) -> anyhow::Result<()> {
         let (session, args) = (self.session, &self.session.args);
-        let subject = message.subject();
+        let subject = &*message.subject;
         let ignored = args
             .all("ignore-subject")
             .iter()
-            .any(|filter| matches(filter, &subject));
+            .any(|filter| matches(filter, subject));
         if ignored || (args.is_on("match-replies") && !self.match_reply(message)) {
             return Ok(());
         }
@@ -208,24 +216,23 @@ impl Printer<'_> {
         if let Some(recorder) = &mut self.recorder {
             recorder.add(message)?;
         }
-        let metadata = parse_metadata(message);
+        let metadata = message.metadata.as_ref();
         if args.is_on("quiet") {
             // Record without printing.
         } else if let Some(directory) = args.non_empty("dump") {
-            let name = metadata
-                .as_ref()
-                .map_or(self.count, |metadata| metadata.stream_seq);
+            let name = metadata.map_or(self.count, |metadata| metadata.stream_seq);
             self.dump(directory, name, message).await?;
         } else if session.out.json {
             payload::print_json(session, message).await?;
         } else if args.is_on("raw") {
-            payload::print(session, message.payload(), &subject, "").await?;
+            payload::print(session, message.payload, subject, "").await?;
         } else {
             let stamp = self.time_suffix();
             let reply = message
-                .reply()
+                .reply
+                .as_deref()
                 .map_or_else(String::new, |reply| format!(" with reply {reply:?}"));
-            match &metadata {
+            match metadata {
                 Some(metadata) => outln!(
                     session,
                     "[#{}]{stamp} Received JetStream message: stream: {} seq: {} / pending: {} / subject: {subject} / time: {}",
@@ -241,13 +248,13 @@ impl Printer<'_> {
                 payload::print_headers(session, message)?;
             }
             if !args.is_on("headers-only") && !args.is_on("subjects-only") {
-                let stream = metadata.as_ref().map_or("", |metadata| metadata.stream.as_str());
-                payload::print(session, message.payload(), &subject, stream).await?;
+                let stream = metadata.map_or("", |metadata| metadata.stream.as_str());
+                payload::print(session, message.payload, subject, stream).await?;
                 outln!(session, "\n")?;
             }
         }
-        if let (true, Some(_), Some(reply)) = (args.is_on("ack"), metadata, message.reply()) {
-            client.publish(&reply, "+ACK").await?;
+        if let (true, Some(_), Some(reply)) = (args.is_on("ack"), metadata, message.reply.as_deref()) {
+            client.publish(reply, "+ACK").await?;
         }
         Ok(session.out.flush()?)
     }
@@ -266,37 +273,32 @@ impl Printer<'_> {
 
     /// Whether to print `message` under `--match-replies`: inbox messages are hidden unless they are requests or match
     /// one.
-    fn match_reply(&mut self, message: &Message) -> bool {
-        let subject = message.subject();
-        if let Some(index) = self
-            .waiting
-            .iter()
-            .position(|request| request.reply().is_some_and(|reply| reply == subject))
-        {
+    fn match_reply(&mut self, message: &Received<'_>) -> bool {
+        if let Some(index) = self.waiting.iter().position(|reply| *reply == message.subject) {
             self.waiting.remove(index);
             return true;
         }
-        if message.reply().is_some() {
+        if let Some(reply) = &message.reply {
             if self.waiting.len() == WAITING_MAX {
                 self.waiting.remove(0);
             }
-            self.waiting.push(message.clone());
+            self.waiting.push(reply.to_string());
             return true;
         }
-        !subject.starts_with("_INBOX.")
+        !message.subject.starts_with("_INBOX.")
     }
 
     /// Writes a message as JSON to its own file, or NUL-terminated to standard output if `directory` is `-`.
-    async fn dump(&self, directory: &str, name: u64, message: &Message) -> anyhow::Result<()> {
+    async fn dump(&self, directory: &str, name: u64, message: &Received<'_>) -> anyhow::Result<()> {
         let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (name, value) in message.headers().iter() {
+        for (name, value) in &message.headers {
             by_name.entry(lossy(name)).or_default().push(lossy(value));
         }
-        let subject = message.subject();
-        let payload = payload::translate(self.session, message.payload(), &subject, "").await?;
+        let subject = &*message.subject;
+        let payload = payload::translate(self.session, message.payload, subject, "").await?;
         let json = serde_json::json!({
             "Subject": subject,
-            "Reply": message.reply().unwrap_or_default(),
+            "Reply": message.reply.as_deref().unwrap_or_default(),
             "Header": (!by_name.is_empty()).then_some(by_name),
             "Data": base64::Engine::encode(&base64::engine::general_purpose::STANDARD, payload),
             "Sub": null,

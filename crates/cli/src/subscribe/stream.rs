@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
 
 use super::Printer;
@@ -18,6 +18,12 @@ const CONSUMER_NOT_FOUND: u16 = 10014;
 pub(super) async fn run(session: &Session, printer: &mut Printer<'_>) -> anyhow::Result<()> {
     let args = &session.args;
     let stream = stream_of(session).await?;
+    if let Some(last_seq) = direct_start(session, &stream).await? {
+        if !args.is_on("raw") && !args.given("dump") {
+            log(format_args!("Subscribing to stream {stream} with direct gets"));
+        }
+        return super::direct::run(session, printer, &stream, last_seq).await;
+    }
     let (consumer, pending) = match args.non_empty("durable") {
         Some(name) => durable(session, &stream, name).await?,
         None => pull::create_ephemeral(session, &stream, config(session)?).await?,
@@ -25,17 +31,15 @@ pub(super) async fn run(session: &Session, printer: &mut Printer<'_>) -> anyhow:
     if !args.is_on("raw") && !args.given("dump") {
         log(format_args!("Subscribing to stream {stream}"));
     }
-    let stop_at_end = args.is_on("terminate-at-end") || args.is_on("direct");
-    if stop_at_end && pending == 0 {
-        return Ok(());
-    }
+    let stop_at_end = args.is_on("terminate-at-end");
+    let is_at_end = stop_at_end && pending == 0;
     let idle_timeout = args
         .duration("wait")?
         .filter(|wait| wait.0 > 0)
         .map(|wait| Duration::from_nanos(wait.as_u64()));
     let client = session.client().await?;
     let mut pull = Pull::new(session, &stream, &consumer).await?;
-    'all: while printer.count < printer.limit {
+    'all: while !is_at_end && !printer.is_done() {
         pull.request(
             BATCH.min(printer.limit - printer.count),
             Some(idle_timeout.unwrap_or(PULL_EXPIRY)),
@@ -44,9 +48,9 @@ pub(super) async fn run(session: &Session, printer: &mut Printer<'_>) -> anyhow:
         let mut received = false;
         while let Some(message) = pull.next().await? {
             received = true;
-            printer.print(client, &message).await?;
+            printer.print(client, &(&message).into()).await?;
             let is_last = parse_metadata(&message).is_some_and(|metadata| metadata.pending == 0);
-            if printer.count >= printer.limit || (stop_at_end && is_last) {
+            if printer.is_done() || (stop_at_end && is_last) {
                 break 'all;
             }
         }
@@ -58,6 +62,31 @@ pub(super) async fn run(session: &Session, printer: &mut Printer<'_>) -> anyhow:
         pull::delete_ephemeral(session, &stream, &consumer).await;
     }
     Ok(())
+}
+
+/// Returns the stream's last sequence if it is to be read with direct gets: on request, and where a consumer would
+/// affect which messages the stream keeps.
+async fn direct_start(session: &Session, stream: &str) -> anyhow::Result<Option<u64>> {
+    let is_requested = session.args.is_on("direct");
+    if session.args.given("durable") {
+        ensure!(
+            !is_requested,
+            "--direct uses no consumer, so it cannot be combined with --durable"
+        );
+        return Ok(None);
+    }
+    let info = match crate::stream::info(session, stream).await {
+        // A user may be allowed to consume a stream, but not to read its info.
+        Err(_) if !is_requested => return Ok(None),
+        info => info?,
+    };
+    let is_allowed = info["config"]["allow_direct"] == true;
+    ensure!(
+        is_allowed || !is_requested,
+        "stream {stream} does not allow direct gets; see `stream edit --allow-direct`"
+    );
+    let is_direct = is_allowed && (is_requested || info["config"]["retention"] != "limits");
+    Ok(is_direct.then(|| info["state"]["last_seq"].as_u64().unwrap_or(0)))
 }
 
 /// Returns the configuration of the stream being read.

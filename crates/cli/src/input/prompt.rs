@@ -3,8 +3,11 @@
 use std::io::{self, BufRead, IsTerminal};
 
 use anyhow::bail;
+use unicode_width::UnicodeWidthChar as _;
 
-use crate::view::output::write_stderr;
+use super::keyboard::{Key, Keyboard};
+use super::picker::Picker;
+use crate::view::output::{flush_stdout, terminal_size, write_stderr};
 
 /// Whether both stdin and stdout are terminals.
 pub(crate) fn is_interactive() -> bool {
@@ -13,6 +16,8 @@ pub(crate) fn is_interactive() -> bool {
 
 /// Prompts for a line. Empty input selects `default`, or repeats the prompt if there is no default.
 pub(crate) fn line(question: &str, default: &str) -> anyhow::Result<String> {
+    // The question may be about what was just printed.
+    flush_stdout()?;
     loop {
         let hint = if default.is_empty() {
             String::new()
@@ -61,19 +66,44 @@ pub(crate) fn confirm(question: &str, default: bool) -> anyhow::Result<bool> {
     )
 }
 
-/// Prompts for one of `choices`, by number or by name.
+/// Prompts for one of `choices`, with a filter and the cursor keys.
 pub(crate) fn choose(question: &str, choices: &[String]) -> anyhow::Result<String> {
-    for (number, name) in (1..).zip(choices) {
-        write_stderr(format_args!("  {number}) {name}\n"));
+    if choices.is_empty() {
+        bail!("there is nothing to choose from");
     }
-    value(question, "1", |input| {
-        let by_number = input
-            .parse::<usize>()
-            .ok()
-            .and_then(|number| choices.get(number.checked_sub(1)?));
-        let chosen = by_number.or_else(|| choices.iter().find(|name| *name == input));
-        chosen.cloned().ok_or_else(|| "not in the list".to_owned())
-    })
+    flush_stdout()?;
+    let (mut keyboard, mut picker) = (Keyboard::blocking()?, Picker::new(choices));
+    loop {
+        let lines: Vec<String> = picker
+            .lines(question)
+            .iter()
+            .map(|line| fit_to_screen(line))
+            .collect();
+        write_stderr(lines.join("\n"));
+        let key = keyboard.read()?.unwrap_or(Key::Interrupt);
+        // Move up to the first line, and erase from there.
+        write_stderr(format_args!("\r\x1b[{}A\x1b[J", lines.len() - 1));
+        if key == Key::Interrupt {
+            bail!("no answer");
+        }
+        if let Some(chosen) = picker.press(key) {
+            write_stderr(format_args!(
+                "? {question}: {}\n",
+                crate::view::human::printable(chosen)
+            ));
+            return Ok(chosen.to_owned());
+        }
+    }
+}
+
+/// Cuts `line` so that it does not wrap.
+fn fit_to_screen(line: &str) -> String {
+    let (columns, mut width) = (terminal_size().0, 0);
+    let fits = |c: &char| {
+        width += c.width().unwrap_or(0);
+        width < columns
+    };
+    line.chars().take_while(fits).collect()
 }
 
 /// Prompts for a line with terminal echo turned off.

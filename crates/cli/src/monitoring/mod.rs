@@ -6,4 +6,5 @@ pub(crate) mod events;
 pub(crate) mod graph;
 pub(crate) mod latency;
 pub(crate) mod top;
+mod top_keys;
 pub(crate) mod traffic;

@@ -61,6 +61,30 @@ fn operators_and_accounts_can_be_edited() {
 
     let key = store.ok("auth account keys add ONE reader --sub-allow read.>");
     assert!(store.ok("auth account keys ls ONE").contains("reader"));
+    for (name, wanted) in [("by-key", key.trim()), ("by-role", "reader")] {
+        store.ok(&format!("auth user add {name} ONE --key {wanted}"));
+        let shown = store.ok(&format!("auth user edit {name} ONE"));
+        assert!(
+            shown.contains(&format!("Issuer: {key}")) && !shown.contains("null"),
+            "{shown}"
+        );
+        // Servers reject a scoped user who has limits of its own.
+        let user = store.nats(&format!("auth user info {name} ONE -j"));
+        assert!(
+            user["subs"].is_null() && user["payload"].is_null() && user["issuer_account"].is_string(),
+            "{user}"
+        );
+    }
+    assert_eq!(
+        store.run("auth user add x ONE --key reader --pub-allow a").code,
+        1
+    );
+    assert_eq!(store.run("auth user add x ONE --key writer").code, 1);
+    assert!(
+        store
+            .ok("auth account keys info ONE reader")
+            .contains("Role: reader")
+    );
     store.ok(&format!("auth account keys rm ONE --key {} -f", key.trim()));
     assert!(!store.ok("auth account keys ls ONE").contains("reader"));
 }

@@ -6,8 +6,9 @@ use anyhow::{Context as _, bail};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
+use super::show::{show, show_part};
 use super::store::{Entry, Store, sign};
-use super::{expiry, show, signer};
+use super::{expiry, signer, signing_key};
 use crate::input::args::Args;
 use crate::input::values::now;
 use crate::session::Session;
@@ -59,7 +60,7 @@ fn tags(args: &Args, nats: &mut Value) {
         nats["tags"] = args.list("tags").into();
     }
     let unwanted = args.list("no-tags");
-    if let Some(tags) = nats["tags"].as_array_mut() {
+    if let Some(tags) = nats.get_mut("tags").and_then(Value::as_array_mut) {
         tags.retain(|tag| !unwanted.iter().any(|unwanted| tag == unwanted));
     }
 }
@@ -218,8 +219,31 @@ fn connection_type(kind: &str) -> &str {
     }
 }
 
+/// Whether `key` is a scoped signing key of `account`. Servers reject its users if they have permissions or limits of
+/// their own, so this fails if flags set any.
+pub(super) fn is_scoped(args: &Args, account: &Entry, key: &str) -> anyhow::Result<bool> {
+    if !signing_key(account, key).is_ok_and(Value::is_object) {
+        return Ok(false);
+    }
+    let limits = [
+        "subscriptions",
+        "data",
+        "payload",
+        "connection",
+        "locale",
+        "bearer",
+    ];
+    let mut flags = PERMISSIONS.iter().map(|(flag, ..)| *flag).chain(limits);
+    match flags.find(|flag| args.given(flag)) {
+        Some(flag) => bail!(
+            "--{flag} cannot be used: the role of the signing key sets the user's permissions and limits"
+        ),
+        None => Ok(true),
+    }
+}
+
 /// Applies the flags that set a user's permissions and limits.
-fn permissions(args: &Args, nats: &mut Value) -> anyhow::Result<()> {
+pub(super) fn permissions(args: &Args, nats: &mut Value) -> anyhow::Result<()> {
     for (flag, kind, list) in PERMISSIONS {
         if args.given(flag) {
             nats[kind][list] = args.list(flag).into();
@@ -257,11 +281,12 @@ pub(super) fn user(
     let args = &session.args;
     let name = args.require("name")?;
     let mut user = store.user(&operator.name, &account.name, name)?;
+    let signer = signer(store, account, user.claims["iss"].as_str())?;
     let nats = &mut user.claims["nats"];
-    permissions(args, nats)?;
+    if !is_scoped(args, account, &signer.public_key())? {
+        permissions(args, nats)?;
+    }
     tags(args, nats);
-    let issuer = user.claims["iss"].as_str().unwrap_or_default();
-    let signer = signer(store, account, Some(issuer))?;
     let token = sign(
         &signer,
         user.subject(),
@@ -278,7 +303,7 @@ pub(super) fn user(
 }
 
 /// The public key of a signing key entry, which is either a string or a scoped key object.
-fn public_key(key: &Value) -> &str {
+pub(super) fn public_key(key: &Value) -> &str {
     key.as_str().or_else(|| key["key"].as_str()).unwrap_or_default()
 }
 
@@ -291,7 +316,6 @@ pub(super) fn keys(
     mut account: Entry,
 ) -> anyhow::Result<()> {
     let args = &session.args;
-    let nats = &mut account.claims["nats"];
     match path {
         "auth account keys add" => {
             let key = KeyPair::new_account();
@@ -308,25 +332,28 @@ pub(super) fn keys(
                     })
                 }
             };
-            push(nats, "signing_keys", entry);
+            push(&mut account.claims["nats"], "signing_keys", entry);
             outln!(session, "{}", key.public_key())?;
             save_account(store, operator, &account)
         }
         "auth account keys rm" => {
-            let key = args.require("key")?.to_owned();
+            let key = public_key(signing_key(&account, args.require("key")?)?).to_owned();
             session.confirm(&format!(
                 "remove signing key {key}; users it signed become invalid"
             ))?;
-            remove(nats, "signing_keys", |known| public_key(known) == key)?;
+            remove(&mut account.claims["nats"], "signing_keys", |known| {
+                public_key(known) == key
+            })?;
             save_account(store, operator, &account)
         }
         "auth account keys info" => {
-            let keys = nats["signing_keys"].as_array().into_iter().flatten();
-            let wanted = args.non_empty("key");
-            let key = keys
-                .into_iter()
-                .find(|key| wanted.is_none_or(|wanted| public_key(key) == wanted));
-            session.out.json(key.context("there is no such signing key")?)
+            let key = match args.non_empty("key") {
+                Some(wanted) => signing_key(&account, wanted)?,
+                None => account.claims["nats"]["signing_keys"]
+                    .get(0)
+                    .context("the account has no signing keys")?,
+            };
+            show_part(session, &format!("Signing key of account {}", account.name), key)
         }
         _ => {
             let title = format!("Signing keys of account {}", account.name);

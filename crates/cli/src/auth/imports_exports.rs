@@ -4,9 +4,11 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::edit::{push, remove, save_account};
+use super::show::show_part;
 use super::store::{Entry, Store};
 use crate::input::args::Args;
 use crate::session::{Session, validate_name};
+use crate::stream::show::capitalize;
 use crate::view::{Cell, Table, outln};
 
 /// Runs `auth account exports`, `imports` and `mappings`.
@@ -39,7 +41,16 @@ pub(super) fn run(
                 let removed = mappings.and_then(|mappings| mappings.remove(&source));
                 removed.with_context(|| format!("there is no mapping for {source:?}"))?;
             }
-            _ => return session.out.json(&nats["mappings"][&source]),
+            _ => {
+                let targets = nats["mappings"]
+                    .get(&source)
+                    .with_context(|| format!("there is no mapping for {source:?}"))?;
+                return show_part(
+                    session,
+                    &format!("Mapping of {source} in account {}", account.name),
+                    targets,
+                );
+            }
         }
     } else {
         let subject = args.non_empty("subject").unwrap_or_default().to_owned();
@@ -54,7 +65,10 @@ pub(super) fn run(
             ("add", None) if group == "exports" => push(nats, group, export(args, json!({}))?),
             ("add", None) => push(nats, group, import(args, store, operator, json!({}))?),
             (_, None) => bail!("{subject:?} is not in the {group}"),
-            ("info", Some(entry)) => return session.out.json(entry),
+            ("info", Some(entry)) => {
+                let kind = capitalize(group.trim_end_matches('s'));
+                return show_part(session, &format!("{kind} of account {}", account.name), entry);
+            }
             ("edit", Some(entry)) if group == "exports" => *entry = export(args, entry.take())?,
             ("edit", Some(entry)) => *entry = import(args, store, operator, entry.take())?,
             ("rm", Some(_)) => {
@@ -222,11 +236,7 @@ fn add_mapping(args: &Args, nats: &mut Value, source: &str) -> anyhow::Result<()
 fn list(session: &Session, group: &str, account: &Entry) -> anyhow::Result<()> {
     let nats = &account.claims["nats"];
     let text = |value: &Value| Cell::from(value.as_str().unwrap_or_default());
-    let title = format!(
-        "{} of account {}",
-        crate::stream::show::capitalize(group),
-        account.name
-    );
+    let title = format!("{} of account {}", capitalize(group), account.name);
     if group == "mappings" {
         let mut table = Table::new(title, &["Source", "Target", "Weight", "Cluster"]);
         for (source, targets) in nats[group].as_object().into_iter().flatten() {

@@ -44,7 +44,7 @@ pub(super) fn seed(given: &str) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(given).unwrap_or_else(|_| given.to_owned());
     let is_key =
         |line: &&str| line.len() >= 56 && line.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit());
-    let key = text.lines().map(str::trim).find(is_key);
+    let key = text.split(['\r', '\n']).map(str::trim).find(is_key);
     // Do not echo the input in the error: it may be a mistyped secret.
     key.map(str::to_owned).context("no key found")
 }

@@ -5,6 +5,7 @@ mod backup;
 mod edit;
 mod imports_exports;
 mod keys;
+mod show;
 mod store;
 
 use anyhow::{Context as _, bail};
@@ -16,7 +17,8 @@ use crate::input::prompt;
 use crate::input::values::now;
 use crate::server::system;
 use crate::session::Session;
-use crate::view::{Cell, Sheet, Table, outln};
+use crate::view::{Cell, Table, human, outln};
+use show::show;
 use store::{Entry, Store, sign};
 
 /// Default maximum payload of a user.
@@ -120,57 +122,6 @@ pub(crate) fn preload(operator: Option<&str>) -> anyhow::Result<Preload> {
         name: operator.name.clone(),
         system,
     })
-}
-
-fn show(session: &Session, entry: &Entry) -> anyhow::Result<()> {
-    if session.out.json {
-        return session.out.json(&entry.claims);
-    }
-    let nats = &entry.claims["nats"];
-    let kind = nats["type"].as_str().unwrap_or_default();
-    let mut sheet = Sheet::new(format!(
-        "{} {} ({})",
-        crate::stream::show::capitalize(kind),
-        entry.name,
-        entry.subject()
-    ));
-    sheet.section("Configuration");
-    sheet.row("Name", &entry.name);
-    sheet.row("Issuer", entry.claims["iss"].as_str().unwrap_or_default());
-    if let Some(expires) = entry.claims["exp"].as_i64() {
-        sheet.row(
-            "Expires",
-            Cell::time(natterjack_jsapi::GoTime(expires.saturating_mul(1_000_000_000))),
-        );
-    }
-    claim_rows(&mut sheet, "", nats);
-    session.out.sheet(&sheet)
-}
-
-/// Adds a row for each claim, flattening nested objects. -1 is shown as unlimited.
-fn claim_rows(sheet: &mut Sheet, prefix: &str, value: &Value) {
-    for (name, value) in value.as_object().into_iter().flatten() {
-        let label = if prefix.is_empty() {
-            name.clone()
-        } else {
-            format!("{prefix} {name}")
-        };
-        match value {
-            Value::Object(_) => claim_rows(sheet, &label, value),
-            Value::Number(number) if number.as_i64() == Some(-1) => {
-                sheet.row(label, Cell::new("unlimited", -1))
-            }
-            Value::String(text) => sheet.row(label, text),
-            Value::Array(list) => {
-                let list: Vec<String> = list
-                    .iter()
-                    .map(|item| item.as_str().unwrap_or_default().to_owned())
-                    .collect();
-                sheet.row(label, list.as_slice());
-            }
-            other => sheet.row(label, Cell::new(other.to_string(), other.clone())),
-        }
-    }
 }
 
 /// Returns the value of `argument`, prompting for it on a terminal if it is missing.
@@ -300,9 +251,9 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
     if let Some(traffic) = args.non_empty("js-cluster-traffic") {
         nats["cluster_traffic"] = traffic.into();
     }
+    let signer = signer(store, operator, args.non_empty("key"))?;
     let key = KeyPair::new_account();
     store.save_key(&key)?;
-    let signer = signer(store, operator, args.non_empty("key"))?;
     let token = sign(
         &signer,
         &key.public_key(),
@@ -314,16 +265,30 @@ fn add_account(session: &Session, store: &Store, operator: &Entry) -> anyhow::Re
     show(session, &store.account(&operator.name, Some(&name))?)
 }
 
-/// The key that signs on behalf of `owner`: the signing key `key` if given, else the owner's identity key.
+/// The key that signs on behalf of `owner`: the signing key with the public key or role `key` if given, else the owner's
+/// identity key.
 fn signer(store: &Store, owner: &Entry, key: Option<&str>) -> anyhow::Result<KeyPair> {
-    let Some(key) = key else {
-        return store.key(owner.subject());
-    };
-    let signing = owner.claims["nats"]["signing_keys"].as_array();
-    if key != owner.subject() && !signing.is_some_and(|keys| keys.iter().any(|known| known == key)) {
-        bail!("{key} is not a signing key of {}", owner.name);
+    match key.filter(|key| *key != owner.subject()) {
+        Some(key) => store.key(edit::public_key(signing_key(owner, key)?)),
+        None => store.key(owner.subject()),
     }
-    store.key(key)
+}
+
+/// The entry of `owner`'s signing key with the public key or role `wanted`.
+fn signing_key<'a>(owner: &'a Entry, wanted: &str) -> anyhow::Result<&'a Value> {
+    let keys = owner.claims["nats"]["signing_keys"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let mut matching = keys.filter(|key| edit::public_key(key) == wanted || key["role"] == wanted);
+    match (matching.next(), matching.next()) {
+        (Some(key), None) => Ok(key),
+        (Some(_), Some(_)) => {
+            bail!("several signing keys have the role {wanted}; name one by its public key")
+        }
+        // Do not echo the input: it may be a seed.
+        (None, _) => bail!("{} has no signing key with this public key or role", owner.name),
+    }
 }
 
 fn accounts(session: &Session, store: &Store, operator: &Entry) -> anyhow::Result<()> {
@@ -374,7 +339,7 @@ async fn push(session: &Session, account: &Entry) -> anyhow::Result<()> {
     }
     outln!(session, "\nSuccess {} Failed {failed}", responses.len() - failed)?;
     if failed > 0 {
-        bail!("{failed} servers rejected the account")
+        bail!("{} rejected the account", human::plural(failed, "server"))
     } else {
         Ok(())
     }
@@ -391,27 +356,17 @@ fn add_user(session: &Session, store: &Store, operator: &Entry, account: &Entry)
     {
         bail!("user {name:?} already exists");
     }
+    let signer = signer(store, account, args.non_empty("key"))?;
     let mut nats = json!({"pub": {}, "sub": {}, "type": "user", "version": 2});
-    for (flag, kind, list) in [
-        ("pub-allow", "pub", "allow"),
-        ("pub-deny", "pub", "deny"),
-        ("sub-allow", "sub", "allow"),
-        ("sub-deny", "sub", "deny"),
-    ] {
-        if args.given(flag) {
-            nats[kind][list] = args.list(flag).into();
-        }
-    }
-    nats["subs"] = args.number("subscriptions")?.unwrap_or(-1).into();
-    nats["data"] = args.number("data")?.unwrap_or(-1).into();
-    nats["payload"] = args.size("payload")?.unwrap_or(DEFAULT_MAX_PAYLOAD).into();
-    if args.is_on("bearer") {
-        nats["bearer_token"] = true.into();
+    if !edit::is_scoped(args, account, &signer.public_key())? {
+        nats["subs"] = (-1).into();
+        nats["data"] = (-1).into();
+        nats["payload"] = DEFAULT_MAX_PAYLOAD.into();
+        edit::permissions(args, &mut nats)?;
     }
     if args.given("tags") {
         nats["tags"] = args.list("tags").into();
     }
-    let signer = signer(store, account, args.non_empty("key"))?;
     if signer.public_key() != account.subject() {
         nats["issuer_account"] = account.subject().into();
     }

@@ -4,12 +4,15 @@
 
 mod audits;
 mod checks;
+mod cluster;
 mod contexts;
+mod doctor;
 mod jetstream;
 mod messages;
 mod notes;
 mod operators;
 mod proxies;
 mod support;
+mod terminal;
 mod tool;
 mod tools;

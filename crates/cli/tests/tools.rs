@@ -1,7 +1,7 @@
-//! Measurements, services, traces, diagnosis, and what needs no server.
+//! Measurements, services, traces, and what needs no server.
 
 use crate::support::Server;
-use crate::tool::{Running, command, fails, json, ok, run, said, start};
+use crate::tool::{Running, command, fails, json, ok, said, start};
 
 #[test]
 #[ignore = "slow"]
@@ -73,29 +73,6 @@ fn a_message_is_traced() {
     );
     assert_eq!(json(&server, "str info S -j")["state"]["messages"], 0);
     assert!(ok(&server, "trace nobody x").contains("No active interest"));
-}
-
-#[test]
-fn the_doctor_names_cause_and_remedy() {
-    let server = Server::start();
-    let healthy = run(&server, "doctor");
-    assert!(
-        healthy.code == 0 && healthy.out.contains("40 checks, 0 findings"),
-        "{healthy:?}"
-    );
-    ok(&server, "str add S --subjects s --defaults");
-    let said = run(&server, "doctor --json");
-    let findings: serde_json::Value = serde_json::from_str(&said.out).unwrap();
-    assert_eq!(
-        (said.code, &findings[0]["check"]),
-        (1, &"streams without limits".into())
-    );
-    let mend = findings[0]["mend"]
-        .as_str()
-        .unwrap()
-        .trim_start_matches("natterjack ");
-    ok(&server, mend);
-    assert_eq!(run(&server, "doctor").code, 0);
 }
 
 #[test]

@@ -1,130 +1,211 @@
 //! Checks of consumers.
 
-use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
-use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_jsapi::Nanos;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo, PriorityPolicy};
 
-use super::command::suggest;
-use super::{Check, Finding, Snapshot, finding};
-use crate::view::human;
+use super::remedy::{Change, Inspect, Remedy};
+use super::snapshot::{Snapshot, Source};
+use super::{Check, Finding, Level, cause_if};
+use crate::view::human::{self, plural};
 
-const MINUTE: i64 = 60_000_000_000;
-
-/// Returns a finding for each consumer for which `cause` returns a text. `{}` in `fix` stands for the stream and
-/// consumer names.
-fn for_each_consumer(
-    snapshot: &Snapshot,
-    fix: &str,
-    cause: impl Fn(&ConsumerInfo) -> Option<String>,
-) -> Vec<Finding> {
-    let found = |consumer: &ConsumerInfo| {
-        let (stream, name) = (&consumer.stream_name, &consumer.name);
-        let fix = suggest(fix, &[stream, name]);
-        cause(consumer).map(|cause| finding(format!("consumer {stream} > {name}"), cause, fix))
-    };
-    snapshot.consumers.iter().filter_map(found).collect()
-}
-
-fn cause_if(condition: bool, text: &str) -> Option<String> {
-    condition.then(|| text.to_owned())
+/// Returns a finding for each consumer for which `cause` returns a text.
+fn for_each_consumer(snapshot: &Snapshot, cause: impl Fn(&ConsumerInfo) -> Option<String>) -> Vec<Finding> {
+    let consumers = snapshot.consumers.iter();
+    consumers
+        .filter_map(|(account, c)| Some(Finding::of_asset(account, &[&c.stream_name, &c.name], cause(c)?)))
+        .collect()
 }
 
 /// Time since the last delivery, or since the consumer was created.
 fn idle(snapshot: &Snapshot, consumer: &ConsumerInfo) -> Nanos {
-    let last: GoTime = consumer.delivered.last_active.unwrap_or(consumer.created);
-    human::since(last, snapshot.now)
+    human::since(
+        consumer.delivered.last_active.unwrap_or(consumer.created),
+        snapshot.now,
+    )
+}
+
+/// Whether a client is subscribed or pulling.
+const fn has_client(consumer: &ConsumerInfo) -> bool {
+    consumer.push_bound || consumer.num_waiting > 0
 }
 
 pub(super) const CHECKS: &[Check] = &[
-    ("consumers held up by acknowledgements", |f| {
-        for_each_consumer(f, "natterjack consumer edit {} --max-pending 5000", |c| {
-            let max = c.config.max_ack_pending;
-            (max > 0 && c.num_ack_pending >= max).then(|| {
-                format!("{max} messages are unacknowledged; delivery is stalled until some are acknowledged")
+    Check {
+        name: "unavailable consumers",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "These consumers deliver nothing until a majority of their replicas is online.",
+            Inspect::Streams,
+        ),
+        find: |s| {
+            let consumers = s.unavailable_consumers.iter();
+            consumers
+                .map(|(account, (stream, c))| {
+                    Finding::of_asset(account, &[stream, &c.name], c.reason.clone())
+                })
+                .collect()
+        },
+    },
+    Check {
+        name: "consumers at max ack pending",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "Check that its clients acknowledge messages. If they do, raise --max-pending.",
+            Inspect::Consumer,
+        ),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                let max = c.config.max_ack_pending;
+                (max > 0 && c.num_ack_pending >= max).then(|| {
+                    format!(
+                        "delivery is stalled at the limit of {}",
+                        plural(max, "unacknowledged message")
+                    )
+                })
             })
-        })
-    }),
-    ("many redeliveries", |f| {
-        for_each_consumer(f, "natterjack consumer edit {} --wait 2m", |c| {
-            (c.num_redelivered > 100).then(|| {
-                format!(
-                    "{} messages were redelivered: acknowledgements take too long",
-                    c.num_redelivered
+        },
+    },
+    Check {
+        name: "many redeliveries",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "Its clients fail, or need longer than the ack wait.",
+            Inspect::Consumer,
+        ),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                (c.num_redelivered > 100)
+                    .then(|| format!("{} messages are being redelivered", c.num_redelivered))
+            })
+        },
+    },
+    Check {
+        name: "unlimited redeliveries",
+        level: Level::Hint,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "A message that always fails returns forever. With --max-deliver it is given up instead, unprocessed.",
+            Inspect::Consumer,
+        ),
+        find: |s| {
+            let cause = "messages are being redelivered, and there is no delivery limit";
+            for_each_consumer(s, |c| {
+                cause_if(c.config.max_deliver <= 0 && c.num_redelivered > 0, cause)
+            })
+        },
+    },
+    Check {
+        name: "push consumers without a subscriber",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "Start the application that subscribes to its deliver subject.",
+            Inspect::Consumer,
+        ),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                cause_if(
+                    !c.config.deliver_subject.is_empty() && !has_client(c) && c.num_pending > 0,
+                    "messages are pending, and its deliver subject has no subscriber",
                 )
             })
-        })
-    }),
-    ("messages that come again forever", |f| {
-        for_each_consumer(f, "natterjack consumer edit {} --max-deliver 10", |c| {
-            let is_endless = c.config.max_deliver <= 0 && c.num_redelivered > 0;
-            cause_if(
-                is_endless,
-                "messages are being redelivered, and there is no delivery limit",
-            )
-        })
-    }),
-    ("push consumers without listener", |f| {
-        for_each_consumer(f, "natterjack consumer sub {}", |c| {
-            let has_no_subscriber =
-                !c.config.deliver_subject.is_empty() && !c.push_bound && c.num_pending > 0;
-            cause_if(
-                has_no_subscriber,
-                "messages are pending, and its deliver subject has no subscriber",
-            )
-        })
-    }),
-    ("pull consumers nobody asks", |f| {
-        for_each_consumer(f, "natterjack consumer next {} --count 10", |c| {
-            let has_no_pulls = c.config.deliver_subject.is_empty() && c.num_waiting == 0 && c.num_pending > 0;
-            cause_if(
-                has_no_pulls && idle(f, c).0 > 10 * MINUTE,
-                "messages are pending, and no client has pulled for ten minutes",
-            )
-        })
-    }),
-    ("paused consumers", |f| {
-        for_each_consumer(f, "natterjack consumer resume {}", |c| {
-            cause_if(c.paused, "it is paused and delivers nothing")
-        })
-    }),
-    ("hasty redeliveries", |f| {
-        for_each_consumer(f, "natterjack consumer edit {} --wait 30s", |c| {
-            let is_short = c.config.ack_policy == AckPolicy::Explicit
-                && (1..1_000_000_000).contains(&c.config.ack_wait.0);
-            cause_if(
-                is_short,
-                "the ack wait is under a second, so messages may be redelivered during processing",
-            )
-        })
-    }),
-    ("consumers far behind", |f| {
-        for_each_consumer(f, "natterjack consumer info {}", |c| {
-            (c.num_pending > 1_000_000).then(|| {
-                format!(
-                    "{} messages are pending; more clients could share the load",
-                    c.num_pending
+        },
+    },
+    Check {
+        name: "idle pull consumers",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect("Start the application that pulls from it.", Inspect::Consumer),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                let is_waiting = c.config.deliver_subject.is_empty() && !has_client(c) && c.num_pending > 0;
+                cause_if(
+                    is_waiting && idle(s, c) > Nanos::from_secs(600),
+                    "messages are pending, and no client has pulled for ten minutes",
                 )
             })
-        })
-    }),
-    ("forgotten consumers", |f| {
-        for_each_consumer(f, "natterjack consumer rm {}", |c| {
-            let is_durable = !c.config.durable_name.is_empty() && c.config.inactive_threshold.0 == 0;
-            cause_if(
-                is_durable && idle(f, c).0 > 30 * 24 * 60 * MINUTE,
-                "it has been unused for 30 days and has no inactive threshold",
-            )
-        })
-    }),
-    ("clients missing from groups", |f| {
-        for_each_consumer(f, "natterjack consumer info {}", |c| {
-            let is_empty = c
-                .priority_groups
-                .iter()
-                .any(|group| group.pinned_client_id.is_empty());
-            cause_if(
-                is_empty && c.num_pending > 0 && c.num_waiting == 0,
-                "a priority group has no pinned client, and messages are pending",
-            )
-        })
-    }),
+        },
+    },
+    Check {
+        name: "paused consumers",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::change(
+            "Find out why it was paused before you resume it.",
+            Change::ResumeConsumer,
+        ),
+        find: |s| for_each_consumer(s, |c| cause_if(c.paused, "it is paused and delivers nothing")),
+    },
+    Check {
+        name: "short ack waits",
+        level: Level::Hint,
+        source: Source::Consumers,
+        remedy: Remedy::change(
+            "The ack wait should exceed the time to process a message.",
+            Change::RaiseAckWait,
+        ),
+        find: |s| {
+            for_each_consumer(s, |ConsumerInfo { config, .. }| {
+                let is_short = (1..1_000_000_000).contains(&config.ack_wait.0) && config.backoff.is_empty();
+                cause_if(
+                    config.ack_policy == AckPolicy::Explicit && is_short,
+                    "the ack wait is under a second, so messages may be redelivered during processing",
+                )
+            })
+        },
+    },
+    Check {
+        name: "large backlogs",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect("More clients could share the load.", Inspect::Consumer),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                (c.num_pending > 1_000_000).then(|| format!("{} messages are pending", c.num_pending))
+            })
+        },
+    },
+    Check {
+        name: "unused consumers",
+        level: Level::Hint,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "Find out whether it is still needed. Deleting it loses its position, and an interest stream then deletes the \
+             messages that only it was waiting for.",
+            Inspect::Consumer,
+        ),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                let is_permanent = !c.config.durable_name.is_empty() && c.config.inactive_threshold.0 == 0;
+                cause_if(
+                    is_permanent && !has_client(c) && idle(s, c) > Nanos::from_secs(30 * 86_400),
+                    "it has been unused for 30 days and has no inactive threshold",
+                )
+            })
+        },
+    },
+    Check {
+        name: "priority groups without a client",
+        level: Level::Problem,
+        source: Source::Consumers,
+        remedy: Remedy::inspect(
+            "Start a client that pulls with the group's name.",
+            Inspect::Consumer,
+        ),
+        find: |s| {
+            for_each_consumer(s, |c| {
+                let is_unpinned = c.config.priority_policy == PriorityPolicy::PinnedClient
+                    && c.priority_groups
+                        .iter()
+                        .any(|group| group.pinned_client_id.is_empty());
+                cause_if(
+                    is_unpinned && c.num_pending > 0 && !has_client(c),
+                    "a priority group has no pinned client, and messages are pending",
+                )
+            })
+        },
+    },
 ];

@@ -1,167 +1,144 @@
-//! `doctor`: finds current and impending problems, and prints the cause and a suggested command for each. Read-only.
+//! `doctor`: finds current and impending problems, and prints the cause and a remedy for each. Read-only.
+//!
+//! `snapshot` collects the data and records what it could not get. The checks are pure functions of the snapshot, and a
+//! check passes only if its data is complete.
 
-mod command;
+mod cluster;
 mod consumers;
+mod remedy;
+mod report;
 mod server;
+mod snapshot;
 mod streams;
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
-use natterjack_client::Info;
-use natterjack_jsapi::GoTime;
-use natterjack_jsapi::account::AccountInfo;
-use natterjack_jsapi::consumer::ConsumerInfo;
-use natterjack_jsapi::stream::StreamInfo;
-use serde_json::{Value, json};
+use crate::session::Session;
+use crate::view::output::log;
+use remedy::Remedy;
+use snapshot::{Gap, Snapshot, Source};
 
-use crate::input::values::now;
-use crate::session::{Session, from_value};
-use crate::view::outln;
-use crate::view::output::colorize;
-
-/// The data that the checks inspect.
-#[derive(Debug, Default)]
-struct Snapshot {
-    url: String,
-    has_password: bool,
-    info: Info,
-    rtt: Duration,
-    now: GoTime,
-    account: Option<AccountInfo>,
-    streams: Vec<StreamInfo>,
-    consumers: Vec<ConsumerInfo>,
-    /// This and `health` are available only to the system account.
-    varz: Option<Value>,
-    health: Option<Value>,
-}
-
-/// A problem found by a check.
-#[derive(Debug, PartialEq, Eq)]
+/// Something that a check found.
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Finding {
     /// The affected server, stream or consumer.
     subject: String,
     cause: String,
-    /// The suggested command.
-    fix: String,
+    /// Arguments for the remedy's command: the stream and consumer names.
+    names: Vec<String>,
+    /// The account of the stream, if it is not the user's.
+    account: String,
 }
 
-fn finding(subject: impl Into<String>, cause: impl Into<String>, fix: impl Into<String>) -> Finding {
-    Finding {
-        subject: subject.into(),
-        cause: cause.into(),
-        fix: fix.into(),
+impl Finding {
+    fn new(subject: impl Into<String>, cause: impl Into<String>) -> Self {
+        Self {
+            subject: subject.into(),
+            cause: cause.into(),
+            ..Self::default()
+        }
+    }
+
+    /// A finding about a stream, or with two `names` about its consumer.
+    fn of_asset(account: &str, names: &[&str], cause: String) -> Self {
+        let kind = if names.len() == 1 { "stream" } else { "consumer" };
+        let mut subject = format!("{kind} {}", names.join(" > "));
+        if !account.is_empty() {
+            subject += &format!(" of account {account}");
+        }
+        Self {
+            subject,
+            cause,
+            names: names.iter().map(|name| (*name).to_owned()).collect(),
+            account: account.to_owned(),
+        }
     }
 }
 
-/// A check's name and function.
-type Check = (&'static str, fn(&Snapshot) -> Vec<Finding>);
+/// Returns `text` if `condition` holds.
+fn cause_if(condition: bool, text: &str) -> Option<String> {
+    condition.then(|| text.to_owned())
+}
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Level {
+    /// Something is wrong, or soon will be. Sets the exit code.
+    Problem,
+    /// A setting that is risky but may be intended. Shown only with `--all`.
+    Hint,
+}
+
+#[derive(Debug)]
+struct Check {
+    name: &'static str,
+    level: Level,
+    /// The data that `find` inspects.
+    source: Source,
+    remedy: Remedy,
+    find: fn(&Snapshot) -> Vec<Finding>,
+}
+
+/// The result of one check.
+#[derive(Debug)]
+struct Outcome<'a> {
+    check: &'static Check,
+    findings: Vec<Finding>,
+    gap: Option<&'a Gap>,
+}
+
+impl Outcome<'_> {
+    /// The findings that set the exit code.
+    fn problems(&self) -> &[Finding] {
+        match self.check.level {
+            Level::Problem => &self.findings,
+            Level::Hint => &[],
+        }
+    }
+}
+
+/// All checks, with causes before their effects.
 fn checks() -> impl Iterator<Item = &'static Check> {
-    server::CHECKS
-        .iter()
-        .chain(streams::CHECKS)
-        .chain(consumers::CHECKS)
+    [
+        cluster::CHECKS,
+        server::CHECKS,
+        streams::CHECKS,
+        consumers::CHECKS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+fn examine(snapshot: &Snapshot) -> Vec<Outcome<'_>> {
+    let outcome = |check: &'static Check| Outcome {
+        check,
+        findings: (check.find)(snapshot),
+        gap: snapshot.gaps.get(&check.source),
+    };
+    checks().map(outcome).collect()
 }
 
 /// Runs all checks.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<ExitCode> {
-    let snapshot = collect_snapshot(session).await?;
-    let found: Vec<(&str, Vec<Finding>)> = checks().map(|(name, check)| (*name, check(&snapshot))).collect();
-    let count: usize = found.iter().map(|(_, findings)| findings.len()).sum();
+    let snapshot = Box::pin(Snapshot::collect(session)).await?;
+    let outcomes = examine(&snapshot);
+    let report = report::Report {
+        outcomes: &outcomes,
+        is_system_user: snapshot.info.acc_is_sys,
+        shows_all: session.args.is_on("all"),
+    };
     if session.out.json {
-        let all = found
-            .iter()
-            .flat_map(|(name, findings)| findings.iter().map(move |item| (name, item)));
-        let object = |name: &str, item: &Finding| json!({"check": name, "subject": item.subject, "cause": item.cause, "mend": item.fix});
-        session
-            .out
-            .json(&all.map(|(name, item)| object(name, item)).collect())?;
+        session.out.json(&report.to_json())?;
+        report.gaps().iter().for_each(log);
     } else {
-        for (name, findings) in &found {
-            if findings.is_empty() && session.args.is_on("all") {
-                outln!(session, "{} {name}", colorize("ok  ", "green"))?;
-            }
-            for Finding { subject, cause, fix } in findings {
-                outln!(
-                    session,
-                    "{} {name}: {subject}\n       {cause}\n       $ {fix}",
-                    colorize("warn", "yellow")
-                )?;
-            }
-        }
-        outln!(session, "{} checks, {count} findings", found.len())?;
-        if snapshot.varz.is_none() {
-            outln!(session, "Server checks require a system account user")?;
-        }
+        session.out.bytes(report.render().as_bytes())?;
     }
-    Ok(if count == 0 {
+    let is_healthy = outcomes.iter().all(|outcome| outcome.problems().is_empty());
+    Ok(if is_healthy {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
 }
 
-async fn collect_snapshot(session: &Session) -> anyhow::Result<Snapshot> {
-    let client = session.client().await?;
-    let started = Instant::now();
-    client.flush().await?;
-    let mut snapshot = Snapshot {
-        rtt: started.elapsed(),
-        url: session.context.url.clone(),
-        has_password: !session.context.password.is_empty() || !session.context.token.is_empty(),
-        info: client.server_info().as_ref().clone(),
-        now: now(),
-        ..Snapshot::default()
-    };
-    // Without JetStream there are no streams to check; a separate check reports that.
-    if let Ok(account) = session.api("INFO", &Value::Null).await {
-        snapshot.account = Some(from_value(&account)?);
-        for stream in session.api_paged("STREAM.LIST", json!({}), "streams").await? {
-            let stream: StreamInfo = from_value(&stream)?;
-            if stream.state.consumer_count > 0 {
-                let call = format!("CONSUMER.LIST.{}", stream.config.name);
-                for consumer in session.api_paged(&call, json!({}), "consumers").await? {
-                    snapshot.consumers.push(from_value(&consumer)?);
-                }
-            }
-            snapshot.streams.push(stream);
-        }
-    }
-    let id = snapshot.info.server_id.clone();
-    let request_endpoint = async |endpoint: &str| {
-        let reply = session
-            .request(&format!("$SYS.REQ.SERVER.{id}.{endpoint}"), b"{}")
-            .await
-            .ok()?;
-        let response: Value = serde_json::from_slice(reply.payload()).ok()?;
-        Some(response["data"].clone()).filter(Value::is_object)
-    };
-    if snapshot.info.acc_is_sys {
-        snapshot.varz = request_endpoint("VARZ").await;
-        snapshot.health = request_endpoint("HEALTHZ").await;
-    }
-    Ok(snapshot)
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn check_names_are_unique_and_an_empty_snapshot_passes() {
-        let mut names: Vec<&str> = checks().map(|(name, _)| *name).collect();
-        assert_eq!(names.len(), 40);
-        names.sort_unstable();
-        names.dedup();
-        assert_eq!(names.len(), 40);
-        let mut snapshot = Snapshot {
-            account: Some(AccountInfo::default()),
-            ..Snapshot::default()
-        };
-        snapshot.info.headers = true;
-        for (name, check) in checks() {
-            assert_eq!(check(&snapshot), [], "{name}");
-        }
-    }
-}
+mod tests;

@@ -1,230 +1,280 @@
-//! Checks of the connection, the account and the server.
+//! Checks of the connection, the account and the servers.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use natterjack_jsapi::account::Limits;
 use serde_json::Value;
 
-use super::{Check, Finding, Snapshot, finding};
+use super::remedy::{Inspect, Remedy};
+use super::snapshot::{JetStream, Snapshot, Source};
+use super::{Check, Finding, Level, cause_if};
 use crate::connect::without_password;
-use crate::input::values::truncate;
 use crate::server::report::percent;
 
 /// Usage of a limit, in percent, at which it is reported.
 const USAGE_WARNING_PERCENT: i64 = 80;
 
-fn finding_if(condition: bool, found: impl FnOnce() -> Finding) -> Vec<Finding> {
-    condition.then(found).into_iter().collect()
-}
-
-fn is_local(snapshot: &Snapshot) -> bool {
-    ["127.", "localhost", "[::1]"]
-        .iter()
-        .any(|host| snapshot.url.contains(host))
-        || snapshot.url.is_empty()
-}
-
-/// Checks the usage of an account limit.
-fn check_limit(snapshot: &Snapshot, what: &str, used: u64, limit: i64, fix: &str) -> Vec<Finding> {
-    let share = percent(used, u64::try_from(limit).unwrap_or(0));
-    let account = &snapshot.account;
-    finding_if(account.is_some() && share >= USAGE_WARNING_PERCENT, || {
-        finding(
-            "the account",
-            format!("{share}% of its limit on {what} is used; at 100%, publishes or create requests fail"),
-            fix,
-        )
+/// Whether all of `urls` name this machine.
+pub(super) fn is_local(urls: &str) -> bool {
+    without_password(urls).split(',').all(|url| {
+        let address = url.trim().rsplit("://").next().unwrap_or_default();
+        let host = match address.strip_prefix('[') {
+            Some(rest) => rest.split(']').next(),
+            None => address.split([':', '/']).next(),
+        };
+        let host = host.unwrap_or_default();
+        let is_own = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+        host.is_empty() || host == "localhost" || host.parse().is_ok_and(is_own)
     })
 }
 
-fn check_varz(snapshot: &Snapshot, is_bad: impl Fn(&Value) -> bool, cause: &str, fix: &str) -> Vec<Finding> {
-    let varz = snapshot.varz.iter().filter(|varz| is_bad(varz));
-    varz.map(|varz| finding(varz["server_name"].as_str().unwrap_or("the server"), cause, fix))
-        .collect()
+/// Whether the connection crosses a network without TLS.
+fn is_exposed(snapshot: &Snapshot) -> bool {
+    let has_tls = snapshot.info.tls_required
+        || ["tls://", "wss://"]
+            .iter()
+            .any(|tls| snapshot.url.starts_with(tls));
+    !has_tls && !is_local(&snapshot.url)
 }
 
-fn number(value: &Value) -> i64 {
-    value
-        .as_i64()
-        .unwrap_or_else(|| truncate(value.as_f64().unwrap_or(0.0)))
+fn for_connection(snapshot: &Snapshot, cause: Option<String>) -> Vec<Finding> {
+    let finding = |cause| Finding::new(without_password(&snapshot.url), cause);
+    cause.map(finding).into_iter().collect()
+}
+
+/// Returns a finding for each server for whose response `cause` returns a text.
+fn for_each_server(responses: &[Value], cause: impl Fn(&Value) -> Option<String>) -> Vec<Finding> {
+    let found = |response: &Value| {
+        let name = response["server"]["name"].as_str().unwrap_or_default();
+        Some(Finding::new(format!("server {name}"), cause(&response["data"])?))
+    };
+    responses.iter().filter_map(found).collect()
+}
+
+fn near_limit(what: &str, used: u64, limit: i64) -> Option<String> {
+    let share = percent(used, u64::try_from(limit).unwrap_or(0));
+    (share >= USAGE_WARNING_PERCENT)
+        .then(|| format!("{share}% of its {what} limit is used; at 100%, publishes or create requests fail"))
+}
+
+/// Checks the limits of the account, or of each of its tiers.
+fn account_limits(snapshot: &Snapshot) -> Vec<Finding> {
+    let JetStream::Available(account) = &snapshot.jetstream else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    let mut check = |subject: &str, limits: &Limits, [storage, memory, streams, consumers]: [u64; 4]| {
+        let causes = [
+            near_limit("storage", storage, limits.max_storage),
+            near_limit("memory", memory, limits.max_memory),
+            near_limit("stream", streams, limits.max_streams),
+            near_limit("consumer", consumers, limits.max_consumers),
+        ];
+        findings.extend(
+            causes
+                .into_iter()
+                .flatten()
+                .map(|cause| Finding::new(subject, cause)),
+        );
+    };
+    let usage = [
+        account.storage,
+        account.memory,
+        account.streams,
+        account.consumers,
+    ];
+    check("the account", &account.limits, usage);
+    for (name, tier) in &account.tiers {
+        let usage = [tier.storage, tier.memory, tier.streams, tier.consumers];
+        check(&format!("tier {name} of the account"), &tier.limits, usage);
+    }
+    findings
+}
+
+fn float(value: &Value) -> f64 {
+    value.as_f64().unwrap_or(0.0)
 }
 
 pub(super) const CHECKS: &[Check] = &[
-    ("distance to the server", |f| {
-        finding_if(f.rtt > Duration::from_millis(100), || {
-            let cause = format!(
-                "a round trip takes {:?}; requests and acknowledgements wait that long",
-                f.rtt
-            );
-            finding(
-                without_password(&f.url),
-                cause,
-                "natterjack rtt --server nats://NEARER:4222",
-            )
-        })
-    }),
-    ("encryption", |f| {
-        finding_if(
-            !is_local(f) && !f.info.tls_required && !f.info.tls_available,
-            || {
-                let cause = "messages cross the network in plain text: the server has no certificate";
-                finding(
-                    without_password(&f.url),
-                    cause,
-                    "natterjack-server -c server.conf   # with a tls block",
+    Check {
+        name: "round-trip time",
+        level: Level::Problem,
+        source: Source::Connection,
+        remedy: Remedy::inspect("Connect to a nearer server or leaf node.", Inspect::Rtt),
+        find: |s| {
+            let cause = || {
+                format!(
+                    "a round trip takes {:?}; requests and acknowledgements wait that long",
+                    s.rtt
                 )
-            },
-        )
-    }),
-    ("passwords in plain text", |f| {
-        let is_plain = !f.info.tls_required && !f.url.starts_with("tls://") && !f.url.starts_with("wss://");
-        finding_if(f.has_password && !is_local(f) && is_plain, || {
-            let cause = "the password is sent without encryption";
-            finding(
-                without_password(&f.url),
-                cause,
-                "natterjack auth nkey gen user   # keys are never sent",
+            };
+            for_connection(s, (s.rtt > Duration::from_millis(100)).then(cause))
+        },
+    },
+    Check {
+        name: "encryption",
+        level: Level::Problem,
+        source: Source::Connection,
+        remedy: Remedy::manual("Add a tls block to the server's configuration."),
+        find: |s| {
+            let cause = "messages cross the network in plain text: the server has no certificate";
+            for_connection(s, cause_if(is_exposed(s) && !s.info.tls_available, cause))
+        },
+    },
+    Check {
+        name: "passwords in plain text",
+        level: Level::Problem,
+        source: Source::Connection,
+        remedy: Remedy::manual("Use TLS, or log in with an NKey, which is never sent."),
+        find: |s| {
+            for_connection(
+                s,
+                cause_if(
+                    s.has_password && is_exposed(s),
+                    "the password is sent without encryption",
+                ),
             )
-        })
-    }),
-    ("server about to stop", |f| {
-        finding_if(f.info.ldm, || {
-            let cause = "the server is in lame duck mode and closes its connections";
-            finding(
-                &f.info.server_name,
-                cause,
-                "natterjack context edit NAME   # with another server",
+        },
+    },
+    Check {
+        name: "lame duck mode",
+        level: Level::Problem,
+        source: Source::Connection,
+        remedy: Remedy::manual("Connect to another server."),
+        find: |s| {
+            for_connection(
+                s,
+                cause_if(
+                    s.info.ldm,
+                    "the server is shutting down and closes its connections",
+                ),
             )
-        })
-    }),
-    ("headers", |f| {
-        finding_if(!f.info.headers, || {
+        },
+    },
+    Check {
+        name: "headers",
+        level: Level::Problem,
+        source: Source::Connection,
+        remedy: Remedy::manual("Remove no_header_support from the server's configuration."),
+        find: |s| {
             let cause = "the server does not support headers; message IDs, expectations and TTLs do not work";
-            finding(
-                &f.info.server_name,
-                cause,
-                "natterjack-server -c server.conf   # without no_header_support",
-            )
-        })
-    }),
-    ("largest message", |f| {
-        finding_if(f.info.max_payload > 8 * 1024 * 1024, || {
-            let cause = format!(
-                "max_payload is {} bytes; a large message delays all others on its connection",
-                f.info.max_payload
-            );
-            finding(
-                &f.info.server_name,
-                cause,
-                "natterjack object put BUCKET FILE   # splits files into chunks",
-            )
-        })
-    }),
-    ("JetStream", |f| {
-        finding_if(f.account.is_none() && !f.info.acc_is_sys, || {
-            let cause = "JetStream does not respond: it is off, or not enabled for this account";
-            finding(
-                "the account",
-                cause,
-                "natterjack-server -js   # or jetstream: enabled in the account",
-            )
-        })
-    }),
-    ("storage limit", |f| {
-        let (used, max) = f
-            .account
-            .as_ref()
-            .map_or((0, 0), |a| (a.storage, a.limits.max_storage));
-        check_limit(
-            f,
-            "storage",
-            used,
-            max,
-            "natterjack stream report   # the largest streams come last",
-        )
-    }),
-    ("memory limit", |f| {
-        let (used, max) = f
-            .account
-            .as_ref()
-            .map_or((0, 0), |a| (a.memory, a.limits.max_memory));
-        check_limit(f, "memory", used, max, "natterjack stream report --storage")
-    }),
-    ("limit on streams", |f| {
-        let (used, max) = f
-            .account
-            .as_ref()
-            .map_or((0, 0), |a| (a.streams, a.limits.max_streams));
-        check_limit(f, "streams", used, max, "natterjack stream find --empty")
-    }),
-    ("limit on consumers", |f| {
-        let (used, max) = f
-            .account
-            .as_ref()
-            .map_or((0, 0), |a| (a.consumers, a.limits.max_consumers));
-        check_limit(
-            f,
-            "consumers",
-            used,
-            max,
-            "natterjack consumer find STREAM --idle 30d",
-        )
-    }),
-    ("refused API requests", |f| {
-        let (errors, total) = f.account.as_ref().map_or((0, 0), |a| (a.api.errors, a.api.total));
-        finding_if(total > 100 && percent(errors, total) >= 20, || {
-            let cause = format!(
-                "{errors} of {total} API requests failed: a client may be requesting something that does not exist"
-            );
-            finding(
-                "the account",
-                cause,
-                "natterjack events --js-advisory --filter error",
-            )
-        })
-    }),
-    ("health of the server", |f| {
-        let health = f.health.iter().filter(|health| health["status"] != "ok");
-        let cause = |health: &Value| {
-            health["error"]
-                .as_str()
-                .unwrap_or("the server reports that it is unhealthy")
-                .to_owned()
-        };
-        health
-            .map(|health| {
-                finding(
-                    &f.info.server_name,
-                    cause(health),
-                    "natterjack server report health",
+            for_connection(s, cause_if(!s.info.headers, cause))
+        },
+    },
+    Check {
+        name: "maximum payload",
+        level: Level::Hint,
+        source: Source::Connection,
+        remedy: Remedy::manual("Put large files in an object store, which splits them into chunks."),
+        find: |s| {
+            let cause = "max_payload is above 8 MiB; a large message delays all others on its connection";
+            for_connection(s, cause_if(s.info.max_payload > 8 * 1024 * 1024, cause))
+        },
+    },
+    Check {
+        name: "account limits",
+        level: Level::Problem,
+        source: Source::Account,
+        remedy: Remedy::inspect(
+            "Raise the account's limit, or find out what uses it.",
+            Inspect::Account,
+        ),
+        find: account_limits,
+    },
+    Check {
+        name: "failed API requests",
+        level: Level::Hint,
+        source: Source::Account,
+        remedy: Remedy::inspect(
+            "A client may be asking for something that does not exist. JetStream's advisories show the requests.",
+            Inspect::Account,
+        ),
+        find: |s| match &s.jetstream {
+            JetStream::Available(a) if a.api.total > 100 && percent(a.api.errors, a.api.total) >= 20 => {
+                let cause = format!("{} of {} API requests failed", a.api.errors, a.api.total);
+                vec![Finding::new("the account", cause)]
+            }
+            _ => Vec::new(),
+        },
+    },
+    Check {
+        name: "server health",
+        level: Level::Problem,
+        source: Source::Servers,
+        remedy: Remedy::inspect("The server's log has the details.", Inspect::Health),
+        find: |s| {
+            for_each_server(&s.healthz, |health| {
+                cause_if(
+                    health["status"] != "ok",
+                    health["error"]
+                        .as_str()
+                        .unwrap_or("it reports that it is unhealthy"),
                 )
             })
-            .collect()
-    }),
-    ("slow consumers", |f| {
-        let cause = "clients could not keep up, and were disconnected or lost messages";
-        check_varz(
-            f,
-            |varz| number(&varz["slow_consumers"]) > 0,
-            cause,
-            "natterjack server report connections --state closed --closed-reason slow",
-        )
-    }),
-    ("processor", |f| {
-        let is_busy = |varz: &Value| number(&varz["cpu"]) > 90 * number(&varz["cores"]).max(1);
-        check_varz(
-            f,
-            is_busy,
-            "CPU usage is above 90%",
-            "natterjack server report connections --sort in-msgs",
-        )
-    }),
-    ("authentication", |f| {
-        let is_open = |varz: &Value| varz["auth_required"] != true && !is_local(f);
-        check_varz(
-            f,
-            is_open,
-            "the server does not require authentication",
-            "natterjack server passwd   # for a user in server.conf",
-        )
-    }),
+        },
+    },
+    Check {
+        name: "server storage",
+        level: Level::Problem,
+        source: Source::Servers,
+        remedy: Remedy::inspect(
+            "Raise max_file_store or max_memory_store, or move streams to other servers.",
+            Inspect::Cluster,
+        ),
+        find: |s| {
+            for_each_server(&s.jsz, |jsz| {
+                let check = |what: &str, limit: &str| {
+                    near_limit(what, jsz[what].as_u64()?, jsz["config"][limit].as_i64()?)
+                };
+                check("storage", "max_storage").or_else(|| check("memory", "max_memory"))
+            })
+        },
+    },
+    Check {
+        name: "slow consumers",
+        level: Level::Problem,
+        source: Source::Servers,
+        remedy: Remedy::inspect(
+            "Speed these clients up, or spread their load with a queue group.",
+            Inspect::SlowClients,
+        ),
+        find: |s| {
+            let cause = "since it started, clients could not keep up and were disconnected or lost messages";
+            for_each_server(&s.varz, |varz| {
+                cause_if(float(&varz["slow_consumers"]) > 0.0, cause)
+            })
+        },
+    },
+    Check {
+        name: "CPU usage",
+        level: Level::Problem,
+        source: Source::Servers,
+        remedy: Remedy::inspect(
+            "Add cores, or move the busiest clients to other servers.",
+            Inspect::BusyClients,
+        ),
+        find: |s| {
+            for_each_server(&s.varz, |varz| {
+                cause_if(
+                    float(&varz["cpu"]) > 90.0 * float(&varz["cores"]).max(1.0),
+                    "CPU usage is above 90%",
+                )
+            })
+        },
+    },
+    Check {
+        name: "authentication",
+        level: Level::Problem,
+        source: Source::Servers,
+        remedy: Remedy::manual("Add users to the server's configuration, and remove no_auth_user."),
+        find: |s| {
+            for_each_server(&s.varz, |varz| {
+                cause_if(
+                    varz["auth_required"] != true && !is_local(&s.url),
+                    "it does not require authentication",
+                )
+            })
+        },
+    },
 ];

@@ -3,168 +3,320 @@
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::{Discard, Retention, StreamInfo};
 
-use super::command::suggest;
-use super::{Check, Finding, Snapshot, finding};
+use super::cluster::offline_replicas;
+use super::remedy::{Change, Inspect, Remedy};
+use super::snapshot::{Snapshot, Source};
+use super::{Check, Finding, Level, cause_if};
+use crate::jetstream::listing::is_down;
 use crate::server::report::percent;
-use crate::view::human;
+use crate::view::human::{self, plural};
 
-const DAY: i64 = 86_400_000_000_000;
+const DAY: Nanos = Nanos::from_secs(86_400);
+/// Size from which a stream without limits is a problem.
+const LARGE_BYTES: u64 = 10 << 30;
+/// A replica is briefly behind after every write, so only a lag of this many log entries is reported.
+const REPLICA_LAG_MIN: u64 = 1000;
+const SET_LIMITS: &str =
+    "Decide how much to keep. A limit such as --max-age or --max-bytes deletes the messages beyond it.";
 
-/// Returns a finding for each stream for which `cause` returns a text. `{}` in `fix` stands for the stream name.
-fn for_each_stream(
-    snapshot: &Snapshot,
-    fix: &str,
-    cause: impl Fn(&StreamInfo) -> Option<String>,
-) -> Vec<Finding> {
-    let found = |stream: &StreamInfo| {
-        let name = &stream.config.name;
-        cause(stream).map(|cause| finding(format!("stream {name}"), cause, suggest(fix, &[name])))
-    };
-    snapshot.streams.iter().filter_map(found).collect()
+/// Returns a finding for each stream for which `cause` returns a text.
+fn for_each_stream(snapshot: &Snapshot, cause: impl Fn(&StreamInfo) -> Option<String>) -> Vec<Finding> {
+    let streams = snapshot.streams.iter();
+    streams
+        .filter_map(|(account, stream)| {
+            Some(Finding::of_asset(account, &[&stream.config.name], cause(stream)?))
+        })
+        .collect()
 }
 
-/// Returns `text` if `condition` holds.
-fn cause_if(condition: bool, text: &str) -> Option<String> {
-    condition.then(|| text.to_owned())
-}
-
-fn oldest_message_age(snapshot: &Snapshot, stream: &StreamInfo) -> Nanos {
-    human::since(stream.state.first_ts, snapshot.now)
+fn is_unlimited(stream: &StreamInfo) -> bool {
+    let config = &stream.config;
+    let limits = [
+        config.max_msgs,
+        config.max_bytes,
+        config.max_age.0,
+        config.max_msgs_per_subject,
+    ];
+    limits.iter().all(|limit| *limit <= 0)
+        && config.retention == Retention::Limits
+        && !config.sealed
+        && config.mirror.is_none()
 }
 
 pub(super) const CHECKS: &[Check] = &[
-    ("streams without limits", |f| {
-        for_each_stream(f, "natterjack stream edit {} --max-age 30d", |s| {
-            let c = &s.config;
-            let is_unlimited =
-                c.max_msgs <= 0 && c.max_bytes <= 0 && c.max_age.0 <= 0 && c.retention == Retention::Limits;
-            let has_subject_limit = c.max_msgs_per_subject > 0;
-            cause_if(
-                is_unlimited && !has_subject_limit && !c.sealed && c.mirror.is_none(),
-                "nothing is ever removed; it grows until the disk is full",
-            )
-        })
-    }),
-    ("streams about to refuse messages", |f| {
-        for_each_stream(f, "natterjack stream edit {} --max-bytes 10GB", |s| {
-            let c = &s.config;
-            let bytes = percent(s.state.bytes, u64::try_from(c.max_bytes).unwrap_or(0));
-            let messages = percent(s.state.messages, u64::try_from(c.max_msgs).unwrap_or(0));
-            cause_if(
-                c.discard == Discard::New && bytes.max(messages) >= 90,
-                "it is nearly full and will then reject new messages",
-            )
-        })
-    }),
-    ("damaged messages", |f| {
-        for_each_stream(f, "natterjack stream restore BACKUP   # of {}", |s| {
-            let lost = s
-                .state
-                .lost
-                .as_ref()
-                .and_then(|lost| lost.msgs.as_ref())
-                .map_or(0, Vec::len);
-            (lost > 0).then(|| format!("{lost} messages cannot be read"))
-        })
-    }),
-    ("mirrors and sources behind", |f| {
-        for_each_stream(f, "natterjack stream info {}", |s| {
-            let lagging = s
-                .mirror
-                .iter()
-                .chain(&s.sources)
-                .find(|source| source.lag > 10_000)?;
-            Some(format!("it is {} messages behind {}", lagging.lag, lagging.name))
-        })
-    }),
-    ("mirrors and sources cut off", |f| {
-        for_each_stream(f, "natterjack stream info {}", |s| {
-            let is_inactive = |active: Nanos| active.0 < 0 || active.0 > 60_000_000_000;
-            let inactive = s
-                .mirror
-                .iter()
-                .chain(&s.sources)
-                .find(|source| is_inactive(source.active))?;
-            let error = inactive
-                .error
-                .as_ref()
-                .map_or_else(String::new, |error| format!(": {}", error.description));
-            Some(format!("{} has not been seen for a minute{error}", inactive.name))
-        })
-    }),
-    ("replicas away", |f| {
-        for_each_stream(f, "natterjack server list", |s| {
-            let group = s.cluster.as_ref()?;
-            let unhealthy = group.replicas.iter().find(|peer| peer.offline || !peer.current)?;
-            Some(format!(
-                "replica {} is offline or lagging; another failure may stop the stream",
-                unhealthy.name
-            ))
-        })
-    }),
-    ("streams without leader", |f| {
-        for_each_stream(f, "natterjack stream cluster step-down {}", |s| {
-            let group = s.cluster.as_ref().filter(|_| s.config.num_replicas > 1)?;
-            cause_if(
-                group.leader.is_empty(),
-                "it has no leader, so it neither stores nor delivers messages",
-            )
-        })
-    }),
-    ("single copies in a cluster", |f| {
-        for_each_stream(f, "natterjack stream edit {} --replicas 3", |s| {
-            let is_clustered = s.cluster.as_ref().is_some_and(|group| !group.name.is_empty());
-            cause_if(
-                is_clustered && s.config.num_replicas == 1,
-                "it has one replica, so it is unavailable when that server is down",
-            )
-        })
-    }),
-    ("holes in streams", |f| {
-        for_each_stream(f, "natterjack stream gaps {}", |s| {
-            let (deleted, kept) = (s.state.num_deleted, s.state.messages);
-            (deleted > 1_000_000 && deleted > kept * 10)
-                .then(|| format!("{deleted} interior deletes are tracked, which costs memory"))
-        })
-    }),
-    ("streams nobody is interested in", |f| {
-        for_each_stream(f, "natterjack consumer add {} NAME --pull", |s| {
-            let is_unused = s.config.retention == Retention::Interest && s.state.consumer_count == 0;
-            cause_if(
-                is_unused,
-                "it has interest retention and no consumers, so messages are dropped",
-            )
-        })
-    }),
-    ("work nobody takes", |f| {
-        for_each_stream(f, "natterjack consumer report {}", |s| {
-            let is_old = s.state.messages > 0 && oldest_message_age(f, s).0 > DAY;
-            cause_if(
-                s.config.retention == Retention::WorkQueue && is_old,
-                "its oldest message has been waiting for more than a day",
-            )
-        })
-    }),
-    ("long memories for duplicates", |f| {
-        for_each_stream(f, "natterjack stream edit {} --dupe-window 2m", |s| {
-            cause_if(
-                s.config.duplicate_window.0 > DAY,
-                "its duplicate window is longer than a day, which costs memory",
-            )
-        })
-    }),
-    ("very many subjects", |f| {
-        for_each_stream(f, "natterjack stream subjects {} --names", |s| {
-            (s.state.num_subjects > 5_000_000)
-                .then(|| format!("it has {} subjects, all held in memory", s.state.num_subjects))
-        })
-    }),
-    ("publishes without acknowledgement", |f| {
-        for_each_stream(f, "natterjack stream edit {} --ack", |s| {
-            cause_if(
-                s.config.no_ack,
-                "publishers do not learn whether their messages were stored",
-            )
-        })
-    }),
+    Check {
+        name: "unavailable streams",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "These streams neither store nor deliver messages until a majority of their replicas is online.",
+            Inspect::Streams,
+        ),
+        find: |s| {
+            let streams = s.unavailable_streams.iter();
+            streams
+                .map(|(account, stream)| Finding::of_asset(account, &[&stream.name], stream.reason.clone()))
+                .collect()
+        },
+    },
+    Check {
+        name: "offline replicas",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect("Bring the servers back online.", Inspect::Stream),
+        find: |s| for_each_stream(s, |stream| offline_replicas(stream.cluster.as_ref()?)),
+    },
+    Check {
+        name: "missing replicas",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "Add a server that matches the stream's placement.",
+            Inspect::Stream,
+        ),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let members = stream.cluster.as_ref()?.replicas.len() as u64 + 1;
+                let wanted = u64::try_from(stream.config.num_replicas).ok()?;
+                (members < wanted).then(|| format!("it has {members} of {wanted} replicas"))
+            })
+        },
+    },
+    Check {
+        name: "lagging replicas",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "If the lag does not shrink, check that server's disk and network.",
+            Inspect::Stream,
+        ),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let group = stream.cluster.as_ref()?;
+                let mut online = group.replicas.iter().filter(|peer| !is_down(group, peer));
+                let peer = online.find(|peer| !peer.current && peer.lag >= REPLICA_LAG_MIN)?;
+                Some(format!(
+                    "the replica on {} is {} behind",
+                    peer.name,
+                    plural(peer.lag, "operation")
+                ))
+            })
+        },
+    },
+    Check {
+        name: "damaged messages",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "Check the server's disk and log. Only a backup still has these messages.",
+            Inspect::Stream,
+        ),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let lost = stream.state.lost.as_ref()?.msgs.as_ref()?.len();
+                (lost > 0).then(|| format!("{} cannot be read", plural(lost, "message")))
+            })
+        },
+    },
+    Check {
+        name: "nearly full streams",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect("Raise the limit that it is about to reach.", Inspect::Stream),
+        find: |s| {
+            for_each_stream(s, |StreamInfo { config, state, .. }| {
+                let bytes = percent(state.bytes, u64::try_from(config.max_bytes).unwrap_or(0));
+                let messages = percent(state.messages, u64::try_from(config.max_msgs).unwrap_or(0));
+                cause_if(
+                    config.discard == Discard::New && !config.sealed && bytes.max(messages) >= 90,
+                    "it is at least 90% full, and rejects new messages when it is full",
+                )
+            })
+        },
+    },
+    Check {
+        name: "large streams without limits",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(SET_LIMITS, Inspect::Stream),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let bytes = stream.state.bytes;
+                (is_unlimited(stream) && bytes >= LARGE_BYTES).then(|| {
+                    format!(
+                        "it holds {} and grows until the storage is full",
+                        human::bytes(bytes)
+                    )
+                })
+            })
+        },
+    },
+    Check {
+        name: "streams without limits",
+        level: Level::Hint,
+        source: Source::Streams,
+        remedy: Remedy::inspect(SET_LIMITS, Inspect::Stream),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                cause_if(
+                    is_unlimited(stream) && stream.state.bytes < LARGE_BYTES,
+                    "it keeps all messages forever",
+                )
+            })
+        },
+    },
+    Check {
+        name: "lagging mirrors and sources",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "If the lag does not shrink, check the network to the origin.",
+            Inspect::Stream,
+        ),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let origin = stream
+                    .mirror
+                    .iter()
+                    .chain(&stream.sources)
+                    .find(|origin| origin.lag > 10_000)?;
+                Some(format!("it is {} messages behind {}", origin.lag, origin.name))
+            })
+        },
+    },
+    Check {
+        name: "disconnected mirrors and sources",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "Check that the origin stream exists and can be reached.",
+            Inspect::Stream,
+        ),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let minute = Nanos::from_secs(60);
+                let mut origins = stream.mirror.iter().chain(&stream.sources);
+                // A negative time means never, which is normal for a new stream unless there is an error.
+                let is_new = human::since(stream.created, s.now) < minute;
+                let origin = origins
+                    .find(|o| o.active > minute || (o.active.0 < 0 && (!is_new || o.error.is_some())))?;
+                Some(match &origin.error {
+                    Some(error) => format!("it cannot read from {}: {}", origin.name, error.description),
+                    None => format!("it has not heard from {} for over a minute", origin.name),
+                })
+            })
+        },
+    },
+    Check {
+        name: "single replicas in a cluster",
+        level: Level::Hint,
+        source: Source::Streams,
+        remedy: Remedy::change(
+            "Three replicas survive the loss of one server.",
+            Change::AddReplicas,
+        ),
+        find: |s| {
+            for_each_stream(s, |stream| {
+                let is_clustered = stream
+                    .cluster
+                    .as_ref()
+                    .is_some_and(|group| !group.name.is_empty());
+                cause_if(
+                    is_clustered && stream.config.num_replicas == 1,
+                    "it is unavailable while its server is down",
+                )
+            })
+        },
+    },
+    Check {
+        name: "interior deletes",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "A few old messages keep the deleted range open.",
+            Inspect::StreamGaps,
+        ),
+        find: |s| {
+            for_each_stream(s, |StreamInfo { state, .. }| {
+                (state.num_deleted > 1_000_000 && state.num_deleted / 10 > state.messages).then(|| {
+                    format!(
+                        "{} deleted messages are tracked, which costs memory",
+                        state.num_deleted
+                    )
+                })
+            })
+        },
+    },
+    Check {
+        name: "interest streams without consumers",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect("Create the consumers before publishing.", Inspect::Stream),
+        find: |s| {
+            for_each_stream(s, |StreamInfo { config, state, .. }| {
+                cause_if(
+                    config.retention == Retention::Interest
+                        && state.consumer_count == 0
+                        && state.last_seq > 0,
+                    "it has interest retention and no consumers, so published messages are dropped",
+                )
+            })
+        },
+    },
+    Check {
+        name: "old messages in work queues",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "Check that a consumer covers every subject and that its workers run.",
+            Inspect::Consumers,
+        ),
+        find: |s| {
+            for_each_stream(s, |StreamInfo { config, state, .. }| {
+                let is_old = state.messages > 0 && human::since(state.first_ts, s.now) > DAY;
+                cause_if(
+                    config.retention == Retention::WorkQueue && is_old,
+                    "its oldest message has been waiting for more than a day",
+                )
+            })
+        },
+    },
+    Check {
+        name: "long duplicate windows",
+        level: Level::Hint,
+        source: Source::Streams,
+        remedy: Remedy::inspect(
+            "The window only needs to cover publishers' retries.",
+            Inspect::Stream,
+        ),
+        find: |s| {
+            let cause = "its duplicate window is longer than a day, which costs memory";
+            for_each_stream(s, |stream| cause_if(stream.config.duplicate_window > DAY, cause))
+        },
+    },
+    Check {
+        name: "number of subjects",
+        level: Level::Problem,
+        source: Source::Streams,
+        remedy: Remedy::inspect("Put unique IDs in headers instead of subjects.", Inspect::Stream),
+        find: |s| {
+            for_each_stream(s, |StreamInfo { state, .. }| {
+                (state.num_subjects > 5_000_000)
+                    .then(|| format!("it has {} subjects, which costs memory", state.num_subjects))
+            })
+        },
+    },
+    Check {
+        name: "streams without acknowledgements",
+        level: Level::Hint,
+        source: Source::Streams,
+        remedy: Remedy::change(
+            "Turn them on, unless the stream records requests that a service answers.",
+            Change::EnableAcks,
+        ),
+        find: |s| {
+            let cause = "publishers do not learn whether their messages were stored";
+            for_each_stream(s, |stream| cause_if(stream.config.no_ack, cause))
+        },
+    },
 ];

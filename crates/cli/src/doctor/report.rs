@@ -1,0 +1,159 @@
+//! Formats the outcomes of the checks. The text groups findings by check and cause, so its length does not grow with the
+//! number of streams. JSON lists every finding.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::snapshot::Gap;
+use super::{Check, Finding, Level, Outcome};
+use crate::view::human::{first_few, plural, printable};
+use crate::view::output::colorize;
+
+/// Distinct causes shown for one check.
+const CAUSES_MAX: usize = 5;
+const INDENT: &str = "       ";
+
+#[derive(Debug)]
+pub(super) struct Report<'a> {
+    pub(super) outcomes: &'a [Outcome<'a>],
+    pub(super) is_system_user: bool,
+    /// Whether hints and checks without findings are listed.
+    pub(super) shows_all: bool,
+}
+
+/// The status of a check, with its color.
+fn status(outcome: &Outcome<'_>) -> (&'static str, &'static str) {
+    match (outcome.findings.is_empty(), outcome.check.level, outcome.gap) {
+        (false, Level::Problem, _) => ("warn", "yellow"),
+        (false, Level::Hint, _) => ("hint", "cyan"),
+        (true, _, Some(Gap::Missing(_))) => ("skip", "magenta"),
+        (true, _, Some(Gap::Partial(_))) => ("part", "magenta"),
+        (true, _, None) => ("ok", "green"),
+    }
+}
+
+fn gap_reason<'a>(outcome: &Outcome<'a>) -> Option<&'a str> {
+    outcome
+        .gap
+        .map(|(Gap::Missing(reason) | Gap::Partial(reason))| reason.as_str())
+}
+
+impl Report<'_> {
+    fn shown(&self) -> impl Iterator<Item = &Outcome<'_>> {
+        self.outcomes
+            .iter()
+            .filter(|outcome| self.shows_all || !outcome.problems().is_empty())
+    }
+
+    /// The login that the remedy's command needs, if it is not the current one.
+    fn login(&self, check: &Check, finding: &Finding) -> Option<String> {
+        if check.remedy.command.needs_system_user() {
+            return (!self.is_system_user).then(|| "as a system account user".to_owned());
+        }
+        (!finding.account.is_empty()).then(|| format!("as a user of account {}", printable(&finding.account)))
+    }
+
+    /// One line for each reason why checks did not run, or saw only part of their data.
+    pub(super) fn gaps(&self) -> Vec<String> {
+        let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+        for outcome in self.outcomes {
+            let key = match outcome.gap {
+                Some(Gap::Missing(reason)) if outcome.findings.is_empty() => ("not run", reason.as_str()),
+                Some(Gap::Partial(reason)) => ("incomplete", reason.as_str()),
+                _ => continue,
+            };
+            *counts.entry(key).or_default() += 1;
+        }
+        let line =
+            |((what, reason), count)| format!("{} {what}: {}", plural(count, "check"), printable(reason));
+        counts.into_iter().map(line).collect()
+    }
+
+    pub(super) fn render(&self) -> String {
+        let mut lines = Vec::new();
+        for outcome in self.shown() {
+            let ((status, color), name) = (status(outcome), outcome.check.name);
+            let status = colorize(&format!("{status:<4}"), color);
+            lines.push(match (outcome.findings.len(), gap_reason(outcome)) {
+                (0, Some(reason)) => format!("{status} {name}: {}", printable(reason)),
+                (0 | 1, _) => format!("{status} {name}"),
+                (count, _) => format!("{status} {name} ({count})"),
+            });
+            lines.extend(self.details(outcome).iter().map(|line| format!("{INDENT}{line}")));
+        }
+        if !lines.is_empty() {
+            lines.push(String::new());
+        }
+        let problems: usize = self.outcomes.iter().map(|outcome| outcome.problems().len()).sum();
+        lines.push(format!(
+            "{}, {}",
+            plural(self.outcomes.len(), "check"),
+            plural(problems, "finding")
+        ));
+        lines.extend(self.gaps());
+        lines.join("\n") + "\n"
+    }
+
+    /// The causes of a check's findings, the most frequent first, and the remedy for the first one.
+    fn details(&self, Outcome { check, findings, .. }: &Outcome<'_>) -> Vec<String> {
+        let mut by_cause: BTreeMap<&str, Vec<&Finding>> = BTreeMap::new();
+        for finding in findings {
+            by_cause.entry(&finding.cause).or_default().push(finding);
+        }
+        let mut groups: Vec<_> = by_cause.into_iter().collect();
+        groups.sort_by_key(|(_, group)| Reverse(group.len()));
+        let Some(first) = groups.first().and_then(|(_, group)| group.first()) else {
+            return Vec::new();
+        };
+        let mut lines = Vec::new();
+        for (cause, group) in groups.iter().take(CAUSES_MAX) {
+            let subjects = first_few(group.iter().map(|finding| finding.subject.as_str()));
+            lines.push(format!("{subjects}: {}", printable(cause)));
+        }
+        let hidden: usize = groups.iter().skip(CAUSES_MAX).map(|(_, group)| group.len()).sum();
+        if hidden > 0 {
+            lines.push(format!("and {hidden} more; --json lists them all"));
+        }
+        let command = check.remedy.command;
+        lines.push(check.remedy.advice.to_owned());
+        if let Some(line) = command.line(&first.names) {
+            let effect = command.effect().unwrap_or("only reads");
+            lines.push(match self.login(check, first) {
+                Some(login) => format!("Run {login}, this command {effect}:"),
+                None => format!("This command {effect}:"),
+            });
+            lines.push(format!("$ {line}"));
+        }
+        lines
+    }
+
+    /// An object for each finding, and with `--all` for each check without one.
+    pub(super) fn to_json(&self) -> Value {
+        let mut objects = Vec::new();
+        for outcome in self.shown() {
+            let (check, (status, _)) = (outcome.check, status(outcome));
+            if outcome.findings.is_empty() {
+                let cause = gap_reason(outcome).unwrap_or_default();
+                objects.push(
+                    json!({"check": check.name, "status": status, "subject": "", "cause": cause, "mend": ""}),
+                );
+            }
+            for finding in &outcome.findings {
+                let command = check.remedy.command;
+                // `mend` is the released key. It names the effect too, for programs that show nothing else.
+                let mend = match (command.line(&finding.names), command.effect()) {
+                    (Some(line), Some(effect)) => format!("{line}   # {effect}"),
+                    (line, _) => line.unwrap_or_default(),
+                };
+                objects.push(json!({
+                    "check": check.name, "status": status, "subject": finding.subject, "cause": finding.cause,
+                    "advice": check.remedy.advice, "mend": mend, "effect": command.effect(),
+                    "login": self.login(check, finding),
+                }));
+            }
+        }
+        objects.into()
+    }
+}

@@ -177,10 +177,8 @@ fn info(session: &Session) -> anyhow::Result<()> {
     }
     session.out.sheet(&sheet)?;
     if list_subjects {
-        let title = format!(
-            "{} in backup of stream {name}",
-            plural(content.subjects.len(), "Subject")
-        );
+        let count = plural(content.subjects.len(), "Subject");
+        let title = format!("{count} in backup of stream {name}");
         let mut table = Table::new(title, &["Subject", "Messages"]);
         for (subject, count) in &content.subjects {
             table.row([Cell::from(subject), (*count).into()]);

@@ -101,12 +101,7 @@ async fn jetstream(session: &Session) -> anyhow::Result<()> {
     if let Some(account) = session.args.non_empty("account") {
         request["account"] = account.into();
     }
-    let responses = gather(
-        session,
-        "$SYS.REQ.SERVER.PING.JSZ",
-        &with_server_filters(session, request),
-    )
-    .await?;
+    let responses = gather_endpoint(session, "JSZ", &with_server_filters(session, request)).await?;
     let headers = [
         "Server",
         "Cluster",

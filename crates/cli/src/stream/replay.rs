@@ -82,17 +82,11 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     if let Some(error) = take_server_error(&mut events) {
         bail!("the server rejected messages: {error}");
     }
+    let count = plural(count, "message");
     if pending > 0 {
-        bail!(
-            "the replay stopped after {}: the server does not deliver the other {pending}",
-            plural(count, "message")
-        );
+        bail!("the replay stopped after {count}: the server does not deliver the other {pending}");
     }
-    Ok(outln!(
-        session,
-        "Published {} from {stream}",
-        plural(count, "message")
-    )?)
+    Ok(outln!(session, "Published {count} from {stream}")?)
 }
 
 /// Number of messages that `consumer` has yet to deliver.

@@ -12,6 +12,7 @@ use crate::input::values::{to_f64, truncate};
 use crate::jetstream::pull::{self, Pull, parse_metadata};
 use crate::messaging::template::{self, Values};
 use crate::session::{Session, sleep, take_server_error};
+use crate::view::human::plural;
 use crate::view::outln;
 
 const BATCH: u64 = 500;
@@ -81,10 +82,11 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     if let Some(error) = take_server_error(&mut events) {
         bail!("the server rejected messages: {error}");
     }
+    let count = plural(count, "message");
     if pending > 0 {
-        bail!("the replay stopped after {count} messages: the server does not deliver the other {pending}");
+        bail!("the replay stopped after {count}: the server does not deliver the other {pending}");
     }
-    Ok(outln!(session, "Published {count} messages from {stream}")?)
+    Ok(outln!(session, "Published {count} from {stream}")?)
 }
 
 /// Number of messages that `consumer` has yet to deliver.

@@ -23,6 +23,7 @@ mod compat;
 pub mod consumer;
 pub mod error;
 pub mod errors;
+pub mod extensions;
 pub mod go_time;
 pub mod headers;
 pub mod json;

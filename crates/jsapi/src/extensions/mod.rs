@@ -1,0 +1,343 @@
+//! Consumer settings that nats-server does not have: order per key, dead letters and delayed retries.
+//!
+//! They travel in the consumer's `metadata`, so every client can set them.
+//!
+//! ```
+//! use natterjack_jsapi::consumer::ConsumerConfig;
+//! use natterjack_jsapi::extensions::{ConsumerSettings, OrderBy};
+//!
+//! let mut settings = ConsumerSettings::default();
+//! settings.order_by = Some(OrderBy::Tokens(vec![2, 3]));
+//! let mut config = ConsumerConfig::default();
+//! settings.write_to(&mut config.metadata);
+//! assert_eq!(config.metadata["natterjack.order_by"], "tokens:2,3");
+//! assert_eq!(ConsumerSettings::parse(&config.metadata), Ok(settings));
+//! ```
+
+pub mod dead_letter;
+#[doc(hidden)]
+pub mod publish_limits;
+mod status;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use natterjack_subject::is_valid_literal;
+
+use crate::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
+use crate::subjects::is_reserved_destination;
+pub use status::{ConsumerStatus, DeadLetterStatus, DelayedStatus, OrderingStatus};
+
+/// Prefix of the metadata keys that a client sets.
+pub const PREFIX: &str = "natterjack.";
+/// Prefix of the metadata keys in which the server records what its policies set. It ignores them in requests.
+pub const POLICY_PREFIX: &str = "_nats.policy.";
+/// Metadata key of [`ConsumerSettings::order_by`].
+pub const ORDER_BY: &str = "natterjack.order_by";
+/// Metadata key of [`ConsumerSettings::dead_letter`].
+pub const DEAD_LETTER: &str = "natterjack.dead_letter";
+/// Metadata key of [`ConsumerSettings::max_delayed`].
+pub const MAX_DELAYED: &str = "natterjack.max_delayed";
+
+/// Largest value of [`MAX_DELAYED`].
+pub const MAX_DELAYED_LIMIT: u32 = 100_000;
+/// Number of messages that a consumer with header keys skips before it waits for a locked key.
+pub const LOOK_AHEAD: usize = 100_000;
+/// Highest position in [`OrderBy::Tokens`].
+pub const TOKEN_MAX: u8 = 64;
+/// Longest header name and dead-letter subject, bytes.
+const TEXT_BYTES_MAX: usize = 1024;
+/// Subjects on which servers talk to each other.
+const INTERNAL_PREFIXES: [&str; 7] = ["$JS.", "$JSC.", "$SYS.", "$NRG.", "$MQTT.", "$GR.", "$LDS."];
+
+/// A setting that is unknown, has a bad value, or does not fit its consumer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {problem}")]
+#[non_exhaustive]
+pub struct SettingError {
+    /// The metadata key.
+    pub key: String,
+    /// What is wrong with it.
+    pub problem: String,
+}
+
+impl SettingError {
+    fn new(key: &str, problem: impl Into<String>) -> Self {
+        Self {
+            key: key.to_owned(),
+            problem: problem.into(),
+        }
+    }
+}
+
+/// The part of a message that is its ordering key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OrderBy {
+    /// The whole subject.
+    Subject,
+    /// The subject's tokens at these positions, counted from 1. A subject that lacks one of them is its own key.
+    Tokens(Vec<u8>),
+    /// The first value of the header with this case-sensitive name. A message without it is not ordered.
+    Header(String),
+}
+
+impl FromStr for OrderBy {
+    type Err = SettingError;
+
+    fn from_str(text: &str) -> Result<Self, SettingError> {
+        let invalid = |expected: &str| SettingError::new(ORDER_BY, format!("{text:?} is not {expected}"));
+        match text.split_once(':') {
+            None if text == "subject" => Ok(Self::Subject),
+            Some(("tokens", list)) => {
+                let position = |n: &str| n.trim().parse().ok().filter(|n| (1..=TOKEN_MAX).contains(n));
+                let positions: Option<Vec<u8>> = list.split(',').map(position).collect();
+                let mut positions = positions.unwrap_or_default();
+                positions.sort_unstable();
+                if positions.is_empty() || positions.windows(2).any(|pair| pair[0] == pair[1]) {
+                    return Err(invalid(&format!(
+                        "a list of different positions from 1 to {TOKEN_MAX}"
+                    )));
+                }
+                Ok(Self::Tokens(positions))
+            }
+            Some(("header", name)) => {
+                let is_valid = name.bytes().all(|b| b.is_ascii_graphic() && b != b':');
+                if !is_valid || !(1..=TEXT_BYTES_MAX).contains(&name.len()) {
+                    return Err(invalid("\"header:\" followed by a header name"));
+                }
+                Ok(Self::Header(name.to_owned()))
+            }
+            _ => Err(invalid("\"subject\", \"tokens:2,3\" or \"header:Name\"")),
+        }
+    }
+}
+
+impl fmt::Display for OrderBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Subject => f.write_str("subject"),
+            Self::Tokens(positions) => {
+                let positions: Vec<String> = positions.iter().map(u8::to_string).collect();
+                write!(f, "tokens:{}", positions.join(","))
+            }
+            Self::Header(name) => write!(f, "header:{name}"),
+        }
+    }
+}
+
+/// The `natterjack.*` settings of a consumer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerSettings {
+    /// Delivers the messages of a key one at a time, in stream order.
+    pub order_by: Option<OrderBy>,
+    /// The subject to which terminated messages, and those that exhaust `max_deliver`, are published.
+    pub dead_letter: Option<String>,
+    /// How many messages may wait for a NAK's delay or a backoff without counting against `max_ack_pending`.
+    pub max_delayed: Option<u32>,
+}
+
+impl ConsumerSettings {
+    /// Reads the settings that a client has put into `metadata`.
+    ///
+    /// # Errors
+    /// The first `natterjack.*` key that is unknown or has a bad value.
+    pub fn parse(metadata: &BTreeMap<String, String>) -> Result<Self, SettingError> {
+        let mut settings = Self::default();
+        let is_setting = |key: &str| {
+            key.get(..PREFIX.len())
+                .is_some_and(|head| head.eq_ignore_ascii_case(PREFIX))
+        };
+        for (key, value) in metadata.iter().filter(|(key, _)| is_setting(key)) {
+            settings.set(key, value)?;
+        }
+        Ok(settings)
+    }
+
+    /// The settings in force for a stored consumer: its own, and otherwise those of the server's policies. Ignores
+    /// invalid ones, which another server may have stored.
+    #[must_use]
+    pub fn effective(config: &ConsumerConfig) -> Self {
+        let mut settings = Self::default();
+        for prefix in [POLICY_PREFIX, PREFIX] {
+            for (key, value) in &config.metadata {
+                if let Some(name) = key.strip_prefix(prefix) {
+                    let _invalid = settings.set(&format!("{PREFIX}{name}"), value);
+                }
+            }
+        }
+        if settings.check(config).is_err() {
+            settings.order_by = None;
+        }
+        if settings.check(config).is_err() {
+            return Self::default();
+        }
+        settings
+    }
+
+    /// Sets the setting with the metadata key `key`.
+    ///
+    /// # Errors
+    /// The key is unknown, or the value is bad.
+    pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
+        let invalid = |problem: &str| SettingError::new(key, format!("{value:?} {problem}"));
+        match key {
+            ORDER_BY => self.order_by = Some(value.parse()?),
+            DEAD_LETTER => {
+                let has_blank = value.contains(|c: char| c.is_whitespace() || c.is_control());
+                if has_blank || value.len() > TEXT_BYTES_MAX || !is_valid_literal(value.as_bytes()) {
+                    return Err(invalid("is not a subject without wildcards"));
+                }
+                let is_internal = INTERNAL_PREFIXES.iter().any(|prefix| value.starts_with(prefix));
+                if is_internal || is_reserved_destination(value.as_bytes()) {
+                    return Err(invalid("is a reserved subject"));
+                }
+                self.dead_letter = Some(value.to_owned());
+            }
+            MAX_DELAYED => {
+                let count = value.parse().ok().filter(|n| (1..=MAX_DELAYED_LIMIT).contains(n));
+                let problem = || invalid(&format!("is not a number from 1 to {MAX_DELAYED_LIMIT}"));
+                self.max_delayed = Some(count.ok_or_else(problem)?);
+            }
+            _ => {
+                let problem = format!("unknown setting, expected {ORDER_BY}, {DEAD_LETTER} or {MAX_DELAYED}");
+                return Err(SettingError::new(key, problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a consumer with `config` can have these settings.
+    ///
+    /// # Errors
+    /// The first setting that it cannot have.
+    pub fn check(&self, config: &ConsumerConfig) -> Result<(), SettingError> {
+        let Some((key, _)) = self.entries().next() else {
+            return Ok(());
+        };
+        let problem = if config.ack_policy != AckPolicy::Explicit {
+            "requires ack_policy explicit"
+        } else if config.direct || config.sourcing {
+            "does not apply to the consumers of mirrors and sources"
+        } else if self.order_by.is_some() && config.replay_policy == ReplayPolicy::Original {
+            "requires replay_policy instant"
+        } else {
+            return Ok(());
+        };
+        Err(SettingError::new(key, problem))
+    }
+
+    /// Whether nothing is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Metadata keys and values of the settings that are set.
+    pub fn entries(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
+        let all = [
+            (ORDER_BY, self.order_by.as_ref().map(OrderBy::to_string)),
+            (DEAD_LETTER, self.dead_letter.clone()),
+            (MAX_DELAYED, self.max_delayed.map(|n| n.to_string())),
+        ];
+        all.into_iter().filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    /// Replaces the `natterjack.*` keys of `metadata` with these settings.
+    pub fn write_to(&self, metadata: &mut BTreeMap<String, String>) {
+        metadata.retain(|key, _| !key.starts_with(PREFIX));
+        metadata.extend(self.entries().map(|(key, value)| (key.to_owned(), value)));
+    }
+}
+
+/// An entry of `consumer_policies` in the server's configuration. In the patterns, `*` stands for any text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerPolicy {
+    /// Pattern of account names.
+    pub account: String,
+    /// Pattern of stream names.
+    pub stream: String,
+    /// Pattern of consumer names.
+    pub consumer: String,
+    /// The settings. `{stream}` and `{consumer}` in `dead_letter` stand for those names.
+    pub settings: ConsumerSettings,
+}
+
+impl Default for ConsumerPolicy {
+    fn default() -> Self {
+        Self {
+            account: "*".to_owned(),
+            stream: "*".to_owned(),
+            consumer: "*".to_owned(),
+            settings: ConsumerSettings::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(entries: &[(&str, &str)]) -> ConsumerConfig {
+        ConsumerConfig {
+            ack_policy: AckPolicy::Explicit,
+            metadata: entries.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
+            ..ConsumerConfig::default()
+        }
+    }
+
+    #[test]
+    fn errors_name_the_key() {
+        let order = [
+            "",
+            "Subject",
+            "tokens:",
+            "tokens:0",
+            "tokens:2,2",
+            "tokens:65",
+            "header:",
+            "header:a b",
+        ];
+        let subjects = [
+            "",
+            "a.*",
+            "a.>",
+            "a..b",
+            "a b",
+            "a\r\nb",
+            "$JS.API.INFO",
+            "$SYS.X",
+            "_R_.x",
+        ];
+        let cases = (order.iter().map(|value| (ORDER_BY, *value)))
+            .chain(subjects.map(|value| (DEAD_LETTER, value)))
+            .chain(["0", "-1", "100001", "true"].map(|value| (MAX_DELAYED, value)))
+            .chain([
+                ("natterjack.orderby", "subject"),
+                ("Natterjack.order_by", "subject"),
+            ]);
+        for (key, value) in cases {
+            let error = ConsumerSettings::parse(&config(&[(key, value)]).metadata).unwrap_err();
+            assert!(error.to_string().starts_with(key), "{value:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn own_settings_win_over_policies_and_need_explicit_acks() {
+        let mut config = config(&[
+            ("_nats.policy.order_by", "subject"),
+            ("_nats.policy.dead_letter", "dead"),
+            (ORDER_BY, "tokens:3,1"),
+            ("natterjack.other", "x"),
+        ]);
+        let settings = ConsumerSettings::effective(&config);
+        assert_eq!(settings.order_by, Some(OrderBy::Tokens(vec![1, 3])));
+        assert_eq!(settings.dead_letter.as_deref(), Some("dead"));
+        config.ack_policy = AckPolicy::All;
+        assert_eq!(settings.check(&config).unwrap_err().key, ORDER_BY);
+        assert!(ConsumerSettings::effective(&config).is_empty());
+    }
+}

@@ -94,6 +94,20 @@ pub trait Effects {
         Some(pulls)
     }
 
+    /// Publishes the dead letter of message `seq` of a consumer. The driver passes replies to
+    /// [`StreamGroup::on_dead_letter_reply`](crate::StreamGroup::on_dead_letter_reply).
+    #[doc(hidden)]
+    fn send_dead_letter(
+        &mut self,
+        _to: &[u8],
+        _consumer: u32,
+        _seq: u64,
+        _headers: &[u8],
+        _payload: &[u8],
+    ) -> SendResult {
+        SendResult::NoInterest
+    }
+
     /// Flushes everything sent so far, because the next step takes long.
     fn flush(&mut self) {}
 

@@ -167,7 +167,7 @@ impl Consumer {
         }
         // The ack of a mirror or source covers a whole window of messages.
         self.urgent |= self.config.ack_policy == AckPolicy::FlowControl;
-        self.runnable |= at_limit || !self.redeliver.is_empty();
+        self.runnable |= at_limit || self.due_count() > 0;
     }
 
     /// Releases the messages up to `sseq` that this consumer delivered. Other messages in that range stay: on a work
@@ -192,18 +192,20 @@ impl Consumer {
     /// Whether `max_ack_pending` is reached.
     pub(crate) fn is_at_limit(&self) -> bool {
         let max = usize::try_from(self.config.max_ack_pending).unwrap_or(0);
-        max > 0 && self.acks() && self.state.pending.len() >= max
+        max > 0 && self.acks() && self.state.pending.len() >= max.saturating_add(self.uncounted())
     }
 
     pub(crate) fn cancel_redelivery(&mut self, sseq: u64) {
         if self.redeliver_set.remove(&sseq) {
             self.redeliver.retain(|s| *s != sseq);
         }
+        self.cancel_resumption(sseq);
     }
 
     /// Queues message `sseq` to be delivered again.
     pub(crate) fn queue_redelivery(&mut self, sseq: u64) {
-        if self.redeliver_set.insert(sseq) {
+        self.cancel_resumption(sseq);
+        if !self.state.is_dead(sseq) && self.redeliver_set.insert(sseq) {
             self.redeliver.push_back(sseq);
         }
         self.runnable = true;
@@ -213,10 +215,15 @@ impl Consumer {
         let sseq = ack.stream_seq;
         let is_in_range =
             self.state.floor.consumer < ack.consumer_seq && ack.consumer_seq <= self.state.next_cseq;
-        if !is_in_range || !self.state.pending.contains(sseq) {
+        if !is_in_range || !self.state.pending.contains(sseq) || self.state.is_dead(sseq) {
             return;
         }
         self.advise_nak(now, sequences(ack), ack.delivered, fx);
+        if self.mark_dead_if_exhausted(now, sseq, fx) {
+            return;
+        }
+        // A delayed message may make room under `max_ack_pending`.
+        self.runnable |= self.tracker.is_some();
         match delay {
             Some(delay) => {
                 self.cancel_redelivery(sseq);
@@ -231,7 +238,7 @@ impl Consumer {
     }
 
     /// Records the end of a NAK's delay for restarts and other replicas; 0 ends an earlier delay.
-    fn record_delay(&mut self, sseq: u64, until: u64) {
+    pub(super) fn record_delay(&mut self, sseq: u64, until: u64) {
         if self
             .state
             .pending
@@ -258,7 +265,8 @@ impl Consumer {
     }
 
     fn progress(&mut self, now: Now, ack: &AckSubject<'_>) {
-        let wait = self.ack_wait_ns(self.state.count(ack.stream_seq));
+        self.cancel_resumption(ack.stream_seq);
+        let wait = self.working_time_ns(self.state.count(ack.stream_seq));
         self.set_due(ack.stream_seq, now.mono_ns.saturating_add(wait));
         self.set_sent(ack.stream_seq, now);
         self.record_delay(ack.stream_seq, 0);
@@ -275,7 +283,9 @@ impl Consumer {
         if !self.acks() {
             return;
         }
-        self.apply_ack(now, ack, false, outcome, fx);
+        if !self.mark_dead(ack.stream_seq, Some(reason)) {
+            self.apply_ack(now, ack, false, outcome, fx);
+        }
         // nats-server sends the advisory whether or not the ack counted.
         self.advise_term(now, sequences(ack), ack.delivered, reason, fx);
     }

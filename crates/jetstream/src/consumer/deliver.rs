@@ -2,6 +2,7 @@
 //! reached.
 
 use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
@@ -70,6 +71,9 @@ impl Consumer {
         if self.is_remote {
             return (StopReason::Idle, released);
         }
+        if self.tracker.is_some() {
+            self.prepare_lanes(now, store);
+        }
         loop {
             if *budget == 0 {
                 return (StopReason::Budget, released);
@@ -93,6 +97,11 @@ impl Consumer {
             }
             let Some(next) = self.next_message(now, store, fx) else {
                 let held = self.hold_until > now.mono_ns;
+                if !held && self.lanes().is_some_and(|lanes| lanes.steps == 0) {
+                    // Skipping has used up this turn.
+                    *budget = 0;
+                    continue;
+                }
                 if !self.is_push() && !self.is_at_limit() && !held {
                     self.end_requests(now, true, fx);
                 }
@@ -111,7 +120,7 @@ impl Consumer {
     }
 
     fn next_message(&mut self, now: Now, store: &dyn MsgStore, fx: &mut dyn Effects) -> Option<NextMessage> {
-        while let Some(sseq) = self.redeliver.front().copied() {
+        while let Some(sseq) = self.redeliver.front().copied().or_else(|| self.resume_delayed()) {
             let count = self.state.count(sseq).max(1) + 1;
             let max = u64::try_from(self.config.max_deliver).unwrap_or(u64::MAX);
             if count > max {
@@ -130,12 +139,17 @@ impl Consumer {
         if self.is_at_limit() {
             return None;
         }
+        if self.is_ordered() {
+            return self
+                .next_in_order(now, store)
+                .map(|message| NextMessage { message, count: 1 });
+        }
         self.next_new(now, store)
     }
 
     /// Pauses deliveries at the `damaged` messages while another replica may still supply them. Returns `false` if they
     /// have to be skipped.
-    fn awaits_repair(&mut self, now: Now, store: &dyn MsgStore, damaged: &[Seq]) -> bool {
+    pub(super) fn awaits_repair(&mut self, now: Now, store: &dyn MsgStore, damaged: &[Seq]) -> bool {
         if !self.is_repairable || damaged.is_empty() {
             return false;
         }
@@ -162,6 +176,17 @@ impl Consumer {
         true
     }
 
+    /// Like [`Self::awaits_repair`], after a search through `seqs`. It skips damaged messages, whose subjects may be
+    /// unknown.
+    pub(super) fn awaits_repair_of(&mut self, now: Now, store: &dyn MsgStore, seqs: &Range<u64>) -> bool {
+        if !self.is_repairable || seqs.is_empty() {
+            return false;
+        }
+        let mut damaged = store.lost(usize::MAX);
+        damaged.retain(|seq| seqs.contains(&seq.0));
+        self.awaits_repair(now, store, &damaged)
+    }
+
     pub(crate) fn pop_redelivery(&mut self) {
         if let Some(sseq) = self.redeliver.pop_front() {
             self.redeliver_set.remove(&sseq);
@@ -172,41 +197,63 @@ impl Consumer {
         if self.state.pending.contains(sseq) {
             self.advise_max_deliver(now, sseq, count, fx);
         }
-        self.change(Change::MaxDeliverReached { sseq, count });
+        if !self.mark_dead(sseq, None) {
+            self.change(Change::MaxDeliverReached { sseq, count });
+        }
         self.urgent = true;
     }
 
-    fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<NextMessage> {
+    /// Breaks with the next message of `last_per_subject`, or with `None` while that waits for its repair.
+    pub(super) fn next_listed(&mut self, now: Now, store: &dyn MsgStore) -> ControlFlow<Option<Message>> {
         while let Some(sseq) = self.last_list.seqs.front().copied() {
             match store.load(Seq(sseq)) {
-                Ok(message) => return Some(NextMessage { message, count: 1 }),
-                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => return None,
+                Ok(message) => return ControlFlow::Break(Some(message)),
+                Err(LoadError::Lost) if self.awaits_repair(now, store, &[Seq(sseq)]) => {
+                    return ControlFlow::Break(None);
+                }
                 Err(_) => {}
             }
             self.last_list.seqs.pop_front();
             self.num_pending = self.num_pending.saturating_sub(1);
         }
+        ControlFlow::Continue(())
+    }
+
+    /// Records that no message after the cursor matches.
+    pub(super) fn reach_end(&mut self, store: &dyn MsgStore) {
+        let stream = store.state();
+        self.no_match_before = stream.last_seq.0 + 1;
+        // As on nats-server, only a replicated consumer records the sequences that it has skipped.
+        if self.is_replicated && self.state.next_sseq < self.no_match_before && stream.lost_msgs == 0 {
+            self.change(Change::Next {
+                sseq: self.no_match_before,
+            });
+        }
+        self.num_pending = 0;
+        if let Some(tracker) = &mut self.tracker {
+            // Damaged messages in a tail are skipped without being counted.
+            let has_waiting = self
+                .state
+                .held
+                .as_ref()
+                .is_some_and(|held| held.first_waiting().is_some());
+            tracker.waiting *= u64::from(has_waiting);
+            self.num_pending = tracker.waiting;
+        }
+    }
+
+    fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<NextMessage> {
+        if let ControlFlow::Break(listed) = self.next_listed(now, store) {
+            return listed.map(|message| NextMessage { message, count: 1 });
+        }
         let from = self.scan_start();
         let found = store.next(&self.filters, Seq(from));
-        // The search skips damaged messages, whose subjects may be unknown.
         let skipped = from..found.as_ref().map_or(u64::MAX, |message| message.seq().0);
-        if self.is_repairable && !skipped.is_empty() {
-            let mut damaged = store.lost(usize::MAX);
-            damaged.retain(|seq| skipped.contains(&seq.0));
-            if self.awaits_repair(now, store, &damaged) {
-                return None;
-            }
+        if self.awaits_repair_of(now, store, &skipped) {
+            return None;
         }
         let Some(message) = found else {
-            let stream = store.state();
-            self.no_match_before = stream.last_seq.0 + 1;
-            // As on nats-server, only a replicated consumer records the sequences that it has skipped.
-            if self.is_replicated && self.state.next_sseq < self.no_match_before && stream.lost_msgs == 0 {
-                self.change(Change::Next {
-                    sseq: self.no_match_before,
-                });
-            }
-            self.num_pending = 0;
+            self.reach_end(store);
             return None;
         };
         if self.replaying
@@ -345,6 +392,9 @@ impl Consumer {
             if self.last_list.seqs.front() == Some(&sseq) {
                 self.last_list.seqs.pop_front();
             }
+            if self.tracker.is_some() {
+                self.lock_key(&next.message);
+            }
         } else {
             self.pop_redelivery();
         }
@@ -355,7 +405,7 @@ impl Consumer {
         });
         self.last_delivered_wall = Some(GoTime(now.wall_ns));
         if self.acks() {
-            let due = now.mono_ns.saturating_add(self.ack_wait_ns(next.count));
+            let due = now.mono_ns.saturating_add(self.working_time_ns(next.count));
             self.set_due(sseq, due);
             self.set_sent(sseq, now);
         }

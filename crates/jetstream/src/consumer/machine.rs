@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
+use natterjack_ordering::Tracker;
 use natterjack_store::{LoadError, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
@@ -114,6 +115,8 @@ pub struct Consumer {
     pub(crate) last_refusal: Option<(String, u64)>,
     pub(crate) sample: u8,
     pub(crate) pin: super::priority::Pin,
+    /// The live state of the `natterjack.*` settings, if the consumer has or had any.
+    pub(crate) tracker: Option<Box<Tracker>>,
     /// Whether neither the log nor checkpoints know the consumer.
     pub(crate) is_unlogged: bool,
     pub(crate) deltas: Vec<u8>,
@@ -213,6 +216,7 @@ impl Consumer {
             last_interest_check: now.mono_ns,
             last_refusal: None,
             pin: super::priority::Pin::default(),
+            tracker: None,
             is_unlogged: false,
             deltas: Vec::new(),
             urgent: false,
@@ -244,10 +248,18 @@ impl Consumer {
     }
 
     /// Applies a change and records it for the log.
-    pub(crate) fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: Change<'_>) {
         self.state.apply(self.config.ack_policy, change);
         if !self.is_unlogged {
             change.encode(&mut self.deltas);
+        }
+        let Some(tracker) = &mut self.tracker else { return };
+        match change {
+            Change::Ack { sseq } | Change::Removed { sseq } | Change::MaxDeliverReached { sseq, .. } => {
+                tracker.settle(sseq)
+            }
+            Change::DeadLetter { sseq, .. } => tracker.add_letter(sseq),
+            _ => {}
         }
     }
 
@@ -272,7 +284,7 @@ impl Consumer {
             .iter()
             .filter(|s| **s < from.0 && is_stored(store, Seq(**s)))
             .count();
-        self.num_pending = after_cursor + listed as u64;
+        self.num_pending = after_cursor + listed as u64 + self.reload_tracker(store);
     }
 
     /// Applies new filters to the list of `last_per_subject`.
@@ -329,7 +341,9 @@ impl Consumer {
         if !self.filters.matches(subject) {
             return false;
         }
-        let is_undelivered = seq >= self.cursor() || self.last_list.seqs.binary_search(&seq).is_ok();
+        let is_undelivered = seq >= self.cursor()
+            || self.last_list.seqs.binary_search(&seq).is_ok()
+            || self.is_skipped(seq, subject);
         // A message at `max_deliver` is kept until it is acknowledged.
         let is_unacked = self.state.pending.contains(seq) || self.state.redelivered.contains_key(&seq);
         is_undelivered || (self.acks() && is_unacked)

@@ -14,6 +14,7 @@ mod push;
 mod replication;
 mod reporting;
 mod scheduler;
+mod settings;
 mod start;
 mod timers;
 
@@ -72,6 +73,8 @@ pub struct Consumers {
     deadlines: BTreeSet<(u64, u32)>,
     runnable: VecDeque<u32>,
     dirty: Vec<u32>,
+    /// Consumers whose barrier or dead letters are due.
+    pub(crate) due_trackers: Vec<u32>,
     /// Size of the unlogged changes of all consumers, bytes.
     changed_bytes: usize,
     scratch: Scratch,
@@ -376,6 +379,7 @@ impl Consumers {
         }
         self.runnable.retain(|r| *r != id);
         self.dirty.retain(|d| *d != id);
+        self.due_trackers.retain(|t| *t != id);
         self.record_changed(id, &consumer.name, ChangeKind::Deleted);
         Some(consumer.name)
     }

@@ -166,7 +166,7 @@ impl Consumer {
 
     /// Answers a `no_wait` request for which there is no message; returns whether it did.
     fn refuse_no_wait(&self, pull: &Pull, reply: &[u8], fx: &mut dyn Effects) -> bool {
-        let available = self.num_pending + self.redeliver.len() as u64;
+        let available = self.num_pending + self.due_count() as u64;
         if available == 0 {
             if pull.expires == Nanos(0) {
                 send_status(fx, reply, "404 No Messages", "");
@@ -190,12 +190,17 @@ impl Consumer {
 
     /// Ends expired requests. With `end_of_stream`, also ends `no_wait` requests that got messages.
     pub(crate) fn end_requests(&mut self, now: Now, end_of_stream: bool, fx: &mut dyn Effects) {
+        // A client that acknowledges and pulls again expects the next message of the key.
+        let awaits_commit = self
+            .tracker
+            .as_ref()
+            .is_some_and(|tracker| tracker.awaits_commit());
         self.waiting.retain(|w| {
             if w.is_expired(now) {
                 send_status(fx, &w.reply, "408 Request Timeout", &w.pending_headers());
                 return false;
             }
-            if end_of_stream && w.no_wait && (w.delivered > 0 || w.expires.is_none()) {
+            if end_of_stream && w.no_wait && (w.delivered > 0 || (w.expires.is_none() && !awaits_commit)) {
                 send_status(fx, &w.reply, "404 No Messages", "");
                 return false;
             }

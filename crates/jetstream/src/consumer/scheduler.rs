@@ -37,6 +37,11 @@ impl Consumers {
         }
         let counted = std::mem::replace(&mut consumer.counted_bytes, consumer.deltas.len());
         self.changed_bytes += consumer.deltas.len().saturating_sub(counted);
+        if let Some(tracker) = consumer.tracker.as_mut().filter(|_| !consumer.is_remote)
+            && tracker.plan(now.mono_ns)
+        {
+            self.due_trackers.push(id);
+        }
         let deadline = consumer.deadline(now);
         if deadline != consumer.registered_deadline {
             if let Some(old) = consumer.registered_deadline {

@@ -33,9 +33,9 @@ impl LastPerSubject {
     }
 
     /// Applies a change that was replayed from the log.
-    pub(crate) fn apply(&mut self, change: Change) {
+    pub(crate) fn apply(&mut self, change: Change<'_>) {
         match change {
-            Change::Deliver { sseq, .. } => self.remove(sseq),
+            Change::Deliver { sseq, .. } | Change::Skip { sseq } => self.remove(sseq),
             Change::Reset { .. } => *self = Self::default(),
             _ => {}
         }

@@ -48,9 +48,11 @@ impl Consumer {
         let waiters = |c: &Self| counts.iter().map(|n| c.ack_wait_ns(*n)).collect::<Vec<u64>>();
         let before = waiters(self);
         self.config = config;
+        self.load_settings();
         let after = waiters(self);
         for ((sseq, due), (old, new)) in known.into_iter().zip(before.into_iter().zip(after)) {
-            if old != new {
+            // Dead letters and messages that wait for room have no timer.
+            if old != new && (due != u64::MAX || old == u64::MAX) {
                 self.set_due(sseq, due.saturating_sub(old).saturating_add(new));
             }
         }
@@ -70,6 +72,15 @@ impl Consumer {
         }
         let once = self.config.max_deliver == 1;
         for sseq in due {
+            if self.tracker.is_some() && self.on_due(now, sseq, fx) {
+                next = next.min(
+                    self.state
+                        .pending
+                        .get(sseq)
+                        .map_or(u64::MAX, |pending| pending.due_ns),
+                );
+                continue;
+            }
             let count = self.state.count(sseq);
             if once && !self.redeliver_set.contains(&sseq) {
                 // As in nats-server, `max_deliver: 1` is enforced here; higher limits are enforced when a client pulls.
@@ -154,6 +165,7 @@ impl Consumer {
             pin,
             self.pull_deadline(),
             self.inactive_at(),
+            self.tracker.as_ref().and_then(|tracker| tracker.deadline()),
         ]
         .into_iter()
         .flatten()
@@ -181,6 +193,9 @@ impl Consumer {
             return;
         }
         let Some(pending) = self.state.pending.get(sseq).copied() else {
+            if self.is_skipped(sseq, subject) {
+                return self.on_skipped_removed(sseq, self.filters.matches(subject));
+            }
             if self.state.redelivered.contains_key(&sseq) {
                 self.change(Change::Removed { sseq });
             }

@@ -47,17 +47,36 @@ impl StreamGroup {
         if let Some(seq) = untracked.filter(|seq| self.may_release_untracked(id, *seq)) {
             self.release_messages(seq, seq);
         }
-        let reply = reply.filter(|_| wants_reply);
+        // A skipped message will be delivered, even if an earlier leader has done so already.
+        let reply = reply.filter(|_| wants_reply && !untracked.is_some_and(|seq| self.is_skipped(id, seq)));
         if let Some(reply) = reply.filter(|_| seeded::has("ack-told-early")) {
             fx.send(reply, None, &[], &[]);
         }
+        self.confirm_when_committed(id, reply, fx);
+    }
+
+    fn is_skipped(&self, id: u32, seq: u64) -> bool {
+        let consumer = self
+            .consumers
+            .get(id)
+            .filter(|consumer| consumer.state.held.is_some());
+        consumer.is_some_and(|c| {
+            self.stream
+                .store
+                .load(Seq(seq))
+                .is_ok_and(|m| c.is_skipped(seq, m.subject()))
+        })
+    }
+
+    /// Confirms `reply` once the changes of consumer `id` so far are committed.
+    pub(super) fn confirm_when_committed(&mut self, id: u32, reply: Option<&[u8]>, fx: &mut dyn Effects) {
         match &mut self.replica {
             Some(replica) if replica.groups.serves(id) => replica.groups.queue_ack_reply(id, reply),
             Some(replica) if !replica.leads => replica.served.record_ack(id, reply),
             // The ack changes nothing that outlives the process.
             _ if self.stream.config.retention == Retention::Limits && self.consumers.is_unlogged(id) => {
                 if let Some(reply) = reply {
-                    fx.send(reply, None, &[], &[]);
+                    self.consumers.confirm_ack(reply, fx);
                 }
             }
             _ => self.ack_replies.extend(reply.map(<[u8]>::to_vec)),
@@ -133,6 +152,12 @@ impl StreamGroup {
 
     /// Delivers at most `budget` messages. Returns whether there is more to deliver.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
+        let more = self.run_consumers(now, fx, budget);
+        // An unlogged consumer passes its barrier at once, and may then deliver more.
+        self.run_trackers(now, fx) || more
+    }
+
+    fn run_consumers(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
         if self.is_following() && (self.consumers.is_empty() || !self.follower_may_deliver(now)) {
             return false;
         }

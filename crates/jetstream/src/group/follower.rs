@@ -371,7 +371,7 @@ impl StreamGroup {
         }
         for (id, reply) in sent.ack_replies {
             if served.serves(id) || seeded::has("former-server-confirms") {
-                fx.send(&reply, None, &[], &[]);
+                consumers.confirm_ack(&reply, fx);
             }
         }
     }

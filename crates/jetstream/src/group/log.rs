@@ -279,6 +279,9 @@ impl StreamGroup {
                 fx.stored(&waiters.timing());
             }
         }
+        for reply in &waiters.ack_replies {
+            self.consumers.confirm_ack(reply, fx);
+        }
         self.roll_back(fx);
         if self.is_idle() {
             self.stream.overlay.subjects.clear();

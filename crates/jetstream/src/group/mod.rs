@@ -30,6 +30,7 @@ mod log;
 mod publish;
 mod replica;
 mod rollback;
+mod settings;
 mod unlogged;
 mod upstream;
 mod views;

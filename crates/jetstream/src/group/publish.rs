@@ -280,15 +280,12 @@ impl StreamGroup {
         fx.send(reply, None, &[], &self.json);
     }
 
-    /// Sends the pub acks and ack replies of a committed entry.
+    /// Sends the pub acks of a committed entry.
     pub(super) fn send_acks(&mut self, waiters: &Waiters, fx: &mut dyn Effects) {
         let mut start = 0;
         for ack in &waiters.acks {
             self.send_ack(&waiters.replies[start..ack.reply_end], ack.seq, &ack.detail, fx);
             start = ack.reply_end;
-        }
-        for reply in &waiters.ack_replies {
-            fx.send(reply, None, &[], &[]);
         }
     }
 }

@@ -5,10 +5,12 @@ mod defaults;
 mod policy;
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::{ConsumerSettings, DEAD_LETTER};
 use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::subjects::{NAME_BYTES_MAX, NameProblem, check_name, is_reserved_destination};
 use natterjack_jsapi::{ApiError, Nanos, errors, versioning};
+use natterjack_ordering::loops::returns_to_consumer;
 use natterjack_subject::index::any_covered;
 use natterjack_subject::{collides, is_literal, is_valid_subject};
 
@@ -89,8 +91,21 @@ pub fn check(config: &mut ConsumerConfig, context: &CheckContext<'_>) -> Result<
     check_groups(config)?;
     check_retention(config, context)?;
     check_name_lengths(config)?;
+    check_settings(config, context).map_err(errors::consumer_invalid_policy)?;
     versioning::set_stored(&mut config.metadata, level);
     Ok(())
+}
+
+/// Checks the `natterjack.*` keys of the metadata.
+fn check_settings(config: &ConsumerConfig, context: &CheckContext<'_>) -> Result<(), String> {
+    let settings = ConsumerSettings::parse(&config.metadata).map_err(|error| error.to_string())?;
+    settings.check(config).map_err(|error| error.to_string())?;
+    match settings.dead_letter {
+        Some(subject) if returns_to_consumer(context.stream, config, &subject) => Err(format!(
+            "{DEAD_LETTER}: {subject:?} forms a loop, since the consumer would get its own dead letters"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the name and the durable name, each with its label in error texts.

@@ -39,19 +39,23 @@ fn encode_state(state: &State, last_list: &LastPerSubject, replay_end: u64) -> V
 }
 
 /// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
-/// stream sequence and the end of the delay of each. Empty trailing parts are omitted, so that a state without them
-/// stays as released versions wrote it.
+/// stream sequence and the end of the delay of each, then the messages that it holds back. Empty trailing parts are
+/// omitted, so that a state without them stays as released versions wrote it.
 pub(crate) fn encode_tail(state: &State, out: &mut Vec<u8>) {
     let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
-    if state.owner != Owner::default() || !delayed.is_empty() {
+    let has_lists = !delayed.is_empty() || state.held.is_some();
+    if state.owner != Owner::default() || has_lists {
         state.owner.encode(out);
     }
-    if !delayed.is_empty() {
+    if has_lists {
         put(out, delayed.len() as u64);
         for pending in delayed {
             put(out, pending.sseq);
             put(out, pending.delayed_until);
         }
+    }
+    if let Some(held) = &state.held {
+        held.encode(out);
     }
 }
 
@@ -63,6 +67,9 @@ pub(crate) fn decode_tail(bytes: &mut &[u8], state: &mut State) {
             return;
         };
         state.delay(sseq, until);
+    }
+    if !bytes.is_empty() {
+        state.held = state.new_held().decode(bytes).map(Box::new);
     }
 }
 

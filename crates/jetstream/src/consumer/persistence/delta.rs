@@ -3,7 +3,7 @@
 
 /// One change of a consumer's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum Change<'a> {
     /// A message was delivered: stream sequence, consumer sequence, delivery count.
     Deliver { sseq: u64, cseq: u64, count: u64 },
     /// The consumer has skipped all messages before `sseq`.
@@ -27,6 +27,14 @@ pub(crate) enum Change {
     /// A NAK delays the redelivery of a pending message to `until`: wall clock, nanoseconds since the Unix epoch. 0 ends
     /// the delay, as does the message's next delivery.
     Delay { sseq: u64, until: u64 },
+    /// A message was skipped, because its key is locked.
+    Skip { sseq: u64 },
+    /// A message was skipped, and so will be all later ones that match `pattern`.
+    OpenTail { sseq: u64, pattern: &'a [u8] },
+    /// The tail that started at `from` starts at `to`; 0 closes it.
+    MoveTail { from: u64, to: u64 },
+    /// A pending message became a dead letter, by a term with this text or else at `max_deliver`.
+    DeadLetter { sseq: u64, term: Option<&'a [u8]> },
 }
 
 fn put(out: &mut Vec<u8>, mut n: u64) {
@@ -50,7 +58,7 @@ fn take(bytes: &mut &[u8]) -> Option<u64> {
     }
 }
 
-impl Change {
+impl Change<'_> {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         let (op, fields): (u8, [u64; 3]) = match self {
             Self::Deliver { sseq, cseq, count } => (1, [sseq, cseq, count]),
@@ -64,10 +72,22 @@ impl Change {
             Self::Handover { server, epoch } => (9, [server, epoch, 0]),
             Self::ReportAccepted { n } => (10, [n, 0, 0]),
             Self::Delay { sseq, until } => (11, [sseq, until, 0]),
+            // 12 starts a `GroupChange`.
+            Self::Skip { sseq } => (13, [sseq, 0, 0]),
+            Self::OpenTail { sseq, pattern } => (14, [sseq, pattern.len() as u64, 0]),
+            Self::MoveTail { from, to } => (15, [from, to, 0]),
+            Self::DeadLetter { sseq, term: None } => (16, [sseq, 0, 0]),
+            Self::DeadLetter {
+                sseq,
+                term: Some(text),
+            } => (17, [sseq, text.len() as u64, 0]),
         };
         out.push(op);
         for field in &fields[..fields_of(op)] {
             put(out, *field);
+        }
+        if let Self::OpenTail { pattern: text, .. } | Self::DeadLetter { term: Some(text), .. } = self {
+            out.extend_from_slice(text);
         }
     }
 }
@@ -75,13 +95,13 @@ impl Change {
 const fn fields_of(op: u8) -> usize {
     match op {
         1 => 3,
-        4 | 5 | 9 | 11 => 2,
+        4 | 5 | 9 | 11 | 14 | 15 | 17 => 2,
         _ => 1,
     }
 }
 
 /// Decodes the changes in `bytes`.
-pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change> {
+pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change<'_>> {
     std::iter::from_fn(move || {
         let (op, rest) = bytes.split_first()?;
         bytes = rest;
@@ -106,6 +126,17 @@ pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change> {
             9 => Change::Handover { server: a, epoch: b },
             10 => Change::ReportAccepted { n: a },
             11 => Change::Delay { sseq: a, until: b },
+            13 => Change::Skip { sseq: a },
+            14 => Change::OpenTail {
+                sseq: a,
+                pattern: bytes.split_off(..usize::try_from(b).ok()?)?,
+            },
+            15 => Change::MoveTail { from: a, to: b },
+            16 => Change::DeadLetter { sseq: a, term: None },
+            17 => Change::DeadLetter {
+                sseq: a,
+                term: Some(bytes.split_off(..usize::try_from(b).ok()?)?),
+            },
             _ => return None,
         })
     })
@@ -132,7 +163,7 @@ mod tests {
 
     use super::*;
 
-    fn change() -> impl Strategy<Value = Change> {
+    fn change() -> impl Strategy<Value = Change<'static>> {
         let n = || any::<u64>();
         prop_oneof![
             (n(), n(), n()).prop_map(|(sseq, cseq, count)| Change::Deliver { sseq, cseq, count }),
@@ -146,6 +177,16 @@ mod tests {
             (n(), n()).prop_map(|(server, epoch)| Change::Handover { server, epoch }),
             n().prop_map(|n| Change::ReportAccepted { n }),
             (n(), n()).prop_map(|(sseq, until)| Change::Delay { sseq, until }),
+            n().prop_map(|sseq| Change::Skip { sseq }),
+            n().prop_map(|sseq| Change::OpenTail {
+                sseq,
+                pattern: b"*.a.>"
+            }),
+            (n(), n()).prop_map(|(from, to)| Change::MoveTail { from, to }),
+            (n(), 0..3usize).prop_map(|(sseq, at)| Change::DeadLetter {
+                sseq,
+                term: [None, Some(&b""[..]), Some(b"why")][at]
+            }),
         ]
     }
 

@@ -2,16 +2,17 @@
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::json::Base64;
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json};
 
-use super::checkpoint::{encode_list, encode_tail};
+use super::checkpoint::{decode_tail, encode_list, encode_tail};
 use super::pending::Pending;
 use super::state::{SequencePair, State};
 use crate::clock::Now;
 use crate::consumer::machine::ack_wait_ns;
 use crate::consumer::start::LastPerSubject;
-use crate::consumer::{Consumers, Created};
+use crate::consumer::{Consumers, Created, Owner};
 use crate::filestore::{ConsumerMeta, ConsumerState, Delivery, Sequences};
 
 impl From<SequencePair> for Sequences {
@@ -43,6 +44,7 @@ fn restore_due_time(state: &mut State, config: &ConsumerConfig, sseq: u64, ts_ns
 
 /// Converts a state to nats-server's `o.dat` form.
 fn to_file(state: &State, config: &ConsumerConfig, now: Now) -> ConsumerState {
+    let state = &*state.rewound();
     let delivery = |p: &Pending| Delivery {
         consumer_seq: p.cseq,
         ts_ns: timestamp(state, config, p, now),
@@ -82,6 +84,9 @@ fn from_file(file: &ConsumerState, config: &ConsumerConfig) -> State {
     state
 }
 
+/// Field of an archived consumer that nats-server ignores.
+const EXACT_STATE: &str = "natterjack_state";
+
 /// A consumer in an archive.
 #[derive(Debug, Default)]
 struct ArchivedConsumer {
@@ -89,6 +94,8 @@ struct ArchivedConsumer {
     state: Option<State>,
     /// Time stamps of pending messages, by stream sequence.
     timestamps: Vec<(u64, i64)>,
+    /// The exact state of a consumer that holds messages back, as in a checkpoint.
+    exact: Base64,
 }
 
 impl GoFields for ArchivedConsumer {
@@ -103,6 +110,7 @@ impl GoFields for ArchivedConsumer {
                 self.state = decode_state(json);
                 self.timestamps = decode_timestamps(json);
             }
+            EXACT_STATE => self.exact.decode(json, cx),
             _ => return false,
         }
         true
@@ -209,7 +217,13 @@ fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
     let mut out = Vec::new();
     let mut object = ObjectWriter::new(&mut out);
     object.raw("config", &json::to_vec(config));
-    object.raw("state", &encode_state(state, config, now));
+    object.raw("state", &encode_state(&state.rewound(), config, now));
+    if state.held.as_ref().is_some_and(|held| !held.is_empty()) {
+        let mut exact = Vec::new();
+        state.encode(&mut exact);
+        encode_tail(state, &mut exact);
+        object.field(EXACT_STATE, &Base64(exact));
+    }
     object.end();
     out
 }
@@ -243,10 +257,21 @@ impl Consumers {
             config,
             state,
             timestamps,
+            exact,
         } = json::from_slice(text).ok()?;
         let mut state = state?;
         for (sseq, ts_ns) in timestamps {
             restore_due_time(&mut state, &config, sseq, ts_ns);
+        }
+        if !exact.0.is_empty() {
+            let bytes = &mut exact.0.as_slice();
+            state = State::decode(bytes).filter(|state| state.next_sseq.max(state.next_cseq) < u64::MAX)?;
+            decode_tail(bytes, &mut state);
+            state.owner = Owner::default();
+            state
+                .held
+                .as_ref()
+                .filter(|held| held.is_consistent(state.next_sseq, |sseq| state.pending.contains(sseq)))?;
         }
         let meta = ConsumerMeta {
             created: GoTime(now.wall_ns),

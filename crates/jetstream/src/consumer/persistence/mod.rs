@@ -2,6 +2,7 @@
 
 pub(super) mod checkpoint;
 pub(super) mod delta;
+mod held;
 mod import_export;
 mod pending;
 pub(super) mod state;

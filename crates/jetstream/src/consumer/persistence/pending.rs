@@ -37,6 +37,8 @@ impl Pending {
 pub(crate) struct PendingMap {
     items: VecDeque<Pending>,
     live: usize,
+    /// Number of live items with a `delayed_until`.
+    delayed: usize,
 }
 
 impl PendingMap {
@@ -46,6 +48,20 @@ impl PendingMap {
 
     pub(crate) const fn is_empty(&self) -> bool {
         self.live == 0
+    }
+
+    pub(crate) const fn delayed(&self) -> usize {
+        self.delayed
+    }
+
+    /// Sets the end of a message's delay. Returns `false` if it is not pending.
+    pub(crate) fn set_delay(&mut self, sseq: u64, until: u64) -> bool {
+        let Some(pending) = self.get_mut(sseq) else {
+            return false;
+        };
+        let before = std::mem::replace(&mut pending.delayed_until, until);
+        self.delayed = self.delayed + usize::from(until != 0) - usize::from(before != 0);
+        true
     }
 
     fn find(&self, sseq: u64) -> Result<usize, usize> {
@@ -72,11 +88,16 @@ impl PendingMap {
     pub(crate) fn insert(&mut self, pending: Pending) {
         match self.find(pending.sseq) {
             Ok(at) => {
+                self.set_delay(pending.sseq, 0);
                 self.live += usize::from(self.items[at].acked);
                 self.items[at] = pending;
             }
             Err(at) => {
-                self.items.insert(at, pending);
+                // A skipped message is delivered late. Reusing a hole saves moving the items after it.
+                match self.items.get_mut(at).filter(|next| next.acked) {
+                    Some(hole) => *hole = pending,
+                    None => self.items.insert(at, pending),
+                }
                 self.live += 1;
             }
         }
@@ -91,6 +112,7 @@ impl PendingMap {
         item.acked = true;
         let removed = *item;
         self.live -= 1;
+        self.delayed -= usize::from(removed.delayed_until != 0);
         while self.items.front().is_some_and(|p| p.acked) {
             self.items.pop_front();
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use natterjack_jsapi::consumer::AckPolicy;
+use natterjack_ordering::Held;
 
 use super::delta::Change;
 use super::pending::{Pending, PendingMap};
@@ -32,6 +33,8 @@ pub struct State {
     pub(crate) redelivered: BTreeMap<u64, u64>,
     /// The server that serves the consumer.
     pub(crate) owner: Owner,
+    /// Skipped messages and dead letters. Set from the first of them until nothing is held or pending.
+    pub(crate) held: Option<Box<Held>>,
 }
 
 impl State {
@@ -68,7 +71,20 @@ impl State {
     }
 
     /// Applies a change.
-    pub(crate) fn apply(&mut self, policy: AckPolicy, change: Change) {
+    pub(crate) fn apply(&mut self, policy: AckPolicy, change: Change<'_>) {
+        let holds = matches!(
+            change,
+            Change::Skip { .. } | Change::OpenTail { .. } | Change::DeadLetter { .. }
+        );
+        if holds || self.held.is_some() {
+            self.apply_held(policy, change);
+        } else {
+            self.apply_in_order(policy, change);
+        }
+    }
+
+    /// Applies a change to everything but `held`.
+    pub(super) fn apply_in_order(&mut self, policy: AckPolicy, change: Change<'_>) {
         match change {
             Change::Deliver { sseq, cseq, count } => self.deliver(policy, sseq, cseq, count),
             Change::Next { sseq } => self.next_sseq = self.next_sseq.max(sseq),
@@ -89,6 +105,11 @@ impl State {
             }
             Change::ReportAccepted { n } => self.owner.last_report = n,
             Change::Delay { sseq, until } => self.delay(sseq, until),
+            Change::Skip { sseq } | Change::OpenTail { sseq, .. } => {
+                self.next_sseq = self.next_sseq.max(sseq.saturating_add(1));
+            }
+            Change::MoveTail { .. } => {}
+            Change::DeadLetter { sseq, .. } => self.delay(sseq, 0),
             Change::Reset { next } => {
                 *self = Self {
                     next_cseq: 1,
@@ -112,18 +133,14 @@ impl State {
                 consumer: cseq,
                 stream: sseq,
             };
-        } else if let Some(pending) = self.pending.get_mut(sseq) {
-            pending.delayed_until = 0;
-        } else {
+        } else if !self.pending.set_delay(sseq, 0) {
             self.pending.insert(Pending::new(sseq, cseq, 0));
         }
     }
 
     /// Sets the end of a NAK's delay, if the message is pending.
     pub(super) fn delay(&mut self, sseq: u64, until: u64) {
-        if let Some(pending) = self.pending.get_mut(sseq) {
-            pending.delayed_until = until;
-        }
+        self.pending.set_delay(sseq, until);
     }
 
     fn ack(&mut self, sseq: u64) {

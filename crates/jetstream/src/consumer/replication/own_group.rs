@@ -99,7 +99,7 @@ impl ConsumerGroup {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GroupState {
     pub(crate) state: State,
-    /// Highest stream sequence that the group has delivered.
+    /// Highest stream sequence that the group has delivered or skipped.
     delivered: u64,
     /// Index in the stream's log that a server must have applied before it serves. Otherwise it would treat delivered
     /// messages that it does not have yet as deleted.
@@ -125,7 +125,7 @@ impl GroupState {
     /// Applies deliveries and acks.
     pub(crate) fn apply(&mut self, policy: AckPolicy, changes: &[u8]) {
         for change in delta::iterate(changes) {
-            if let Change::Deliver { sseq, .. } = change {
+            if let Change::Deliver { sseq, .. } | Change::Skip { sseq } = change {
                 self.delivered = self.delivered.max(sseq);
             }
             self.state.apply(policy, change);

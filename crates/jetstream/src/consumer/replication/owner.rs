@@ -43,7 +43,7 @@ impl Owner {
     }
 
     /// Returns a handover to the same server, which only starts a new epoch.
-    pub(crate) const fn next_epoch(self) -> Change {
+    pub(crate) const fn next_epoch(self) -> Change<'static> {
         Change::Handover {
             server: self.server,
             epoch: self.epoch + 1,

@@ -2,6 +2,7 @@
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::PriorityPolicy;
+use natterjack_jsapi::extensions::{DeadLetterStatus, OrderingStatus};
 use natterjack_store::{MsgStore, Seq};
 
 use crate::clock::Now;
@@ -38,6 +39,23 @@ fn rounded(ns: u64) -> Nanos {
     Nanos(i64::try_from(ns.div_ceil(unit).saturating_mul(unit)).unwrap_or(i64::MAX))
 }
 
+/// Dead letters wait, because their target does not store them.
+fn failing_dead_letters(letters: &DeadLetterStatus) -> Option<Reason> {
+    (!letters.last_error.is_empty()).then(|| Reason {
+        name: "dead_letters",
+        text: format!(
+            "it cannot publish {} to {:?}: {}",
+            pluralize(
+                usize::try_from(letters.waiting).unwrap_or(usize::MAX),
+                "dead letter"
+            ),
+            letters.subject,
+            letters.last_error
+        ),
+        advice: "check that another stream captures the subject and has room; the server keeps trying",
+    })
+}
+
 impl Consumers {
     /// Reasons why a consumer does not deliver, the most urgent first; none when it delivers or has nothing left.
     #[must_use]
@@ -51,6 +69,10 @@ impl Consumer {
     /// Timestamp of the next message to deliver. Saves the scan position, so that repeated calls and the next delivery
     /// do not rescan messages that do not match.
     pub(crate) fn next_ts_ns(&mut self, store: &dyn MsgStore) -> Option<i64> {
+        let skipped = self.state.held.as_ref().and_then(|held| held.first_waiting());
+        if let Some(message) = skipped.and_then(|seq| store.load(Seq(seq)).ok()) {
+            return Some(message.ts_ns());
+        }
         if self.num_pending == 0 {
             let mut due = self
                 .redeliver
@@ -77,11 +99,17 @@ impl Consumer {
                 text: format!("it is paused until {until}"),
                 advice: "resume it, or wait",
             });
+        let status = self.status(now).unwrap_or_default();
         let reasons = [
             paused,
+            status.dead_letters.as_ref().and_then(failing_dead_letters),
             self.without_client(now),
             self.below_overflow(now),
             self.at_limit(),
+            status
+                .ordering
+                .as_ref()
+                .and_then(|ordering| self.locked_keys(ordering)),
             self.held_back(now),
             self.delayed(now),
             self.max_deliver_reached(),
@@ -168,12 +196,13 @@ impl Consumer {
 
     /// Whether no message is new or due for redelivery.
     fn is_done(&self) -> bool {
-        self.num_pending == 0 && self.redeliver.is_empty()
+        self.num_pending == 0 && self.due_count() == 0
     }
 
     /// The only deliverable messages are delayed by NAKs.
     fn delayed(&self, now: Now) -> Option<Reason> {
-        if !self.is_done() && !self.is_at_limit() {
+        let skipped = self.tracker.as_ref().map_or(0, |tracker| tracker.waiting);
+        if (self.num_pending > skipped || self.due_count() > 0) && !self.is_at_limit() {
             return None;
         }
         let left = || {
@@ -210,13 +239,37 @@ impl Consumer {
         })
     }
 
+    /// The undelivered messages that the consumer can reach all have locked keys.
+    fn locked_keys(&self, ordering: &OrderingStatus) -> Option<Reason> {
+        let lanes = self.tracker.as_ref()?.lanes.as_ref()?;
+        let (waiting, key) = (ordering.waiting, &ordering.first_waiting_key);
+        let text = format!(
+            "locked keys hold back {waiting} of the pending messages; the oldest has the key {key:?}"
+        );
+        if ordering.look_ahead_reached {
+            return Some(Reason {
+                name: "look_ahead",
+                text: format!("it has reached its look-ahead limit: {text}"),
+                advice: "acknowledge or terminate the message of that key, or order by subject tokens",
+            });
+        }
+        (waiting > 0 && waiting >= self.num_pending && lanes.first_ready().is_none()).then_some(Reason {
+            name: "keys_locked",
+            text,
+            advice: "acknowledge or terminate the unacknowledged messages",
+        })
+    }
+
     /// `max_ack_pending` is reached.
     fn at_limit(&self) -> Option<Reason> {
         self.is_at_limit().then(|| Reason {
             name: "max_ack_pending",
             text: format!(
                 "it waits for the acknowledgement of {}, as many as max_ack_pending allows",
-                pluralize(self.state.pending.len(), "message")
+                pluralize(
+                    self.state.pending.len().saturating_sub(self.uncounted()),
+                    "message"
+                )
             ),
             advice: "acknowledge them, or raise the limit",
         })

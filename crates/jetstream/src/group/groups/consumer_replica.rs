@@ -11,7 +11,6 @@ use crate::clock::Now;
 use crate::consumer::{
     ConsumerGroup, GroupChange, GroupState, GroupStep, INITIAL_LOG_ID, Summary, put, take,
 };
-use crate::effect::Effects;
 
 /// Tag of an entry with changes. It is followed by the stream index that they depend on, then the changes.
 const CHANGES: u8 = 1;
@@ -125,12 +124,13 @@ impl ConsumerReplica {
         self.open.is_empty() && self.in_flight.is_none()
     }
 
-    /// Handles an event. Returns whether this server has to stop serving.
+    /// Handles an event. Appends the replies of committed acks to `confirmed`. Returns whether this server has to stop
+    /// serving.
     pub(super) fn on_event(
         &mut self,
         event: GroupEvent<'_>,
         policy: AckPolicy,
-        fx: &mut dyn Effects,
+        confirmed: &mut Vec<Vec<u8>>,
     ) -> bool {
         match event {
             GroupEvent::Committed {
@@ -146,12 +146,8 @@ impl ConsumerReplica {
                 let committed = self
                     .in_flight
                     .take_if(|_| proposal_id == Some(self.last_proposal_id));
-                for reply in committed
-                    .filter(|_| takes_effect)
-                    .into_iter()
-                    .flat_map(|committed| committed.ack_replies)
-                {
-                    fx.send(&reply, None, &[], &[]);
+                if let Some(mut committed) = committed.filter(|_| takes_effect) {
+                    confirmed.append(&mut committed.ack_replies);
                 }
                 self.state.is_sealed
             }

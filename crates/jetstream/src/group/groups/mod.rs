@@ -249,7 +249,12 @@ impl StreamGroup {
         let (Some(member), Some((_, config))) = (replica.groups.member_mut(key), described) else {
             return;
         };
-        if member.on_event(event, config.ack_policy, fx) {
+        let mut confirmed = Vec::new();
+        let stops = member.on_event(event, config.ack_policy, &mut confirmed);
+        for reply in confirmed {
+            self.consumers.confirm_ack(&reply, fx);
+        }
+        if stops {
             self.pause_member(key.consumer, fx);
         }
     }

@@ -5,6 +5,7 @@ mod consumers;
 mod damaged;
 mod migration;
 mod model;
+mod ordering;
 mod publish;
 mod refused;
 mod replication;
@@ -40,7 +41,7 @@ const FOLDER: &str = "/store";
 
 /// Records the group's effects.
 #[derive(Debug, Default)]
-pub(super) struct Recorder {
+pub(crate) struct Recorder {
     /// `subject stored-subject reply payload` of each delivery.
     pub(super) deliveries: Vec<(String, String, String, String)>,
     pub(super) sent: Vec<(String, String)>,
@@ -52,6 +53,8 @@ pub(super) struct Recorder {
     pub(super) without_interest: BTreeSet<String>,
     /// Subjects whose receivers have no room.
     pub(super) full: BTreeSet<String>,
+    /// Consumer, sequence and header block of each dead letter.
+    pub(super) dead_letters: Vec<(u32, u64, String)>,
     seed: u64,
 }
 
@@ -78,6 +81,21 @@ impl Effects for Recorder {
 
     fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> SendResult {
         self.sent.push((text(to), text(headers) + &text(payload)));
+        SendResult::Taken { bytes: 0 }
+    }
+
+    fn send_dead_letter(
+        &mut self,
+        to: &[u8],
+        consumer: u32,
+        seq: u64,
+        headers: &[u8],
+        _payload: &[u8],
+    ) -> SendResult {
+        if self.without_interest.contains(&text(to)) {
+            return SendResult::NoInterest;
+        }
+        self.dead_letters.push((consumer, seq, text(headers)));
         SendResult::Taken { bytes: 0 }
     }
 

@@ -1,5 +1,5 @@
 //! Tests with two replicas of a stream.
 
 mod groups;
-mod replicas;
+pub(super) mod replicas;
 mod served;

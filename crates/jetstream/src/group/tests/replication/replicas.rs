@@ -16,10 +16,10 @@ use crate::stream::Incoming;
 use crate::{Command, Outcome, StreamGroup, Ticket};
 
 /// A deterministic pseudo-random generator.
-pub(crate) struct SeededRng(pub(super) u64);
+pub(crate) struct SeededRng(pub(crate) u64);
 
 impl SeededRng {
-    pub(super) fn below(&mut self, n: u64) -> u64 {
+    pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.0 = self
             .0
             .wrapping_mul(6_364_136_223_846_793_005)
@@ -29,10 +29,10 @@ impl SeededRng {
 }
 
 pub(crate) struct TestReplica {
-    pub(super) group: StreamGroup,
+    pub(crate) group: StreamGroup,
     log: Log,
     store: Store,
-    pub(super) fx: Recorder,
+    pub(crate) fx: Recorder,
 }
 
 impl TestReplica {
@@ -63,9 +63,9 @@ impl TestReplica {
 }
 
 pub(crate) struct ReplicaPair {
-    pub(super) replicas: [TestReplica; 2],
-    pub(super) leader: usize,
-    pub(super) now: Now,
+    pub(crate) replicas: [TestReplica; 2],
+    pub(crate) leader: usize,
+    pub(crate) now: Now,
     last_proposal_id: u64,
     /// Proposals that may still be committed.
     in_flight: VecDeque<(LogIndex, EntryBody)>,
@@ -76,12 +76,12 @@ pub(crate) struct ReplicaPair {
 }
 
 impl ReplicaPair {
-    pub(super) fn new(change: impl FnOnce(&mut StreamConfig)) -> Self {
+    pub(crate) fn new(change: impl FnOnce(&mut StreamConfig)) -> Self {
         Self::of(&stream(change))
     }
 
     /// Like `new`, without validating `config` as a standalone server would.
-    pub(super) fn of(config: &StreamConfig) -> Self {
+    pub(crate) fn of(config: &StreamConfig) -> Self {
         let now = Now::at(1_000 * SECOND);
         let mut pair = Self {
             replicas: [TestReplica::new(config, 1, now), TestReplica::new(config, 2, now)],
@@ -97,7 +97,7 @@ impl ReplicaPair {
         pair
     }
 
-    pub(super) fn leader(&mut self) -> &mut TestReplica {
+    pub(crate) fn leader(&mut self) -> &mut TestReplica {
         &mut self.replicas[self.leader]
     }
 
@@ -112,7 +112,7 @@ impl ReplicaPair {
     }
 
     /// The replica that serves consumer `name`, and its id there.
-    pub(super) fn serving(&mut self, name: &str) -> Option<(usize, u32)> {
+    pub(crate) fn serving(&mut self, name: &str) -> Option<(usize, u32)> {
         let id = self.leader().group.consumers().lookup(name)?;
         let is_remote = self.leader().group.consumers().served_by(id).is_some();
         let at = if is_remote { 1 - self.leader } else { self.leader };
@@ -121,7 +121,7 @@ impl ReplicaPair {
     }
 
     /// Hands consumer `name` over to replica `at`.
-    pub(super) fn hand_over(&mut self, name: &str, at: usize) {
+    pub(crate) fn hand_over(&mut self, name: &str, at: usize) {
         let now = self.now;
         let replica = self.leader();
         if let Some(id) = replica.group.consumers().lookup(name) {
@@ -130,7 +130,7 @@ impl ReplicaPair {
     }
 
     /// Runs consumers and puts all proposals in flight.
-    fn pump(&mut self) {
+    pub(crate) fn pump(&mut self) {
         let now = self.now;
         loop {
             self.report();
@@ -147,7 +147,7 @@ impl ReplicaPair {
     }
 
     /// Commits the oldest proposal everywhere.
-    fn commit_one(&mut self) -> bool {
+    pub(crate) fn commit_one(&mut self) -> bool {
         let Some((proposal_id, body)) = self.in_flight.pop_front() else {
             return false;
         };
@@ -197,14 +197,14 @@ impl ReplicaPair {
         }
     }
 
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.pump();
         while self.commit_one() {
             self.pump();
         }
     }
 
-    pub(super) fn publish(&mut self, subject: &str, id: Option<u64>) {
+    pub(crate) fn publish(&mut self, subject: &str, id: Option<u64>) {
         self.published += 1;
         let (payload, now) = (self.published.to_string(), self.now);
         let headers = id.map(|id| format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n"));
@@ -219,7 +219,7 @@ impl ReplicaPair {
         replica.group.publish(now, &message, &mut replica.fx);
     }
 
-    pub(super) fn consumer(&mut self, name: &str) {
+    pub(crate) fn consumer(&mut self, name: &str) {
         let config = ConsumerConfig {
             name: name.into(),
             durable_name: name.into(),
@@ -257,7 +257,7 @@ impl ReplicaPair {
     }
 
     /// Makes the other replica the leader. The first `kept` proposals in flight are committed.
-    pub(super) fn swap_leader(&mut self, kept: usize) {
+    pub(crate) fn swap_leader(&mut self, kept: usize) {
         let now = self.now;
         let next = &mut self.replicas[1 - self.leader];
         next.group.stop_serving(&mut next.fx);
@@ -280,7 +280,7 @@ impl ReplicaPair {
         self.leader().group.lead(now);
     }
 
-    pub(super) fn assert_agree(&self, when: &str) {
+    pub(crate) fn assert_agree(&self, when: &str) {
         let [a, b] = &self.replicas;
         let text = |r: &TestReplica| String::from_utf8_lossy(&r.group.checkpoint()).into_owned();
         assert_eq!(text(a), text(b), "{when}");
@@ -302,7 +302,7 @@ impl ReplicaPair {
         }
     }
 
-    pub(super) fn end(self) {
+    pub(crate) fn end(self) {
         self.replicas.iter().for_each(|replica| replica.store.shutdown());
     }
 }

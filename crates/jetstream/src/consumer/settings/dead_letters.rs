@@ -1,0 +1,138 @@
+//! Dead letters. A message is marked, copied once the mark is committed, and acknowledged once the target stream has
+//! acknowledged the copy. Until then it stays pending, without redeliveries.
+
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::extensions::dead_letter::{self, HOPS_MAX, Origin};
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_ordering::Letters;
+use natterjack_ordering::loops::returns_to_consumer;
+use natterjack_store::{MsgStore, Seq};
+
+use crate::clock::Now;
+use crate::consumer::persistence::delta::Change;
+use crate::consumer::{Consumer, Consumers};
+use crate::effect::{Effects, SendResult};
+
+/// Longest text of a term that is kept, bytes.
+const TERM_BYTES_MAX: usize = 512;
+/// Attempts in one turn.
+const TURN_ATTEMPTS: usize = 256;
+
+impl Consumer {
+    fn dead_letter_subject(&self) -> Option<&str> {
+        self.tracker.as_ref()?.settings.dead_letter.as_deref()
+    }
+
+    /// Makes a pending message a dead letter, after a `term` with this text or else at `max_deliver`. Returns `false` if
+    /// the consumer has no dead-letter subject.
+    pub(crate) fn mark_dead(&mut self, sseq: u64, term: Option<&str>) -> bool {
+        if self.dead_letter_subject().is_none() || !self.state.pending.contains(sseq) {
+            return false;
+        }
+        if !self.state.is_dead(sseq) {
+            let term = term.map(|text| &text.as_bytes()[..text.floor_char_boundary(TERM_BYTES_MAX)]);
+            self.change(Change::DeadLetter { sseq, term });
+            self.cancel_redelivery(sseq);
+            self.set_due(sseq, u64::MAX);
+            self.runnable = true;
+        }
+        true
+    }
+
+    /// Makes a message a dead letter if it has had its last delivery. Returns whether it did.
+    pub(crate) fn mark_dead_if_exhausted(&mut self, now: Now, sseq: u64, fx: &mut dyn Effects) -> bool {
+        let is_exhausted = self.dead_letter_subject().is_some()
+            && u64::try_from(self.config.max_deliver).is_ok_and(|max| self.state.count(sseq) >= max);
+        if is_exhausted {
+            self.on_max_deliver(now, sseq, self.state.count(sseq), fx);
+        }
+        is_exhausted
+    }
+
+    fn finish_dead_letter(&mut self, now: Now, change: Change<'_>) {
+        self.change(change);
+        self.last_acked_wall = Some(GoTime(now.wall_ns));
+        (self.urgent, self.runnable) = (true, true);
+    }
+
+    fn send_dead_letter(
+        &self,
+        sseq: u64,
+        stream: &StreamConfig,
+        store: &dyn MsgStore,
+        fx: &mut dyn Effects,
+    ) -> Result<(), String> {
+        let subject = self.dead_letter_subject().unwrap_or_default();
+        let message = store
+            .load(Seq(sseq))
+            .map_err(|_| format!("message {sseq} is damaged"))?;
+        // The stream's subjects may have changed since the consumer was checked.
+        if returns_to_consumer(stream, &self.config, subject) {
+            return Err("loop: the consumer would get its own dead letters".to_owned());
+        }
+        let origin = Origin {
+            stream: &self.names.stream,
+            consumer: &self.name,
+            consumer_created: self.created,
+            seq: sseq,
+            subject: message.subject(),
+            stored: GoTime(message.ts_ns()),
+            deliveries: self.state.count(sseq),
+            term: self.state.term_of(sseq),
+        };
+        let headers = dead_letter::headers(message.headers(), &origin)
+            .ok_or_else(|| format!("loop: message {sseq} has been a dead letter {HOPS_MAX} times"))?;
+        match fx.send_dead_letter(subject.as_bytes(), self.id, sseq, &headers, message.payload()) {
+            SendResult::Taken { .. } => Ok(()),
+            SendResult::NoInterest => Err(Letters::NO_STREAM.to_owned()),
+        }
+    }
+}
+
+impl Consumers {
+    /// Sends the dead letters that are due. If the consumer has lost its dead-letter subject, settles them as if it had
+    /// never had one. Appends the messages that this acknowledges to `released`.
+    pub(crate) fn send_dead_letters(
+        &mut self,
+        id: u32,
+        now: Now,
+        stream: &StreamConfig,
+        store: &dyn MsgStore,
+        fx: &mut dyn Effects,
+        released: &mut Vec<u64>,
+    ) -> Option<()> {
+        let consumer = self.local_mut(id)?;
+        for _ in 0..TURN_ATTEMPTS {
+            let sseq = consumer.tracker.as_mut()?.letters.take_due(now.mono_ns)?;
+            if consumer.dead_letter_subject().is_some() {
+                if let Err(error) = consumer.send_dead_letter(sseq, stream, store, fx) {
+                    consumer.tracker.as_mut()?.letters.fail(sseq, now.mono_ns, &error);
+                }
+            } else if consumer.state.term_of(sseq).is_some() {
+                consumer.finish_dead_letter(now, Change::Ack { sseq });
+                released.push(sseq);
+            } else {
+                let count = consumer.state.count(sseq);
+                consumer.finish_dead_letter(now, Change::MaxDeliverReached { sseq, count });
+            }
+        }
+        Some(())
+    }
+
+    /// Handles a reply to a dead letter. Returns whether it acknowledges the original.
+    pub(crate) fn on_dead_letter_reply(&mut self, id: u32, sseq: u64, reply: &[u8], now: Now) -> bool {
+        let Some(consumer) = self.local_mut(id) else {
+            return false;
+        };
+        let Some(tracker) = &mut consumer.tracker else {
+            return false;
+        };
+        let is_stored = tracker.letters.on_reply(sseq, reply, now.mono_ns);
+        if is_stored {
+            tracker.letters.stored += 1;
+            consumer.finish_dead_letter(now, Change::Ack { sseq });
+        }
+        self.reschedule(id, now);
+        is_stored
+    }
+}

@@ -1,0 +1,420 @@
+//! Checks an ordered consumer with dead letters against its rules under random publishes, acks, naks, terms, removals,
+//! updates, crashes, handovers and leader changes. The model sees only what workers and the dead-letter stream see.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use natterjack_jsapi::Nanos;
+use natterjack_jsapi::ack::AckSubject;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::{DEAD_LETTER, MAX_DELAYED, ORDER_BY};
+use natterjack_jsapi::stream::{Retention, StreamConfig};
+use natterjack_store::Seq;
+
+use super::{FETCH, STORED, set};
+use crate::group::tests::replication::replicas::{ReplicaPair, SeededRng};
+use crate::group::tests::{Recorder, SECOND, World, stream};
+use crate::{Command, Incoming, Now, StreamGroup};
+
+const ID: u32 = 1;
+/// Each of these makes the second token of a subject part of the key, and the first two nothing else.
+const ORDERS: [&str; 3] = ["tokens:2", "header:K", "subject"];
+
+/// One server or two replicas.
+enum Servers {
+    One(Option<Box<World>>),
+    Two(Box<ReplicaPair>),
+}
+
+type Server<'a> = (&'a mut StreamGroup, &'a mut Recorder, Now);
+
+impl Servers {
+    fn leader(&mut self) -> Server<'_> {
+        match self {
+            Self::One(world) => world.as_mut().map(|w| (&mut w.group, &mut w.fx, w.now)).unwrap(),
+            Self::Two(pair) => {
+                let replica = &mut pair.replicas[pair.leader];
+                (&mut replica.group, &mut replica.fx, pair.now)
+            }
+        }
+    }
+
+    /// The server that serves the consumer, unless it is being handed over.
+    fn serving(&mut self) -> Option<Server<'_>> {
+        let Self::Two(pair) = self else {
+            return Some(self.leader());
+        };
+        let replica = &mut pair.replicas[pair.serving("c")?.0];
+        Some((&mut replica.group, &mut replica.fx, pair.now))
+    }
+
+    fn recorders(&mut self) -> Vec<&mut Recorder> {
+        match self {
+            Self::One(world) => world.iter_mut().map(|world| &mut world.fx).collect(),
+            Self::Two(pair) => pair.replicas.iter_mut().map(|replica| &mut replica.fx).collect(),
+        }
+    }
+
+    fn settle(&mut self) {
+        match self {
+            Self::One(world) => drop(world.as_mut().unwrap().settle()),
+            Self::Two(pair) => pair.settle(),
+        }
+    }
+
+    fn advance(&mut self, ns: u64) {
+        match self {
+            Self::One(world) => world.iter_mut().for_each(|world| world.now = world.now.plus(ns)),
+            Self::Two(pair) => pair.now = pair.now.plus(ns),
+        }
+        if let Some((group, fx, now)) = self.serving() {
+            group.on_tick(now, fx);
+        }
+    }
+
+    /// Loses what is not committed.
+    fn fail(&mut self, config: &StreamConfig, rng: &mut SeededRng) {
+        match self {
+            Self::One(world) => {
+                let crashed = world.take().unwrap().crash(|own| own.clone_from(config));
+                *world = Some(Box::new(crashed));
+            }
+            Self::Two(pair) if rng.below(2) == 0 => pair.hand_over("c", usize::from(rng.below(2) == 0)),
+            Self::Two(pair) => pair.swap_leader(usize::from(rng.below(2) == 0)),
+        }
+    }
+}
+
+struct Model {
+    servers: Servers,
+    rng: SeededRng,
+    stream: StreamConfig,
+    config: ConsumerConfig,
+    /// Subjects by sequence.
+    subjects: BTreeMap<u64, String>,
+    /// Ack subjects that the workers hold, by sequence.
+    held: BTreeMap<u64, String>,
+    delivered: BTreeSet<u64>,
+    /// Messages that a worker has acknowledged, or whose dead letter is stored. A crash may still undo that.
+    settled: BTreeSet<u64>,
+    /// Header blocks of the dead letters, by sequence.
+    dead: BTreeMap<u64, String>,
+    /// Messages that a purge or a delete has removed.
+    removed: BTreeSet<u64>,
+    /// Whether every `order_by` so far has had the second token as the whole key. Otherwise only subjects are ordered.
+    is_by_token: bool,
+    /// Whether the consumer has always been ordered.
+    is_ordered: bool,
+}
+
+impl Model {
+    fn new(seed: u64) -> Self {
+        let mut rng = SeededRng(seed);
+        let retention = [Retention::Limits, Retention::WorkQueue, Retention::Interest]
+            [usize::try_from(seed % 3).unwrap()];
+        let stream = stream(|config| config.retention = retention);
+        let mut servers = match seed % 2 {
+            0 => Servers::One(Some(Box::new(World::new(|config| config.retention = retention)))),
+            _ => Servers::Two(Box::new(ReplicaPair::of(&stream))),
+        };
+        let mut config = ConsumerConfig {
+            name: "c".into(),
+            durable_name: "c".into(),
+            ack_policy: AckPolicy::Explicit,
+            ack_wait: Nanos::from_secs(2),
+            max_deliver: 4,
+            max_ack_pending: [2, 1000][usize::from(rng.below(3) > 0)],
+            max_waiting: 512,
+            ..ConsumerConfig::default()
+        };
+        let order = ORDERS[usize::try_from(rng.below(3)).unwrap()];
+        set(&mut config, ORDER_BY, order);
+        set(&mut config, DEAD_LETTER, "dead");
+        if rng.below(2) == 0 {
+            set(&mut config, MAX_DELAYED, "2");
+        }
+        let (group, _, now) = servers.leader();
+        let create = group.prepare_consumer("c".into(), config.clone(), now);
+        group.propose(create, None);
+        servers.settle();
+        Self {
+            servers,
+            rng,
+            stream,
+            config,
+            subjects: BTreeMap::new(),
+            held: BTreeMap::new(),
+            delivered: BTreeSet::new(),
+            settled: BTreeSet::new(),
+            dead: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            is_by_token: order != "subject",
+            is_ordered: true,
+        }
+    }
+
+    /// The messages of the key of `seq` that are still due, except `seq`.
+    fn same_key(&self, seq: u64) -> impl Iterator<Item = u64> {
+        let key = |seq: &u64| &self.subjects[seq][..if self.is_by_token { 3 } else { 5 }];
+        let all = self
+            .subjects
+            .keys()
+            .filter(move |other| **other != seq && key(other) == key(&seq));
+        all.copied().filter(|other| !self.removed.contains(other))
+    }
+
+    /// Checks and records what the servers have sent.
+    fn observe(&mut self) {
+        let (mut deliveries, mut letters) = (Vec::new(), Vec::new());
+        for fx in self.servers.recorders() {
+            deliveries.append(&mut fx.deliveries);
+            letters.append(&mut fx.dead_letters);
+        }
+        for (_, _, reply, _) in deliveries {
+            let seq = AckSubject::parse(reply.as_bytes()).unwrap().stream_seq;
+            assert!(
+                !self.dead.contains_key(&seq),
+                "{seq} is delivered after its dead letter"
+            );
+            for other in self.same_key(seq).filter(|_| self.is_ordered) {
+                assert!(
+                    other > seq || self.settled.contains(&other),
+                    "{seq} overtakes {other}"
+                );
+                assert!(
+                    other < seq || !self.delivered.contains(&other),
+                    "{seq} comes after {other}"
+                );
+            }
+            self.delivered.insert(seq);
+            self.held.insert(seq, reply);
+        }
+        for (_, seq, headers) in letters {
+            assert_eq!(
+                *self.dead.entry(seq).or_insert_with(|| headers.clone()),
+                headers,
+                "a retry is a duplicate"
+            );
+            let reply = match self.rng.below(6) {
+                0 => &br#"{"error":{"description":"full"},"stream":"D"}"#[..],
+                1 => b"",
+                _ => STORED,
+            };
+            self.settled.extend((reply == STORED).then_some(seq));
+            if let Some((group, _, now)) = self.servers.serving() {
+                group.on_dead_letter_reply(ID, seq, reply, now);
+            }
+        }
+    }
+
+    /// Commits everything, and checks the stream and the consumer's info.
+    fn settle(&mut self) {
+        self.servers.settle();
+        self.observe();
+        let (group, ..) = self.servers.leader();
+        let is_open = |seq: &&u64| !self.settled.contains(seq) && !self.removed.contains(seq);
+        let open: Vec<u64> = self.subjects.keys().filter(is_open).copied().collect();
+        for seq in &open {
+            assert!(
+                group.store().load(Seq(*seq)).is_ok(),
+                "retention has removed {seq}"
+            );
+        }
+        let Some((group, _, now)) = self.servers.serving() else {
+            return;
+        };
+        let info = group.consumer_info(ID, now).unwrap();
+        assert!(
+            open.iter().all(|seq| *seq > info.ack_floor.stream_seq),
+            "the floor passes one of {open:?}: {info:?}"
+        );
+        let pending = info.num_pending;
+        let consumer = group.consumers.get(ID).unwrap();
+        let is_undelivered = |(seq, subject): &(&u64, &String)| {
+            !self.removed.contains(seq)
+                && consumer.needs(**seq, subject.as_bytes())
+                && !consumer.state.pending.contains(**seq)
+        };
+        let stored = self
+            .subjects
+            .iter()
+            .filter(|(seq, _)| group.stream.store.load(Seq(**seq)).is_ok());
+        assert_eq!(
+            pending,
+            stored.filter(is_undelivered).count() as u64,
+            "num_pending"
+        );
+        assert!(pending >= open.iter().filter(|seq| !self.delivered.contains(seq)).count() as u64);
+    }
+
+    fn publish(&mut self) {
+        // The key `a` is hot, so that it gets a tail.
+        let key = ["a", "a", "a", "b", "c", "d"][usize::try_from(self.rng.below(6)).unwrap()];
+        for _ in 0..=self.rng.below(if key == "a" { 12 } else { 2 }) {
+            let subject = format!("s.{key}.{}", self.rng.below(2));
+            let headers = format!("NATS/1.0\r\nK: {key}\r\n\r\n");
+            let message = Incoming {
+                subject: subject.as_bytes(),
+                reply: None,
+                headers: headers.as_bytes(),
+                payload: b"",
+            };
+            let (group, fx, now) = self.servers.leader();
+            group.publish(now, &message, fx);
+            self.subjects.insert(self.subjects.len() as u64 + 1, subject);
+        }
+        self.settle();
+    }
+
+    fn pull(&mut self) {
+        if let Some((group, fx, now)) = self.servers.serving() {
+            group.on_pull(ID, now, b"in", FETCH.as_bytes(), fx);
+            while group.run(now, fx, 1000) {}
+        }
+    }
+
+    /// Answers each delivery that the workers hold with a chance of one in `odds`.
+    fn answer(&mut self, odds: u64, bodies: &[&str]) {
+        let Some((group, fx, now)) = self.servers.serving() else {
+            return;
+        };
+        let rng = &mut self.rng;
+        let chosen: Vec<_> = self.held.extract_if(.., |_, _| rng.below(odds) == 0).collect();
+        for (seq, reply) in chosen {
+            let body = bodies[usize::try_from(rng.below(bodies.len() as u64)).unwrap()];
+            self.settled.extend((body == "+ACK").then_some(seq));
+            group.on_ack(
+                ID,
+                now,
+                &AckSubject::parse(reply.as_bytes()).unwrap(),
+                (body.as_bytes(), None),
+                fx,
+            );
+        }
+    }
+
+    fn command(&mut self, command: Command) {
+        self.servers.leader().0.propose(command, None);
+        self.settle();
+    }
+
+    fn remove(&mut self) {
+        self.settle();
+        let seq = 1 + self.rng.below(self.subjects.len().max(1) as u64);
+        let filter = ["", "s.a.0", "s.b.*", "delete"][usize::try_from(self.rng.below(4)).unwrap()];
+        let is_removed = |(other, subject): &(&u64, &String)| match filter {
+            "delete" => **other == seq,
+            _ => **other < seq && subject.starts_with(filter.trim_end_matches('*')),
+        };
+        self.removed
+            .extend(self.subjects.iter().filter(is_removed).map(|(seq, _)| *seq));
+        self.command(match filter {
+            "delete" => Command::Delete { seq, erase: false },
+            _ => Command::Purge {
+                filter: filter.into(),
+                up_to: seq,
+                keep: 0,
+            },
+        });
+    }
+
+    fn change_order(&mut self) {
+        self.settle();
+        let order = ORDERS.get(usize::try_from(self.rng.below(4)).unwrap());
+        self.is_by_token &= order != Some(&"subject");
+        self.is_ordered &= order.is_some();
+        self.config.metadata.remove(ORDER_BY);
+        order
+            .into_iter()
+            .for_each(|order| set(&mut self.config, ORDER_BY, order));
+        self.command(Command::ConsumerUpdate {
+            id: ID,
+            config: Box::new(self.config.clone()),
+        });
+    }
+
+    fn step(&mut self) {
+        match self.rng.below(100) {
+            0..10 => self.publish(),
+            10..35 => self.pull(),
+            35..60 => self.answer(
+                2,
+                &[
+                    "+ACK",
+                    "+ACK",
+                    "+ACK",
+                    "+ACK",
+                    "-NAK",
+                    "-NAK 3s",
+                    "+WPI",
+                    "+TERM why",
+                ],
+            ),
+            60..80 => self.settle(),
+            80..89 => self.servers.advance(self.rng.below(3 * SECOND)),
+            89..92 => self.remove(),
+            92..97 => self.servers.fail(&self.stream, &mut self.rng),
+            97 => self.change_order(),
+            _ => match &mut self.servers {
+                Servers::Two(pair) => pair.pump(),
+                Servers::One(world) => {
+                    let world = world.as_mut().unwrap();
+                    while world.group.expedite_changes() {
+                        world.settle();
+                    }
+                    world.settle();
+                    world.checkpoint();
+                }
+            },
+        }
+        self.observe();
+    }
+
+    /// Acknowledges everything, and checks that nothing is lost or left.
+    fn drain(mut self) {
+        let last = self.subjects.len() as u64;
+        let is_drained = (0..3 * last + 100).any(|_| {
+            self.pull();
+            self.settle();
+            self.answer(1, &["+ACK"]);
+            self.servers.advance(SECOND);
+            self.settle();
+            let info = self
+                .servers
+                .serving()
+                .and_then(|(group, _, now)| group.consumer_info(ID, now));
+            info.is_some_and(|info| (info.num_pending, info.num_ack_pending) == (0, 0))
+        });
+        assert!(is_drained, "the consumer stalls");
+        let lost: Vec<u64> = (1..=last)
+            .filter(|seq| !self.settled.contains(seq) && !self.removed.contains(seq))
+            .collect();
+        assert_eq!(lost, [0; 0]);
+        if let Servers::Two(mut pair) = self.servers {
+            pair.settle();
+            pair.assert_agree("at the end");
+            pair.end();
+        }
+    }
+}
+
+fn run(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        let outcome = std::panic::catch_unwind(|| {
+            let mut model = Model::new(seed);
+            (0..250).for_each(|_| model.step());
+            model.drain();
+        });
+        assert!(outcome.is_ok(), "seed {seed}");
+    }
+}
+
+#[test]
+fn random_schedules_keep_order_and_lose_nothing() {
+    run(0..18);
+}
+
+#[test]
+#[ignore = "the long mode: 600 schedules take minutes"]
+fn many_ordered_schedules_agree_with_the_model() {
+    run(18..600);
+}

@@ -11,6 +11,7 @@ use natterjack_auth::users::Users;
 use natterjack_config::leafnodes::LeafNodes;
 use natterjack_config::mqtt::Mqtt;
 use natterjack_config::{Logins, Options, Presentation, options};
+use natterjack_jsapi::extensions::ConsumerPolicy;
 use natterjack_net::tls::{ClientTls, Endpoint};
 
 use crate::account::domain::mappings;
@@ -56,6 +57,8 @@ pub struct ActiveConfig {
     pub mqtt: Mqtt,
     /// The `leafnodes` block, for its users and TLS settings.
     pub leafnodes: Arc<LeafNodes>,
+    /// The `consumer_policies`; `None` in the tools that open a store without serving clients.
+    pub consumer_policies: Option<Arc<[ConsumerPolicy]>>,
 }
 
 impl ActiveConfig {
@@ -71,6 +74,7 @@ impl ActiveConfig {
             websocket: OnceLock::new(),
             mqtt: Mqtt::default(),
             leafnodes: Arc::default(),
+            consumer_policies: None,
         }
     }
 
@@ -83,6 +87,12 @@ impl ActiveConfig {
             .with_trust(self.trust.clone())
             .with_mqtt(self.mqtt.clone())
             .with_leafnodes(Arc::clone(&self.leafnodes))
+            .with_consumer_policies(self.consumer_policies.clone())
+    }
+
+    pub fn with_consumer_policies(mut self, policies: Option<Arc<[ConsumerPolicy]>>) -> Self {
+        self.consumer_policies = policies;
+        self
     }
 
     pub fn with_logins(mut self, logins: Arc<Logins>) -> Self {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use natterjack_auth::account::Links;
 use natterjack_auth::jwt::Trust;
 use natterjack_conf::Source;
+use natterjack_jsapi::extensions::ConsumerPolicy;
 
 use crate::check::{StartError, address_error, check_in_mode};
 use crate::loader::{file, known};
@@ -44,6 +45,8 @@ pub struct Settings {
     pub logins: Logins,
     /// Log format, syslog and web console settings.
     pub presentation: Presentation,
+    /// Settings for the consumers that match, in the order of the file.
+    pub consumer_policies: Vec<ConsumerPolicy>,
     /// The operators and the account resolver.
     pub operators: OperatorMode,
     /// The trusted operators and accounts, once [`Settings::trust`] has been called with the operator JWTs.
@@ -99,6 +102,7 @@ impl Settings {
         self.logins = sections.logins;
         self.remarks.extend(sections.remarks);
         self.presentation = sections.presentation;
+        self.consumer_policies = sections.consumer_policies;
         let https_host = std::mem::take(&mut self.encryption.https_host);
         if !https_host.is_empty() {
             self.options.http_host = https_host;

@@ -36,6 +36,7 @@ use super::JetStream;
 use super::api::RequestQueue;
 use super::stream::Stream;
 use crate::backup::restore;
+use crate::consumer_settings::RestoreCheck;
 use crate::source::upstream;
 use crate::storage::{StorageError, strays};
 use crate::stream::outbox::Outbox;
@@ -369,8 +370,11 @@ impl JsAccount {
         &self,
         config: StreamConfig,
         path: PathBuf,
+        check: RestoreCheck,
     ) -> Result<StreamInfo, ApiError> {
-        let fill = |stream: Arc<Stream>| async move { restore::restore_archive(&stream, path).await }.boxed();
+        let fill = |stream: Arc<Stream>| {
+            async move { restore::restore_archive(&stream, path, &check).await }.boxed()
+        };
         let stream = self
             .create_filled_stream(config, clock::wall(), Box::new(fill))
             .await?;

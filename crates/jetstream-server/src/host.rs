@@ -8,6 +8,7 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use natterjack_broker::broker::Broker;
 use natterjack_broker::system;
+use natterjack_cluster::LEVEL_CONSUMER_SETTINGS;
 use natterjack_config::Options;
 use natterjack_peers::Peers;
 use tokio::task::spawn_blocking;
@@ -69,6 +70,23 @@ impl Host {
     pub(super) fn has_foreign_clusters(&self) -> bool {
         let gateways = self.broker.gateways.get();
         gateways.is_some_and(|gateways| gateways.has_separate_jetstream())
+    }
+
+    /// Whether this is a server, and not a tool that must leave the consumers as they are.
+    pub(crate) fn serves_clients(&self) -> bool {
+        self.broker.config.load().consumer_policies.is_some()
+    }
+
+    /// The name of a member of the cluster whose version has no `natterjack.*` consumer settings.
+    pub(crate) fn server_without_settings(&self) -> Option<String> {
+        let mut earlier = self.peers()?.all();
+        earlier.retain(|peer| peer.is_before(LEVEL_CONSUMER_SETTINGS));
+        earlier.first()?;
+        let members = self.jetstream()?.meta_group()?.status().members.all();
+        let blocking = earlier
+            .into_iter()
+            .find(|peer| peer.is_online || members.contains(&peer.id));
+        blocking.map(|peer| peer.name)
     }
 
     /// Starts the peer transport if the server belongs to a cluster or extends a hub. Precedes [`Self::start`].

@@ -23,6 +23,7 @@
 mod account;
 mod api;
 mod backup;
+mod consumer_settings;
 mod host;
 mod instance;
 mod meta;

@@ -2,6 +2,7 @@
 //! published.
 
 mod backlog;
+mod dead_letters;
 pub(crate) mod inbox;
 mod message_trace;
 pub(crate) mod outbox;
@@ -20,6 +21,7 @@ use natterjack_jetstream::consumer::Reason;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::stream::{SourceInfo, StreamConfig, StreamState};
 use natterjack_net::mailbox::{Backpressure, Mailbox};
 use natterjack_raft::Member;
@@ -185,6 +187,11 @@ impl Stream {
     /// Infos of the consumers that this server serves.
     pub async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
         self.ask(Query::ServedConsumers).await.unwrap_or_default()
+    }
+
+    /// Names and states of the consumers with `natterjack.*` settings that this server serves.
+    pub async fn consumer_statuses(&self) -> Vec<(String, ConsumerStatus)> {
+        self.ask(Query::ConsumerStatuses).await.unwrap_or_default()
     }
 }
 

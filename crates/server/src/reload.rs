@@ -86,6 +86,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     let hubs = hubs.map_err(unsupported)?.unwrap_or_default();
     let (links, trust, remarks) = (updated.links, updated.trust, updated.remarks);
     let (logins, presentation) = (updated.logins, updated.presentation);
+    let policies = Some(updated.consumer_policies.into());
     let resolver = updated.operators.resolver;
     let (mqtt, updated) = (updated.mqtt, updated.options);
     let previous = broker.config.load_full();
@@ -95,6 +96,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
     lines.extend(tls_changes(&previous, &updated, &tls.clients)?);
     lines.extend(previous.logins.changes(&logins));
     lines.extend(previous.presentation.changes(&presentation));
+    lines.extend((previous.consumer_policies != policies).then(|| "Reloaded: consumer_policies".to_owned()));
     configure_log(updated.logging.clone(), presentation.clone()).await?;
     let digest = updated.config_digest.clone();
     prepare_tls(broker, &tls);
@@ -115,6 +117,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, ReloadError> {
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(logins))
         .with_presentation(presentation)
+        .with_consumer_policies(policies)
         .with_trust(trust)
         .with_mqtt(mqtt)
         .with_leafnodes(Arc::new(leafnodes.clone()));

@@ -8,6 +8,7 @@ pub(crate) mod imports;
 pub(crate) mod latency;
 pub mod message;
 pub mod no_responders;
+mod publish_limits;
 mod redirect;
 mod request_info;
 pub mod sub;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_auth::access::Action;
+use natterjack_jsapi::extensions::publish_limits::creates_consumers;
 use natterjack_net::socket::write::{LINE_END, Parts, Queued};
 use natterjack_proto::encode;
 use natterjack_subject::sublist::{MatchSet, QueueMatch};
@@ -31,6 +33,7 @@ use dispatcher::Dispatcher;
 use imported_copy::ImportedCopy;
 use imports::ImportedMessage;
 use message::Routed;
+use publish_limits::LimitedRequest;
 use sub::{Sub, SubRef, Target};
 use trace::Undelivered;
 
@@ -151,6 +154,16 @@ impl Dispatcher {
     /// Routes `message` to subscribers of `to`; with `group` only to one member of that queue group.
     #[inline]
     pub fn route_to(&mut self, to: &[u8], group: Option<&[u8]>, message: &Routed<'_>) -> bool {
+        if creates_consumers(to)
+            && let Some(limited) = LimitedRequest::of_sender(to, message)
+        {
+            return self.route_unchanged(to, group, &limited.apply(message));
+        }
+        self.route_unchanged(to, group, message)
+    }
+
+    #[inline]
+    fn route_unchanged(&mut self, to: &[u8], group: Option<&[u8]>, message: &Routed<'_>) -> bool {
         // Consumer deliveries, traced messages and messages that may not be forwarded to routes are never deferred.
         if self.account.deferrals.is_enabled()
             && message.is_for_routes()
@@ -229,6 +242,17 @@ impl Dispatcher {
 
     /// Sends `message` to another server, for subscribers of `to` and one member of each of `queues`.
     fn forward(&mut self, to: &[u8], next_hop: &NextHop, queues: &[u8], message: &Routed<'_>) {
+        // The other side does not know the subjects that this one keeps from it.
+        if let NextHop::Leaf(leaf) = next_hop
+            && creates_consumers(to)
+            && let Some(limited) = LimitedRequest::new(to, message, &leaf.rules.enforced().subscribe)
+        {
+            return self.forward_unchanged(to, next_hop, queues, &limited.apply(message));
+        }
+        self.forward_unchanged(to, next_hop, queues, message);
+    }
+
+    fn forward_unchanged(&mut self, to: &[u8], next_hop: &NextHop, queues: &[u8], message: &Routed<'_>) {
         if self.trace.is_some() {
             return self.forward_traced(to, next_hop, queues, message);
         }

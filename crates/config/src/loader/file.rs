@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use natterjack_auth::account::Links;
 use natterjack_conf::Source;
+use natterjack_jsapi::extensions::ConsumerPolicy;
 
 use crate::loader::walk::Diagnostics;
 use crate::mqtt::Mqtt;
@@ -13,7 +14,7 @@ use crate::sections::{cluster, gateways, leafnodes, links, logins, top, websocke
 use crate::security::logins::Logins;
 use crate::security::operator::OperatorMode;
 use crate::security::tls::Encryption;
-use crate::table::{mqtt, operator, presentation, tls};
+use crate::table::{mqtt, operator, policies, presentation, tls};
 use crate::topology::cluster::Cluster;
 use crate::topology::gateways::Gateways;
 use crate::topology::leafnodes::LeafNodes;
@@ -54,6 +55,7 @@ pub(crate) struct Sections {
     pub(crate) operators: OperatorMode,
     pub(crate) logins: Logins,
     pub(crate) presentation: Presentation,
+    pub(crate) consumer_policies: Vec<ConsumerPolicy>,
     pub(crate) remarks: Vec<String>,
 }
 
@@ -107,6 +109,7 @@ pub(crate) fn read(
         }
         tls::TOP.read(name, value, &mut sections.encryption, &mut diagnostics);
         operator::TOP.read(name, value, &mut sections.operators, &mut diagnostics);
+        policies::TOP.read(name, value, &mut sections.consumer_policies, &mut diagnostics);
         presentation::TOP.read(name, value, &mut sections.presentation, &mut diagnostics);
         presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut diagnostics);
         presentation::REPORTS.read(name, value, &mut sections.presentation, &mut diagnostics);

@@ -10,6 +10,7 @@ pub(crate) mod links;
 pub(crate) mod logins;
 pub(crate) mod mqtt;
 pub(crate) mod operator;
+pub(crate) mod policies;
 pub(crate) mod presentation;
 pub(crate) mod reference;
 pub(crate) mod server;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::tls::ocsp;
 use super::{
     Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
-    presentation, server, tls, websocket,
+    policies, presentation, server, tls, websocket,
 };
 
 const HEAD: &str = "\
@@ -106,6 +106,8 @@ fn write_page(page: &mut String) -> std::fmt::Result {
     write_section(page, &jetstream::BLOCK)?;
     write_section(page, &jetstream::LIMITS)?;
     write_section(page, &jetstream::BATCH)?;
+    write_section(page, &policies::TOP)?;
+    write_section(page, &policies::POLICY)?;
     write_section(page, &mqtt::BLOCK)?;
     write_section(page, &cluster::BLOCK)?;
     write_section(page, &gateways::BLOCK)?;

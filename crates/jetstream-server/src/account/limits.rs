@@ -151,6 +151,7 @@ impl JetStream {
             account.update_environment(|environment| environment.limits = server_limits(self));
             for stream in account.all_streams() {
                 stream.send(Control::SetBatchLimits(limits.clone()));
+                stream.send(Control::ApplyPolicies);
             }
         }
         self.reconfigure_accounts();

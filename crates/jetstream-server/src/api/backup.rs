@@ -15,6 +15,7 @@ use crate::account::JsAccount;
 use crate::backup::cluster_restore::ClusterRestore;
 use crate::backup::restore::{self, ArchiveReceiver};
 use crate::backup::{self, SnapshotOptions};
+use crate::consumer_settings::{PublishRights, RestoreCheck};
 use crate::stream::requests::ArchiveRequest;
 
 /// Clamps a requested size in bytes; 0 selects the default.
@@ -80,8 +81,9 @@ impl ApiTask {
                 response::restore(&mut out, &receiver.subject);
                 self.respond(request, &out);
                 let account = Arc::clone(&self.account);
+                let rights = request.rights.clone();
                 tokio::spawn(async move {
-                    receive_and_restore(&account, config, &receiver, &advisories).await;
+                    receive_and_restore(&account, config, rights, &receiver, &advisories).await;
                     receiver.close(&account);
                 });
             }
@@ -113,6 +115,7 @@ impl ApiTask {
 async fn receive_and_restore(
     account: &Arc<JsAccount>,
     config: StreamConfig,
+    rights: PublishRights,
     receiver: &ArchiveReceiver,
     advisories: &audit::BackupAdvisories,
 ) {
@@ -121,6 +124,11 @@ async fn receive_and_restore(
     };
     let mut outbox = account.outbox();
     let name = config.name.clone();
+    let check = RestoreCheck {
+        account: Arc::clone(account),
+        rights,
+        stream: config.clone(),
+    };
     let result = match (received.path, account.jetstream.cluster_node()) {
         (Err(error), _) => {
             tracing::warn!(
@@ -129,8 +137,8 @@ async fn receive_and_restore(
             );
             Err(errors::stream_restore(error))
         }
-        (Ok(path), Some(node)) => ClusterRestore { node, account }.run(config, path).await,
-        (Ok(path), None) => account.restore_stream(config, path).await.map(|info| {
+        (Ok(path), Some(node)) => ClusterRestore { node, account }.run(config, path, &check).await,
+        (Ok(path), None) => account.restore_stream(config, path, check).await.map(|info| {
             let mut out = Vec::new();
             response::record(&mut out, "stream_create_response", &info);
             out

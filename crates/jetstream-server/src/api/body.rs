@@ -73,8 +73,8 @@ impl Request {
     }
 
     /// Bytes that the request counts for in the mailbox.
-    pub(super) const fn weight(&self) -> usize {
-        self.suffix.len() + self.reply.len() + self.body.len() + 256
+    pub(super) fn weight(&self) -> usize {
+        self.suffix.len() + self.reply.len() + self.body.len() + self.rights.size() + 256
     }
 
     /// Whether the body is empty or an object without fields.

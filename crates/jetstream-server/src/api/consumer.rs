@@ -113,6 +113,11 @@ impl StreamApiRequest {
             let reasons: serde_json::Value = reasons.iter().map(reason).collect();
             // Remove the closing brace to append a field. The info object is never empty.
             json.pop();
+            if let Some(status) = cx.group.consumers().status(id, now) {
+                let fields = natterjack_jsapi::json::to_vec(&status);
+                json.push(b',');
+                json.extend_from_slice(&fields[1..fields.len() - 1]);
+            }
             json.extend_from_slice(format!(",\"reasons\":{reasons}}}").as_bytes());
         }
         Ok(json)

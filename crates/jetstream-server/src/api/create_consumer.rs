@@ -13,8 +13,10 @@
 
 use std::sync::Arc;
 
-use natterjack_jetstream::{Admitted, Form, Outcome, check_form};
-use natterjack_jsapi::consumer::CreateRequest;
+use natterjack_jetstream::{Admitted, Command, Form, Outcome, check_form};
+use natterjack_jsapi::consumer::{ConsumerConfig, CreateRequest};
+use natterjack_jsapi::extensions::publish_limits::with_dead_letter;
+use natterjack_jsapi::extensions::{DEAD_LETTER, POLICY_PREFIX};
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 use natterjack_net::spawn::run_blocking;
 use natterjack_subject::names::random_name;
@@ -22,6 +24,7 @@ use natterjack_subject::names::random_name;
 use super::cluster::forwarding::Forward;
 use super::stream_request::{ApiEvent, StreamApiRequest};
 use super::{ApiTask, Request};
+use crate::consumer_settings::{check_loops, check_requested};
 use crate::stream::task::consumer_creation::{Creation, propose_consumer};
 use crate::stream::task::{ServedBy, StreamContext, StreamTask};
 use crate::time;
@@ -83,7 +86,7 @@ enum SourcingKind {
 
 impl ApiTask {
     /// Steps 1 and 2: accepts the request if this server is responsible for it, and passes it to the stream's task.
-    pub(super) fn create_consumer(
+    pub(super) async fn create_consumer(
         &mut self,
         request: &Request,
         call: &ApiCall<'_>,
@@ -97,7 +100,15 @@ impl ApiTask {
             let error = error_without_stream(request, stream_name, &names, self.account.is_strict());
             return self.respond_error(request, call.response(), &error);
         };
+        // Most requests name no dead-letter subject, and need not be parsed twice.
+        let may_loop = String::from_utf8_lossy(&request.body).contains(DEAD_LETTER);
+        let mut loops = Ok(());
+        if let Some(params) = may_loop.then(|| with_dead_letter(&request.body)).flatten() {
+            let name = names.consumer.as_ref().unwrap_or(&params.config.name);
+            loops = check_loops(&self.account, stream_name, name, &params.config).await;
+        }
         let creation = ConsumerCreation {
+            loops,
             api: StreamApiRequest::new(&self.account, request, call),
             names,
             sourcing: SourcingKind::NotSourcing,
@@ -118,6 +129,8 @@ fn error_without_stream(request: &Request, stream: &str, names: &CreateNames, st
 pub(crate) struct ConsumerCreation {
     api: StreamApiRequest,
     names: CreateNames,
+    /// The result of the search for a loop of dead letters.
+    loops: Result<(), ApiError>,
     /// Known once the request is validated.
     sourcing: SourcingKind,
 }
@@ -146,7 +159,8 @@ impl ConsumerCreation {
     }
 
     /// Step 4: checks the request against the stream, its consumers and the limits.
-    fn validate(&mut self, cx: &mut StreamContext, mut params: CreateRequest) -> Result<Admitted, ApiError> {
+    fn validate(&mut self, task: &mut StreamTask, mut params: CreateRequest) -> Result<Admitted, ApiError> {
+        let cx = &mut task.cx;
         let name = || {
             let mut name = String::new();
             random_name(NAME_CHARS, &mut rand::random, &mut name);
@@ -160,9 +174,17 @@ impl ConsumerCreation {
             self.sourcing = start.map_or(SourcingKind::Ephemeral, SourcingKind::Durable);
         }
         let limits = self.api.account.consumer_limits(&mut cx.group, &params.config)?;
-        let admitted = cx
+        let applies_policies = self.check_settings(cx, &mut params.config)?;
+        let mut admitted = cx
             .group
             .admit_consumer(params, &limits, name, time::now(), &cx.outbox);
+        if !applies_policies {
+            task.policies.retry();
+        }
+        // Only now is a generated name known.
+        if applies_policies && let Ok(Admitted::Proposed(Command::ConsumerCreate(created))) = &mut admitted {
+            cx.apply_policies(&created.name, &mut created.config);
+        }
         let is_clustered = self.api.account.jetstream.cluster_node().is_some();
         match admitted {
             // The stream does not know that it is clustered, and mistakes one replica for a standalone server.
@@ -175,10 +197,54 @@ impl ConsumerCreation {
         }
     }
 
+    /// Checks the `natterjack.*` settings of `config`, and adds those of the policies. Returns `false` if policies have
+    /// to wait for the upgrade of another server; an existing consumer then keeps what they had set.
+    fn check_settings(&self, cx: &mut StreamContext, config: &mut ConsumerConfig) -> Result<bool, ApiError> {
+        config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
+        check_requested(&self.api.account, &self.api.request.rights, config)?;
+        self.loops.clone()?;
+        let name = if config.durable_name.is_empty() {
+            &config.name
+        } else {
+            &config.durable_name
+        }
+        .clone();
+        let recorded = cx
+            .group
+            .consumers()
+            .lookup(&name)
+            .and_then(|id| cx.group.consumers().config(id));
+        let recorded = recorded
+            .iter()
+            .flat_map(|old| &old.metadata)
+            .filter(|(key, _)| key.starts_with(POLICY_PREFIX));
+        let recorded: Vec<_> = recorded
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
+        cx.apply_policies(&name, config);
+        let has_policies = || {
+            cx.outbox
+                .host
+                .broker
+                .config
+                .load()
+                .consumer_policies
+                .as_deref()
+                .is_some_and(|all| !all.is_empty())
+        };
+        let must_wait = has_policies() && cx.outbox.host.server_without_settings().is_some();
+        if must_wait {
+            config.metadata.retain(|key, _| !key.starts_with(POLICY_PREFIX));
+            config.metadata.extend(recorded);
+        }
+        Ok(!must_wait)
+    }
+
     /// Step 5: proposes the validated consumer, unless an identical one exists.
     fn propose(mut self, task: &mut StreamTask, params: CreateRequest) {
+        let admitted = self.validate(task, params);
         let cx = &mut task.cx;
-        match self.validate(cx, params) {
+        match admitted {
             Err(error) => self.api.finish(cx, Err(error)),
             Ok(Admitted::Existing(id)) => {
                 // nats-server treats this as an update.

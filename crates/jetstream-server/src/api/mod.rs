@@ -47,6 +47,7 @@ pub(crate) use self::stream_request::{ApiEvent, StreamApiRequest};
 pub(super) use self::template::subscribe_all as subscribe_templates;
 use super::account::JsAccount;
 use super::stream::Stream;
+use crate::consumer_settings::PublishRights;
 use crate::stream::outbox::Outbox;
 use crate::stream::task::reads::{Consistency, Read};
 use cluster::{election, moves};
@@ -71,6 +72,8 @@ pub(super) struct Request {
     copied_seq: Option<u64>,
     /// The requesting client, if it is connected to this server.
     conn: Option<Arc<Conn>>,
+    /// Where the requester may publish.
+    rights: PublishRights,
     /// The requester's cluster, if it is not this one.
     origin_cluster: Option<String>,
     /// Counts the request against the API queue's limit for as long as any task holds a copy.
@@ -80,7 +83,7 @@ pub(super) struct Request {
 impl Request {
     /// A request without a reply subject, whose response the caller sends: the forwarding server or the system
     /// account's API.
-    const fn forwarded(suffix: String, body: Vec<u8>) -> Self {
+    fn forwarded(suffix: String, body: Vec<u8>) -> Self {
         Self {
             suffix,
             reply: Vec::new(),
@@ -89,6 +92,7 @@ impl Request {
             stream_identity: None,
             copied_seq: None,
             conn: None,
+            rights: PublishRights::default(),
             origin_cluster: None,
             claim: None,
         }
@@ -143,6 +147,7 @@ impl Service for ApiService {
             stream_identity: stream_identity(message.headers()),
             copied_seq: copied_seq(message.headers()),
             conn: message.from.cloned(),
+            rights: PublishRights::of(message),
             origin_cluster: dispatcher.cluster_of(message),
             claim: None,
         };
@@ -216,7 +221,7 @@ impl ApiTask {
         }
         self.wait_for_turn(request, &call).await;
         if let Some((stream, names)) = CreateNames::of(&call) {
-            self.create_consumer(request, &call, stream, names);
+            self.create_consumer(request, &call, stream, names).await;
         } else if let Some(mode) = self.take_responsibility(request, &call)
             && self.check_level_and_account(request, &call)
         {

@@ -25,6 +25,7 @@ use prost::Message;
 
 use super::super::account::JsAccount;
 use crate::backup::restore::{RestoreTarget, restore_archive};
+use crate::consumer_settings::RestoreCheck;
 use crate::meta::requests::{self, StreamChange};
 use crate::reconcile::local_replicas::OpenReplica;
 use crate::reconcile::node::ClusterNode;
@@ -211,7 +212,12 @@ impl ClusterRestore<'_> {
     ///
     /// # Errors
     /// Why the restore failed. The partly restored stream is deleted.
-    pub(crate) async fn run(self, config: StreamConfig, path: PathBuf) -> Result<Vec<u8>, ApiError> {
+    pub(crate) async fn run(
+        self,
+        config: StreamConfig,
+        path: PathBuf,
+        check: &RestoreCheck,
+    ) -> Result<Vec<u8>, ApiError> {
         let members = placement::choose_near(self.node, None, None, &config).await?;
         let inactive = StreamConfig {
             subjects: Vec::new(),
@@ -227,7 +233,7 @@ impl ClusterRestore<'_> {
             .meta
             .commit(&create, errors::STREAM_NAME_EXIST_RESTORE_FAILED)
             .await?;
-        let result = self.fill_and_activate(group, config, path).await;
+        let result = self.fill_and_activate(group, config, path, check).await;
         if result.is_err() {
             let _ignored = self
                 .node
@@ -244,6 +250,7 @@ impl ClusterRestore<'_> {
         group_id: u64,
         config: StreamConfig,
         path: PathBuf,
+        check: &RestoreCheck,
     ) -> Result<Vec<u8>, ApiError> {
         let assigned = self.node.meta.read(|registry| registry.group(group_id).cloned());
         let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
@@ -252,7 +259,7 @@ impl ClusterRestore<'_> {
             assigned: Arc::clone(&assigned),
             leader: Mutex::default(),
         };
-        restore_archive(&target, path).await?;
+        restore_archive(&target, path, check).await?;
         if self
             .account
             .configs()

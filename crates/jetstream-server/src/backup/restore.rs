@@ -20,6 +20,7 @@ use tokio::time::timeout;
 
 use crate::account::JsAccount;
 use crate::backup::legacy_backup;
+use crate::consumer_settings::RestoreCheck;
 use crate::stream::Stream;
 use crate::stream::requests::ArchiveRequest;
 
@@ -172,7 +173,11 @@ pub(crate) trait RestoreTarget: Sync {
 }
 
 /// Restores the archive in `path` into a new stream.
-pub(crate) async fn restore_archive(target: &impl RestoreTarget, path: PathBuf) -> Result<(), ApiError> {
+pub(crate) async fn restore_archive(
+    target: &impl RestoreTarget,
+    path: PathBuf,
+    check: &RestoreCheck,
+) -> Result<(), ApiError> {
     let opened = tokio::task::spawn_blocking(move || {
         legacy_backup::convert(&path).map_err(errors::stream_restore)?;
         File::open(path).map_err(errors::stream_restore)
@@ -200,6 +205,7 @@ pub(crate) async fn restore_archive(target: &impl RestoreTarget, path: PathBuf) 
             } else if name == STATE {
                 state = json::from_slice(&entry.payload).map_err(errors::stream_restore)?;
             } else if let Some(name) = name.strip_prefix(CONSUMERS) {
+                check.check(name, &entry.payload)?;
                 consumers.push((name.to_owned(), entry.payload));
             }
         }

@@ -15,6 +15,7 @@ use natterjack_jsapi::{ApiError, errors};
 use natterjack_net::mailbox::Backpressure;
 use natterjack_net::{clock, log};
 
+use super::dead_letters::DeadLetterInbox;
 use crate::host::Host;
 use crate::timings::Stopwatch;
 
@@ -33,6 +34,8 @@ pub(crate) struct Outbox {
     /// Pulls of consumers that have left this server, to be offered to their successors. `None` if there can be no
     /// successor.
     pub(crate) moved_pulls: Option<Vec<(u32, WaitingPulls)>>,
+    /// Set in the outbox of a stream's task.
+    pub(super) dead_letters: Option<DeadLetterInbox>,
 }
 
 impl Outbox {
@@ -44,6 +47,7 @@ impl Outbox {
             blocked: Vec::new(),
             stopwatch: Stopwatch::default(),
             moved_pulls: None,
+            dead_letters: None,
         }
     }
 
@@ -180,6 +184,21 @@ impl Effects for Outbox {
         } else {
             SendResult::NoInterest
         }
+    }
+
+    fn send_dead_letter(
+        &mut self,
+        to: &[u8],
+        consumer: u32,
+        seq: u64,
+        headers: &[u8],
+        payload: &[u8],
+    ) -> SendResult {
+        let Some(inbox) = self.dead_letters.as_mut().filter(|_| self.host.serves_clients()) else {
+            return SendResult::NoInterest;
+        };
+        let reply = inbox.reply_subject(consumer, seq);
+        self.send(to, Some(reply.as_bytes()), headers, payload)
     }
 
     fn has_interest(&self, subject: &[u8], group: Option<&[u8]>) -> bool {

@@ -15,6 +15,7 @@ pub(crate) mod context;
 pub(crate) mod direct_get;
 mod log;
 mod overload;
+mod policies;
 pub(crate) mod proposals;
 pub(crate) mod pulls;
 pub(crate) mod reads;
@@ -42,12 +43,14 @@ pub(crate) use self::context::{ServedBy, StreamContext};
 use self::direct_get::refuse_api_level;
 pub(crate) use self::log::Log;
 use self::overload::Overflow;
+use self::policies::PolicyPass;
 use self::proposals::Proposals;
 use self::pulls::Pulls;
 use self::reads::{Consistency, Read, Reads};
 pub(crate) use self::replication::Replication;
 use self::upkeep::{Upkeep, register_store_waker};
 use super::Stream;
+use super::dead_letters::DeadLetterInbox;
 use super::requests::Reply;
 use crate::stream::inbox::{BufferedMessage, Inbox, Item};
 use crate::stream::outbox::Outbox;
@@ -73,6 +76,7 @@ pub(crate) struct StreamTask {
     pub(crate) proposals: Proposals,
     reads: Reads,
     creations: CreationQueue,
+    pub(crate) policies: PolicyPass,
     routing: ConsumerRouting,
     pub(crate) consumer_groups: ConsumerGroups,
     pub(super) pulls: Pulls,
@@ -88,6 +92,7 @@ impl StreamTask {
         let is_follower = matches!(log, Log::Member(_));
         stream.is_lagging.store(is_follower, Ordering::Relaxed);
         outbox.moved_pulls = is_follower.then(Vec::new);
+        outbox.dead_letters = Some(DeadLetterInbox::new(stream, &outbox.dispatcher.account));
         let mut task = Self {
             consumer_groups: ConsumerGroups::new(&log),
             cx: StreamContext {
@@ -101,6 +106,7 @@ impl StreamTask {
             proposals: Proposals::new(),
             reads: Reads::default(),
             creations: CreationQueue::default(),
+            policies: PolicyPass::default(),
             routing: ConsumerRouting::default(),
             pulls: Pulls::default(),
             upkeep: Upkeep::default(),
@@ -150,6 +156,7 @@ impl StreamTask {
             let due = [
                 self.cx.deadline_ns(time::now()),
                 self.reads.deadline_ns(),
+                Some(self.policies.due_at),
                 self.consumer_groups.deadline_ns(&self.cx),
             ];
             let due = due.into_iter().flatten().min().unwrap_or(u64::MAX);
@@ -216,6 +223,7 @@ impl StreamTask {
             self.cx.group.on_tick(now, &mut self.cx.outbox);
         }
         self.release_gets(now.mono_ns);
+        self.run_policies(now);
         self.consumer_groups
             .maintain(&mut self.cx, &mut self.proposals, now);
         self.sync_consumers();

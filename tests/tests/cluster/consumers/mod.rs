@@ -3,4 +3,5 @@
 mod groups;
 mod leaders;
 mod offline;
+mod ordering;
 mod replicas;

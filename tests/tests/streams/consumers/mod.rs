@@ -7,6 +7,7 @@ mod delivery;
 mod kill;
 mod pull_api;
 mod redelivery;
+mod settings;
 mod state;
 
 use async_nats::jetstream::consumer::{AckPolicy, Consumer, DeliverPolicy, pull};

@@ -65,6 +65,11 @@ impl Rules {
         }
     }
 
+    /// The permissions that this server enforces.
+    pub(crate) const fn enforced(&self) -> &Permissions {
+        &self.enforced
+    }
+
     /// Also denies sending on the subjects `outgoing`, and accepting on `incoming`.
     pub(crate) fn denying<'a>(
         mut self,

@@ -21,6 +21,8 @@ pub(crate) enum Control {
     SetRunning(bool),
     SetBatchLimits(BatchLimits),
     SetCharge(Charge),
+    /// Applies the reloaded `consumer_policies` to the consumers.
+    ApplyPolicies,
     /// Sets the label that identifies the stream in its folder.
     SetLabel(Bytes, Reply<()>),
     /// Commits a validated config, unless a consumer conflicts with it. `is_slow` is set for a large config.
@@ -63,7 +65,9 @@ impl Control {
                 cx.is_disabled = !is_running;
                 // The stream's raft role may have changed meanwhile.
                 cx.update_subscriptions();
+                task.policies.restart();
             }
+            Self::ApplyPolicies => task.policies.restart(),
             Self::SetBatchLimits(limits) => cx.group.set_batch_limits(limits),
             Self::SetCharge(charge) => cx.group.set_charge(charge),
             Self::SetLabel(label, reply) => {

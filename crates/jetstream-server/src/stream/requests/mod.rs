@@ -18,6 +18,7 @@ pub(crate) use self::query::Query;
 pub(crate) use self::replica::{ReconcilerStep, ReplicaRequest};
 pub(crate) use self::sourcing::SourcingRequest;
 use super::Stream;
+use super::dead_letters::DeadLetterReply;
 use super::inbox::Item;
 use super::message_trace::TracedMessage;
 use super::subscriptions::UnmatchedRequest;
@@ -49,6 +50,7 @@ pub(crate) enum TaskRequest {
     Archive(ArchiveRequest),
     Control(Control),
     Creation(Creation),
+    DeadLetter(DeadLetterReply),
     Group(GroupRequest),
     Handover(HandoverStep),
     Pulls(PullEvent),
@@ -76,6 +78,7 @@ from_jobs!(
     Archive(ArchiveRequest),
     Control(Control),
     Creation(Creation),
+    DeadLetter(DeadLetterReply),
     Group(GroupRequest),
     Handover(HandoverStep),
     Pulls(PullEvent),
@@ -95,6 +98,7 @@ impl TaskRequest {
             Self::Archive(request) => request.handle(&mut task.cx),
             Self::Control(request) => request.handle(task),
             Self::Creation(creation) => creation.enqueue(task),
+            Self::DeadLetter(reply) => reply.handle(&mut task.cx),
             Self::Group(request) => task.consumer_groups.handle(&mut task.cx, request),
             Self::Handover(step) => step.handle(task),
             Self::Pulls(event) => task.pulls.handle(&mut task.cx, event),

@@ -7,6 +7,7 @@ use std::time::Instant;
 use natterjack_jetstream::consumer::{self, Consumers};
 use natterjack_jetstream::{ConsumerView, StreamGroup};
 use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{ApiError, GoTime, json};
 
@@ -28,6 +29,8 @@ pub(crate) enum Query {
     KnownConsumersWithSince(Reply<Vec<(ConsumerView, Option<GoTime>)>>),
     /// The infos of the consumers that this server serves.
     ServedConsumers(Reply<Vec<ConsumerInfo>>),
+    /// Names and states of those among them that have `natterjack.*` settings.
+    ConsumerStatuses(Reply<Vec<(String, ConsumerStatus)>>),
     /// The locally served consumers whose next message is at least `min_age_ns` old.
     BackloggedConsumers {
         min_age_ns: i64,
@@ -73,6 +76,7 @@ impl Query {
             Self::KnownConsumers(reply) => reply.send(cx.group.consumer_views(time::now())),
             Self::KnownConsumersWithSince(reply) => reply.send(known_consumers_with_since(&mut cx.group)),
             Self::ServedConsumers(reply) => reply.send(served_consumers(&mut cx.group)),
+            Self::ConsumerStatuses(reply) => reply.send(consumer_statuses(cx.group.consumers())),
             Self::BackloggedConsumers { min_age_ns, reply } => {
                 reply.send(backlogged_consumers(&mut cx.group, min_age_ns))
             }
@@ -113,6 +117,19 @@ fn served_consumers(group: &mut StreamGroup) -> Vec<ConsumerInfo> {
     let now = time::now();
     ids.iter()
         .filter_map(|id| group.consumer_info(*id, now))
+        .collect()
+}
+
+fn consumer_statuses(consumers: &Consumers) -> Vec<(String, ConsumerStatus)> {
+    let now = time::now();
+    let named = |id| {
+        consumers
+            .status(id, now)
+            .and_then(|status| Some((consumers.get(id)?.name().to_owned(), status)))
+    };
+    local_consumer_ids(consumers)
+        .into_iter()
+        .filter_map(named)
         .collect()
 }
 

@@ -21,6 +21,8 @@ pub(crate) enum Creation {
         config: Box<ConsumerConfig>,
         reply: Reply<Outcome>,
     },
+    /// Updates the next consumer that differs from the server's policies.
+    Policy,
 }
 
 impl Creation {
@@ -37,6 +39,7 @@ impl Creation {
         match self {
             Self::Requested(creation) => creation.start(task),
             Self::Lost { name, config, reply } => recreate(task, name, *config, reply),
+            Self::Policy => task.propose_policy_update(),
         }
     }
 }

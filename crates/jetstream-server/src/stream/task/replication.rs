@@ -128,6 +128,7 @@ impl StreamTask {
     fn on_elected(&mut self, term: u64) {
         self.cx.is_follower = false;
         self.cx.group.propose_first_config();
+        self.policies.restart();
         let batches = std::mem::take(&mut self.fast_batches);
         self.cx
             .group

@@ -1,0 +1,103 @@
+//! Order per key and dead letters in a cluster: permissions across routes, and a consumer's leader that is killed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_nats::{Client, ConnectOptions};
+use futures_util::StreamExt as _;
+use natterjack_tests::{Outcome, Server, cluster, eventually, is_original, patient, run_within};
+use serde_json::json;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const KEYS: u64 = 3;
+const MESSAGES: u64 = 90;
+const USERS: &str = r#"no_auth_user: admin
+authorization { users: [ { user: admin, password: p }, { user: app, password: p, permissions: { publish: { deny: "dead.secret" } } } ] }"#;
+
+async fn connect(server: &Server, user: &str) -> Outcome<Client> {
+    Ok(ConnectOptions::with_user_and_password(user.into(), "p".into())
+        .connect(server.url())
+        .await?)
+}
+
+/// A consumer with two replicas, and so with a raft group of its own.
+fn consumer(dead_letter: &str) -> String {
+    let metadata = json!({"natterjack.order_by": "subject", "natterjack.dead_letter": dead_letter});
+    let config = json!({"durable_name": "c", "ack_policy": "explicit", "ack_wait": 1_000_000_000, "num_replicas": 2, "metadata": metadata});
+    json!({"stream_name": "S", "config": config}).to_string()
+}
+
+/// Works until `until` has been delivered for all keys, and terminates every tenth message. `last` has the latest message
+/// of each key.
+async fn work(client: &Client, last: &mut BTreeMap<u64, u64>, until: u64) -> Outcome {
+    let inbox = client.new_inbox();
+    let mut messages = client.subscribe(inbox.clone()).await?;
+    while last.len() < usize::try_from(KEYS)? || last.values().any(|n| *n + KEYS <= until) {
+        let pull = r#"{"batch":1,"expires":400000000}"#;
+        client
+            .publish_with_reply("$JS.API.CONSUMER.MSG.NEXT.S.c", inbox.clone(), pull.into())
+            .await?;
+        let next = tokio::time::timeout(Duration::from_millis(500), messages.next()).await;
+        let Some((reply, payload)) = next.ok().flatten().and_then(|m| Some((m.reply?, m.payload))) else {
+            continue;
+        };
+        let n: u64 = std::str::from_utf8(&payload)?.parse()?;
+        let before = last.insert(n % KEYS, n);
+        assert!(
+            before.map_or(n <= KEYS, |before| n == before || n == before + KEYS),
+            "{n} after {before:?}"
+        );
+        client
+            .publish(reply, if n.is_multiple_of(10) { "+TERM" } else { "+ACK" }.into())
+            .await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn order_and_dead_letters_survive_a_killed_leader() -> Outcome {
+    run_within(2 * LIMIT, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let mut servers = cluster(3, USERS).await?;
+        let client = connect(&servers[0], "admin").await?;
+        for (name, subject) in [("S", "s.*"), ("D", "dead.*")] {
+            let config = json!({"name": name, "subjects": [subject], "num_replicas": 3}).to_string();
+            patient::api(&client, &format!("STREAM.CREATE.{name}"), &config).await?;
+        }
+        // Two of the servers are not the stream's leader, which decides.
+        for server in &servers {
+            let app = connect(server, "app").await?;
+            let refused = patient::api(&app, "CONSUMER.CREATE.S.c", &consumer("dead.secret")).await?;
+            assert!(refused["error"].to_string().contains("permission"), "{refused}");
+            let created = patient::api(&app, "CONSUMER.CREATE.S.c", &consumer("dead.c")).await?;
+            assert_eq!(created["name"], "c", "{created}");
+        }
+        let jetstream = async_nats::jetstream::new(client.clone());
+        for n in 1..=MESSAGES {
+            patient::fill(&jetstream, &format!("s.{}", n % KEYS), n..=n).await?;
+        }
+        let mut last = BTreeMap::new();
+        work(&client, &mut last, 20).await?;
+
+        let leader = eventually("a consumer leader", LIMIT, || async {
+            let info = patient::api(&client, "CONSUMER.INFO.S.c", "").await?;
+            Ok(["n1", "n2", "n3"]
+                .iter()
+                .position(|name| info["cluster"]["leader"] == *name))
+        })
+        .await?;
+        let client = connect(&servers[(leader + 1) % 3], "admin").await?;
+        servers[leader].kill().await?;
+        servers[leader].restart().await?;
+        work(&client, &mut last, MESSAGES).await?;
+        eventually("all dead letters", LIMIT, || async {
+            let info = patient::api(&client, "STREAM.INFO.D", "").await?;
+            let count = info["state"]["messages"].as_u64().unwrap_or(0);
+            assert!(count <= MESSAGES / 10, "{count} dead letters");
+            Ok((count == MESSAGES / 10).then_some(()))
+        })
+        .await
+    })
+}

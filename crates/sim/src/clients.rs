@@ -75,7 +75,9 @@ pub(crate) fn create(world: &World, spec: &Spec, name: &str) -> bool {
         let exists = replica.group.consumers().lookup(name).is_some();
         // The server's API also creates one consumer at a time.
         if !exists && replica.group.is_settled() {
-            let command = replica.group.prepare_consumer(name.into(), consumer(name), now);
+            let command = replica
+                .group
+                .prepare_consumer(name.into(), consumer(spec, name), now);
             replica.group.propose(command, None);
             replica.round(now);
         }
@@ -121,7 +123,17 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
     let Some(ack) = AckSubject::parse(reply.as_bytes()) else {
         return;
     };
-    let (body, confirm): (&[u8], _) = match random(20) {
+    // An unanswered delivery blocks its key for a whole ack wait, so ordered consumers get fewer of those.
+    let (body, confirm): (&[u8], _) = match random(if spec.is_ordered { 400 } else { 20 }) {
+        3..13 if spec.is_ordered => (b"-NAK", None),
+        13..33 if spec.is_ordered => {
+            world
+                .checks()
+                .order
+                .lock()
+                .terminated(spec.id, name, ack.stream_seq);
+            (b"+TERM", Some(format!("acked.{name}.{}", ack.stream_seq)))
+        }
         0 => return,
         1 => (b"-NAK", None),
         2 => (b"+WPI", None),

@@ -105,7 +105,7 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     }
 }
 
-fn choose_streams(is_operated: bool) -> Vec<Spec> {
+fn choose_streams(is_operated: bool, is_ordered: bool) -> Vec<Spec> {
     let kinds = [Kind::Plain, Kind::Limited, Kind::WorkQueue, Kind::Interest];
     let mut chosen: Vec<Kind> = kinds.into_iter().filter(|_| chance(35)).collect();
     if chosen.is_empty() {
@@ -116,13 +116,14 @@ fn choose_streams(is_operated: bool) -> Vec<Spec> {
         kind,
         replicas: pick([1, 1, 2, 3, 3, 3, 5]).filter(|_| is_operated).unwrap_or(3),
         is_imported: is_operated && kind == Kind::Plain && chance(40),
+        is_ordered,
     };
     (1..).zip(chosen).map(spec).collect()
 }
 
 async fn simulate(checks: Arc<Checks>, pace: Pace, seed: u64) {
     let is_operated = !seed.is_multiple_of(4);
-    let world = World::new(choose_streams(is_operated), &checks);
+    let world = World::new(choose_streams(is_operated, seed % 8 == 2), &checks);
     let operator = if is_operated {
         Operator::busy(&world)
     } else {
@@ -167,6 +168,9 @@ async fn run_scenario(
         world.checks().trace(format_args!("{spec:?}"));
         let limit = (spec.kind == Kind::Limited).then_some(crate::streams::LIMIT);
         world.checks().messages.lock().limit(spec.id, limit);
+        if spec.is_ordered {
+            world.checks().order.lock().watch(spec.id);
+        }
         for (number, name) in (0..).zip(spec.consumers()) {
             spawn(subscriber(world.clone(), *spec, name, number));
         }

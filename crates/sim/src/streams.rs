@@ -5,6 +5,7 @@ use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::stream::{Context, Create, NoStreams, check_create};
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::extensions::{DEAD_LETTER, ORDER_BY};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamRequest};
 
 /// A kind of stream.
@@ -37,6 +38,8 @@ pub(crate) struct Spec {
     pub(crate) replicas: i64,
     /// Whether the stream is imported into the stores of some servers, at a random moment of the run.
     pub(crate) is_imported: bool,
+    /// Whether its consumers have order per subject and dead letters.
+    pub(crate) is_ordered: bool,
 }
 
 impl Spec {
@@ -88,7 +91,10 @@ impl Spec {
 }
 
 /// Configuration of a consumer.
-pub(crate) fn consumer(name: &str) -> ConsumerConfig {
+pub(crate) fn consumer(spec: &Spec, name: &str) -> ConsumerConfig {
+    let settings = [(ORDER_BY, "subject"), (DEAD_LETTER, "dead")]
+        .into_iter()
+        .filter(|_| spec.is_ordered);
     ConsumerConfig {
         name: name.into(),
         durable_name: name.into(),
@@ -98,6 +104,7 @@ pub(crate) fn consumer(name: &str) -> ConsumerConfig {
         max_ack_pending: 1000,
         num_replicas: if name == OWN_GROUP { 2 } else { 0 },
         max_waiting: 512,
+        metadata: settings.map(|(key, value)| (key.into(), value.into())).collect(),
         ..ConsumerConfig::default()
     }
 }

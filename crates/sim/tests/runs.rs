@@ -11,6 +11,13 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(one.fingerprint, other.fingerprint);
 }
 
+#[test]
+fn ordered_consumers_keep_their_order() {
+    let report = run(2, false);
+    assert_eq!(report.violation, None);
+    assert!(report.acknowledged > 100, "{} acks", report.acknowledged);
+}
+
 /// A message is erased while a snapshot with it is being sent.
 #[test]
 fn an_erase_during_a_snapshot_leaves_equal_replicas() {

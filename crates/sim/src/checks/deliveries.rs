@@ -27,7 +27,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    fn includes(self, other: Self) -> bool {
+    pub(super) fn includes(self, other: Self) -> bool {
         match self.own.zip(other.own) {
             Some((own, other)) if own.0 == other.0 => own.1 >= other.1,
             _ => self.stream >= other.stream,
@@ -46,6 +46,15 @@ impl Deliveries {
 
     pub(crate) fn allow_repeats(&mut self, stream: u64, name: &str) {
         self.consumer(stream, name).may_repeat = true;
+    }
+
+    pub(crate) fn may_repeat(&mut self, stream: u64, name: &str) -> bool {
+        self.consumer(stream, name).may_repeat
+    }
+
+    /// Whether a client has acknowledged `seq`, or its dead letter is stored.
+    pub(crate) fn is_settled(&mut self, stream: u64, name: &str, seq: u64) -> bool {
+        self.consumer(stream, name).sent.contains(&seq)
     }
 
     /// Records that a server delivers `seq`. A server that does not know of its successor yet may redeliver.

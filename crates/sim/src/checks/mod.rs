@@ -6,6 +6,7 @@ pub(crate) mod digests;
 pub(crate) mod leaders;
 pub(crate) mod logs;
 pub(crate) mod messages;
+pub(crate) mod order;
 pub(crate) mod votes;
 
 use std::fmt;
@@ -35,6 +36,7 @@ pub(crate) struct Checks {
     pub(crate) votes: Mutex<votes::Votes>,
     pub(crate) messages: Mutex<messages::Messages>,
     pub(crate) deliveries: Mutex<deliveries::Deliveries>,
+    pub(crate) order: Mutex<order::Order>,
     pub(crate) copies: Mutex<copies::Copies>,
     violation: Mutex<Option<String>>,
     has_violation: AtomicBool,

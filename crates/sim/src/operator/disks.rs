@@ -153,6 +153,7 @@ pub(super) async fn wrong_volumes(world: &World, outages: &mut Outages) {
             kind: Kind::Plain,
             replicas: 3,
             is_imported: false,
+            is_ordered: false,
         };
         create_stream(world, &spec).await;
         spawn(publisher(world.clone(), spec, 0, move || now() > end));

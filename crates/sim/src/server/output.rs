@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use natterjack_jetstream::{Delivery, Effects, SendResult};
 use natterjack_jsapi::ack::AckSubject;
+use natterjack_jsapi::extensions::dead_letter::CONSUMER;
 
 use crate::checks::Checks;
 use crate::checks::deliveries::Progress;
@@ -29,6 +30,8 @@ pub(crate) struct Outbox {
     pub(super) progress: Progress,
     pub(super) checks: Arc<Checks>,
     pub(crate) messages: Vec<ClientMessage>,
+    /// Replies of the imaginary stream for dead letters, each after its consumer and sequence.
+    pub(super) dead_letter_replies: Vec<(u32, u64, &'static [u8])>,
 }
 
 impl Effects for Outbox {
@@ -44,6 +47,13 @@ impl Effects for Outbox {
                     .lock()
                     .delivered(self.stream, &name, seq, self.progress_of(&name));
             self.checks.record_for_stream(self.stream, delivered);
+            let (subject, progress) = (delivery.message.subject(), self.progress_of(&name));
+            let ordered =
+                self.checks
+                    .order
+                    .lock()
+                    .delivered(&self.checks, self.stream, &name, subject, seq, progress);
+            self.checks.record_for_stream(self.stream, ordered);
         }
         self.messages.push(ClientMessage {
             to: text(delivery.to),
@@ -78,6 +88,39 @@ impl Effects for Outbox {
             reply: None,
             payload,
         });
+        SendResult::Taken { bytes: 0 }
+    }
+
+    fn send_dead_letter(
+        &mut self,
+        _to: &[u8],
+        consumer: u32,
+        seq: u64,
+        headers: &[u8],
+        _payload: &[u8],
+    ) -> SendResult {
+        let headers = text(headers);
+        let name = headers
+            .lines()
+            .find_map(|line| line.strip_prefix(CONSUMER)?.strip_prefix(": "));
+        let name = name.unwrap_or_default();
+        let expected = self.checks.order.lock().dead_letter(self.stream, name, seq);
+        self.checks.record_for_stream(self.stream, expected);
+        let fate = random(100);
+        if fate < 5 {
+            self.dead_letter_replies.push((
+                consumer,
+                seq,
+                br#"{"error":{"description":"full"},"stream":"D","seq":0}"#,
+            ));
+        } else {
+            self.checks.deliveries.lock().sent(self.stream, name, seq);
+            // Otherwise the pub ack is lost.
+            if fate < 99 {
+                self.dead_letter_replies
+                    .push((consumer, seq, br#"{"stream":"D","seq":1}"#));
+            }
+        }
         SendResult::Taken { bytes: 0 }
     }
 

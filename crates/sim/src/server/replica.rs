@@ -157,6 +157,7 @@ impl ReplicaHandle {
                 progress: Progress::default(),
                 checks: Arc::clone(links.world.checks()),
                 messages: Vec::new(),
+                dead_letter_replies: Vec::new(),
             },
             repair_at: Duration::ZERO,
             upkeep_at: Duration::ZERO,
@@ -376,7 +377,11 @@ impl SimReplica {
         }
         self.reconcile_groups();
         self.run_groups(now);
-        while self.group.run(now, &mut self.outbox, ROUND_MESSAGES) {}
+        while self.group.run(now, &mut self.outbox, ROUND_MESSAGES) {
+            for (consumer, seq, reply) in std::mem::take(&mut self.outbox.dead_letter_replies) {
+                self.group.on_dead_letter_reply(consumer, seq, reply, now);
+            }
+        }
         self.run_groups(now);
         if !self.group.store().is_behind() {
             self.driver

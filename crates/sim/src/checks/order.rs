@@ -1,0 +1,89 @@
+//! An ordered consumer delivers the messages of a key in stream order, each after the one before it is settled, and does
+//! not go back after a failover. Only terminated messages become dead letters. Source: `crates/server/docs/ordering.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::deliveries::Progress;
+use super::{CheckResult, Checks};
+
+/// The deliveries of one key of one consumer.
+#[derive(Debug, Default)]
+struct Key {
+    delivered: BTreeSet<u64>,
+    /// The progress of the server that first delivered the latest message.
+    progress: Progress,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Order {
+    streams: BTreeSet<u64>,
+    /// By stream, consumer and subject.
+    keys: BTreeMap<(u64, String, Vec<u8>), Key>,
+    terminated: BTreeSet<(u64, String, u64)>,
+}
+
+impl Order {
+    /// Starts checking the consumers of `stream`.
+    pub(crate) fn watch(&mut self, stream: u64) {
+        self.streams.insert(stream);
+    }
+
+    pub(crate) fn terminated(&mut self, stream: u64, name: &str, seq: u64) {
+        self.terminated.insert((stream, name.to_owned(), seq));
+    }
+
+    pub(crate) fn dead_letter(&self, stream: u64, name: &str, seq: u64) -> CheckResult {
+        if self.terminated.contains(&(stream, name.to_owned(), seq)) {
+            return Ok(());
+        }
+        Err(format!(
+            "stream {stream}: consumer {name} makes {seq} a dead letter without a term"
+        ))
+    }
+
+    /// Records that a server delivers `seq`. A server that does not know of its successor yet may go back.
+    pub(crate) fn delivered(
+        &mut self,
+        checks: &Checks,
+        stream: u64,
+        name: &str,
+        subject: &[u8],
+        seq: u64,
+        progress: Progress,
+    ) -> CheckResult {
+        if !self.streams.contains(&stream) {
+            return Ok(());
+        }
+        let key = self
+            .keys
+            .entry((stream, name.to_owned(), subject.to_vec()))
+            .or_default();
+        let (latest, is_new) = (key.delivered.last().copied(), key.delivered.insert(seq));
+        let may_be_removed = |seq| checks.messages.lock().may_be_removed(stream, seq, u64::MAX / 2);
+        let mut deliveries = checks.deliveries.lock();
+        if latest.is_none_or(|latest| latest < seq) {
+            key.progress = progress;
+        }
+        let problem = match latest {
+            Some(latest)
+                if latest < seq
+                    && !deliveries.is_settled(stream, name, latest)
+                    && !may_be_removed(latest) =>
+            {
+                "while that is unsettled"
+            }
+            Some(latest) if latest > seq && is_new && !may_be_removed(seq) => "out of order",
+            Some(latest)
+                if latest > seq
+                    && progress.includes(key.progress)
+                    && !deliveries.may_repeat(stream, name) =>
+            {
+                "again"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "stream {stream}: after {latest:?} of a key, consumer {name} delivers {seq} {problem}"
+        ))
+    }
+}

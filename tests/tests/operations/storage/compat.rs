@@ -267,3 +267,16 @@ async fn stored_delays_of_naks_hold() -> Outcome {
     assert_eq!(next.payload, "3");
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
+async fn stored_skipped_messages_and_dead_letters_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = open(&stores().join("7d6a641/ordered.tar.xz")).await?;
+    let info = api(&server.client().await?, "CONSUMER.EXPLAIN.S.C", "").await?;
+    assert_eq!(info["ordering"]["waiting"], 3039, "{info}");
+    assert_eq!(info["dead_letters"]["waiting"], 2, "{info}");
+    Ok(())
+}

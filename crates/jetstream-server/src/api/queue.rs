@@ -168,6 +168,7 @@ mod tests {
             stream_identity: None,
             copied_seq: None,
             conn: None,
+            rights: crate::consumer_settings::PublishRights::default(),
             origin_cluster: None,
             claim: None,
         }

@@ -13,7 +13,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 #[test]
 fn ordered_consumers_keep_their_order() {
-    let report = run(2, false);
+    let report = run(194, false);
     assert_eq!(report.violation, None);
     assert!(report.acknowledged > 100, "{} acks", report.acknowledged);
 }

@@ -43,6 +43,27 @@ impl From<AckEffects> for AckOutcome {
     }
 }
 
+/// Acknowledgements that a consumer has received since this server began to serve it, for metrics.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AckCounts {
+    pub acks: u64,
+    pub naks: u64,
+    pub terms: u64,
+}
+
+impl AckCounts {
+    const fn add(&mut self, kind: &AckKind<'_>) {
+        match kind {
+            AckKind::Ack | AckKind::Next(_) => self.acks += 1,
+            AckKind::Nak(_) => self.naks += 1,
+            AckKind::Term(_) => self.terms += 1,
+            AckKind::Progress | AckKind::Unknown => {}
+        }
+    }
+}
+
 /// Sequences of the delivery that an ack names.
 const fn sequences(ack: &AckSubject<'_>) -> SequencePair {
     SequencePair {
@@ -63,6 +84,12 @@ impl Consumers {
     ) -> AckOutcome {
         self.acknowledge(id, now, ack, body, reply, fx).into()
     }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ack_counts(&self, id: u32) -> AckCounts {
+        self.get(id).map(|c| c.ack_counts).unwrap_or_default()
+    }
 }
 
 impl Consumer {
@@ -80,7 +107,9 @@ impl Consumer {
             ..AckEffects::default()
         };
         self.idle_since = Some(now.mono_ns).filter(|_| !self.is_push() || !self.active);
-        match AckKind::parse(body) {
+        let kind = AckKind::parse(body);
+        self.ack_counts.add(&kind);
+        match kind {
             AckKind::Ack => self.apply_ack(now, ack, true, &mut outcome, fx),
             AckKind::Next(pull) => {
                 self.apply_ack(now, ack, true, &mut outcome, fx);

@@ -88,6 +88,7 @@ pub struct Consumer {
     pub(crate) idle_since: Option<u64>,
     pub(crate) last_delivered_wall: Option<GoTime>,
     pub(crate) last_acked_wall: Option<GoTime>,
+    pub(crate) ack_counts: super::AckCounts,
     pub(crate) paused_until: Option<GoTime>,
     /// Earliest time of the next delivery, monotonic. Set by replay, the rate limit, backpressure, repair and handover.
     pub(crate) hold_until: u64,
@@ -200,6 +201,7 @@ impl Consumer {
             idle_since: Some(now.mono_ns),
             last_delivered_wall: None,
             last_acked_wall: None,
+            ack_counts: super::AckCounts::default(),
             hold_until: 0,
             is_repairable: false,
             repair_wait: None,

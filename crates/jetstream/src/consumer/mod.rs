@@ -29,7 +29,7 @@ use natterjack_subject::FilterTrie;
 use crate::clock::Now;
 use crate::effect::Effects;
 pub(crate) use ack::AckEffects;
-pub use ack::AckOutcome;
+pub use ack::{AckCounts, AckOutcome};
 pub(crate) use admin::clamp_replicas;
 pub use admin::replicas;
 pub use config::{CheckContext, Limits, check_group_name};

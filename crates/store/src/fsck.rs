@@ -132,6 +132,30 @@ pub fn unnamed(
     Ok(found)
 }
 
+/// Returns the folder name and the owner's text of each stream with a readable label, including quarantined streams.
+///
+/// # Errors
+/// As [`check`].
+#[doc(hidden)]
+pub fn labels(
+    disk: &Arc<dyn Disk>,
+    root: &Path,
+    encryption: Option<&Encryption>,
+) -> io::Result<Vec<(String, Bytes)>> {
+    let (pool, streams) = (pool(disk, root, encryption)?, root.join("streams"));
+    let read = |name: String| {
+        let dir = streams.join(&name);
+        let label = Label::read_as(
+            disk.as_ref(),
+            pool.vault.as_deref(),
+            &dir,
+            &quarantined::original_dir(&dir),
+        )?;
+        Some((name, label.text))
+    };
+    Ok(disk.list(&streams)?.into_iter().filter_map(read).collect())
+}
+
 fn pool(
     disk: &Arc<dyn Disk>,
     root: &Path,

@@ -55,13 +55,13 @@ pub(super) fn report_all(
             report_dir(disk, &root.join(kind).join(name), report)?;
         }
     }
-    for (group, dir) in streams(disk, root)? {
+    for (_, dir) in streams(disk, root)? {
         let mut messages = 0;
         for name in disk.list(&dir)?.iter().filter(|name| parse_name(name).is_some()) {
             messages += count_intact(disk, pool, &dir.join(name), &original_dir(&dir).join(name))?;
         }
         report.aside.push(format!(
-            "{}: unreferenced stream {group} is quarantined; {messages} messages in it can be read and are exported",
+            "{}: this unreferenced stream is quarantined; {messages} messages in it can be read and are exported",
             dir.display()
         ));
     }

@@ -46,9 +46,18 @@ impl Label {
 
     /// Reads the label in `dir`; `None` if it is missing or damaged.
     pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> Option<Self> {
-        let path = dir.join(NAME);
-        let file = Bytes::from(read_file(disk, &path).ok()?);
-        let content = decode_file(vault, MAGIC, &path, &file)?;
+        Self::read_as(disk, vault, dir, dir)
+    }
+
+    /// Like [`Self::read`] for a folder that was renamed from `original_dir`, the only path under which it decrypts.
+    pub(crate) fn read_as(
+        disk: &dyn Disk,
+        vault: Option<&Vault>,
+        dir: &Path,
+        original_dir: &Path,
+    ) -> Option<Self> {
+        let file = Bytes::from(read_file(disk, &dir.join(NAME)).ok()?);
+        let content = decode_file(vault, MAGIC, &original_dir.join(NAME), &file)?;
         let mut fields = Decoder(&content);
         Some(Self {
             is_disowned: fields.u8()? != 0,

@@ -76,6 +76,13 @@ impl Store {
         describe(self.disk(), self.pool(), &self.stream_dir(id), id)
     }
 
+    /// The owner's text in the label of a stream, which need not be open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn label(&self, id: GroupId) -> Option<Bytes> {
+        self.read_label(id).map(|label| label.text)
+    }
+
     /// The last sequence in the checkpoint of a stream that is not open.
     #[doc(hidden)]
     #[must_use]

@@ -386,8 +386,9 @@ impl Recovered {
         match integrity {
             Integrity::Intact => item.frame.entry(item.body.clone()),
             Integrity::Repaired | Integrity::Unconfirmed => {
-                self.damage
-                    .push(format!("{location} had a flipped bit, which was corrected"));
+                self.damage.push(format!(
+                    "{location} (group {group}, index {index}) had a flipped bit, which was corrected"
+                ));
                 item.frame.entry(item.body.clone())
             }
             Integrity::Corrupt => {

@@ -438,7 +438,8 @@ impl JsAccount {
             && let Err(error) = self.jetstream.disown(stream.group).await
         {
             tracing::warn!(
-                "Deleted stream {:?} may reappear after a restart: {error}",
+                "Deleted stream '{} > {}' may reappear after a restart: {error}",
+                self.account.name,
                 stream.name
             );
         }

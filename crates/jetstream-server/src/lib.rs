@@ -39,4 +39,5 @@ pub use account::JsAccount;
 pub use host::Host;
 pub use instance::{JetStream, StartError};
 pub use meta::{MetaGroup, consumer_group_name, peer_infos};
+pub use reconcile::availability::{Availability, MetaAvailability, StreamAvailability};
 pub use reconcile::node::ClusterNode;

@@ -218,7 +218,8 @@ impl JsAccount {
         {
             // The replica stays open, and the reconciler recreates a stream that has no data.
             tracing::warn!(
-                "The raft group of stream {:?} could not be initialised: {error}",
+                "The raft group of stream '{} > {}' could not be initialised: {error}",
+                assigned.account,
                 stream.name
             );
         }

@@ -5,6 +5,7 @@ mod error;
 pub mod inline_commit;
 pub(crate) mod maintenance;
 pub mod misplaced;
+pub mod names;
 mod standalone;
 pub(crate) mod strays;
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use natterjack_broker::account::Watcher;
 use natterjack_broker::router::sub::Sub;
 use natterjack_jetstream::ConsumerView;
-use natterjack_jetstream::consumer::Reason;
+use natterjack_jetstream::consumer::{AckCounts, Reason};
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
@@ -49,6 +49,8 @@ pub struct ConsumerRoute {
 #[derive(Debug)]
 pub struct Stream {
     pub name: String,
+    /// Name of the stream's account.
+    pub(crate) account: String,
     /// The stream's id in the local store, which is not its raft group id.
     pub(crate) group: GroupId,
     pub created: GoTime,
@@ -97,6 +99,8 @@ pub struct Stream {
     pub(crate) pending_snapshot: Mutex<Option<NeedsSnapshot>>,
     /// The term in which this server leads; 0 on a follower and for a standalone stream.
     pub(crate) leader_term: AtomicU64,
+    /// How often this replica has become the leader since it was opened.
+    pub elections_won: AtomicU64,
     /// Held during a leadership handover.
     pub(crate) handover: tokio::sync::Mutex<()>,
     /// Whether this leader has stopped accepting messages for a handover.
@@ -117,6 +121,7 @@ impl Stream {
     ) -> Self {
         Self {
             name: config.name.clone(),
+            account: assignment.account.clone(),
             group: assignment.group,
             created: assignment.created,
             ack_v2_prefix,
@@ -144,6 +149,7 @@ impl Stream {
             member: Mutex::default(),
             pending_snapshot: Mutex::default(),
             leader_term: AtomicU64::new(0),
+            elections_won: AtomicU64::new(0),
             handover: tokio::sync::Mutex::default(),
             is_draining: AtomicBool::new(false),
             has_moving_consumers: AtomicBool::new(false),
@@ -186,6 +192,23 @@ impl Stream {
     pub async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
         self.ask(Query::ServedConsumers).await.unwrap_or_default()
     }
+
+    /// Statistics of the consumers that this server serves. The request is queued at once, so that a caller can ask many
+    /// streams before it waits for the first.
+    pub fn consumer_stats(&self) -> impl Future<Output = Vec<ConsumerStats>> + use<> {
+        let reply = self.ask_now(Query::ConsumerStats);
+        async move { reply.await.unwrap_or_default() }
+    }
+}
+
+/// The numbers that `/metrics` reports for a consumer.
+#[derive(Debug)]
+pub struct ConsumerStats {
+    pub name: String,
+    pub pending: u64,
+    pub ack_pending: u64,
+    pub redelivered: u64,
+    pub received: AckCounts,
 }
 
 /// A consumer with an undelivered message.

@@ -39,6 +39,9 @@ pub fn main(args: &[String]) -> ExitCode {
     if let Some(status) = migrate::command(args.get(1..).unwrap_or_default()) {
         return status;
     }
+    if let Some(text) = fsck::help(args.get(1..).unwrap_or_default()) {
+        return print_ok(text);
+    }
     match flags::parse(args.get(1..).unwrap_or_default()) {
         Command::Run(flags) => {
             let status = run::run(ConfigSource::command_line(*flags));

@@ -36,7 +36,7 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
             if must_wait {
                 left.push(group);
             } else if let Err(why) = node.dispose_stored(group).await {
-                tracing::warn!("The replica of group {group} stays on disk: {why}");
+                tracing::warn!("A replica without an assignment stays on disk: {why}");
             }
         }
         drop(node);

@@ -199,9 +199,9 @@ async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(
     let (Some(leader), Some(at)) = (member.status().leader, member.applied_state().at) else {
         return Ok(());
     };
+    let (account, name) = replica.name();
     tracing::warn!(
-        "Repairing the replica of stream {:?} with a snapshot from another server",
-        replica.name().1
+        "Repairing the replica of stream '{account} > {name}' with a snapshot from another server"
     );
     snapshots::install(node, group, replica, NeedsSnapshot { leader, at: at.index }).await
 }

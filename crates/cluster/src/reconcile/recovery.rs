@@ -158,7 +158,9 @@ pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica)
         decision = Decision::Wait;
     }
     tracing::debug!(
-        "Recovery of group {group} on {}: {decision:?}, as {survey:?}",
+        "Recovery of stream '{} > {}' on {}: {decision:?}, as {survey:?}",
+        assigned.account,
+        assigned.config.name,
         node.me()
     );
     if let Some(member) = replica.member() {

@@ -289,9 +289,9 @@ async fn fetch<N: Node>(
         super::jobs::set_aside(node, group, replica).await;
         return Ok(());
     }
+    let (account, name) = replica.name();
     tracing::info!(
-        "Installing a snapshot of stream {:?}: copying messages {} to {} from another server",
-        replica.name().1,
+        "Installing a snapshot of stream '{account} > {name}': copying messages {} to {} from another server",
         have.next(),
         head.last_seq
     );

@@ -40,7 +40,10 @@ impl JsAccount {
             tokio::spawn(async move {
                 let name = &stream.name;
                 if let Err(error) = account.delete_stream(&stream).await {
-                    tracing::error!("Stream {name:?} could not be removed: {error}");
+                    tracing::error!(
+                        "Stream '{} > {name}' could not be removed: {error}",
+                        account.account.name
+                    );
                 }
             });
         }

@@ -28,6 +28,7 @@ use crate::meta::group::MetaGroup;
 use crate::reconcile::node::ClusterNode;
 use crate::storage::StorageError;
 use crate::storage::catalog::CatalogLog;
+use crate::storage::names::StreamName;
 pub use error::StartError;
 
 /// The JetStream instance of a server.
@@ -45,6 +46,8 @@ pub struct JetStream {
     pub(crate) cluster_node: OnceLock<Arc<ClusterNode>>,
     /// Streams from before this server joined its cluster that the meta group has not imported yet.
     pub(crate) pending_imports: Mutex<Vec<Assignment>>,
+    /// Names of the streams that reports of the store have mentioned. A report may outlive its stream.
+    pub(crate) reported_names: Mutex<BTreeMap<GroupId, StreamName>>,
     pub(crate) next_group_id: AtomicU32,
     accounts: Mutex<BTreeMap<Arc<str>, Arc<JsAccount>>>,
     background: Mutex<Background>,

@@ -70,6 +70,7 @@ impl JetStream {
             catalog: Arc::new(catalog),
             cluster_node: OnceLock::new(),
             pending_imports: Mutex::default(),
+            reported_names: Mutex::default(),
             accounts: Mutex::default(),
             background: Mutex::default(),
             lock: Mutex::new(Some(lock)),
@@ -173,7 +174,7 @@ impl JetStream {
             retained.push(assignment.group);
             let Some(account) = self.account(&assignment.account) else {
                 tracing::warn!(
-                    "Account {:?} is not loaded: its stream {:?} stays on disk, and is served once the account is added",
+                    "The account of stream '{} > {}' is not loaded: the stream stays on disk, and is served once the account is added",
                     assignment.account,
                     assignment.config.name
                 );
@@ -188,7 +189,9 @@ impl JetStream {
                     assignment.group.0
                 );
             }
-            self.recover_stream(&account, &assignment)?;
+            self.recover_stream(&account, &assignment).map_err(|error| {
+                std::io::Error::other(format!("stream '{account_name} > {name}': {error}"))
+            })?;
         }
         self.adopt_strays(&mut retained)?;
         Ok(self.store.retain(&retained)?)

@@ -37,14 +37,14 @@ pub(super) async fn compare(node: &ClusterNode, group_id: u64, replica: &OpenRep
     if !is_diverged(local, &others, members.len()) {
         return;
     }
-    let name = &replica.stream.name;
+    let (account, name) = (&replica.account.account.name, &replica.stream.name);
     if node.local_replicas.mark_diverged(group_id) {
         tracing::error!(
-            "The replica of stream {name:?} has diverged from its peers, and is replaced with a peer's snapshot"
+            "The replica of stream '{account} > {name}' has diverged from its peers, and is replaced with a peer's snapshot"
         );
     } else {
         tracing::error!(
-            "The replica of stream {name:?} has diverged from its peers again: please report this"
+            "The replica of stream '{account} > {name}' has diverged from its peers again: please report this"
         );
     }
 }

@@ -1,6 +1,7 @@
 //! This server's side of the reconciler in `natterjack-cluster`: the node that it acts on, the open replicas, and the
 //! periodic checks of both.
 
+pub(crate) mod availability;
 pub(crate) mod divergence;
 pub(crate) mod health;
 pub(crate) mod local_replicas;

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use natterjack_cluster::Node as _;
@@ -23,6 +24,9 @@ use crate::meta::group::MetaGroup;
 pub(crate) struct Monitor {
     /// The meta leader at the last poll.
     last_leader: Mutex<Option<ServerId>>,
+    /// The last term in which this server led the meta group. `meta_elections_won` counts those terms.
+    last_led_term: AtomicU64,
+    pub(super) meta_elections_won: AtomicU64,
 }
 
 impl Monitor {
@@ -39,6 +43,7 @@ impl Monitor {
         if let Some(leader) = self.take_new_leader(&node.meta) {
             advisories::meta_elected(node, &jetstream, leader);
         }
+        self.count_meta_election(&node.meta);
         node.meta.track_leader();
         Self::check_quorums(node).await;
         Self::disable_if_removed(node);
@@ -89,6 +94,13 @@ impl Monitor {
     fn disable_if_removed(node: &ClusterNode) {
         if node.peers.is_removed() && node.stored().is_empty() {
             Arc::clone(&node.host).disable_in_background();
+        }
+    }
+
+    fn count_meta_election(&self, meta: &MetaGroup) {
+        let status = meta.status();
+        if status.leads && self.last_led_term.swap(status.term, Ordering::Relaxed) != status.term {
+            self.meta_elections_won.fetch_add(1, Ordering::Relaxed);
         }
     }
 

@@ -184,7 +184,17 @@ impl Node for ClusterNode {
             self.meta
                 .read(|registry| cleanup::disposal(registry, group, created))
         };
-        job(async move { self.jetstream()?.dispose_stored(group, decide).await })
+        Box::pin(async move {
+            let jetstream = self.jetstream().map_err(|error| error.to_string())?;
+            // Disposal removes the label and the catalog entry, so the name is looked up first.
+            let local = jetstream.catalog.read(|catalog| catalog.replica(group));
+            let name = local.and_then(|local| jetstream.find_name(local));
+            let result = jetstream.dispose_stored(group, decide).await;
+            result.map_err(|error| match name {
+                Some(name) => format!("stream {name}: {error}"),
+                None => error.to_string(),
+            })
+        })
     }
 
     fn transfer_stream_leadership(

@@ -90,7 +90,7 @@ impl JetStream {
         let disposal = decide(known.as_ref().map(|(_, created)| *created));
         let (config, created) = known.unwrap_or_default();
         let name = label.map_or_else(
-            || format!("group {group_id}"),
+            || format!("an unknown stream (store id {:08x})", local.0),
             |stream| format!("stream '{} > {}'", stream.account, stream.config.name),
         );
         let (count, from) = (

@@ -109,25 +109,28 @@ impl Reporter {
         let store = &jetstream.store;
         for text in store.damage(self.damage_count) {
             self.damage_count += 1;
-            tracing::error!("JetStream found damage: {text}");
+            tracing::error!("JetStream found damage: {}", jetstream.name_streams(&text));
         }
         self.failures
             .retain(|_, logged_at| logged_at.elapsed() < RELOG_INTERVAL);
         for text in store.take_warnings() {
             if self.failures.len() < FAILURES_MAX && !self.failures.contains_key(&text) {
-                tracing::warn!("JetStream is retrying: {text}");
+                tracing::warn!("JetStream is retrying: {}", jetstream.name_streams(&text));
                 self.failures.insert(text, Instant::now());
             }
         }
         for text in store.take_notices() {
-            tracing::info!("JetStream: {text}");
+            tracing::info!("JetStream: {}", jetstream.name_streams(&text));
         }
         let stopped = Some(store.health()).filter(|h| matches!(h, Health::Full | Health::Poisoned(_)));
         if stopped == self.stopped {
             return;
         }
         match &stopped {
-            Some(Health::Poisoned(why)) => tracing::error!("JetStream accepts no more writes: {why}"),
+            Some(Health::Poisoned(why)) => tracing::error!(
+                "JetStream accepts no more writes: {}",
+                jetstream.name_streams(why)
+            ),
             Some(_) => {
                 let consequence = if jetstream.is_clustered() {
                     "local replicas wait until there is space, while other servers continue"

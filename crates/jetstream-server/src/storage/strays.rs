@@ -16,6 +16,7 @@ use natterjack_subject::collides;
 use tokio::task::spawn_blocking;
 
 use super::error::StorageError;
+use super::names::StreamName;
 use crate::JetStream;
 use crate::account::JsAccount;
 use crate::instance::streams::stream_options;
@@ -96,12 +97,17 @@ impl JetStream {
 
     /// Quarantines a stray stream that cannot be adopted, and logs why.
     pub(crate) fn quarantine(&self, stray: &Stray, why: &str) -> Result<(), StorageError> {
+        // The store reports the quarantine as damage, and by then the label has moved with its folder.
+        let name = self
+            .identify_stray(stray)
+            .ok()
+            .map(|known| StreamName::of(&known));
+        if let Some(name) = &name {
+            self.remember_name(stray.id, name);
+        }
         let destination = self.store.quarantine(stray, why)?;
         if let Some(destination) = destination {
-            let name = self.identify_stray(stray).map_or_else(
-                |_| "without a name".to_owned(),
-                |known| format!("'{} > {}'", known.account, known.config.name),
-            );
+            let name = name.map_or_else(|| "without a name".to_owned(), |name| name.to_string());
             tracing::error!(
                 "Stream {name} with {} messages is not adopted because {why}: it is quarantined in {}",
                 stray.messages,

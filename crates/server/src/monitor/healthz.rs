@@ -25,6 +25,8 @@ struct Unhealthy {
     /// The type of the failing component, as nats-server names it.
     kind: &'static str,
     text: String,
+    /// Account and name of the failing stream, unless the query names it.
+    stream: Option<(String, String)>,
 }
 
 fn unhealthy(status: StatusCode, kind: &'static str, text: impl Into<String>) -> Result<(), Unhealthy> {
@@ -32,19 +34,38 @@ fn unhealthy(status: StatusCode, kind: &'static str, text: impl Into<String>) ->
         status,
         kind,
         text: text.into(),
+        stream: None,
+    })
+}
+
+fn unhealthy_stream(account: String, stream: String, problem: &str) -> Result<(), Unhealthy> {
+    Err(Unhealthy {
+        status: StatusCode::SERVICE_UNAVAILABLE,
+        kind: "STREAM",
+        text: format!("JetStream stream '{account} > {stream}' {problem}"),
+        stream: Some((account, stream)),
     })
 }
 
 /// Checks that the store accepts writes and has lost no messages.
-fn check_store(health: &Health, is_liveness: bool) -> Result<(), Unhealthy> {
-    let text = match health {
+fn check_store(jetstream: &JetStream, is_liveness: bool) -> Result<(), Unhealthy> {
+    let text = match jetstream.health() {
         // Kubernetes restarts a server that fails its probes, endlessly if it fails at startup. That frees no disk
         // space and repairs no damage.
         Health::Full | Health::Damaged(_) if is_liveness => return Ok(()),
         Health::Ok => return Ok(()),
-        Health::Poisoned(reason) => format!("JetStream accepts no more writes: {reason}"),
+        Health::Poisoned(reason) => format!(
+            "JetStream accepts no more writes: {}",
+            jetstream.name_streams(&reason)
+        ),
         Health::Full => "JetStream storage is full".to_owned(),
-        Health::Damaged(reports) => format!("JetStream found damage: {}", reports.join("; ")),
+        Health::Damaged(reports) => {
+            let named: Vec<String> = reports
+                .iter()
+                .map(|report| jetstream.name_streams(report))
+                .collect();
+            format!("JetStream found damage: {}", named.join("; "))
+        }
     };
     unhealthy(StatusCode::SERVICE_UNAVAILABLE, "JETSTREAM", text)
 }
@@ -74,11 +95,9 @@ fn check_cluster(jetstream: &JetStream, meta_only: bool) -> Result<(), Unhealthy
         return unavailable("JetStream is not current with the meta leader");
     }
     match node.health().unhealthy_stream() {
-        Some((account, stream, reason)) if !meta_only => unhealthy(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "STREAM",
-            format!("JetStream stream '{account} > {stream}' is not current: {reason}"),
-        ),
+        Some((account, stream, reason)) if !meta_only => {
+            unhealthy_stream(account, stream, &format!("is not current: {reason}"))
+        }
         _ => Ok(()),
     }
 }
@@ -125,8 +144,7 @@ fn check_single_replicas(jetstream: &JetStream) -> Result<(), Unhealthy> {
     else {
         return Ok(());
     };
-    let text = format!("JetStream stream '{account} > {stream}' is incomplete: messages may be lost");
-    unhealthy(StatusCode::SERVICE_UNAVAILABLE, "STREAM", text)
+    unhealthy_stream(account, stream, "is incomplete: messages may be lost")
 }
 
 /// Whether this server is a follower of the stream in the query, and its replica has the consumer in the query.
@@ -185,7 +203,7 @@ fn run_checks(server: &Server, query: &Query, is_probe: bool, has_consumer: bool
         );
     };
     let is_liveness = on("js-enabled-only");
-    check_store(&jetstream.health(), is_liveness || is_probe)?;
+    check_store(&jetstream, is_liveness || is_probe)?;
     if is_liveness {
         return Ok(());
     }
@@ -231,6 +249,10 @@ fn details(query: &Query, failure: &Unhealthy) -> Value {
     for name in ["account", "stream", "consumer"].into_iter().take(depth) {
         entry.insert(name.into(), query.text(name).unwrap_or_default().into());
     }
+    if let Some((account, stream)) = &failure.stream {
+        entry.insert("account".into(), account.as_str().into());
+        entry.insert("stream".into(), stream.as_str().into());
+    }
     entry.insert("error".into(), failure.text.clone().into());
     entry.into()
 }
@@ -255,6 +277,11 @@ pub(super) fn check_query(query: &Query) -> Result<(), HttpError> {
 /// Returns the HTTP status and body of a health check. `is_probe` is set for a Kubernetes probe.
 pub(crate) fn check(server: &Server, query: &Query, is_probe: bool) -> (StatusCode, Value) {
     report(query, run_checks(server, query, is_probe, false))
+}
+
+/// Whether `/healthz` passes without parameters. Unlike [`check`], this logs nothing.
+pub(super) fn passes(server: &Server) -> bool {
+    run_checks(server, &Query::default(), false, false).is_ok()
 }
 
 /// Like [`check`], for a query that may name a consumer, which a follower must look up in its stream's task.

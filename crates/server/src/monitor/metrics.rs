@@ -1,126 +1,70 @@
 //! `/metrics`: Prometheus metrics in text format 0.0.4. nats-server has no such endpoint. Values that are also in
 //! `/varz` or `/jsz` match them. The server's own metrics are followed by those of the exporter for nats-server.
 
+mod cluster;
 mod exporter;
+mod streams;
+mod text;
 
-use std::fmt::{Display, Write as _};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use natterjack_broker::broker::Broker;
 use natterjack_jetstream_server::JetStream;
 use natterjack_jetstream_server::timings::{self, Timings};
-use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
+use natterjack_net::spawn::run_blocking;
 use natterjack_store::{Health, JournalStats};
 
+use self::text::Metrics;
 use super::query::Query;
-use super::{HttpError, varz};
+use super::{HttpError, healthz, varz};
 use crate::server::Server;
 
 /// Content type of the response.
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The response text under construction.
-#[derive(Default)]
-pub(super) struct Metrics(String);
+/// Number of streams or consumers from which their metrics are written without holding up other tasks.
+const BLOCKING_ROWS_MIN: usize = 200;
 
-impl Metrics {
-    /// Writes the HELP and TYPE lines of a metric. A name that ends in `_total` is a counter, any other a gauge.
-    fn begin(&mut self, name: &str, help: &str) {
-        let kind = if name.ends_with("_total") {
-            "counter"
-        } else {
-            "gauge"
-        };
-        // Writing to a `String` cannot fail.
-        let _infallible = write!(
-            self.0,
-            "# HELP natterjack_{name} {help}\n# TYPE natterjack_{name} {kind}\n"
-        );
-    }
-
-    fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.sample(&format!("natterjack_{name}"), labels, value);
-    }
-
-    /// Writes a sample under `name`, without adding a prefix.
-    pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        let labels: Vec<String> = labels
-            .iter()
-            .map(|(k, v)| format!("{k}=\"{}\"", escape(v)))
-            .collect();
-        let labels = if labels.is_empty() {
-            String::new()
-        } else {
-            format!("{{{}}}", labels.join(","))
-        };
-        let _infallible = writeln!(self.0, "{name}{labels} {value}");
-    }
-
-    fn single(&mut self, name: &str, help: &str, value: impl Display) {
-        self.begin(name, help);
-        self.value(name, &[], value);
-    }
-
-    /// Writes the HELP and TYPE lines of an exporter metric, without adding a prefix.
-    pub(super) fn begin_unprefixed(&mut self, name: &str, kind: &str) {
-        let help = name.split_once('_').map_or(name, |(_, rest)| rest);
-        let _infallible = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    }
-
-    fn begin_histogram(&mut self, name: &str, help: &str) {
-        let _infallible = write!(
-            self.0,
-            "# HELP natterjack_{name} {help}\n# TYPE natterjack_{name} histogram\n"
-        );
-    }
-
-    /// Writes a histogram. `counts` has one bucket for each of `bounds`, and a last one for `+Inf`.
-    fn histogram(
-        &mut self,
-        name: &str,
-        labels: &[(&str, &str)],
-        bounds: &[Duration],
-        counts: &[u64],
-        sum: Duration,
-    ) {
-        let bucket = format!("{name}_bucket");
-        let mut total = 0;
-        for (nth, count) in counts.iter().enumerate() {
-            total += count;
-            let bound = bounds.get(nth).map(|bound| bound.as_secs_f64().to_string());
-            let bound = ("le", bound.as_deref().unwrap_or("+Inf"));
-            self.value(&bucket, &[labels, &[bound]].concat(), total);
-        }
-        self.value(&format!("{name}_sum"), labels, sum.as_secs_f64());
-        self.value(&format!("{name}_count"), labels, total);
-    }
-}
-
-/// Escapes backslashes, quotes and newlines in a label value.
-fn escape(text: &str) -> String {
-    text.replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
-}
-
-/// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
+/// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server, and `consumers=false` those of single
+/// consumers.
 pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpError> {
+    let each_consumer = query.text("consumers").is_none() || query.flag("consumers")?;
     let mut page = Metrics::default();
     put_process(&mut page, &server.broker);
     put_server(&mut page, &server.broker);
     if let Some(jetstream) = server.jetstream() {
+        let availability = jetstream.availability();
+        let has_leaders = availability.streams.iter().all(|stream| stream.has_leader);
+        put_health(&mut page, has_leaders && healthz::passes(server));
         put_store(&mut page, &jetstream);
+        put_usage(&mut page, &jetstream);
         put_timings(&mut page, &server.jetstream_host.timings);
-        put_streams(&mut page, &jetstream);
-        put_consumers(&mut page, &jetstream).await;
+        run_blocking(availability.streams.len() >= BLOCKING_ROWS_MIN, || {
+            cluster::put(&mut page, &availability);
+            streams::put_replicas(&mut page, &jetstream);
+        });
+        if each_consumer {
+            streams::put_consumers(&mut page, &jetstream).await;
+        }
+    } else if server.broker.config.load().options.jetstream.enabled {
+        // JetStream has stopped, for example because this server was removed from its cluster.
+        put_health(&mut page, false);
     }
     if query.text("names") != Some("own") {
-        exporter::put(&mut page, server, query.flag("connz_detailed")?).await?;
+        exporter::put(&mut page, server, query.flag("connz_detailed")?, each_consumer).await?;
     }
-    Ok(page.0)
+    Ok(page.into_text())
+}
+
+fn put_health(page: &mut Metrics, is_healthy: bool) {
+    page.single(
+        "jetstream_healthy",
+        "Whether /healthz passes and every stream that this server reports has a leader.",
+        u8::from(is_healthy),
+    );
 }
 
 /// Writes the latency histograms by number of replicas. Empty histograms are omitted, except that for one replica.
@@ -220,8 +164,8 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
     };
     let is = |yes: bool| u8::from(yes);
     page.single(
-        "jetstream_healthy",
-        "Whether the store is healthy.",
+        "store_healthy",
+        "Whether the store accepts writes and has no known damage.",
         is(health == Health::Ok),
     );
     page.single(
@@ -293,33 +237,13 @@ fn put_journal(page: &mut Metrics, journal: &JournalStats) {
     );
 }
 
-/// A per-stream metric: name, help text and getter.
-type StreamMetric = (
-    &'static str,
-    &'static str,
-    fn(&natterjack_jsapi::stream::StreamState) -> u64,
-);
-
-const STREAM_METRICS: [StreamMetric; 5] = [
-    ("stream_messages", "Messages in a stream.", |s| s.messages),
-    ("stream_bytes", "Bytes of a stream's messages.", |s| s.bytes),
-    ("stream_consumers", "Consumers of a stream.", |s| s.consumer_count),
-    ("stream_lost_messages", "Damaged messages in a stream.", |s| {
-        let msgs = s.lost.as_ref().and_then(|lost| lost.msgs.as_ref());
-        msgs.map_or(0, |msgs| msgs.len() as u64)
-    }),
-    (
-        "stream_lost_bytes",
-        "Bytes of a stream's damaged messages.",
-        |s| s.lost.as_ref().map_or(0, |lost| lost.bytes),
-    ),
-];
-
-fn put_streams(page: &mut Metrics, jetstream: &JetStream) {
-    let accounts = jetstream.accounts();
-    let total = |of: fn(&natterjack_jsapi::account::AccountInfo) -> u64| -> u64 {
-        accounts.iter().map(|account| of(&account.info())).sum()
-    };
+fn put_usage(page: &mut Metrics, jetstream: &JetStream) {
+    let accounts: Vec<AccountInfo> = jetstream
+        .accounts()
+        .iter()
+        .map(|account| account.info())
+        .collect();
+    let total = |of: fn(&AccountInfo) -> u64| -> u64 { accounts.iter().map(of).sum() };
     page.single(
         "jetstream_memory_bytes",
         "Memory used by streams.",
@@ -340,76 +264,4 @@ fn put_streams(page: &mut Metrics, jetstream: &JetStream) {
         "JetStream API requests that failed.",
         total(|i| i.api.errors),
     );
-    for (name, help, get) in STREAM_METRICS {
-        page.begin(name, help);
-        for account in &accounts {
-            for stream in account.streams() {
-                let labels = [("account", &*account.account.name), ("stream", &*stream.name)];
-                page.value(name, &labels, get(&stream.state.lock()));
-            }
-        }
-    }
-}
-
-/// A per-consumer metric: name, help text and getter.
-type ConsumerMetric = (&'static str, &'static str, fn(&ConsumerInfo) -> u64);
-
-const CONSUMER_METRICS: [ConsumerMetric; 3] = [
-    (
-        "consumer_pending_messages",
-        "Messages that a consumer has not delivered yet.",
-        |c| c.num_pending,
-    ),
-    (
-        "consumer_ack_pending_messages",
-        "Messages that a consumer has delivered and that are not acknowledged yet.",
-        |c| c.num_ack_pending.unsigned_abs(),
-    ),
-    (
-        "consumer_redelivered_messages",
-        "Messages that a consumer has redelivered and that are not acknowledged yet.",
-        |c| c.num_redelivered.unsigned_abs(),
-    ),
-];
-
-async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
-    let mut consumers = Vec::new();
-    for account in jetstream.accounts() {
-        for stream in account.streams() {
-            if stream.consumers.read().is_empty() {
-                continue;
-            }
-            for info in stream.consumer_infos().await {
-                consumers.push((Arc::clone(&account.account.name), info));
-            }
-        }
-    }
-    for (name, help, get) in CONSUMER_METRICS {
-        page.begin(name, help);
-        for (account, info) in &consumers {
-            let labels = [
-                ("account", &**account),
-                ("stream", &info.stream_name),
-                ("consumer", &info.name),
-            ];
-            page.value(name, &labels, get(info));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metrics_use_the_prometheus_text_format() {
-        let mut page = Metrics::default();
-        page.single("syncs_total", "Syncs.", 3);
-        page.begin("stream_messages", "Messages.");
-        page.value("stream_messages", &[("account", "A\"\\"), ("stream", "S\n")], 7);
-        let expected = "# HELP natterjack_syncs_total Syncs.\n# TYPE natterjack_syncs_total counter\nnatterjack_syncs_total 3\n\
-            # HELP natterjack_stream_messages Messages.\n# TYPE natterjack_stream_messages gauge\n\
-            natterjack_stream_messages{account=\"A\\\"\\\\\",stream=\"S\\n\"} 7\n";
-        assert_eq!(page.0, expected);
-    }
 }

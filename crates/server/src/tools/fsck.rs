@@ -10,11 +10,27 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use natterjack_jetstream::meta::{Assignment, Change, LocalEntry, META_GROUP, Meta};
+use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, LocalEntry, META_GROUP, Meta};
 use natterjack_jetstream_server::storage::misplaced;
+use natterjack_jetstream_server::storage::names::{StoredNames, StreamName};
 use natterjack_jsapi::GoTime;
 use natterjack_store::fsck::{self, Content, Exported, Report};
 use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView, has_only_label, stream_folder};
+
+/// The text of `fsck --help`.
+const USAGE: &str = "\
+Usage: natterjack-server fsck <store_dir> [options]
+
+Checks every file in the store of a stopped server, and names each damaged stream. Only --repair changes the store.
+
+Options:
+        --repair           Rebuild damaged indexes and checkpoints, and quarantine unreadable files
+        --export <file>    Write every readable message to a new file, one JSON object per line
+        --json             Print the report as JSON
+    -c, --config <file>    The server's configuration, for the key of an encrypted store
+    -h, --help             Show this text
+
+Exit status: 0 if the store is clean, 1 if damage was found, 2 if the check could not run.";
 
 /// Exit status: no damage, or all of it was repaired.
 const CLEAN: u8 = 0;
@@ -22,6 +38,13 @@ const CLEAN: u8 = 0;
 const DAMAGED: u8 = 1;
 /// Exit status: the check could not run.
 const FAILED: u8 = 2;
+
+/// Returns the help text if `args`, without the program name, ask for it.
+pub(crate) fn help(args: &[String]) -> Option<&'static str> {
+    let (command, rest) = args.split_first()?;
+    let is_help = |arg: &String| matches!(arg.as_str(), "-h" | "--h" | "-help" | "--help");
+    (command == "fsck" && rest.iter().any(is_help)).then_some(USAGE)
+}
 
 /// Returns the store's root: `dir` itself, or its `jetstream` subdirectory.
 fn store_root(dir: &str) -> PathBuf {
@@ -68,6 +91,13 @@ pub(crate) fn run(
         report
             .damage
             .extend(describe_strays(&disk, &root, encryption, &scan)?);
+        let names = scan.names(&disk, &root, encryption)?;
+        for line in [&mut report.damage, &mut report.repaired, &mut report.aside]
+            .into_iter()
+            .flatten()
+        {
+            *line = names.name_streams(&root, line);
+        }
         report.damage.extend(scan.check_folders(&root));
         Ok(report)
     });
@@ -120,6 +150,8 @@ impl JournaledRange {
 #[derive(Default)]
 struct CatalogScan {
     catalog: Meta,
+    /// The last checkpoint of the meta group; empty in the store of a standalone server.
+    meta_checkpoint: Vec<u8>,
     /// The streams whose deletion is in the journal.
     deleted: BTreeSet<GroupId>,
     journaled: BTreeMap<GroupId, JournaledRange>,
@@ -135,11 +167,27 @@ impl CatalogScan {
         Ok(scan)
     }
 
+    fn names(
+        &self,
+        disk: &Arc<dyn Disk>,
+        root: &Path,
+        encryption: Option<&Encryption>,
+    ) -> io::Result<StoredNames> {
+        StoredNames::read(
+            disk,
+            root,
+            encryption,
+            self.catalog.clone(),
+            &self.meta_checkpoint,
+        )
+    }
+
     fn add(&mut self, item: &Exported<'_>) {
         match item.content {
             Content::State(state) if item.group == META_GROUP => {
                 self.catalog = Meta::decode(state).unwrap_or_default();
             }
+            Content::State(state) if item.group == CLUSTER_GROUP => self.meta_checkpoint = state.to_vec(),
             Content::Command(bytes) if item.group == META_GROUP => {
                 if let Some(entry) = LocalEntry::decode(bytes) {
                     if let LocalEntry::Change(Change::Delete(group)) = &entry {
@@ -251,27 +299,16 @@ fn export_messages(
     encryption: Option<&Encryption>,
     path: &Path,
 ) -> io::Result<u64> {
+    let names = CatalogScan::read(disk, root, encryption)?.names(disk, root, encryption)?;
     let mut out = BufWriter::new(File::create_new(path)?);
-    let (mut catalog, mut count) = (Meta::default(), 0);
-    let mut assignments: BTreeMap<GroupId, Assignment> = BTreeMap::new();
+    let (mut streams, mut count) = (BTreeMap::new(), 0);
     fsck::export(disk, root, encryption, &mut |item: &Exported<'_>| {
-        let is_meta = item.group == META_GROUP;
-        match item.content {
-            Content::State(state) if is_meta => catalog = Meta::decode(state).unwrap_or_default(),
-            Content::Command(bytes) if is_meta => {
-                if let Some(entry) = LocalEntry::decode(bytes) {
-                    catalog.apply_entry(entry);
-                }
-            }
-            Content::State(_) | Content::Command(_) => {}
-            Content::Message(record) => {
-                // The export visits the catalog before any stream, so the catalog is complete by now.
-                if assignments.is_empty() {
-                    assignments = catalog.streams().map(|a| (a.group, a.clone())).collect();
-                }
-                count += 1;
-                write_json_line(&mut out, item.group, assignments.get(&item.group), record)?;
-            }
+        if let Content::Message(record) = item.content {
+            let name = streams
+                .entry(item.group)
+                .or_insert_with(|| names.find(item.group));
+            count += 1;
+            write_json_line(&mut out, item.group, name.as_ref(), record)?;
         }
         Ok(())
     })?;
@@ -283,12 +320,12 @@ fn export_messages(
 fn write_json_line(
     out: &mut dyn io::Write,
     group: GroupId,
-    assignment: Option<&Assignment>,
+    name: Option<&StreamName>,
     record: RecordView<'_>,
 ) -> io::Result<()> {
     let line = serde_json::json!({
-        "account": assignment.map(|a| &a.account),
-        "stream": assignment.map(|a| &a.config.name),
+        "account": name.map(|name| &name.account),
+        "stream": name.map(|name| &name.stream),
         "group": group.0,
         "seq": record.seq().0,
         "time": GoTime(record.ts_ns()).to_string(),

@@ -204,10 +204,19 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
         let middle = bytes.len() / 2;
         bytes[middle..middle + 64].fill(0xA5);
         std::fs::write(first, bytes)?;
+        let store = jetstream_folder(&servers[damaged]).display().to_string();
+        let checked =
+            natterjack_tests::finish(&natterjack_tests::server_binary()?, &["fsck", &store]).await?;
+        assert!(
+            checked.stdout.starts_with("stream '$G > S': "),
+            "{}",
+            checked.stdout
+        );
         servers[damaged].restart().await?;
+        says(&servers[damaged], "found damage: stream '$G > S': ").await?;
         says(
             &servers[damaged],
-            "Repairing the replica of stream \"S\" with a snapshot from another server",
+            "Repairing the replica of stream '$G > S' with a snapshot from another server",
         )
         .await?;
         has(&servers[damaged], 1000).await

@@ -128,7 +128,7 @@ async fn a_flipped_bit_costs_one_message_and_is_reported() -> Outcome {
     }
     let ill = server.page("/healthz").await?;
     assert!(
-        ill.contains("503") && ill.contains("message 7 is damaged"),
+        ill.contains("503") && ill.contains("stream '$G \\u003e S': message 7 is damaged"),
         "{ill}"
     );
     let alive = server.page("/healthz?js-enabled-only=true").await?;
@@ -143,7 +143,8 @@ async fn a_flipped_bit_costs_one_message_and_is_reported() -> Outcome {
         let log = server.log();
         async move {
             let log = log?;
-            let told = log.contains("message 7 is damaged") && log.contains("message 30 is damaged");
+            let told = log.contains("message 7 is damaged")
+                && log.contains("stream '$G > S': message 30 is damaged");
             Ok(told.then_some(()))
         }
     })
@@ -161,6 +162,18 @@ async fn write_down(server: &Server) -> Outcome {
     assert_eq!(done.status.code(), Some(1), "{}", done.stdout);
     let report: Value = serde_json::from_str(&done.stdout)?;
     assert_eq!(report["lost"], 2, "{report}");
+    let is_named = |line: &Value| {
+        line.as_str()
+            .is_some_and(|line| line.starts_with("stream '$G > S': "))
+    };
+    let damage = report["damage"].as_array().ok_or("no damage")?;
+    assert!(!damage.is_empty() && damage.iter().all(is_named), "{report}");
+    let help = finish(&server_binary()?, &["fsck", "--help"]).await?;
+    assert!(
+        help.status.success() && help.stdout.contains("--repair"),
+        "{}",
+        help.stderr
+    );
     assert_eq!(report["exported"], MESSAGES - 2, "{report}");
     let text = std::fs::read_to_string(&file)?;
     let mut sequences = Vec::new();

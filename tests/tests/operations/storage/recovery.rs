@@ -101,7 +101,8 @@ async fn streams_copied_back_alone_are_taken_back() -> Outcome {
     }
     let (status, text) = fsck(&server).await?;
     assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("not in the catalog"), "{text}");
+    let is_named = |line: &str| line.starts_with("stream '$G > S': ") && line.contains("not in the catalog");
+    assert!(text.lines().any(is_named), "{text}");
     server.restart().await?;
     look(&server).await?;
     let client = server.client().await?;

@@ -150,8 +150,10 @@ impl PendingResponse {
         };
         let reply = await_leader(&*self.node, &assigned, &request, LEADER_TIMEOUT);
         let Some(text) = reply.await else {
-            let name = &assigned.config.name;
-            return tracing::warn!("Stream {name:?} has no leader yet: the request gets no response");
+            let (account, name) = (&assigned.account, &assigned.config.name);
+            return tracing::warn!(
+                "Stream '{account} > {name}' has no leader yet: the request gets no response"
+            );
         };
         let mut outbox = self.account.outbox();
         audit::record_response(&mut outbox, &self.account, &self.request, text.as_bytes());

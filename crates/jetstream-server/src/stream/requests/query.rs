@@ -12,8 +12,8 @@ use natterjack_jsapi::{ApiError, GoTime, json};
 
 use super::Reply;
 use crate::meta::consumer_names::ConsumerNames;
-use crate::stream::BackloggedConsumer;
 use crate::stream::task::context::{ConsumerPlacement, StreamContext};
+use crate::stream::{BackloggedConsumer, ConsumerStats};
 use crate::time;
 
 /// A question to a stream's task.
@@ -28,6 +28,8 @@ pub(crate) enum Query {
     KnownConsumersWithSince(Reply<Vec<(ConsumerView, Option<GoTime>)>>),
     /// The infos of the consumers that this server serves.
     ServedConsumers(Reply<Vec<ConsumerInfo>>),
+    /// Statistics of the consumers that this server serves.
+    ConsumerStats(Reply<Vec<ConsumerStats>>),
     /// The locally served consumers whose next message is at least `min_age_ns` old.
     BackloggedConsumers {
         min_age_ns: i64,
@@ -73,6 +75,7 @@ impl Query {
             Self::KnownConsumers(reply) => reply.send(cx.group.consumer_views(time::now())),
             Self::KnownConsumersWithSince(reply) => reply.send(known_consumers_with_since(&mut cx.group)),
             Self::ServedConsumers(reply) => reply.send(served_consumers(&mut cx.group)),
+            Self::ConsumerStats(reply) => reply.send(consumer_stats(cx.group.consumers())),
             Self::BackloggedConsumers { min_age_ns, reply } => {
                 reply.send(backlogged_consumers(&mut cx.group, min_age_ns))
             }
@@ -113,6 +116,24 @@ fn served_consumers(group: &mut StreamGroup) -> Vec<ConsumerInfo> {
     let now = time::now();
     ids.iter()
         .filter_map(|id| group.consumer_info(*id, now))
+        .collect()
+}
+
+fn consumer_stats(consumers: &Consumers) -> Vec<ConsumerStats> {
+    let now = time::now();
+    let stats = |id| {
+        let info = consumers.info(id, now)?;
+        Some(ConsumerStats {
+            name: info.name,
+            pending: info.num_pending,
+            ack_pending: info.num_ack_pending.unsigned_abs(),
+            redelivered: info.num_redelivered.unsigned_abs(),
+            received: consumers.ack_counts(id),
+        })
+    };
+    local_consumer_ids(consumers)
+        .into_iter()
+        .filter_map(stats)
         .collect()
 }
 

@@ -94,7 +94,8 @@ fn install_member(cx: &mut StreamContext, started: std::io::Result<Started>) {
     };
     if let Err(error) = replication.driver.install(started) {
         tracing::warn!(
-            "The replica of stream {:?} cannot rejoin its raft group: {error}",
+            "The replica of stream '{} > {}' cannot rejoin its raft group: {error}",
+            cx.stream.account,
             cx.stream.name
         );
     }

@@ -134,6 +134,7 @@ impl StreamTask {
             .adopt_fast_batches(&batches, time::now(), &mut self.cx.outbox);
         self.cx.stream.changed_consumers.lock().all_changed = true;
         self.cx.stream.leader_term.store(term, Ordering::Release);
+        self.cx.stream.elections_won.fetch_add(1, Ordering::Relaxed);
         self.cx.stream.consumers.write().clear();
         self.routing.rebuild(&mut self.cx, &self.pulls);
         self.cx.update_subscriptions();

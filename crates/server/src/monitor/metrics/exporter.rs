@@ -1,11 +1,15 @@
 //! Metrics under the names that `prometheus-nats-exporter` uses for nats-server, for existing dashboards and alerts.
 //! The values come from the same endpoints that the exporter reads.
 
+use std::collections::{HashMap, HashSet};
+
 use natterjack_broker::broker::Broker;
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_net::spawn::run_blocking;
 use serde_json::Value;
 
-use super::Metrics;
+use super::BLOCKING_ROWS_MIN;
+use super::text::{Labels, Metrics};
 use crate::monitor::query::Query;
 use crate::monitor::{HttpError, accountz, connz, healthz, json_page, jsz};
 use crate::server::Server;
@@ -41,7 +45,7 @@ type Convert = fn(&Value) -> Option<f64>;
 type Metric = (&'static str, &'static str, Convert);
 
 /// A JSON object to export, with its labels.
-type Item<'a> = (Vec<(&'static str, String)>, &'a Value);
+type Item<'a> = (Labels, &'a Value);
 
 /// Converts a number or a boolean; a missing field is 0.
 #[expect(clippy::unnecessary_wraps, reason = "other converters may return `None`")]
@@ -233,9 +237,25 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
+/// Adds the label `nth` to items that repeat the labels of an earlier one, such as two sources with the same origin.
+/// Prometheus allows a series only once.
+fn number_repeats<'a>(items: &[Item<'a>]) -> Vec<Item<'a>> {
+    let mut counts: HashMap<&Labels, usize> = HashMap::new();
+    let mut unique = Vec::with_capacity(items.len());
+    for (labels, item) in items {
+        let labels = match *counts.entry(labels).and_modify(|count| *count += 1).or_insert(1) {
+            1 => labels.clone(),
+            nth => labels.clone().with("nth", &nth.to_string()),
+        };
+        unique.push((labels, *item));
+    }
+    unique
+}
+
 impl Metrics {
     /// Writes each of `metrics` for all `items`.
     fn put_metrics(&mut self, prefix: &str, items: &[Item<'_>], metrics: &[Metric]) {
+        let items = number_repeats(items);
         for (name, path, convert) in metrics {
             let values = items.iter().filter_map(|(labels, item)| {
                 let value = item.pointer(path).unwrap_or(&Value::Null);
@@ -248,14 +268,20 @@ impl Metrics {
             let name = format!("{prefix}_{name}");
             self.begin_unprefixed(&name, "gauge");
             for (labels, value) in values {
-                let labels: Vec<_> = labels.iter().map(|(k, v)| (*k, v.as_str())).collect();
-                self.sample(&name, &labels, value);
+                self.row(&name, labels, value);
             }
         }
     }
 
-    /// Writes every number in a JSON object, named after its path.
-    fn put_fields(&mut self, prefix: &str, path: &str, page: &Value, id: &str) {
+    /// Writes every number in a JSON object, named after its path. Of two paths that give the same name, the first is used.
+    fn put_fields(
+        &mut self,
+        prefix: &str,
+        path: &str,
+        page: &Value,
+        id: &str,
+        written: &mut HashSet<String>,
+    ) {
         for (key, value) in page.as_object().into_iter().flatten() {
             let mut path = format!("{path}_{}", key.replace('/', "_"));
             while path.contains("__") {
@@ -267,7 +293,8 @@ impl Metrics {
             }
             let name = format!("{prefix}_{path}");
             match value {
-                Value::Object(_) => self.put_fields(prefix, path, value, id),
+                Value::Object(_) => self.put_fields(prefix, path, value, id, written),
+                _ if !written.insert(name.clone()) => {}
                 Value::Number(number) => {
                     self.begin_unprefixed(&name, "gauge");
                     self.sample(&name, &[("server_id", id)], number);
@@ -285,15 +312,21 @@ impl Metrics {
     }
 }
 
-/// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`.
-pub(super) async fn put(page: &mut Metrics, server: &Server, each_connection: bool) -> Result<(), HttpError> {
+/// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`, and
+/// per-consumer metrics `each_consumer`.
+pub(super) async fn put(
+    page: &mut Metrics,
+    server: &Server,
+    each_connection: bool,
+    each_consumer: bool,
+) -> Result<(), HttpError> {
     let broker = &server.broker;
     let id = broker.id.as_str();
     let none = Query::parse("");
     let read = |path: &str, query: &Query| json_page(server, path, query).unwrap_or(Ok(Value::Null));
     for name in ["varz", "subsz", "routez"] {
         let value = read(&format!("/{name}"), &none)?;
-        page.put_fields(&format!("gnatsd_{name}"), "", &value, id);
+        page.put_fields(&format!("gnatsd_{name}"), "", &value, id, &mut HashSet::new());
     }
     for (name, query) in [
         ("healthz", ""),
@@ -313,8 +346,17 @@ pub(super) async fn put(page: &mut Metrics, server: &Server, each_connection: bo
     put_accounts(page, server)?;
     put_links(page, id, &read("/leafz", &none)?, &read("/gatewayz", &none)?);
     if broker.has_jetstream() {
-        let all = Query::parse("consumers=true&config=true&raft=true");
-        put_jetstream(page, broker, &jsz::page(server, &all).await?);
+        let query = Query::parse(&format!(
+            "streams=true&consumers={each_consumer}&config=true&raft=true"
+        ));
+        let jetstream = jsz::page(server, &query).await?;
+        let rows: u64 = ["streams", "consumers"]
+            .iter()
+            .filter_map(|name| jetstream[name].as_u64())
+            .sum();
+        run_blocking(rows >= BLOCKING_ROWS_MIN as u64, move || {
+            put_jetstream(page, broker, &jetstream)
+        });
     }
     Ok(())
 }
@@ -325,14 +367,18 @@ fn put_connections(page: &mut Metrics, broker: &Broker, each: bool) -> Result<()
     ];
     let connections = connz::page(broker, &Query::parse("auth=true"))?;
     let id = || ("server_id", broker.id.clone());
-    page.put_metrics("gnatsd_connz", &[(vec![id()], &connections)], CONNECTIONS);
+    page.put_metrics(
+        "gnatsd_connz",
+        &[(Labels::new(&[id()]), &connections)],
+        CONNECTIONS,
+    );
     let single = list(&connections["connections"]).filter(|_| each).map(|conn| {
         let mut labels = vec![id()];
         labels.extend(LABELS.map(|label| (label, text(&conn[label]))));
         labels.push(("account_id", text(&conn["account"])));
         let rest = ["version", "tls_version", "tls_cipher_suite"];
         labels.extend(rest.map(|label| (label, text(&conn[label]))));
-        (labels, conn)
+        (Labels::new(&labels), conn)
     });
     let single: Vec<Item<'_>> = single.collect();
     for metric in TRAFFIC {
@@ -347,8 +393,7 @@ fn put_connections(page: &mut Metrics, broker: &Broker, each: bool) -> Result<()
         let sum: f64 = list(&connections["connections"]).map(of).sum();
         page.sample(&name, &[("server_id", &broker.id)], sum);
         for (labels, conn) in &single {
-            let labels: Vec<_> = labels.iter().map(|(k, v)| (*k, v.as_str())).collect();
-            page.sample(&name, &labels, of(conn));
+            page.row(&name, labels, of(conn));
         }
     }
     page.put_metrics("gnatsd_connz", &single, CONNECTION);
@@ -360,13 +405,13 @@ fn put_accounts(page: &mut Metrics, server: &Server) -> Result<(), HttpError> {
     let traffic = accountz::stats(&server.broker, &Query::parse("unused=1"))?;
     let items = list(&traffic["account_statz"]).map(|account| {
         let (name, tag) = (text(&account["acc"]), text(&account["name"]));
-        let labels = vec![
+        let labels = [
             id(),
             ("account", name.clone()),
             ("account_id", name),
             ("account_name", tag),
         ];
-        (labels, account)
+        (Labels::new(&labels), account)
     });
     let items: Vec<Item<'_>> = items.collect();
     page.put_metrics("gnatsd_accstatz", &items, ACCOUNT_TRAFFIC);
@@ -376,12 +421,12 @@ fn put_accounts(page: &mut Metrics, server: &Server) -> Result<(), HttpError> {
         details.push(accountz::detail(server, &text(name))?);
     }
     let items = details.iter().map(|detail| {
-        let labels = vec![
+        let labels = [
             id(),
             ("account_id", text(&detail["account_name"])),
             ("account_name", text(&detail["name_tag"])),
         ];
-        (labels, detail)
+        (Labels::new(&labels), detail)
     });
     page.put_metrics("gnatsd_accountz", &items.collect::<Vec<_>>(), ACCOUNT);
     Ok(())
@@ -391,11 +436,11 @@ fn put_accounts(page: &mut Metrics, server: &Server) -> Result<(), HttpError> {
 fn put_links(page: &mut Metrics, id: &str, leafs: &Value, gateways: &Value) {
     let server = || ("server_id", id.to_owned());
     let total = [("conn_nodes_total", "/leafnodes", number as Convert)];
-    page.put_metrics("gnatsd_leafz", &[(vec![server()], leafs)], &total);
+    page.put_metrics("gnatsd_leafz", &[(Labels::new(&[server()]), leafs)], &total);
     let items = list(&leafs["leafs"]).map(|leaf| {
         let mut labels = vec![server(), ("account_id", text(&leaf["account"]))];
         labels.extend(["account", "ip", "port", "name"].map(|label| (label, text(&leaf[label]))));
-        (labels, leaf)
+        (Labels::new(&labels), leaf)
     });
     page.put_metrics("gnatsd_leafz", &items.collect::<Vec<_>>(), LEAF);
     for direction in ["outbound_gateway", "inbound_gateway"] {
@@ -409,13 +454,13 @@ fn put_links(page: &mut Metrics, id: &str, leafs: &Value, gateways: &Value) {
                 .as_array()
                 .map_or_else(|| std::slice::from_ref(remote), Vec::as_slice);
             each.iter().map(|remote| {
-                let labels = vec![
+                let labels = [
                     ("gateway_name", text(&gateways["name"])),
                     ("cid", text(&remote["connection"]["cid"])),
                     ("remote_gateway_name", name.clone()),
                     server(),
                 ];
-                (labels, remote)
+                (Labels::new(&labels), remote)
             })
         });
         let prefix = format!("gnatsd_gatewayz_{direction}");
@@ -430,57 +475,57 @@ fn leader(broker: &Broker, cluster: &Value) -> (String, String) {
     (leader, is_own.to_string())
 }
 
+/// Adds the name and the leader of a stream or consumer, which `kind` tells apart.
+fn with_leader(labels: Labels, broker: &Broker, info: &Value, kind: &str) -> Labels {
+    let (name, is_leader) = leader(broker, &info["cluster"]);
+    labels
+        .with(&format!("{kind}_name"), &text(&info["name"]))
+        .with(&format!("{kind}_leader"), &name)
+        .with(&format!("is_{kind}_leader"), &is_leader)
+}
+
 fn put_jetstream(page: &mut Metrics, broker: &Broker, jetstream: &Value) {
     let meta = &jetstream["meta_cluster"];
     let (meta_leader, is_leader) = leader(broker, meta);
-    let own = vec![
+    let own = Labels::new(&[
         ("server_id", broker.id.clone()),
         ("server_name", broker.name.clone()),
         ("cluster", text(&meta["name"])),
         ("domain", text(&jetstream["config"]["domain"])),
         ("meta_leader", meta_leader),
         ("is_meta_leader", is_leader),
-    ];
-    let external = |labels: &[(&'static str, String)], of: &Value, names: [&'static str; 3]| {
-        let values = [&of["name"], &of["external"]["api"], &of["external"]["deliver"]];
-        let mut labels = labels.to_vec();
-        labels.extend(names.into_iter().zip(values.map(text)));
+    ]);
+    let external = |labels: &Labels, of: &Value, kind: &str| {
         labels
+            .clone()
+            .with(&format!("{kind}_name"), &text(&of["name"]))
+            .with(&format!("{kind}_api"), &text(&of["external"]["api"]))
+            .with(&format!("{kind}_deliver"), &text(&of["external"]["deliver"]))
     };
     let (mut accounts, mut streams, mut consumers) = (Vec::new(), Vec::new(), Vec::new());
     let (mut sources, mut mirrors) = (Vec::new(), Vec::new());
     for account in list(&jetstream["account_details"]) {
-        let mut labels = own.clone();
-        labels.push(("account", text(&account["name"])));
-        labels.push(("account_name", text(&account["name"])));
-        labels.push(("account_id", text(&account["id"])));
-        accounts.push((labels.clone(), account));
+        let labels = own
+            .clone()
+            .with("account", &text(&account["name"]))
+            .with("account_name", &text(&account["name"]))
+            .with("account_id", &text(&account["id"]));
         for stream in list(&account["stream_detail"]) {
-            let mut labels = labels.clone();
-            let (leader_name, is_leader) = leader(broker, &stream["cluster"]);
-            labels.push(("stream_name", text(&stream["name"])));
-            labels.push(("stream_leader", leader_name));
-            labels.push(("is_stream_leader", is_leader));
-            labels.push(("stream_raft_group", text(&stream["stream_raft_group"])));
-            for source in list(&stream["sources"]) {
-                let names = ["source_name", "source_api", "source_deliver"];
-                sources.push((external(&labels, source, names), source));
-            }
+            let labels = with_leader(labels.clone(), broker, stream, "stream")
+                .with("stream_raft_group", &text(&stream["stream_raft_group"]));
+            sources
+                .extend(list(&stream["sources"]).map(|source| (external(&labels, source, "source"), source)));
             if let Some(mirror) = stream.get("mirror").filter(|mirror| !mirror.is_null()) {
-                let names = ["mirror_name", "mirror_api", "mirror_deliver"];
-                mirrors.push((external(&labels, mirror, names), mirror));
+                mirrors.push((external(&labels, mirror, "mirror"), mirror));
             }
             for consumer in list(&stream["consumer_detail"]) {
-                let mut labels = labels.clone();
-                let (leader_name, is_leader) = leader(broker, &consumer["cluster"]);
-                labels.push(("consumer_name", text(&consumer["name"])));
-                labels.push(("consumer_leader", leader_name));
-                labels.push(("is_consumer_leader", is_leader));
-                labels.push(("consumer_desc", text(&consumer["config"]["description"])));
+                let labels = with_leader(labels.clone(), broker, consumer, "consumer")
+                    .with("consumer_desc", &text(&consumer["config"]["description"]));
                 consumers.push((labels, consumer));
             }
             streams.push((labels, stream));
         }
+        accounts.push((labels, account));
     }
     page.put_metrics("jetstream_server", &[(own, jetstream)], JETSTREAM);
     page.put_metrics("jetstream_account", &accounts, JETSTREAM_ACCOUNT);

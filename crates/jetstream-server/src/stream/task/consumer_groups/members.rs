@@ -82,7 +82,8 @@ async fn finish_start(stream: &Stream, member: Option<Arc<Member>>, outcome: Opt
         // `NotFound` means that the group has closed meanwhile.
         (Some(Err(error)), _) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(
-                "Cannot join the raft group of a consumer of stream {:?}: {error}",
+                "Cannot join the raft group of a consumer of stream '{} > {}': {error}",
+                stream.account,
                 stream.name
             );
         }

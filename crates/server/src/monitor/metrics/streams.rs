@@ -1,0 +1,108 @@
+//! Metrics of the stream replicas on this server, and of the consumers that it serves.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use natterjack_jetstream_server::JetStream;
+use natterjack_jetstream_server::stream::{ConsumerStats, Stream};
+use natterjack_net::spawn::run_blocking;
+
+use super::BLOCKING_ROWS_MIN;
+use super::text::{Column, Labels, Metrics};
+
+const REPLICA: &[Column<Stream>] = &[
+    ("stream_messages", "Messages in a stream.", |s| {
+        s.state.lock().messages
+    }),
+    ("stream_bytes", "Bytes of a stream's messages.", |s| {
+        s.state.lock().bytes
+    }),
+    ("stream_consumers", "Consumers of a stream.", |s| {
+        s.state.lock().consumer_count
+    }),
+    ("stream_lost_messages", "Damaged messages in a stream.", |s| {
+        let state = s.state.lock();
+        let msgs = state.lost.as_ref().and_then(|lost| lost.msgs.as_ref());
+        msgs.map_or(0, |msgs| msgs.len() as u64)
+    }),
+    (
+        "stream_lost_bytes",
+        "Bytes of a stream's damaged messages.",
+        |s| s.state.lock().lost.as_ref().map_or(0, |lost| lost.bytes),
+    ),
+    (
+        "stream_elections_total",
+        "Elections that this replica of a stream has won.",
+        |s| s.elections_won.load(Relaxed),
+    ),
+];
+
+const CONSUMER: &[Column<ConsumerStats>] = &[
+    (
+        "consumer_pending_messages",
+        "Messages that a consumer has not delivered yet.",
+        |c| c.pending,
+    ),
+    (
+        "consumer_ack_pending_messages",
+        "Messages that a consumer has delivered and that are not acknowledged yet.",
+        |c| c.ack_pending,
+    ),
+    (
+        "consumer_redelivered_messages",
+        "Messages that a consumer has redelivered and that are not acknowledged yet.",
+        |c| c.redelivered,
+    ),
+    (
+        "consumer_acks_total",
+        "Acks that a consumer has received on this server.",
+        |c| c.received.acks,
+    ),
+    (
+        "consumer_naks_total",
+        "Naks that a consumer has received on this server.",
+        |c| c.received.naks,
+    ),
+    (
+        "consumer_terms_total",
+        "Terms that a consumer has received on this server.",
+        |c| c.received.terms,
+    ),
+];
+
+/// The streams with a replica on this server, and their labels.
+fn local_streams(jetstream: &JetStream) -> Vec<(Labels, Arc<Stream>)> {
+    let mut all = Vec::new();
+    for account in jetstream.accounts() {
+        let labels = Labels::new(&[("account", &account.account.name)]);
+        let streams = account.streams().into_iter();
+        all.extend(streams.map(|stream| (labels.clone().with("stream", &stream.name), stream)));
+    }
+    all
+}
+
+pub(super) fn put_replicas(page: &mut Metrics, jetstream: &JetStream) {
+    let streams = local_streams(jetstream);
+    let rows = streams.iter().map(|(labels, stream)| (labels.clone(), &**stream));
+    page.table(REPLICA, &rows.collect::<Vec<_>>());
+}
+
+pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
+    let mut streams = local_streams(jetstream);
+    streams.retain(|(_, stream)| !stream.consumers.read().is_empty());
+    // All streams are asked first, so that their tasks work at the same time.
+    let replies: Vec<_> = streams
+        .iter()
+        .map(|(labels, stream)| (labels, stream.consumer_stats()))
+        .collect();
+    let mut consumers = Vec::new();
+    for (labels, reply) in replies {
+        consumers.extend(reply.await.into_iter().map(|stats| (labels, stats)));
+    }
+    run_blocking(consumers.len() >= BLOCKING_ROWS_MIN, || {
+        let rows = consumers
+            .iter()
+            .map(|(stream, stats)| ((*stream).clone().with("consumer", &stats.name), stats));
+        page.table(CONSUMER, &rows.collect::<Vec<_>>());
+    });
+}

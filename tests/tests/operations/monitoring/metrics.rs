@@ -1,13 +1,17 @@
-//! The page for Prometheus on the real binary: what the store does and takes is on it, and its figures agree with each other.
+//! `/metrics` of real servers, and the alert rules and the dashboard that read it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use async_nats::jetstream::consumer::pull;
 use async_nats::jetstream::stream::Config;
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, eventually, is_original};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, finish, is_original, patient, run_within};
+use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
 
 const MESSAGES: usize = 200;
 const LIMIT: Duration = Duration::from_secs(60);
@@ -98,30 +102,19 @@ async fn the_documentation_knows_every_metric() -> Outcome {
     let page = server.page("/metrics").await?;
     let shown = names(&page, "# TYPE natterjack_");
     let text = documentation("monitoring.md")?;
-    let section = text.split("\n## Metrics").nth(1).ok_or("a section on metrics")?;
-    let table = section.split("\n### ").next().unwrap_or_default();
+    let section = text
+        .split("\n### Cluster metrics")
+        .nth(1)
+        .ok_or("a section on metrics")?;
+    let table = section
+        .split("\n### Metrics of the exporter")
+        .next()
+        .unwrap_or_default();
     let rows = table.lines().filter(|line| line.starts_with("| `"));
     let first: String = rows.filter_map(|row| row.split('|').nth(1)).collect();
     // Every other backtick begins a name.
     let told: BTreeSet<String> = first.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     assert_eq!(shown, told, "metrics of the page, and of the documentation");
-
-    let dashboard: serde_json::Value = serde_json::from_str(&documentation("grafana.json")?)?;
-    let panels = dashboard["panels"].as_array().ok_or("panels")?;
-    let targets = panels
-        .iter()
-        .filter_map(|panel| panel["targets"].as_array())
-        .flatten();
-    let queries: Vec<&str> = targets.filter_map(|target| target["expr"].as_str()).collect();
-    assert!(queries.len() > 20, "{queries:?}");
-    for query in queries {
-        let asked = names(query, "natterjack_");
-        assert!(!asked.is_empty(), "{query}");
-        for name in asked {
-            let name = name.strip_suffix("_bucket").unwrap_or(&name);
-            assert!(shown.contains(name), "{name} in {query}");
-        }
-    }
     assert!(server.terminate().await?.success());
     Ok(())
 }
@@ -171,5 +164,293 @@ async fn latencies_are_counted_from_publish_to_delivery() -> Outcome {
     );
     assert!(sum("publish_ack")? < LIMIT.as_secs_f64(), "{said}");
     assert!(server.terminate().await?.success());
+    Ok(())
+}
+
+/// The queries of the dashboard's panels.
+fn dashboard_queries() -> Outcome<Vec<String>> {
+    let dashboard: Value = serde_json::from_str(&documentation("grafana.json")?)?;
+    let panels = dashboard["panels"].as_array().ok_or("panels")?;
+    let targets = panels
+        .iter()
+        .filter_map(|panel| panel["targets"].as_array())
+        .flatten();
+    let queries: Vec<String> = targets
+        .filter_map(|target| Some(target["expr"].as_str()?.to_owned()))
+        .collect();
+    assert!(queries.len() > 20, "{queries:?}");
+    Ok(queries)
+}
+
+/// The body of a page.
+async fn scrape(server: &Server, path: &str) -> Outcome<String> {
+    let page = server.page(path).await?;
+    Ok(page.split_once("\r\n\r\n").ok_or("no head")?.1.to_owned())
+}
+
+/// Waits until the sum of each series over all `servers` is as `expected`. Returns their joined pages.
+async fn sums(servers: &[Server], expected: &[(&str, u32)]) -> Outcome<String> {
+    let last = std::cell::RefCell::new(String::new());
+    let probe = || async {
+        let mut pages = String::new();
+        for server in servers {
+            pages += &scrape(server, "/metrics?names=own").await?;
+        }
+        for (series, sum) in expected {
+            let found = values(&pages, &format!("natterjack_{series} "))?;
+            if found.is_empty() || found.iter().sum::<f64>() != f64::from(*sum) {
+                last.replace(format!("{series} is {found:?}, expected a sum of {sum}"));
+                return Ok(None);
+            }
+        }
+        Ok(Some(pages))
+    };
+    let pages = eventually("the sums", LIMIT, probe).await;
+    pages.map_err(|error| format!("{error}: {}", last.borrow()).into())
+}
+
+/// Sends three acks, two naks and a term to a new consumer of the stream `R3`.
+async fn acknowledge(server: &Server) -> Outcome {
+    let (client, context) = (server.client().await?, server.jetstream().await?);
+    patient::store(&context, "R3", vec!["x".into(); 7]).await?;
+    let config = r#"{"stream_name":"R3","config":{"durable_name":"C","ack_policy":"explicit"}}"#;
+    patient::api(&client, "CONSUMER.CREATE.R3.C", config).await?;
+    let consumer = context.get_consumer_from_stream("C", "R3").await?;
+    let messages = natterjack_tests::take(&consumer, 7).await?;
+    for (message, body) in messages
+        .iter()
+        .zip(["+ACK", "", "+ACK", "-NAK", "-NAK", "+TERM", "+WPI"])
+    {
+        client
+            .publish(message.reply.clone().ok_or("no reply subject")?, body.into())
+            .await?;
+    }
+    Ok(client.flush().await?)
+}
+
+/// Checks that `pages` have a sample of every metric that the alert rules and the dashboard use.
+fn has_all_used_metrics(pages: &str) -> Outcome {
+    let sampled = names(pages, "\nnatterjack_");
+    for text in dashboard_queries()?
+        .into_iter()
+        .chain([documentation("alerts.yml")?])
+    {
+        let used = names(&text, "natterjack_");
+        assert!(
+            !used.is_empty() && used.is_subset(&sampled),
+            "{:?} in {text}",
+            &used - &sampled
+        );
+    }
+    Ok(())
+}
+
+/// Kills one of the two remaining servers. The meta leader survives, and must stop counting itself as one.
+async fn lose_the_quorum(mut servers: Vec<Server>) -> Outcome {
+    let is_meta_leader = value(&scrape(&servers[0], "/metrics").await?, "meta_leader")? > 0.0;
+    servers.remove(usize::from(is_meta_leader)).kill().await?;
+    let expected = [
+        ("jetstream_healthy", 0),
+        ("store_healthy", 1),
+        ("meta_leader", 0),
+        ("meta_has_leader", 0),
+        ("servers", 3),
+        ("servers_offline", 2),
+        ("streams", 2),
+        ("streams_without_leader", 2),
+        ("streams_without_quorum", 2),
+    ];
+    sums(&servers, &expected).await.map(drop)
+}
+
+#[test]
+fn cluster_metrics_add_up_while_servers_die() -> Outcome {
+    run_within(LIMIT * 3, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let mut servers = cluster(3, "").await?;
+        let client = servers[0].client().await?;
+        patient::api(&client, "STREAM.CREATE.R3", r#"{"name":"R3","num_replicas":3}"#).await?;
+        patient::api(&client, "STREAM.CREATE.R1", r#"{"name":"R1"}"#).await?;
+        acknowledge(&servers[0]).await?;
+        let expected = [
+            ("jetstream_healthy", 3),
+            ("meta_leader", 1),
+            ("meta_has_leader", 3),
+            ("servers", 3),
+            ("servers_offline", 0),
+            ("streams", 2),
+            ("streams_led", 2),
+            ("streams_under_replicated", 0),
+            (r#"stream_replicas_online{account="$G",stream="R3"}"#, 3),
+            (r#"consumer_acks_total{account="$G",stream="R3",consumer="C"}"#, 3),
+            (r#"consumer_naks_total{account="$G",stream="R3",consumer="C"}"#, 2),
+            (
+                r#"consumer_terms_total{account="$G",stream="R3",consumer="C"}"#,
+                1,
+            ),
+        ];
+        let pages = sums(&servers, &expected).await?;
+        has_all_used_metrics(&pages)?;
+        for series in [
+            "meta_elections_total ",
+            r#"stream_elections_total{account="$G",stream="R3"}"#,
+        ] {
+            assert!(
+                values(&pages, &format!("natterjack_{series}"))?
+                    .iter()
+                    .sum::<f64>()
+                    >= 1.0,
+                "{series}"
+            );
+        }
+
+        // The only replica of R1 dies, so a server that never had the stream must report it.
+        let info = patient::api(&client, "STREAM.INFO.R1", "").await?;
+        let name = info["cluster"]["leader"].as_str().ok_or("no leader")?;
+        let at = ["n1", "n2", "n3"].iter().position(|known| *known == name);
+        servers.remove(at.ok_or("no such server")?).kill().await?;
+        let expected = [
+            ("jetstream_healthy", 1),
+            ("meta_leader", 1),
+            ("servers_offline", 1),
+            (&format!(r#"server_online{{server="{name}"}}"#), 0),
+            ("streams", 2),
+            ("streams_without_leader", 1),
+            ("streams_without_quorum", 1),
+            ("streams_under_replicated", 2),
+            (r#"stream_has_leader{account="$G",stream="R1"}"#, 0),
+            (r#"stream_replicas_online{account="$G",stream="R3"}"#, 2),
+        ];
+        sums(&servers, &expected).await?;
+        patient::store(&servers[0].jetstream().await?, "R3", vec!["x".into()]).await?;
+        let pages = sums(&servers, &expected).await?;
+        let lag = format!(r#"stream_replica_lag_entries{{account="$G",stream="R3",server="{name}"}}"#);
+        assert!(value(&pages, &lag)? >= 1.0, "{pages}");
+
+        lose_the_quorum(servers).await
+    })
+}
+
+/// Starts a server with a consumer, and a stream that has two sources with the same origin.
+async fn with_repeated_source() -> Outcome<Server> {
+    let server = Server::with_config("http_port: -1\n").await?;
+    let client = server.client().await?;
+    api(&client, "STREAM.CREATE.S", r#"{"name":"S","subjects":["a","b"]}"#).await?;
+    let sources = ["a", "b"].map(|subject| json!({"name": "S", "filter_subject": subject}));
+    api(
+        &client,
+        "STREAM.CREATE.M",
+        &json!({"name": "M", "sources": sources}).to_string(),
+    )
+    .await?;
+    api(
+        &client,
+        "CONSUMER.CREATE.S.C",
+        r#"{"stream_name":"S","config":{"durable_name":"C"}}"#,
+    )
+    .await?;
+    Ok(server)
+}
+
+#[tokio::test]
+async fn series_are_unique_and_consumers_can_be_left_out() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = with_repeated_source().await?;
+    let page = scrape(&server, "/metrics?connz_detailed=true").await?;
+    let mut seen = BTreeSet::new();
+    for (series, _) in page.lines().filter_map(|line| line.rsplit_once(' ')) {
+        assert!(seen.insert(series), "{series} is repeated");
+    }
+    assert_eq!(values(&page, "jetstream_stream_source_lag{")?.len(), 2);
+    let short = scrape(&server, "/metrics?consumers=false").await?;
+    for prefix in ["\nnatterjack_consumer_", "\njetstream_consumer_"] {
+        assert!(page.contains(prefix) && !short.contains(prefix), "{prefix}");
+    }
+    assert_eq!(values(&short, "jetstream_stream_total_messages{")?.len(), 2);
+    assert!(
+        server
+            .page("/metrics?consumers=some")
+            .await?
+            .contains("400 Bad Request")
+    );
+    Ok(())
+}
+
+/// Runs promtool with `input` on its standard input. Returns whether it succeeded, and its output.
+async fn promtool(args: &[&str], input: &str) -> Outcome<(bool, String)> {
+    let mut command = Command::new("promtool");
+    command
+        .args(args)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .map_err(|error| format!("promtool must be on the path: {error}"))?;
+    child
+        .stdin
+        .take()
+        .ok_or("no input")?
+        .write_all(input.as_bytes())
+        .await?;
+    let done = child.wait_with_output().await?;
+    Ok((
+        done.status.success(),
+        String::from_utf8([done.stdout, done.stderr].concat())?,
+    ))
+}
+
+#[tokio::test]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_the_page() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let server = with_repeated_source().await?;
+    let own = scrape(&server, "/metrics?names=own").await?;
+    assert_eq!(
+        promtool(&["check", "metrics"], &own).await?,
+        (true, String::new())
+    );
+    // The exporter's names are fixed, and this one has a unit that promtool dislikes.
+    let (_, notes) = promtool(&["check", "metrics"], &scrape(&server, "/metrics").await?).await?;
+    let is_known = |note: &str| note.starts_with("jetstream_stream_source_active_duration_ns ");
+    assert!(notes.trim().lines().all(is_known), "{notes}");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_the_alert_rules_and_the_dashboards_queries() -> Outcome {
+    let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations/monitoring/alerts_test.yml");
+    let done = finish(
+        Path::new("promtool"),
+        &["test", "rules", &cases.to_string_lossy()],
+    )
+    .await?;
+    assert!(done.status.success(), "{}{}", done.stdout, done.stderr);
+    let (rules, cases) = (documentation("alerts.yml")?, std::fs::read_to_string(cases)?);
+    for alert in rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+    {
+        assert!(
+            cases.contains(&format!("alertname=\"{alert}\"")),
+            "{alert} fires in no case"
+        );
+    }
+
+    let as_rule = |(n, query): (usize, &String)| {
+        let expr = query.replace("$__rate_interval", "1m").replace("$__range", "1h");
+        json!({"record": format!("query{n}"), "expr": expr})
+    };
+    let rules: Vec<Value> = dashboard_queries()?.iter().enumerate().map(as_rule).collect();
+    let file = json!({"groups": [{"name": "dashboard", "rules": rules}]}).to_string();
+    let (is_valid, output) = promtool(&["check", "rules", "/dev/stdin"], &file).await?;
+    assert!(is_valid, "{output}");
     Ok(())
 }

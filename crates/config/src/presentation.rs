@@ -30,6 +30,8 @@ pub struct Presentation {
     pub console: bool,
     /// Let users view messages in the console.
     pub console_messages: bool,
+    /// Let users publish, delete and administer in the console.
+    pub console_actions: bool,
     pub(crate) syslog: bool,
     pub(crate) remote_syslog: String,
     pub(crate) connect_reports: u64,
@@ -42,6 +44,7 @@ impl Default for Presentation {
             json_log: false,
             console: true,
             console_messages: false,
+            console_actions: false,
             syslog: false,
             remote_syslog: String::new(),
             connect_reports: 3600,

@@ -29,7 +29,7 @@ pub(crate) static TOP: Section<Presentation> = Section {
             default: "true",
             example: "false",
             reload: Reload::Logged(|a, b| value_line("http_console", &a.console, &b.console)),
-            about: "Shows the monitoring pages as a [web page](monitoring.md#console), at `/ui`.",
+            about: "Serves the [web console](console.md) at `/ui`.",
             read: |_, value, p, f| set(&mut p.console, f.flag(value)),
         },
         Key {
@@ -39,8 +39,18 @@ pub(crate) static TOP: Section<Presentation> = Section {
             reload: Reload::Logged(|a, b| {
                 value_line("http_console_messages", &a.console_messages, &b.console_messages)
             }),
-            about: "Lets users log in there with a password or token and look at the messages that they may read.",
+            about: "Lets users log in to the console and read the messages, values and objects that their permissions allow.",
             read: |_, value, p, f| set(&mut p.console_messages, f.flag(value)),
+        },
+        Key {
+            names: &["http_console_actions"],
+            default: "false",
+            example: "true",
+            reload: Reload::Logged(|a, b| {
+                value_line("http_console_actions", &a.console_actions, &b.console_actions)
+            }),
+            about: "With `http_console_messages`, also lets them publish, delete, purge and pause there, within their permissions.",
+            read: |_, value, p, f| set(&mut p.console_actions, f.flag(value)),
         },
     ],
 };

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::configuration::ConfigSource;
 use crate::error::StartError;
+use crate::monitor::console::Console;
 use crate::monitor::cpu::Cpu;
 
 /// The commit that this server was built from, or `unknown`.
@@ -32,6 +33,7 @@ pub(crate) struct Server {
     pub(crate) config_time: ArcSwap<GoTime>,
     /// Address of the monitoring listener.
     pub(crate) monitoring: OnceLock<SocketAddr>,
+    pub(crate) console: Console,
     /// Request counts by monitoring path.
     pub(crate) http_requests: Mutex<BTreeMap<String, u64>>,
     /// Whether `/healthz` still waits for the links to the other JetStream servers.
@@ -50,6 +52,7 @@ impl Server {
             config_source,
             config_time: ArcSwap::from_pointee(clock::wall()),
             monitoring: OnceLock::new(),
+            console: Console::default(),
             http_requests: Mutex::default(),
             awaits_links: AtomicBool::new(true),
             cpu: Cpu::default(),

@@ -27,6 +27,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &["jsapi", "subject", "store", "jetstream", "raft"],
     ),
     ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
+    ("crates/console", &["jsapi", "subject"]),
     ("crates/net", &["proto", "jsapi", "auth", "config", "tls"]),
     (
         "crates/broker",
@@ -66,6 +67,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "jetstream-server",
             "peers",
             "frontend",
+            "console",
             "broker",
             "net",
             "raft",
@@ -99,6 +101,7 @@ const KEPT: &[(&str, &[&str])] = &[
             "crates/net",
             "crates/broker",
             "crates/frontend",
+            "crates/console",
             "crates/peers",
             "crates/jetstream-server",
             "crates/server",

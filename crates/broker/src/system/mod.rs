@@ -5,7 +5,7 @@ pub mod active_servers;
 pub mod encoding;
 pub mod events;
 mod info;
-pub(crate) mod request;
+pub mod request;
 mod subscribers;
 mod user_info;
 

@@ -9,14 +9,15 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
 /// A sent request. Its responses are received until it is dropped.
-pub(crate) struct Request<'a> {
+#[derive(Debug)]
+pub struct Request<'a> {
     account: &'a Account,
     inbox: Arc<Sub>,
 }
 
 impl<'a> Request<'a> {
     /// Subscribes `handler` to `inbox`, and publishes `body` on `subject` with that reply subject.
-    pub(crate) fn send(
+    pub fn send(
         broker: &Arc<Broker>,
         account: &'a Arc<Account>,
         subject: &[u8],

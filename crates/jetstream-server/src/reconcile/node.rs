@@ -90,6 +90,11 @@ impl ClusterNode {
         assignment::is_offline(self, assigned)
     }
 
+    /// The consumer names of a stream as its last leader reported them. They may be stale.
+    pub fn cached_consumer_names(&self, group: u64) -> Vec<String> {
+        self.consumer_names.get(group).unwrap_or_default()
+    }
+
     pub fn view(&self) -> ClusterView<'_> {
         ClusterView {
             meta: &self.meta,

@@ -1,53 +1,119 @@
-//! `/ui`: the web console, which displays the monitoring endpoints. Its files are embedded in the binary, and a Content
-//! Security Policy forbids loading anything else.
+//! `/ui`: the routes of the web console. Its files and the logic of its pages are in `natterjack-console`.
 
+mod collect;
 pub(super) mod index;
-pub(super) mod peek;
+mod login;
+mod report;
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS,
 };
-use natterjack_broker::broker::Broker;
+use hyper::{Method, Request, Response, StatusCode};
+use natterjack_console::api::{self, Answer};
+use natterjack_console::{Failure, assets};
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 
-/// Allows only the console's own script, stylesheet and requests, and forbids framing.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+pub(crate) use self::collect::send_report;
+use super::query::Query;
+use crate::server::Server;
 
-/// A file of the console.
+/// The console's state in a server. Both parts are empty while nobody uses the console.
+#[derive(Debug, Default)]
+pub(crate) struct Console {
+    cache: collect::Cache,
+    challenges: login::Challenges,
+}
+
+/// The HTTP client of a console request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct File {
-    /// The MIME type.
-    pub(super) content_type: &'static str,
-    pub(super) text: &'static str,
+pub(super) struct HttpClient {
+    /// The address of the browser, or of a proxy in front of it.
+    pub(super) address: SocketAddr,
+    /// Whether the connection uses HTTPS.
+    pub(super) is_encrypted: bool,
 }
 
-/// The file at `path`, if the console is enabled.
-pub(super) fn file(broker: &Broker, path: &str) -> Option<File> {
-    let (content_type, text) = match path {
-        "/ui" => ("text/html; charset=utf-8", include_str!("console/console.html")),
-        "/ui/console.css" => ("text/css; charset=utf-8", include_str!("console/console.css")),
-        "/ui/console.js" => (
-            "text/javascript; charset=utf-8",
-            include_str!("console/console.js"),
-        ),
-        _ => return None,
+/// Whether the console is enabled, and answers requests for `path`.
+pub(super) fn serves(server: &Server, path: &str) -> bool {
+    let is_console = path == "/ui" || path.strip_prefix("/ui/").is_some_and(|rest| !rest.is_empty());
+    is_console && server.broker.config.load().presentation.console
+}
+
+/// Answers a request for a `path` that the console [`serves`].
+pub(super) async fn handle(
+    server: &Arc<Server>,
+    path: &str,
+    request: Request<Incoming>,
+    client: HttpClient,
+) -> Response<Full<Bytes>> {
+    if let Some(file) = assets::file(path) {
+        return respond(StatusCode::OK, file.content_type, file.text.into());
+    }
+    let is_post = request.method() == Method::POST;
+    let endpoint = api::ENDPOINTS
+        .into_iter()
+        .find(|name| path.strip_prefix("/ui/api/") == Some(name));
+    let answer = match (path, endpoint) {
+        (_, Some(endpoint)) => {
+            let query = Query::parse(request.uri().query().unwrap_or_default());
+            query_cluster(server, endpoint, query).await
+        }
+        ("/ui/messages", _) if is_post => login::handle(server, request, client).await.map(Answer::Json),
+        ("/ui/messages", _) => Ok(Answer::Json(login::availability(&server.broker, client))),
+        ("/ui/challenge", _) if is_post => login::challenge(server, request, client).await.map(Answer::Json),
+        _ => Err(Failure::new(404, "There is no such page.")),
     };
-    broker
-        .config
-        .load()
-        .presentation
-        .console
-        .then_some(File { content_type, text })
+    match answer {
+        Ok(Answer::Json(value)) => respond_json(StatusCode::OK, &value),
+        Ok(Answer::Csv(text)) => respond(StatusCode::OK, "text/csv; charset=utf-8", text.into()),
+        Err(Failure { status, text }) => {
+            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            respond_json(status, &json!({"error": text}))
+        }
+    }
 }
 
-/// Adds the security and cache headers of console responses.
-pub(super) fn add_security_headers(headers: &mut HeaderMap) {
+async fn query_cluster(
+    server: &Arc<Server>,
+    endpoint: &'static str,
+    query: Query,
+) -> Result<Answer, Failure> {
+    // The page polls the overview. Its tables then use the same snapshot, so that typing never waits for a server.
+    let snapshot = collect::snapshot(server, endpoint == "overview").await?;
+    let answer = move || api::answer(&snapshot, endpoint, &|name| query.text(name).map(str::to_owned));
+    spawn_blocking(answer).await.map_err(internal_error)?
+}
+
+fn internal_error(error: impl std::fmt::Display) -> Failure {
+    Failure::new(500, format!("The console failed: {error}."))
+}
+
+fn respond_json(status: StatusCode, value: &Value) -> Response<Full<Bytes>> {
+    respond(status, "application/json", value.to_string().into())
+}
+
+/// Unlike the monitoring pages, these responses allow no other origin to read them.
+fn respond(status: StatusCode, content_type: &'static str, body: Bytes) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
     for (name, value) in [
-        (CONTENT_SECURITY_POLICY, POLICY),
+        (CONTENT_TYPE, content_type),
+        (CONTENT_SECURITY_POLICY, assets::SECURITY_POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
         (CACHE_CONTROL, "no-store"),
     ] {
-        headers.insert(name, HeaderValue::from_static(value));
+        response
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
     }
+    response
 }

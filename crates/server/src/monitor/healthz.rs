@@ -257,6 +257,12 @@ pub(crate) fn check(server: &Server, query: &Query, is_probe: bool) -> (StatusCo
     report(query, run_checks(server, query, is_probe, false))
 }
 
+/// The error that `/healthz` would return, without logging it.
+pub(super) fn failure(server: &Server) -> Option<String> {
+    let health = run_checks(server, &Query::default(), false, false);
+    health.err().map(|failure| failure.text)
+}
+
 /// Like [`check`], for a query that may name a consumer, which a follower must look up in its stream's task.
 pub(crate) async fn check_with_consumer(
     server: &Server,

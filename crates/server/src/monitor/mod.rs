@@ -2,7 +2,7 @@
 
 pub(crate) mod accountz;
 pub(crate) mod connz;
-mod console;
+pub(crate) mod console;
 pub(crate) mod cpu;
 pub(crate) mod healthz;
 pub(crate) mod jsz;
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use hyper::service::service_fn;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use natterjack_broker::broker::Broker;
 use natterjack_net::format::{escape, extend};
@@ -36,8 +36,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::server::Server;
-use console::index;
-use console::peek::{self, HttpClient};
+use console::{HttpClient, index};
 use links::{gatewayz, leafz, routez};
 use query::Query;
 
@@ -73,10 +72,6 @@ enum Page {
     Text(StatusCode, String),
     /// Prometheus metrics.
     Metrics(String),
-    /// A file of the console.
-    Console(console::File),
-    /// JSON for the console only, without CORS, with a status.
-    Private(StatusCode, Value),
     /// A redirect to this relative URL.
     Redirect(&'static str),
 }
@@ -157,19 +152,12 @@ async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin,
         requested.notify_one();
         let server = Arc::clone(&server);
         async move {
-            let page = match path(&server.broker, &request) {
-                "/ui/messages" if !server.broker.config.load().presentation.console => not_found(),
-                "/ui/messages" => {
-                    let (status, value) = if request.method() == Method::POST {
-                        peek::handle(&server.broker, request, client).await
-                    } else {
-                        peek::availability(&server.broker, client)
-                    };
-                    Page::Private(status, value)
-                }
-                _ => handle(&server, &request).await,
-            };
-            Ok::<_, Infallible>(respond(page))
+            let path = path(&server.broker, &request).to_owned();
+            Ok::<_, Infallible>(if console::serves(&server, &path) {
+                Box::pin(console::handle(&server, &path, request, client)).await
+            } else {
+                respond(handle(&server, &request).await)
+            })
         }
     });
     let serving = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
@@ -228,10 +216,9 @@ async fn handle(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
         "/ui/" if broker.config.load().presentation.console => Ok(Page::Redirect("../ui")),
         "/stacksz" => Ok(Page::Json(json!({"error": "no stacks: see /varz"}))),
         "/debug/vars" => Ok(Page::Json(varz::expvars())),
-        _ => match (json_page(server, path, &query), console::file(broker, path)) {
-            (Some(page), _) => page.map(Page::Json),
-            (None, Some(file)) => Ok(Page::Console(file)),
-            (None, None) => Ok(not_found()),
+        _ => match json_page(server, path, &query) {
+            Some(page) => page.map(Page::Json),
+            None => Ok(not_found()),
         },
     };
     page.unwrap_or_else(|(status, text)| Page::Text(status, text))
@@ -280,7 +267,6 @@ fn with_server_id(broker: &Broker, rest: Value) -> Value {
 }
 
 fn respond(page: Page) -> Response<Full<Bytes>> {
-    let is_console = matches!(page, Page::Console(_) | Page::Private(..));
     let mut location = None;
     let (status, content_type, text) = match page {
         Page::Json(value) => {
@@ -291,8 +277,6 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
         Page::Html(text) => (StatusCode::OK, "text/html; charset=utf-8", text),
         Page::Text(status, text) => (status, "text/plain; charset=utf-8", text),
         Page::Metrics(text) => (StatusCode::OK, metrics::CONTENT_TYPE, text),
-        Page::Console(file) => (StatusCode::OK, file.content_type, file.text.to_owned()),
-        Page::Private(status, value) => (status, "application/json", value.to_string()),
         Page::Redirect(to) => {
             location = Some(HeaderValue::from_static(to));
             (StatusCode::FOUND, "text/plain; charset=utf-8", String::new())
@@ -305,9 +289,7 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
     if let Some(location) = location {
         headers.insert(LOCATION, location);
     }
-    if is_console {
-        console::add_security_headers(headers);
-    } else if content_type == "application/json" {
+    if content_type == "application/json" {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     }
     response

@@ -11,11 +11,14 @@ use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::{Service, Sub};
 use natterjack_broker::system::encoding::Encoding;
 use natterjack_broker::system::{RequestHandlers, events, server_info, with_message};
+use natterjack_console::exchange::REPORT_SUBJECT;
 use serde_json::{Value, json};
 
 use super::options::Options;
 use super::stats;
-use crate::monitor::{HttpError, accountz, connz, healthz, json_page, jsz, queues, raftz, slowz, varz};
+use crate::monitor::{
+    HttpError, accountz, connz, console, healthz, json_page, jsz, queues, raftz, slowz, varz,
+};
 use crate::process::lame_duck;
 use crate::reload;
 use crate::server::Server;
@@ -150,6 +153,10 @@ impl Service for SystemRequests {
         let Some(server) = self.0.upgrade() else {
             return false;
         };
+        if message.subject == REPORT_SUBJECT.as_bytes() {
+            console::send_report(server, dispatcher, reply, message.payload());
+            return true;
+        }
         let mut requester = Requester {
             server,
             dispatcher,

@@ -1,0 +1,102 @@
+//! `/ui/api/…`: answers the browser's queries from a snapshot.
+
+use serde_json::{Value, json};
+
+use crate::Failure;
+use crate::snapshot::Snapshot;
+use crate::table::{self, Row};
+
+/// Looks up a query parameter, unless it is missing or empty.
+pub type Params<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+#[derive(Debug)]
+pub enum Answer {
+    Json(Value),
+    Csv(String),
+}
+
+/// The last part of each path.
+pub const ENDPOINTS: [&str; 7] = [
+    "overview",
+    "stream",
+    "servers",
+    "streams",
+    "consumers",
+    "clients",
+    "links",
+];
+
+/// Answers a request for one of [`ENDPOINTS`].
+///
+/// # Errors
+/// A parameter is invalid, or names no stream.
+pub fn answer(snapshot: &Snapshot, endpoint: &str, params: Params<'_>) -> Result<Answer, Failure> {
+    match endpoint {
+        "overview" => Ok(Answer::Json(overview(snapshot))),
+        "stream" => stream(snapshot, params).map(Answer::Json),
+        "servers" => list(&snapshot.servers, params),
+        "streams" => list(&snapshot.streams, params),
+        "consumers" => list(&snapshot.consumers, params),
+        "clients" => list(&snapshot.clients, params),
+        "links" => list(&snapshot.links, params),
+        _ => Err(Failure::new(404, "There is no such page.")),
+    }
+}
+
+fn list<R: Row>(rows: &[R], params: Params<'_>) -> Result<Answer, Failure> {
+    let selected = table::select(rows, params)?;
+    match params("format").as_deref() {
+        None | Some("json") => table::page(&selected, params).map(Answer::Json),
+        Some("csv") => Ok(Answer::Csv(table::csv(&selected))),
+        Some(_) => Err(Failure::new(400, "The format must be json or csv.")),
+    }
+}
+
+fn overview(snapshot: &Snapshot) -> Value {
+    let of_kind = |kind| {
+        snapshot
+            .streams
+            .iter()
+            .filter(|stream| stream.kind == kind)
+            .count()
+    };
+    let states = || {
+        snapshot
+            .streams
+            .iter()
+            .filter_map(|stream| stream.stored.as_ref())
+    };
+    json!({
+        "now": snapshot.now_ms,
+        "server": snapshot.collector.server_name,
+        "cluster": snapshot.collector.cluster_name,
+        "domain": snapshot.collector.domain,
+        "findings": snapshot.findings,
+        "history": snapshot.history,
+        "totals": {
+            "servers": snapshot.servers.len(),
+            "reporting": snapshot.servers.iter().filter(|server| server.info.is_some()).count(),
+            "streams": snapshot.streams.len(),
+            "buckets": of_kind("bucket"),
+            "objects": of_kind("objects"),
+            "consumers": snapshot.consumers.len(),
+            "clients": snapshot.clients.len(),
+            "messages": states().map(|state| state.messages).fold(0, u64::saturating_add),
+            "bytes": states().map(|state| state.bytes).fold(0, u64::saturating_add),
+        },
+    })
+}
+
+fn stream(snapshot: &Snapshot, params: Params<'_>) -> Result<Value, Failure> {
+    let [account, name] = ["account", "name"].map(|name| params(name).unwrap_or_default());
+    let site = params("site");
+    let mut matching = snapshot.streams.iter().filter(|stream| {
+        stream.account == account
+            && stream.name == name
+            && site.as_ref().is_none_or(|site| *site == stream.site)
+    });
+    let stream = matching
+        .next()
+        .ok_or_else(|| Failure::new(404, format!("The account {account:?} has no stream {name:?}.")))?;
+    Ok(json!({"stream": stream, "history": stream.history}))
+}

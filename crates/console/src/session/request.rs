@@ -1,0 +1,237 @@
+//! The body of a request that needs a login. Its texts end up in protocol lines, so they are validated here.
+
+use std::collections::BTreeMap;
+
+use natterjack_jsapi::GoTime;
+use natterjack_subject::{is_valid_literal, is_valid_subject};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::Failure;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Operation {
+    /// Only checks the login.
+    Login,
+    /// A page of messages in stream order.
+    #[default]
+    Messages,
+    /// A page of subjects, each with its last message: the keys of a bucket, or the objects of a store.
+    Latest,
+    Publish,
+    DeleteMessage,
+    Purge,
+    StepDown,
+    PauseConsumer,
+    DeleteConsumer,
+}
+
+/// Has no `Debug`, so that credentials cannot reach a log.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+#[expect(missing_debug_implementations, reason = "holds credentials")]
+pub struct Request {
+    user: String,
+    password: String,
+    token: String,
+    jwt: String,
+    nkey: String,
+    /// The signature of `nonce`. The seed stays in the browser.
+    sig: String,
+    /// The nonce of the connection that waits for this request, if the login is signed.
+    pub nonce: String,
+    /// For users who may not subscribe to `_INBOX.>`.
+    inbox_prefix: String,
+
+    pub(super) op: Operation,
+    /// The account that the stream belongs to.
+    pub account: String,
+    /// The JetStream domain, if it is not that of this server.
+    domain: String,
+    pub(super) stream: String,
+    pub(super) consumer: String,
+    /// The first sequence to read, or the one to delete.
+    pub(super) from: u64,
+    /// The time to read from, or to pause until.
+    pub(super) time: String,
+    /// A filter for reading; the subject for publishing.
+    pub(super) subject: String,
+    /// Text to search for.
+    pub(super) contains: String,
+    /// Subjects to skip.
+    pub(super) offset: usize,
+    /// Most messages to return.
+    pub(super) limit: Option<usize>,
+    /// Whether payloads are returned whole, for a download.
+    pub(super) whole: bool,
+    pub(super) headers: BTreeMap<String, String>,
+    pub(super) payload: String,
+}
+
+/// Whether `text` can be part of a protocol line.
+pub(super) fn is_word(text: &str) -> bool {
+    !text.chars().any(|c| c.is_whitespace() || c.is_control())
+}
+
+fn is_name(text: &str) -> bool {
+    !text.is_empty() && is_word(text) && !text.contains(['.', '*', '>', '/', '\\'])
+}
+
+fn require(holds: bool, text: &str) -> Result<(), Failure> {
+    if holds {
+        Ok(())
+    } else {
+        Err(Failure::new(400, text))
+    }
+}
+
+impl Request {
+    /// Parses and validates a request.
+    ///
+    /// # Errors
+    /// It is malformed, or has no credentials. The text never quotes the request.
+    pub fn parse(body: &[u8]) -> Result<Self, Failure> {
+        let request: Self = serde_json::from_slice(body).map_err(|_| {
+            Failure::new(
+                400,
+                "The request is not valid JSON, or a field has the wrong type.",
+            )
+        })?;
+        request.validate()?;
+        // Without credentials, the connection would be admitted as the `no_auth_user`.
+        let is_signed = !request.nkey.is_empty() && !request.sig.is_empty();
+        if request.password.is_empty() && request.token.is_empty() && request.jwt.is_empty() && !is_signed {
+            return Err(Failure::new(
+                401,
+                "Log in with a password, a token, an nkey or a credentials file.",
+            ));
+        }
+        Ok(request)
+    }
+
+    fn validate(&self) -> Result<(), Failure> {
+        let is_literal = |text: &str| is_word(text) && is_valid_literal(text.as_bytes());
+        require(
+            self.op == Operation::Login || is_name(&self.stream),
+            "There is no such stream.",
+        )?;
+        require(
+            self.domain.is_empty() || is_name(&self.domain),
+            "There is no such domain.",
+        )?;
+        let has_inbox = self.inbox_prefix.is_empty() || is_literal(&self.inbox_prefix);
+        require(has_inbox, "The inbox prefix must be a subject without wildcards.")?;
+        let is_filter = is_word(&self.subject) && is_valid_subject(self.subject.as_bytes());
+        require(self.subject.is_empty() || is_filter, "The subject is not valid.")?;
+        let has_time = self.time.is_empty() || GoTime::parse(&self.time).is_ok();
+        require(has_time, "The time must look like 2025-01-31T12:00:00Z.")?;
+        match self.op {
+            Operation::PauseConsumer | Operation::DeleteConsumer => {
+                require(is_name(&self.consumer), "There is no such consumer.")
+            }
+            Operation::Publish => {
+                require(
+                    is_literal(&self.subject),
+                    "Publish to a subject without wildcards.",
+                )?;
+                let is_header = |(name, value): (&String, &String)| {
+                    let is_name = !name.is_empty() && name.bytes().all(|b| b.is_ascii_graphic() && b != b':');
+                    is_name && !value.contains(['\r', '\n'])
+                };
+                require(self.headers.iter().all(is_header), "A header is not valid.")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the request can change anything.
+    pub const fn is_action(&self) -> bool {
+        !matches!(
+            self.op,
+            Operation::Login | Operation::Messages | Operation::Latest
+        )
+    }
+
+    pub(super) fn inbox_prefix(&self) -> &str {
+        if self.inbox_prefix.is_empty() {
+            "_INBOX.console"
+        } else {
+            &self.inbox_prefix
+        }
+    }
+
+    /// The subject of the JetStream API call `call` for the stream.
+    pub(super) fn api(&self, call: &str) -> String {
+        match &*self.domain {
+            "" => format!("$JS.API.{call}.{}", self.stream),
+            domain => format!("$JS.{domain}.API.{call}.{}", self.stream),
+        }
+    }
+
+    /// The body of CONNECT.
+    pub(super) fn connect(&self) -> Value {
+        let mut connect = json!({
+            "verbose": false, "pedantic": false, "headers": true, "no_responders": true, "protocol": 1,
+            "name": "Console", "lang": "console", "version": env!("CARGO_PKG_VERSION"),
+        });
+        for (field, value) in [
+            ("user", &self.user),
+            ("pass", &self.password),
+            ("auth_token", &self.token),
+            ("jwt", &self.jwt),
+            ("nkey", &self.nkey),
+            ("sig", &self.sig),
+        ] {
+            if !value.is_empty() {
+                connect[field] = value.as_str().into();
+            }
+        }
+        connect
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(fields: &Value) -> u16 {
+        let mut body = json!({"password": "secret", "stream": "S"});
+        body.as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
+        Request::parse(body.to_string().as_bytes()).map_or_else(
+            |failure| {
+                assert!(!failure.text.contains("secret"));
+                failure.status
+            },
+            |_| 200,
+        )
+    }
+
+    #[test]
+    fn no_field_can_add_to_a_protocol_line() {
+        assert_eq!(status(&json!({"subject": "a.*", "domain": "hub"})), 200);
+        for bad in [
+            json!({"stream": "S x"}),
+            json!({"stream": "S.>"}),
+            json!({"domain": "a\r\nPUB"}),
+            json!({"inbox_prefix": "a b"}),
+            json!({"subject": "a\nb"}),
+            json!({"time": "yesterday"}),
+            json!({"from": "secret"}),
+            json!({"op": "secret"}),
+            json!({"op": "delete_consumer", "consumer": ""}),
+            json!({"op": "publish", "subject": "a.*"}),
+            json!({"op": "publish", "subject": "a", "headers": {"A": "b\r\nC: d"}}),
+        ] {
+            assert_eq!(status(&bad), 400, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_name_alone_is_no_login() {
+        assert_eq!(status(&json!({"password": "", "user": "u"})), 401);
+        assert_eq!(status(&json!({"password": "", "nkey": "U"})), 401);
+    }
+}

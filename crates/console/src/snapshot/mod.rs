@@ -1,0 +1,85 @@
+//! The whole cluster at one moment, merged from the reports of its servers.
+
+mod consumers;
+mod findings;
+mod history;
+mod servers;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use self::consumers::ConsumerRow;
+use self::findings::Finding;
+use self::history::History;
+use self::servers::{ClientRow, LinkRow, ServerRow};
+use self::streams::StreamRow;
+use crate::exchange::Answers;
+use crate::report::{Report, ServerInfo};
+
+/// Rows are in their default order: those with a problem first, then by name.
+#[derive(Debug, Default)]
+pub struct Snapshot {
+    /// Milliseconds since 1970.
+    pub(crate) now_ms: i64,
+    /// The server that collected the reports.
+    pub(crate) collector: ServerInfo,
+    pub(crate) servers: Vec<ServerRow>,
+    pub(crate) links: Vec<LinkRow>,
+    pub(crate) clients: Vec<ClientRow>,
+    pub(crate) streams: Vec<StreamRow>,
+    pub(crate) consumers: Vec<ConsumerRow>,
+    pub(crate) findings: Vec<Finding>,
+    /// Messages per second from clients, to clients, and into streams.
+    pub(crate) history: History,
+}
+
+impl Snapshot {
+    /// Merges `answers`. Rates and their history continue from `previous`.
+    pub fn merge(answers: &Answers, previous: &Self, now_ms: i64) -> Self {
+        let reports = &answers.reports;
+        let mut servers = servers::merge(answers, &previous.servers, now_ms);
+        let (mut streams, mut consumers) = (Vec::new(), Vec::new());
+        for sources in streams::collect(reports).into_values() {
+            let mut stream = streams::merge(&sources, &servers);
+            let own = consumers::merge(&sources, &stream, &servers);
+            stream.consumers = stream.consumers.max(own.len() as u64);
+            consumers.extend(own);
+            streams.push(stream);
+        }
+        consumers::add_reasons(&mut consumers, reports);
+        servers.sort_by_key(|server| server.state);
+        streams.sort_by_key(|stream| stream.state);
+        consumers.sort_by_key(ConsumerRow::urgency);
+        let mut snapshot = Self {
+            now_ms,
+            collector: reports.first().map(|own| own.server.clone()).unwrap_or_default(),
+            servers,
+            links: servers::links(reports),
+            clients: servers::clients(reports),
+            streams,
+            consumers,
+            ..Self::default()
+        };
+        history::continue_from(&mut snapshot, previous);
+        snapshot.findings = findings::find(&snapshot, reports);
+        snapshot
+    }
+
+    /// The servers that may be running, and have sent no report.
+    pub fn unreported(&self) -> BTreeSet<String> {
+        let unreported = self.servers.iter().filter(|server| server.state.is_unreported());
+        unreported.map(|server| server.name.clone()).collect()
+    }
+}
+
+/// The scope in which a server's stream names are unique: its JetStream domain, or else its cluster or itself.
+fn site(report: &Report) -> &str {
+    match (&report.server, &report.meta) {
+        (server, _) if !server.domain.is_empty() => &server.domain,
+        // A meta group can span clusters, so it has no name. Domains and servers cannot have this one.
+        (_, Some(_)) => "*",
+        (server, None) => &server.server_name,
+    }
+}

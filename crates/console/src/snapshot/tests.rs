@@ -1,0 +1,181 @@
+//! Merging reports of clusters in various states.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::report::from_page;
+
+/// The report of a member of the cluster a, b, c, in which `offline` are down. R3 is on all of them, R1 on c.
+fn report(name: &str, offline: &[&str], replicas: &Value) -> Report {
+    let members = ["a", "b", "c"].map(|name| json!({"name": name, "is_online": !offline.contains(&name)}));
+    let cached: &[&str] = if offline.contains(&"c") { &["cached"] } else { &[] };
+    let assignments = json!([
+        {"account": "A", "config": {"name": "R3"}, "servers": ["a", "b", "c"]},
+        {"account": "A", "config": {"name": "R1"}, "servers": ["c"], "consumers": cached},
+    ]);
+    let meta = json!({"is_current": offline.len() < 2, "members": members, "assignments": assignments});
+    serde_json::from_value(json!({"server": {"server_name": name}, "meta": meta, "replicas": replicas}))
+        .unwrap()
+}
+
+/// A replica of R3 with one consumer, which the leader serves.
+fn replica(leader: &str, is_leader: bool, last_seq: u64) -> Value {
+    let followers = json!([{"name": "b", "current": true}, {"name": "c", "lag": 500}]);
+    json!([{
+        "account": "A", "config": {"name": "R3"}, "is_leader": is_leader, "state": {"last_seq": last_seq},
+        "group": {"leader": leader, "replicas": followers},
+        "consumers": [{"name": "worker", "server": leader, "delivered": {"consumer_seq": last_seq / 2}}],
+    }])
+}
+
+fn answers(reports: Vec<Report>) -> Answers {
+    Answers {
+        reports,
+        ..Answers::default()
+    }
+}
+
+fn first(answers: &Answers) -> Snapshot {
+    Snapshot::merge(answers, &Snapshot::default(), 1000)
+}
+
+fn problems(snapshot: &Snapshot) -> Vec<String> {
+    let line = |found: &Finding| format!("{} {} {}", found.subject, found.problem, found.examples[0].name);
+    snapshot.findings.iter().map(line).collect()
+}
+
+#[test]
+fn a_dead_server_takes_its_streams_offline_and_each_stream_is_listed_once() {
+    let snapshot = first(&answers(vec![
+        report("b", &["c"], &replica("a", false, 9)),
+        report("a", &["c"], &replica("a", true, 10)),
+    ]));
+    let expected = [
+        "server offline c",
+        "stream offline R1",
+        "stream degraded R3",
+        "consumer offline cached",
+    ];
+    assert_eq!(problems(&snapshot), expected);
+    let [offline, degraded] = &snapshot.streams[..] else {
+        panic!()
+    };
+    assert_eq!(offline.stored, None);
+    assert_eq!(degraded.stored.as_ref().unwrap().last_seq, 10);
+    assert_eq!(
+        (snapshot.consumers.len(), snapshot.consumers[1].is_live),
+        (2, true)
+    );
+}
+
+#[test]
+fn a_leader_without_a_quorum_is_no_leader() {
+    let snapshot = first(&answers(vec![report("a", &["b", "c"], &replica("a", true, 10))]));
+    let found = problems(&snapshot);
+    assert_eq!(
+        found[1..4],
+        ["meta no_leader *", "stream offline R1", "stream no_leader R3"]
+    );
+    assert!(snapshot.consumers.iter().all(|row| row.state == "offline"));
+}
+
+#[test]
+fn what_only_an_older_or_silent_server_knows_is_unknown() {
+    let mut answers = answers(vec![report("a", &[], &replica("c", false, 10))]);
+    answers.outdated.insert("c".to_owned());
+    let assignments = answers.reports[0]
+        .meta
+        .as_mut()
+        .unwrap()
+        .assignments
+        .as_mut()
+        .unwrap();
+    assignments[1].consumers.push("cached".to_owned());
+    let snapshot = first(&answers);
+    let expected = [
+        "server silent b",
+        "server outdated c",
+        "stream unknown R1",
+        "consumer unknown cached",
+    ];
+    assert_eq!(problems(&snapshot), expected);
+    assert_eq!(snapshot.findings[3].count, 2);
+    assert_eq!(snapshot.streams[1].leader, "c");
+    assert_eq!(snapshot.unreported().len(), 2);
+}
+
+#[test]
+fn a_follower_far_behind_is_reported() {
+    let reports = [("a", true), ("b", false), ("c", false)];
+    let reports = reports.map(|(name, leads)| report(name, &[], &replica("a", leads, 10)));
+    assert!(problems(&first(&answers(reports.into()))).contains(&"stream behind R3".to_owned()));
+}
+
+#[test]
+fn equal_reasons_are_grouped_whatever_their_name() {
+    let consumers: Vec<Value> = (0..88)
+        .map(|n| json!({"name": format!("c{n}"), "server": "s"}))
+        .collect();
+    let stalled = |n| json!({"account": "A", "stream": "S", "consumer": format!("c{n}"), "reasons": [{"reason": "new"}]});
+    let report = from_page(&json!({
+        "server": {"server_name": "s"},
+        "replicas": [{"account": "A", "config": {"name": "S"}, "is_leader": true, "consumers": consumers}],
+        "slow": {"consumers": (0..88).map(stalled).collect::<Value>()},
+        "a_field_of_a_later_version": 1,
+    }));
+    let snapshot = first(&answers(vec![report]));
+    let [finding] = &snapshot.findings[..] else {
+        panic!()
+    };
+    assert_eq!(
+        (&*finding.problem, finding.count, finding.examples.len()),
+        ("new", 88, 5)
+    );
+}
+
+#[test]
+fn rates_are_unknown_until_the_second_sample_and_after_a_reset() {
+    let at = |last_seq| answers(vec![report("a", &[], &replica("a", true, last_seq))]);
+    let rates = |snapshot: &Snapshot| {
+        let stream = snapshot.streams.iter().find(|row| row.name == "R3").unwrap();
+        (stream.rate, snapshot.consumers[0].rate)
+    };
+    let mut snapshot = first(&at(100));
+    assert_eq!(rates(&snapshot), (None, None));
+    snapshot = Snapshot::merge(&at(300), &snapshot, 3000);
+    assert_eq!(rates(&snapshot), (Some(100.0), Some(50.0)));
+    snapshot = Snapshot::merge(&at(2), &snapshot, 4000);
+    assert_eq!(rates(&snapshot), (None, None));
+    for second in 5..200 {
+        snapshot = Snapshot::merge(&at(2), &snapshot, second * 1000);
+    }
+    assert_eq!(
+        (snapshot.history.0.len(), snapshot.streams[0].history.0.len()),
+        (100, 100)
+    );
+}
+
+#[test]
+fn a_server_without_jetstream_is_remembered_for_a_while() {
+    let core = |name: &str| from_page::<Report>(&json!({"server": {"server_name": name}}));
+    let both = first(&answers(vec![core("a"), core("b")]));
+    let soon = Snapshot::merge(&answers(vec![core("a")]), &both, 5000);
+    assert_eq!(problems(&soon), ["server offline b"]);
+    assert!(
+        Snapshot::merge(&answers(vec![core("a")]), &soon, 700_000)
+            .findings
+            .is_empty()
+    );
+}
+
+#[test]
+fn equal_names_in_two_domains_are_two_streams() {
+    let leaf = |domain: &str| {
+        let replicas = json!([{"account": "A", "config": {"name": "S"}, "is_leader": true}]);
+        from_page::<Report>(
+            &json!({"server": {"server_name": domain, "domain": domain}, "replicas": replicas}),
+        )
+    };
+    let snapshot = first(&answers(vec![leaf("x"), leaf("y")]));
+    assert_eq!((snapshot.streams.len(), snapshot.findings.len()), (2, 0));
+}

@@ -1,0 +1,104 @@
+// Logins, and the requests that need one. Credentials stay in this module's memory, one login per account, and are sent
+// only in request bodies.
+
+import { Failure, messageOf, post } from "./api.js";
+import { ask } from "./dialogs.js";
+import { button, field, form, h, input } from "./dom.js";
+import { sentence } from "./format.js";
+import { readCredentials } from "./nkeys.js";
+
+/** @typedef {import("./types.js").Stream} Stream */
+/** @typedef {{fields: Record<string, string | undefined>, signer?: import("./nkeys.js").Signer}} Login */
+
+const CREDENTIALS_BYTES_MAX = 64 * 1024;
+
+/** @type {Map<string, Login>} */
+const logins = new Map();
+
+/** What the server allows, and its JetStream domain. `onchange` is called after a login or a logout. */
+export const access = { available: false, actions: false, reason: "", domain: "", onchange: () => {} };
+
+export const hasLogins = () => logins.size > 0;
+
+export function logOut() {
+  logins.clear();
+  access.onchange();
+}
+
+/** @type {(login: Login, body: object) => Promise<any>} */
+async function send({ fields, signer }, body) {
+  if (!signer) return post("messages", { ...body, ...fields });
+  const { nonce } = await post("challenge", {});
+  return post("messages", { ...body, ...fields, nonce, sig: await signer.sign(nonce) });
+}
+
+/** Runs an operation on `stream` as the user of its account. @type {(stream: Stream, op: string, params?: object) => Promise<any>} */
+export function call({ account, domain, name }, op, params = {}) {
+  const login = logins.get(account);
+  if (!login) return Promise.reject(new Failure(401, "Log in first."));
+  return send(login, { ...params, op, account, stream: name, domain: domain === access.domain ? "" : domain });
+}
+
+/** The fields of a login, and a function that checks and keeps it. @param {Stream} stream */
+function loginFields({ account, account_label }) {
+  const [user, secret] = [input({ placeholder: "none with a token" }), input({ type: "password" })];
+  const [file, pasted, inbox] = [input({ type: "file" }), input({ type: "password" }), input({ placeholder: "_INBOX" })];
+  async function logIn() {
+    /** @type {Login} */
+    const login = { fields: user.value ? { user: user.value, password: secret.value } : { token: secret.value } };
+    const text = (await file.files?.[0]?.slice(0, CREDENTIALS_BYTES_MAX).text()) ?? pasted.value;
+    secret.value = pasted.value = file.value = "";
+    if (text) {
+      const { jwt, signer } = await readCredentials(text);
+      Object.assign(login.fields, jwt ? { jwt } : { nkey: signer?.nkey });
+      login.signer = signer;
+    }
+    login.fields.inbox_prefix = inbox.value.trim();
+    await send(login, { op: "login", account });
+    logins.set(account, login);
+  }
+  const content = [
+    h("p", {}, "Log in as a user of the account ", h("strong", {}, account_label), ". The console can do only what this user may do."),
+    field("User", user), field("Password or token", secret),
+    h("details", {}, h("summary", {}, "Credentials file, nkey or JWT"),
+      h("div", { class: "stack" }, field("Credentials or seed file", file), field("Or paste a seed or a JWT", pasted), field("Inbox prefix", inbox))),
+  ];
+  return { content, logIn };
+}
+
+/**
+ * Returns the result of `content` if the user is logged in, or else a login form, or the reason why there is none.
+ * @type {(stream: Stream, content: () => HTMLElement) => HTMLElement}
+ */
+export function afterLogin(stream, content) {
+  if (!access.available) return h("p", { class: "empty" }, access.reason);
+  if (logins.has(stream.account)) return content();
+  const { content: fields, logIn } = loginFields(stream);
+  const error = h("p", { class: "error", role: "alert" });
+  const submit = () => {
+    error.textContent = "";
+    logIn().then(access.onchange, (failure) => (error.textContent = sentence(messageOf(failure))));
+  };
+  return form(submit, { class: "card stack login", "aria-label": "Log in" }, ...fields, error,
+    h("button", { type: "submit", class: "primary" }, "Log in"));
+}
+
+/**
+ * A button for an action, if the server allows actions. It asks for a login if needed, and always for a confirmation.
+ * @param {Stream} stream
+ * @param {string} label
+ * @param {() => Parameters<typeof ask>[0]} dialog
+ * @param {() => unknown} [ondone]
+ */
+export function action(stream, label, dialog, ondone) {
+  return access.actions && button(label, async () => {
+    const isNew = !logins.has(stream.account);
+    if (isNew) {
+      const { content, logIn } = loginFields(stream);
+      if (!(await ask({ title: "Log in", confirm: "Log in", content, run: logIn }))) return;
+    }
+    const isDone = await ask(dialog());
+    if (isNew) access.onchange();
+    else if (isDone) ondone?.();
+  });
+}

@@ -1,0 +1,58 @@
+// The pages that list servers, streams, consumers, buckets, object stores and clients.
+
+import { href } from "../api.js";
+import { CLIENTS, CONSUMERS, CONSUMER_STATES, LINKS, SERVERS, consumerKey, streamColumns } from "../columns.js";
+import { h } from "../dom.js";
+import { table } from "../table.js";
+import { topology } from "./topology.js";
+
+/** @typedef {(params: Record<string, string>) => import("../types.js").View} Page */
+
+const STREAM_STATES = ["offline", "no_leader", "damaged", "unknown", "degraded", "behind", "source_failing", "ok"];
+
+/**
+ * The options of a table that is a page. Its search and position are kept in the address, for links and the Back button.
+ * @param {string} page
+ * @param {string} title
+ * @param {Record<string, string>} params
+ */
+const asPage = (page, title, params) => ({
+  endpoint: page,
+  noun: title.toLowerCase(),
+  heading: h("h1", {}, title),
+  params,
+  onchange: (/** @type {Record<string, string>} */ changed) => history.replaceState(null, "", href(page, changed)),
+});
+
+/** @type {(page: string, title: string, kind: import("../types.js").Stream["kind"]) => Page} */
+const streamsOf = (page, title, kind) => (params) => table({
+  ...asPage(page, title, params),
+  endpoint: "streams",
+  fixed: kind === "stream" ? {} : { kind },
+  columns: streamColumns(kind),
+  states: STREAM_STATES,
+  key: (s) => JSON.stringify([s.site, s.account, s.name]),
+});
+
+export const streamsPage = streamsOf("streams", "Streams", "stream");
+export const bucketsPage = streamsOf("buckets", "Buckets", "bucket");
+export const objectStoresPage = streamsOf("objects", "Object stores", "objects");
+
+/** @type {Page} */
+export const consumersPage = (params) =>
+  table({ ...asPage("consumers", "Consumers", params), columns: CONSUMERS, states: CONSUMER_STATES, key: consumerKey });
+
+/** @type {Page} */
+export const clientsPage = (params) =>
+  table({ ...asPage("clients", "Clients", params), columns: CLIENTS, states: ["slow", "ok"], key: (c) => `${c.server} ${c.cid}` });
+
+/** @type {Page} */
+export function serversPage(params) {
+  const states = ["offline", "silent", "outdated", "unhealthy", "ok"];
+  const parts = [
+    table({ ...asPage("servers", "Servers", params), columns: SERVERS, states, key: (s) => s.name }),
+    topology(),
+    table({ endpoint: "links", noun: "links", heading: h("h2", {}, "Links"), columns: LINKS, key: (l) => JSON.stringify([l.server, l.kind, l.remote, l.account]) }),
+  ];
+  return { element: h("div", {}, ...parts.map((part) => part.element)), refresh: () => Promise.all(parts.map((part) => part.refresh())) };
+}

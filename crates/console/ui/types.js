@@ -1,0 +1,122 @@
+// The shapes of the server's answers, and of a page. Types only: the browser never loads this file.
+
+/** @typedef {"good" | "warn" | "bad" | "muted"} Tone */
+/** @typedef {Node | string | false | null | undefined} Child */
+/** @typedef {[number, (number | null)[]][]} History Samples of three values, each with its time in milliseconds. */
+
+/**
+ * @typedef {object} Finding A group of equal problems.
+ * @property {"server" | "meta" | "stream" | "consumer" | "client"} subject
+ * @property {string} problem
+ * @property {number} count
+ * @property {{name: string, site: string, account: string, stream: string, text: string, advice: string}[]} examples
+ */
+
+/**
+ * @typedef {object} Overview
+ * @property {number} now The server's time in milliseconds.
+ * @property {string} server
+ * @property {string} cluster
+ * @property {string} domain
+ * @property {Finding[]} findings
+ * @property {History} history Messages per second from clients, to clients, and into streams.
+ * @property {Record<string, number>} totals
+ */
+
+/**
+ * @typedef {object} Server
+ * @property {string} name
+ * @property {string} cluster
+ * @property {string} state
+ * @property {boolean} is_meta_leader
+ * @property {{natterjack: string, start: string, mem: number, cpu: number, connections: number} | null} info
+ * @property {number | null} replicas
+ * @property {number | null} in_rate
+ * @property {number | null} out_rate
+ */
+
+/**
+ * @typedef {object} Link
+ * @property {string} server
+ * @property {"route" | "gateway" | "leaf" | "hub"} kind
+ * @property {string} remote
+ * @property {string} account
+ * @property {string} rtt
+ * @property {number} connections
+ * @property {number} pending_bytes
+ * @property {number} in_msgs
+ * @property {number} out_msgs
+ */
+
+/** @typedef {{server: string, state: string, lag: number | null, last_seq: number | null}} Replica */
+
+/**
+ * @typedef {object} Stream
+ * @property {string} name
+ * @property {string} site
+ * @property {string} domain
+ * @property {string} account
+ * @property {string} account_label
+ * @property {"stream" | "bucket" | "objects"} kind
+ * @property {string} state
+ * @property {string} leader
+ * @property {{description: string, subjects: string[], storage: string, retention: string, max_msgs: number, max_bytes: number,
+ *   max_age: number, max_msgs_per_subject: number}} config
+ * @property {{messages: number, bytes: number, first_seq: number, last_seq: number, last_ts: string, num_subjects: number} | null} stored
+ * @property {Replica[]} replicas
+ * @property {{name: string, lag: number, error: {description: string} | null}[]} origins
+ * @property {number} consumers
+ * @property {number | null} rate
+ */
+
+/**
+ * @typedef {object} Consumer
+ * @property {string} name
+ * @property {string} stream
+ * @property {string} site
+ * @property {string} account
+ * @property {string} account_label
+ * @property {string} server
+ * @property {string} state
+ * @property {boolean} is_live
+ * @property {boolean} paused
+ * @property {{reason: string, text: string, advice: string}[]} reasons
+ * @property {string} since
+ * @property {number | null} rate
+ * @property {{deliver_subject?: string, filter_subject?: string, filter_subjects?: string[]}} config
+ * @property {{stream_seq: number, last_active: string | null}} delivered
+ * @property {number} num_pending
+ * @property {number} num_ack_pending
+ * @property {number} num_redelivered
+ */
+
+/**
+ * @typedef {object} Client
+ * @property {string} server
+ * @property {number} cid
+ * @property {string} name
+ * @property {string} name_tag
+ * @property {string} authorized_user
+ * @property {string} ip
+ * @property {number} port
+ * @property {string} type
+ * @property {string} lang
+ * @property {string} version
+ * @property {string} start
+ * @property {number} subscriptions
+ * @property {number} pending_bytes
+ * @property {number} in_msgs
+ * @property {number} out_msgs
+ * @property {{text: string} | null} slow
+ */
+
+/** @typedef {{seq: number, subject: string, time: string, size: number, hdrs: string, data: string}} Message Bytes are in base64. */
+/** @typedef {{name: string, subject: string, revisions: number, message?: Message | null, error?: string}} Entry A key or an object. */
+
+/**
+ * @typedef {object} View A page, or a part of one.
+ * @property {HTMLElement} element
+ * @property {(overview: Overview) => Promise<unknown> | void} [refresh] Called after each poll.
+ */
+
+export {};

@@ -1,208 +1,447 @@
-// The console as people use it: in a headless Chromium, by mouse and by keyboard, in wide and narrow windows. SCREENSHOTS names a
-// folder for pictures of it; CHROMIUM the browser, where it is not `chromium` on the path.
+// The console as people use it: in a headless Chromium, by mouse and by keyboard, in wide and narrow windows.
+//
+// SCREENSHOTS names a folder for pictures of it, CONSOLE_FILES a folder to serve its files from instead of the binary, and
+// CHROMIUM the browser, where it is not `chromium` on the path.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { randomBytes } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
+import { createServer } from "node:net";
 import { join } from "node:path";
 import { jetstream, jetstreamManager } from "@nats-io/jetstream";
-import { connect } from "@nats-io/transport-node";
+import { Kvm } from "@nats-io/kv";
+import { Objm } from "@nats-io/obj";
+import { connect, credsAuthenticator, nkeys } from "@nats-io/transport-node";
 import { chromium } from "playwright-core";
-import { eventually, run } from "./harness.mjs";
+import { Server, eventually, run } from "./harness.mjs";
+
+/** @typedef {import("playwright-core").Page & {complaints: string[]}} Page */
+/** @typedef {import("@nats-io/transport-node").NatsConnection} Connection */
 
 const AXE = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
-const WINDOWS = [{ size: [1280, 900], scheme: "light" }, { size: [360, 740], scheme: "dark" }];
 const FLAGS = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"];
+const WAIT_MS = 60_000;
+const API_OPTIONS = { timeout: WAIT_MS };
+const MARKUP = "<img src=x onerror=alert(1)>";
+const KEY_USER = nkeys.createUser();
 
-const CONFIG = `
-  server_name: north
-  http: "127.0.0.1:-1"
-  http_console_messages: true
+const ACCOUNTS = `
   accounts {
     SHOP {
       jetstream: enabled
       users: [
         { user: clerk, password: "s3cret-word" }
-        { user: guest, password: guest, permissions: { publish: { deny: "$JS.API.STREAM.MSG.GET.>" } } }
+        { nkey: ${KEY_USER.getPublicKey()} }
+        { user: guest, password: guest, permissions: { publish: { deny: ["$JS.API.STREAM.MSG.GET.>", "$JS.API.STREAM.PURGE.>"] } } }
+        { user: reader, password: reader, permissions: {
+          publish: ["$JS.API.STREAM.INFO.KV_config", "$JS.API.DIRECT.GET.KV_config.$KV.config.theme"], subscribe: "mine.>" } }
       ]
     }
     OTHER { users: [{ user: other, password: other }] }
+    SYS { users: [{ user: sys, password: sys }] }
   }
+  system_account: SYS
   no_auth_user: clerk
 `;
+const CONSOLE = 'http: "127.0.0.1:-1"\nhttp_console_messages: true\n';
+const CONFIG = `server_name: north\n${CONSOLE}http_console_actions: true\n${ACCOUNTS}`;
+const CLERK = { user: "clerk", password: "s3cret-word" };
 
-const browser = await chromium.launch({ executablePath: path(), args: FLAGS });
+// Playwright takes no name to be looked up.
+const executablePath = execFileSync("sh", ["-c", 'command -v "$0"', process.env.CHROMIUM ?? "chromium"], { encoding: "utf8" }).trim();
+const browser = await chromium.launch({ executablePath, args: FLAGS });
 
-/** The browser's file: playwright takes no name to be looked up. */
-function path() {
-  return execFileSync("sh", ["-c", 'command -v "$0"', process.env.CHROMIUM ?? "chromium"], { encoding: "utf8" }).trim();
-}
-
-/** Opens the console; fails when it says anything on the browser's console or asks another host. */
-async function open(server, { size, scheme } = WINDOWS[0]) {
-  const [width, height] = size;
-  const context = await browser.newContext({ viewport: { width, height }, colorScheme: scheme, reducedMotion: "reduce" });
-  const page = await context.newPage();
+/**
+ * Opens the console. `complaints` collects script errors, policy violations, and requests to other hosts or with secrets.
+ * @type {(server: Server, hash?: string) => Promise<Page>}
+ */
+async function open(server, hash = "") {
+  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, timezoneId: "UTC", locale: "en-GB" });
+  context.setDefaultTimeout(WAIT_MS);
+  const page = Object.assign(await context.newPage(), { complaints: [] });
   const origin = new URL(server.ports.monitoring[0]).origin;
-  page.complaints = [];
   page.on("pageerror", (error) => page.complaints.push(String(error)));
-  page.on("console", (line) => line.type() !== "log" && page.complaints.push(line.text()));
-  page.on("request", (request) => new URL(request.url()).origin === origin || page.complaints.push(request.url()));
-  await page.goto(`${origin}/ui`);
-  await page.getByText("Healthy", { exact: true }).waitFor();
+  page.on("console", (line) => line.type() === "error" && !/status of 40[0134]/.test(line.text()) && page.complaints.push(line.text()));
+  page.on("request", (request) => {
+    const isLeak = request.url().includes(CLERK.password) || /SU[A-Z2-7]{56}/.test(request.postData() ?? "");
+    if (isLeak || new URL(request.url()).origin !== origin) page.complaints.push(request.url());
+  });
+  if (process.env.CONSOLE_FILES) {
+    const fileOf = (url) => join(process.env.CONSOLE_FILES, url.pathname.slice("/ui/".length) || "console.html");
+    await page.route((url) => existsSync(fileOf(url)), async (route) =>
+      route.fulfill({ response: await route.fetch(), status: 200, path: fileOf(new URL(route.request().url())) }));
+  }
+  await page.goto(`${origin}/ui${hash}`);
   return page;
 }
 
+/** @type {(page: Page) => Promise<void>} */
+async function close(page) {
+  assert.deepEqual(page.complaints, []);
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await page.context().close();
+}
+
+/** Takes the page's picture, and checks that it fits its window. @type {(page: Page, name: string) => Promise<void>} */
 async function picture(page, name) {
   if (process.env.SCREENSHOTS) await page.screenshot({ path: join(process.env.SCREENSHOTS, `${name}.png`), fullPage: true });
+  const [inner, all] = await page.evaluate(() => [window.innerWidth, document.documentElement.scrollWidth]);
+  assert.ok(all <= inner, `${name}: ${all} pixels in a window of ${inner}`);
 }
 
-/** Rules of accessibility that the page breaks as it is now. */
-async function violations(page) {
-  await page.evaluate(AXE);
-  return page.evaluate(async () => (await window.axe.run()).violations.map((v) => [v.id, v.nodes.map((n) => n.html)]));
+/** Also checks the rules of accessibility, which takes a while. @type {(page: Page, name: string) => Promise<void>} */
+async function inspect(page, name) {
+  await picture(page, name);
+  if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(AXE);
+  const violations = await page.evaluate(async () =>
+    (await window.axe.run({ resultTypes: ["violations"] })).violations.map((v) => [v.id, v.nodes.map((n) => n.html)]));
+  assert.deepEqual(violations, [], name);
 }
 
-/** Streams, one consumer that works and one that nobody asks. */
-async function fill(nc) {
-  const manager = await jetstreamManager(nc);
-  const js = jetstream(nc);
-  await manager.streams.add({ name: "ORDERS", subjects: ["orders.>"], description: "Every order of the shop" });
-  await manager.streams.add({ name: "VISITS", subjects: ["visits.>"], storage: "memory", max_msgs: 1000 });
+/** @type {(page: Page, name: string) => Promise<void>} */
+const press = (page, name) => page.getByRole("button", { name, exact: true }).last().click();
+/** @type {(page: Page, name: string) => Promise<void>} */
+const follow = (page, name) => page.getByRole("link", { name: new RegExp(`^${name}`) }).first().click();
+/** @type {(page: Page, name: RegExp) => Promise<void>} */
+const row = (page, name) => page.getByRole("row", { name }).waitFor();
+/** @type {(server: Server, path: string) => Promise<any>} */
+const api = async (server, path) => (await fetch(new URL(`ui/api/${path}`, server.ports.monitoring[0]))).json();
+
+/** @type {(server: Server, body: object, type?: string) => Promise<[number, any]>} */
+async function post(server, body, type = "application/json") {
+  const url = new URL("ui/messages", server.ports.monitoring[0]);
+  const answer = await fetch(url, { method: "POST", headers: { "Content-Type": type }, body: JSON.stringify(body) });
+  assert.equal(answer.headers.get("access-control-allow-origin"), null);
+  return [answer.status, await answer.json()];
+}
+
+/** @type {(page: Page, user: string, secret: string) => Promise<void>} */
+async function logIn(page, user, secret) {
+  await page.getByLabel("User", { exact: true }).fill(user);
+  await page.getByLabel("Password or token").fill(secret);
+  await press(page, "Log in");
+}
+
+/** @type {(page: Page, start: () => Promise<void>) => Promise<Buffer>} */
+async function downloaded(page, start) {
+  const [download] = await Promise.all([page.waitForEvent("download"), start()]);
+  return readFileSync(await download.path());
+}
+
+/** The stream ORDERS with 45 messages, one consumer that works and one that nobody asks. @type {(nc: Connection, more?: object) => Promise<void>} */
+async function fill(nc, more = {}) {
+  const [manager, js] = [await jetstreamManager(nc, API_OPTIONS), jetstream(nc, API_OPTIONS)];
+  await manager.streams.add({ name: "ORDERS", subjects: ["orders.>"], description: "Every order of the shop", ...more });
   await manager.consumers.add("ORDERS", { durable_name: "billing", ack_policy: "explicit" });
   await manager.consumers.add("ORDERS", { durable_name: "shipping", ack_policy: "explicit" });
-  for (let n = 1; n <= 45; n += 1) await js.publish("orders.eu", JSON.stringify({ order: n, shoes: "<b>red</b>" }));
-  await js.publish("visits.home", new Uint8Array([0, 255, 1]));
+  for (let n = 1; n <= 45; n += 1) await js.publish(n % 15 ? "orders.eu" : "orders.us", JSON.stringify({ order: n, note: n === 45 ? MARKUP : "boots" }));
   const billing = await js.consumers.get("ORDERS", "billing");
   for await (const m of await billing.fetch({ max_messages: 45 })) await m.ackAck();
 }
 
+/** @type {(count: number) => Promise<number[]>} */
+async function freePorts(count) {
+  const listeners = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(listeners.map((listener) => new Promise((done) => listener.once("listening", done))));
+  const ports = listeners.map((listener) => listener.address().port);
+  await Promise.all(listeners.map((listener) => new Promise((done) => listener.close(done))));
+  return ports;
+}
+
+/**
+ * Starts the cluster east (n1 to n3), a gateway to west (w1), and two leaf nodes. Only the first shares the system account,
+ * and its `max_payload` is smaller than its report. Only n1 has a monitoring port.
+ * @type {(servers: Server[]) => Promise<void>}
+ */
+async function startCluster(servers) {
+  const [r1, r2, r3, r4, east, west, leaves] = await freePorts(7);
+  const gateways = `gateways: [{ name: east, url: "nats://127.0.0.1:${east}" }, { name: west, url: "nats://127.0.0.1:${west}" }]`;
+  const member = (name, cluster, port, routes, gateway) => `server_name: ${name}\nserver_tags: [${name}]\n${ACCOUNTS}
+    cluster { name: ${cluster}, listen: "127.0.0.1:${port}", routes: [${routes.map((to) => `"nats://127.0.0.1:${to}"`)}] }
+    gateway { name: ${cluster}, listen: "127.0.0.1:${gateway}", ${gateways} }\n`;
+  const remote = (login, account) => `{ url: "nats://${login}@127.0.0.1:${leaves}", account: ${account} }`;
+  const leaf = (name, ...remotes) => `server_name: ${name}\njetstream { domain: ${name} }\n${ACCOUNTS}leafnodes { remotes: [${remotes}] }\n`;
+  const shop = remote("clerk:s3cret-word", "SHOP");
+  servers.push(...[
+    member("n1", "east", r1, [r1, r2, r3], east) + CONSOLE,
+    member("n2", "east", r2, [r1, r2, r3], -1) + `leafnodes { listen: "127.0.0.1:${leaves}" }`,
+    member("n3", "east", r3, [r1, r2, r3], -1),
+    member("w1", "west", r4, [r4], west),
+    leaf("berlin", shop, remote("sys:sys", "SYS")) + "max_payload: 1024",
+    leaf("lisbon", shop),
+  ].map((config) => new Server(config)));
+  await Promise.all(servers.slice(0, 4).map((server) => server.start()));
+  await Promise.all(servers.slice(4).map((server) => server.start()));
+  await eventually("five healthy servers", async () => {
+    const { totals, findings } = await api(servers[0], "overview");
+    return totals.reporting === 5 && findings.length === 0;
+  }, WAIT_MS);
+}
+
+/** Streams on each of the servers, 30 equally stalled consumers, and steady traffic until `nc` closes. @param {Connection} nc */
+async function fillCluster(nc) {
+  const [manager, js] = [await jetstreamManager(nc, API_OPTIONS), jetstream(nc, API_OPTIONS)];
+  const replicated = { num_replicas: 3, placement: { cluster: "east" } };
+  await fill(nc, replicated);
+  await manager.streams.add({ name: "VISITS", subjects: ["visits.>"], ...replicated });
+  for (const [name, cluster, server] of [["AUDIT", "east", "n3"], ["INVOICES", "east", "n2"], ["RETURNS", "west", "w1"]]) {
+    await manager.streams.add({ name, subjects: [`${name.toLowerCase()}.>`], placement: { cluster, tags: [server] } });
+  }
+  const workers = Array.from({ length: 30 }, (_, n) => ({ durable_name: `printer-${n}`, deliver_subject: `print.${n}`, ack_policy: "explicit" }));
+  await Promise.all(workers.map((config) => manager.consumers.add("INVOICES", config)));
+  await js.publish("invoices.new", "1");
+  await (await js.consumers.get("ORDERS", "billing")).consume({ expires: 1000, callback: (m) => m.ack() });
+  const traffic = setInterval(() => {
+    if (nc.isClosed()) return clearInterval(traffic);
+    for (let n = 0; n < 4 + 3 * Math.sin(Date.now() / 2000); n += 1) nc.publish("orders.eu", "{}");
+  }, 100);
+}
+
+/** @type {(servers: Server[]) => Promise<void>} */
+async function tourOfCluster([n1, , n3, , berlin]) {
+  const page = await open(n1);
+  const headline = page.locator("#headline");
+  await headline.getByText("Everything is healthy: 5 servers").waitFor();
+  const nc = await connect({ servers: n1.url, name: "order-service" });
+  const till = await connect({ servers: berlin.url, name: `=till ${MARKUP}` });
+  try {
+    await fillCluster(nc);
+    await (await jetstreamManager(till)).streams.add({ name: "SALES", subjects: ["sales"] });
+    await jetstream(till).publish("sales", "sold in Berlin");
+    await n3.kill();
+    await headline.getByText("Server n3 is offline · stream AUDIT is offline · 2 streams have an offline replica · 31 consumers are stalled").waitFor();
+    await page.locator("#findings li", { hasText: "30 consumers are stalled: no subscriber" }).waitFor();
+    await page.locator(".tile", { hasText: "Writes to streams" }).locator("polyline").first().waitFor({ state: "attached" });
+    await eventually("five findings, one dead server, and all links in the picture", async () => {
+      const parts = ["#findings li", ".node.bad", "line.route", "line.gateway", "line.leaf"];
+      return String(await Promise.all(parts.map((part) => page.locator(part).count()))) === "5,1,1,1,2";
+    }, WAIT_MS);
+    await inspect(page, "overview");
+
+    await follow(page, "and 25 more");
+    await page.getByText("1–25 of 30").waitFor();
+    await press(page, "Next");
+    await page.getByText("26–30 of 30").waitFor();
+    await follow(page, "Streams");
+    await row(page, /^AUDIT SHOP offline n3: offline – – –/);
+    await row(page, /^RETURNS SHOP healthy w1: leader w1 0/);
+    await row(page, /^SALES ?berlin SHOP healthy/);
+    await picture(page, "streams");
+    await follow(page, "Clients");
+    await page.getByRole("row", { name: /berlin SHOP/ }).getByText(MARKUP).waitFor();
+    assert.match(String(await downloaded(page, () => follow(page, "CSV"))), /^"'=till <img/m);
+    await follow(page, "Servers");
+    await row(page, /^n3 offline east/);
+    await row(page, /^n2 lisbon ?SHOP leaf node/);
+    await page.emulateMedia({ colorScheme: "dark" });
+    await picture(page, "servers-dark");
+
+    await follow(page, "Streams");
+    await follow(page, "ORDERS");
+    await row(page, /^n3 offline/);
+    await row(page, /^shipping stalled: no client is pulling.*No client asks for messages\. Start the application/);
+    await page.locator(".tile", { hasText: "Delivery rate" }).locator("polyline").first().waitFor({ state: "attached" });
+    await inspect(page, "stream-dark");
+    await page.setViewportSize({ width: 360, height: 740 });
+    await picture(page, "stream-narrow");
+
+    // Messages come from wherever the stream is: another cluster, or another domain.
+    await jetstream(nc).publish("returns.1", "too small");
+    for (const [stream, domain, text] of [["RETURNS", "", "too small"], ["SALES", "berlin", "sold in Berlin"]]) {
+      const [, { messages }] = await post(n1, { ...CLERK, account: "SHOP", stream, domain });
+      assert.equal(atob(messages[0].data), text);
+    }
+    assert.equal((await post(n1, { ...CLERK, account: "SHOP", stream: "ORDERS", op: "purge" }))[0], 403, "actions are off");
+    await close(page);
+  } finally {
+    await Promise.all([nc.close(), till.close()]);
+  }
+}
+
+/** Signs a NATS JWT. @type {(issuer: ReturnType<typeof nkeys.createUser>, subject: string, name: string, nats: object) => string} */
+function jwt(issuer, subject, name, nats) {
+  const claims = { iat: 1, jti: name, iss: issuer.getPublicKey(), sub: subject, name, nats: { ...nats, version: 2 } };
+  const signed = [{ typ: "JWT", alg: "ed25519-nkey" }, claims].map((part) => Buffer.from(JSON.stringify(part)).toString("base64url")).join(".");
+  return `${signed}.${Buffer.from(issuer.sign(Buffer.from(signed))).toString("base64url")}`;
+}
+
+/** The cluster's case mostly waits for elections and polls, so it runs beside the others. It resolves to its error, if any. */
+const clusterCase = (async () => {
+  const servers = [];
+  try {
+    await startCluster(servers);
+    await tourOfCluster(servers);
+  } finally {
+    await Promise.all(servers.filter((server) => server.child).map((server) => server.remove()));
+  }
+})().catch((error) => error);
+
+/** @type {Record<string, (nc: Connection, server: Server) => Promise<void>>} */
 const cases = {
-  async shows_who_is_stalled_to_everybody_in_every_window(nc, server) {
-    await fill(nc);
-    for (const shown of WINDOWS) {
-      const page = await open(server, shown);
-      const stalled = page.locator("#troubles li", { hasText: "Consumer shipping of ORDERS" });
-      await stalled.getByText("No client asks for messages.").waitFor();
-      assert.match(await stalled.innerText(), /45 messages wait/);
-      assert.equal(await page.locator("#troubles li").count(), 1);
-      await page.getByRole("row", { name: /^ORDERS SHOP 45/ }).waitFor();
-      await page.getByRole("row", { name: /^billing ORDERS · SHOP up to date 0/ }).waitFor();
-      await page.getByRole("row", { name: /^north this server/ }).waitFor();
-      await page.getByRole("button", { name: "ORDERS", exact: true }).click();
-      await page.getByText("Every order of the shop").waitFor();
-      const [inner, all] = await page.evaluate(() => [window.innerWidth, document.documentElement.scrollWidth]);
-      assert.ok(all <= inner, `${all} pixels in a window of ${inner}`);
-      const text = await page.locator("html").innerHTML();
-      assert.ok(!text.includes("s3cret-word"));
-      await picture(page, `console-${shown.size[0]}-${shown.scheme}`);
-      assert.deepEqual(await violations(page), []);
-      await page.getByRole("button", { name: "Look at messages" }).click();
-      assert.deepEqual(await violations(page), []);
-      assert.deepEqual(page.complaints, []);
-      await page.context().close();
+  async pages_ten_thousand_consumers_by_keyboard(nc, server) {
+    const manager = await jetstreamManager(nc, API_OPTIONS);
+    for (let s = 0; s < 20; s += 1) {
+      await manager.streams.add({ name: `S${s}`, storage: "memory" });
+      await Promise.all(Array.from({ length: 500 }, (_, n) => manager.consumers.add(`S${s}`, { durable_name: `worker-${s * 500 + n}`, ack_policy: "explicit" })));
     }
-  },
-
-  async names_the_server_that_serves_a_consumer(nc, server) {
-    await fill(nc);
     const page = await open(server);
-    // The pages of a follower: it has the consumers, and another server serves them and knows their backlog.
-    const change = (path, edit) => page.route(path, async (route) => {
-      const json = await (await route.fetch()).json();
-      edit(json);
-      await route.fulfill({ json });
-    });
-    await change(/slowz/, (slowz) => { slowz.consumers = []; });
-    await change(/jsz/, (jsz) => {
-      const streams = jsz.account_details.flatMap((account) => account.stream_detail ?? []);
-      for (const consumer of streams.flatMap((stream) => stream.consumer_detail ?? [])) {
-        Object.assign(consumer, { cluster: { leader: "south" }, num_pending: 0 });
-      }
-    });
-    await page.getByRole("row", { name: /^shipping ORDERS · SHOP served by south –/ }).waitFor();
-    await page.getByText("Nothing is slow or stalled on this server.").waitFor();
-    await page.context().close();
-  },
-
-  async works_by_keyboard(nc, server) {
-    await fill(nc);
-    const page = await open(server);
-    const press = (key) => page.keyboard.press(key);
+    await page.getByText("Everything is healthy: 1 server, 20 streams, 10,000 consumers.").waitFor();
     const focused = () => page.evaluate(() => document.activeElement.textContent);
-    await press("Tab");
-    assert.match(await focused(), /^Skip to/);
-    const reach = async (name) => {
-      for (let n = 0; n < 60 && (await focused()) !== name; n += 1) await press("Tab");
-      assert.equal(await focused(), name);
+    const activate = async (name) => {
+      for (let n = 0; n < 60 && !(await focused()).startsWith(name); n += 1) await page.keyboard.press("Tab");
+      assert.ok((await focused()).startsWith(name), name);
+      await page.keyboard.press("Enter");
     };
-    await reach("Messages");
-    await press("Enter");
-    await page.locator('#streams th[aria-sort="descending"]').getByText("Messages").waitFor();
-    await reach("ORDERS");
-    await press("Enter");
-    // Fresh figures leave the focus where it is.
-    const rounds = () => page.evaluate(() => performance.getEntriesByName(new URL("varz", location).href).length);
-    const before = await rounds();
-    await eventually("two more rounds", async () => (await rounds()) >= before + 2, 20_000);
-    assert.equal(await focused(), "ORDERS");
-    await reach("Look at messages");
-    await press("Enter");
-    await page.locator("#user:focus").waitFor();
-    await press("Escape");
-    assert.equal(await focused(), "Look at messages");
+    await activate("Consumers");
+    await page.getByText("1–25 of 10,000").waitFor();
+    assert.equal(await page.locator("tbody tr").count(), 25);
+    await activate("Pending");
+    await page.locator('th[aria-sort="descending"]').getByText("Pending").waitFor();
+    await activate("Next");
+    await page.getByText("26–50 of 10,000").waitFor();
+    assert.equal(await focused(), "Next", "fresh rows leave the focus where it is");
+    await page.keyboard.type("/WORKER-9876");
+    await row(page, /^worker-9876 S19/);
+    await page.getByText("1–1 of 1").waitFor();
+    await close(page);
   },
 
-  async shows_messages_to_who_may_read_them(nc, server) {
+  async shows_and_changes_data_as_the_user_who_logs_in(nc, server) {
     await fill(nc);
-    const page = await open(server);
-    await page.getByRole("button", { name: "ORDERS", exact: true }).click();
-    await page.getByRole("button", { name: "Look at messages" }).click();
-    const log_in = async (user, secret) => {
-      await page.getByLabel("User").fill(user);
-      await page.getByLabel("Password or token").fill(secret);
-      await page.getByRole("button", { name: "Show messages" }).click();
+    const kv = await new Kvm(nc).create("config", { history: 5 });
+    for (const [key, value] of [["theme", "light"], ["theme", "dark"], ["secret", "hunter2"], ["old", "x"]]) await kv.put(key, value);
+    await kv.delete("old");
+    const report = randomBytes(300_000);
+    await (await new Objm(nc).create("files")).putBlob({ name: "Q1 report.pdf", options: { max_chunk_size: 10_000 } }, report);
+
+    const page = await open(server, "#/stream?account=SHOP&name=ORDERS&view=messages");
+    const messages = page.locator(".messages li");
+    const shows = (...sequences) => eventually(`messages ${sequences}`, async () =>
+      String(await page.locator(".seq").allTextContents()) === String(sequences.map((seq) => `#${seq}`)), WAIT_MS);
+    const range = (first, last) => Array.from({ length: last - first + 1 }, (_, n) => first + n);
+    const refusal = (text) => page.getByRole("alert").filter({ hasText: text }).waitFor();
+    await logIn(page, "clerk", "wrong");
+    await refusal("Authorization Violation.");
+    await picture(page, "login");
+    await logIn(page, "other", "other");
+    await refusal('This user belongs to the account "OTHER".');
+    await logIn(page, "guest", "guest");
+    await refusal('Permissions Violation for Publish to "$JS.API.STREAM.MSG.GET.ORDERS".');
+    assert.equal(await messages.count(), 0);
+    await press(page, "Purge");
+    await press(page, "Delete the messages");
+    await refusal('Permissions Violation for Publish to "$JS.API.STREAM.PURGE.ORDERS".');
+    await page.keyboard.press("Escape");
+    await press(page, "Log out");
+
+    await logIn(page, CLERK.user, CLERK.password);
+    await shows(...range(26, 45));
+    await messages.getByText(MARKUP).waitFor();
+    await press(page, "Older");
+    await shows(...range(6, 25));
+    const find = async (label, text) => {
+      await press(page, "Newest");
+      await page.getByLabel(label).fill(text);
+      await press(page, "Find");
     };
-    for (const [user, secret, refusal] of [
-      ["clerk", "wrong", "Authorization Violation."],
-      ["other", "other", 'This user belongs to the account "OTHER".'],
-      ["guest", "guest", 'Permissions Violation for Publish to "$JS.API.STREAM.MSG.GET.ORDERS".'],
-    ]) {
-      await log_in(user, secret);
-      await page.getByRole("alert").filter({ hasText: refusal }).waitFor();
-      assert.equal(await page.locator("#messages li").count(), 0);
+    await find("From sequence", "43");
+    await shows(43, 44, 45);
+    await find("Subject", "*.us");
+    await shows(15, 30, 45);
+    await inspect(page, "messages");
+    await find("From time", "2001-01-01T00:00");
+    await shows(...range(1, 20));
+    await find("From time", "2101-01-01T00:00");
+    await shows();
+    await find("Containing", '"ORDER":7,');
+    await shows(7);
+    await press(page, "Delete");
+    await press(page, "Delete the message");
+    await shows();
+    await press(page, "Publish");
+    await page.getByRole("dialog").getByLabel("Subject").fill("orders.asia");
+    await page.getByLabel("Payload").fill("größer");
+    await press(page, "Publish");
+    await messages.getByText("größer").waitFor();
+    await follow(page, "Summary");
+    await page.getByRole("row", { name: /^billing/ }).getByRole("button", { name: "Pause" }).click();
+    await page.getByRole("dialog").getByRole("button", { name: "Pause" }).click();
+    await eventually("the pause", async () => (await (await jetstreamManager(nc)).consumers.info("ORDERS", "billing")).paused, WAIT_MS);
+
+    await follow(page, "Object stores");
+    await follow(page, "files");
+    await row(page, /^Q1 report\.pdf – 293 KiB 30/);
+    assert.ok(report.equals(await downloaded(page, () => press(page, "Download"))));
+    await follow(page, "Buckets");
+    await follow(page, "config");
+    await row(page, /^old deleted/);
+    await page.getByRole("row", { name: /^theme dark/ }).getByRole("button", { name: "History (2)" }).click();
+    await messages.getByText("light").waitFor();
+    await inspect(page, "keys");
+    await press(page, "Log out");
+    assert.doesNotMatch(await page.content(), /hunter2|s3cret-word/);
+
+    await page.getByText("Credentials file, nkey or JWT").click();
+    await page.getByLabel("Inbox prefix").fill("mine");
+    await logIn(page, "reader", "reader");
+    await row(page, /^theme dark/);
+    await row(page, /^secret not permitted/);
+    await press(page, "Log out");
+    await page.getByText("Credentials file, nkey or JWT").click();
+    await page.getByLabel("Or paste a seed").fill(new TextDecoder().decode(KEY_USER.getSeed()));
+    await press(page, "Log in");
+    await row(page, /^secret hunter2/);
+    await close(page);
+    assert.doesNotMatch(readFileSync(join(server.folder, "server.log"), "utf8"), /s3cret-word|hunter2/);
+  },
+
+  async logs_in_with_a_credentials_file() {
+    const [operator, system, account, user] = [nkeys.createOperator(), nkeys.createAccount(), nkeys.createAccount(), nkeys.createUser()];
+    const unlimited = { subs: -1, data: -1, payload: -1 };
+    const limits = { ...unlimited, conn: -1, leaf: -1, imports: -1, exports: -1 };
+    const preload = (keys, name, more) => `${keys.getPublicKey()}: "${jwt(operator, keys.getPublicKey(), name, { type: "account", limits: { ...limits, ...more } })}"`;
+    const server = new Server(`${CONSOLE}operator: "${jwt(operator, operator.getPublicKey(), "op", { type: "operator" })}"
+      system_account: ${system.getPublicKey()}\nresolver: MEMORY
+      resolver_preload { ${preload(system, "SYS")}, ${preload(account, "Shop", { disk_storage: -1, streams: -1, consumer: -1 })} }`);
+    const token = jwt(account, user.getPublicKey(), "clerk", { type: "user", ...unlimited });
+    const block = (name, text) => `-----BEGIN ${name}-----\n${text}\n------END ${name}------\n\n`;
+    const buffer = Buffer.from(block("NATS USER JWT", token) + block("USER NKEY SEED", Buffer.from(user.getSeed())));
+    try {
+      await server.start();
+      const nc = await connect({ servers: server.url, authenticator: credsAuthenticator(buffer) });
+      await fill(nc).finally(() => nc.close());
+      const page = await open(server, "#/streams");
+      await row(page, /^ORDERS Shop healthy/);
+      await follow(page, "ORDERS");
+      await follow(page, "Messages");
+      await page.getByText("Credentials file, nkey or JWT").click();
+      await page.getByLabel("Credentials or seed file").setInputFiles({ name: "clerk.creds", mimeType: "text/plain", buffer });
+      await press(page, "Log in");
+      await page.getByText(MARKUP).waitFor();
+      await close(page);
+      assert.equal((await post(server, { jwt: token, account: account.getPublicKey(), stream: "ORDERS" }))[0], 401, "no signature");
+    } finally {
+      await server.remove();
     }
-    await log_in("clerk", "s3cret-word");
-    await page.getByText('{"order":45,"shoes":"<b>red</b>"}').waitFor();
-    assert.equal(await page.locator("#messages li").count(), 20);
-    await page.locator("#older:focus").waitFor();
-    await picture(page, "console-messages");
-    await page.getByRole("button", { name: "Older" }).click();
-    await page.getByText('"order":6,').waitFor();
-    await page.getByRole("button", { name: "Log out" }).click();
-    assert.equal(await page.locator("#messages li").count(), 0);
   },
 
   async asks_for_a_login_whoever_connects(nc, server) {
     await fill(nc);
-    const ask = async (body, type = "application/json") => {
-      const url = new URL("ui/messages", server.ports.monitoring[0]);
-      const answer = await fetch(url, { method: "POST", headers: { "Content-Type": type }, body: JSON.stringify(body) });
-      assert.equal(answer.headers.get("access-control-allow-origin"), null);
-      return [answer.status, await answer.json()];
-    };
     const wanted = { account: "SHOP", stream: "ORDERS", from: 1 };
     // Clients that say nothing are clerks here, but nobody at the console is.
-    for (const login of [{}, { user: "clerk" }, { user: "", password: "" }, { user: "nobody", password: "x" }, { token: "x" }]) {
-      const [status, { messages }] = await ask({ ...wanted, ...login });
+    const nkey = KEY_USER.getPublicKey();
+    for (const login of [{}, { user: "clerk" }, { user: "", password: "" }, { user: "nobody", password: "x" }, { password: "x" }, { token: "x" },
+      { jwt: "x" }, { nkey }, { nkey, sig: "x" }, { nkey, sig: "x", nonce: "x" }]) {
+      const [status, { messages }] = await post(server, { ...wanted, ...login });
       assert.deepEqual([status, messages], [401, undefined], JSON.stringify(login));
     }
-    const login = { user: "clerk", password: "s3cret-word" };
-    assert.equal((await ask({ ...wanted, ...login }, "text/plain"))[0], 415);
-    assert.equal((await ask({ ...wanted, ...login, stream: "ORDERS x\r\nPUB a 0" }))[0], 400);
-    assert.equal((await ask({ ...wanted, ...login, stream: "NONE" }))[0], 404);
-    const [status, { messages }] = await ask({ ...wanted, ...login, from: 44 });
+    const request = { ...wanted, ...CLERK };
+    assert.equal((await post(server, request, "text/plain"))[0], 415);
+    assert.equal((await post(server, { ...request, stream: "ORDERS x\r\nPUB a 0" }))[0], 400);
+    assert.equal((await post(server, { ...request, stream: "NONE" }))[0], 404);
+    const [status, { messages }] = await post(server, { ...request, from: 44 });
     assert.deepEqual([status, messages.map((m) => m.seq)], [200, [44, 45]]);
     const { connections } = await (await fetch(new URL("connz", server.ports.monitoring[0]))).json();
     assert.equal(connections.length, 1, "the console's connections end with its requests");
@@ -212,19 +451,20 @@ const cases = {
     await server.kill();
     server.config = CONFIG.replace("http_console_messages: true", "http_console: false");
     await server.start();
-    for (const path of ["ui", "ui/console.js", "ui/messages"]) {
+    for (const path of ["ui", "ui/console.js", "ui/messages", "ui/api/overview"]) {
       assert.equal((await fetch(new URL(path, server.ports.monitoring[0]))).status, 404);
     }
     const index = await (await fetch(server.ports.monitoring[0])).text();
     assert.ok(!index.includes("./ui"));
-    server.config = "http: \"127.0.0.1:-1\"\nhttp_console_messages: true";
+    server.config = CONSOLE;
     await server.kill();
     await server.start();
-    const open = await connect({ servers: server.url });
-    await fill(open);
-    await open.close();
     const answer = await (await fetch(new URL("ui/messages", server.ports.monitoring[0]))).json();
     assert.deepEqual(answer, { available: false, reason: "Messages are shown to users only, and this server has none." });
+  },
+
+  async shows_the_whole_cluster_with_a_dead_server() {
+    assert.ifError(await clusterCase);
   },
 };
 

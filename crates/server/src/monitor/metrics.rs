@@ -38,7 +38,7 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, HttpE
     if let Some(jetstream) = server.jetstream() {
         let availability = jetstream.availability();
         let has_leaders = availability.streams.iter().all(|stream| stream.has_leader);
-        put_health(&mut page, has_leaders && healthz::passes(server));
+        put_health(&mut page, has_leaders && healthz::failure(server).is_none());
         put_store(&mut page, &jetstream);
         put_usage(&mut page, &jetstream);
         put_timings(&mut page, &server.jetstream_host.timings);

@@ -211,6 +211,8 @@ pub struct ConsumerStats {
     pub ack_pending: u64,
     pub redelivered: u64,
     pub received: AckCounts,
+    /// The state of its `natterjack.*` settings, if it has any.
+    pub settings: Option<ConsumerStatus>,
 }
 
 /// A consumer with an undelivered message.
@@ -221,6 +223,8 @@ pub struct BackloggedConsumer {
     pub next_ns: i64,
     /// Why the consumer is not delivering; empty if it is.
     pub reasons: Vec<Reason>,
+    /// Whether its dead letters cannot be stored. It is then listed even if it delivers, or has nothing to deliver.
+    pub has_failing_dead_letters: bool,
 }
 
 impl Stream {

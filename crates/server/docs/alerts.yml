@@ -96,6 +96,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Consumer '{{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }}' has delivered messages, but receives no acks."
+      - alert: NatterjackDeadLettersFailing
+        expr: sum by (job, account, stream, consumer) (increase(natterjack_consumer_dead_letter_failures_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The dead letters of consumer '{{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }}' cannot be stored."
       - alert: NatterjackSlowConsumers
         expr: increase(natterjack_slow_consumers_total[5m]) > 0
         labels: { severity: warning }

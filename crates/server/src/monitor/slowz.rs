@@ -108,7 +108,8 @@ fn consumer(account: &str, waiting: &BackloggedConsumer, now: GoTime) -> Option<
     } else {
         waiting.next_ns
     };
-    if now.0.saturating_sub(since) < if is_stalled { STALLED_NS } else { BEHIND_NS } {
+    let threshold = if is_stalled { STALLED_NS } else { BEHIND_NS };
+    if now.0.saturating_sub(since) < threshold && !waiting.has_failing_dead_letters {
         return None;
     }
     let mut reasons: Vec<Value> = waiting

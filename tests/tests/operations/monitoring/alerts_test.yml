@@ -150,12 +150,14 @@ tests:
     input_series:
       - { series: 'natterjack_consumer_ack_pending_messages{job="c", instance="n1", account="A", stream="S", consumer="C"}', values: 5x30 }
       - { series: 'natterjack_consumer_acks_total{job="c", instance="n1", account="A", stream="S", consumer="C"}', values: 7x30 }
+      - { series: 'natterjack_consumer_dead_letter_failures_total{job="c", instance="n1", account="A", stream="S", consumer="D"}', values: 0+4x30 }
       - { series: 'natterjack_slow_consumers_total{job="c", instance="n1"}', values: 0+1x30 }
     promql_expr_test:
       - expr: sum without (alertstate, severity, job) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
           - { labels: '{alertname="NatterjackConsumerNotAcknowledging", account="A", stream="S", consumer="C"}', value: 1 }
+          - { labels: '{alertname="NatterjackDeadLettersFailing", account="A", stream="S", consumer="D"}', value: 1 }
           - { labels: '{alertname="NatterjackSlowConsumers", instance="n1"}', value: 1 }
 
   - name: the disk fails

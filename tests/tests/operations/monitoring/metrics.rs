@@ -213,8 +213,11 @@ async fn sums(servers: &[Server], expected: &[(&str, u32)]) -> Outcome<String> {
 async fn acknowledge(server: &Server) -> Outcome {
     let (client, context) = (server.client().await?, server.jetstream().await?);
     patient::store(&context, "R3", vec!["x".into(); 7]).await?;
-    let config = r#"{"stream_name":"R3","config":{"durable_name":"C","ack_policy":"explicit"}}"#;
-    patient::api(&client, "CONSUMER.CREATE.R3.C", config).await?;
+    // No stream captures the dead letter, so it stays.
+    let metadata = json!({"natterjack.dead_letter": "nowhere"});
+    let config = json!({"durable_name": "C", "ack_policy": "explicit", "metadata": metadata});
+    let request = json!({"stream_name": "R3", "config": config}).to_string();
+    patient::api(&client, "CONSUMER.CREATE.R3.C", &request).await?;
     let consumer = context.get_consumer_from_stream("C", "R3").await?;
     let messages = natterjack_tests::take(&consumer, 7).await?;
     for (message, body) in messages
@@ -261,6 +264,49 @@ async fn lose_the_quorum(mut servers: Vec<Server>) -> Outcome {
         ("streams_without_quorum", 2),
     ];
     sums(&servers, &expected).await.map(drop)
+}
+
+#[test]
+fn a_consumer_with_nothing_but_a_failing_dead_letter_is_reported() -> Outcome {
+    run_within(LIMIT * 2, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let server = Server::with_config("http_port: -1\n").await?;
+        let (client, context) = (server.client().await?, server.jetstream().await?);
+        api(&client, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        patient::store(&context, "S", vec!["x".into()]).await?;
+        let metadata = json!({"natterjack.dead_letter": "nowhere", "natterjack.order_by": "subject"});
+        let config = json!({"durable_name": "C", "ack_policy": "explicit", "metadata": metadata});
+        let request = json!({"stream_name": "S", "config": config}).to_string();
+        api(&client, "CONSUMER.CREATE.S.C", &request).await?;
+        let message = client.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "".into()).await?;
+        client
+            .publish(message.reply.ok_or("no reply subject")?, "+TERM".into())
+            .await?;
+        eventually("the consumer in /slowz", LIMIT, || async {
+            let page: Value = serde_json::from_str(&scrape(&server, "/slowz").await?)?;
+            Ok((page["consumers"][0]["reasons"][0]["reason"] == "dead_letters").then_some(()))
+        })
+        .await?;
+        let page = scrape(&server, "/metrics").await?;
+        let of = |name: &str| {
+            value(
+                &page,
+                &format!(r#"consumer_{name}{{account="$G",stream="S",consumer="C"}}"#),
+            )
+        };
+        assert_eq!(
+            [
+                of("dead_letters_waiting")?,
+                of("dead_letters_total")?,
+                of("locked_keys")?
+            ],
+            [1.0, 0.0, 1.0]
+        );
+        assert!(of("dead_letter_failures_total")? >= 1.0);
+        Ok(())
+    })
 }
 
 #[test]

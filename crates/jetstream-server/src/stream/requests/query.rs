@@ -7,7 +7,6 @@ use std::time::Instant;
 use natterjack_jetstream::consumer::{self, Consumers};
 use natterjack_jetstream::{ConsumerView, StreamGroup};
 use natterjack_jsapi::consumer::ConsumerInfo;
-use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::stream::{StreamConfig, StreamInfo, StreamState};
 use natterjack_jsapi::{ApiError, GoTime, json};
 
@@ -130,6 +129,7 @@ fn consumer_stats(consumers: &Consumers) -> Vec<ConsumerStats> {
             ack_pending: info.num_ack_pending.unsigned_abs(),
             redelivered: info.num_redelivered.unsigned_abs(),
             received: consumers.ack_counts(id),
+            settings: consumers.status(id, now),
         })
     };
     local_consumer_ids(consumers)
@@ -142,14 +142,17 @@ fn backlogged_consumers(group: &mut StreamGroup, min_age_ns: i64) -> Vec<Backlog
     let ids = local_consumer_ids(group.consumers());
     let now = time::now();
     let backlogged = |id: &u32| {
-        let next_ns = group.next_ts_ns(*id)?;
-        if now.wall_ns.saturating_sub(next_ns) < min_age_ns {
-            return None;
-        }
+        let status = group.consumers().status(*id, now);
+        let dead_letters = status.and_then(|status| status.dead_letters);
+        let has_failing_dead_letters = dead_letters.is_some_and(|letters| !letters.last_error.is_empty());
+        let is_old = |next_ns: &i64| now.wall_ns.saturating_sub(*next_ns) >= min_age_ns;
+        let next_ns = group.next_ts_ns(*id).filter(is_old);
+        let next_ns = next_ns.or_else(|| has_failing_dead_letters.then_some(now.wall_ns))?;
         Some(BackloggedConsumer {
             info: group.consumer_info(*id, now)?,
             next_ns,
             reasons: group.consumers().explain(*id, now),
+            has_failing_dead_letters,
         })
     };
     ids.iter().filter_map(backlogged).collect()

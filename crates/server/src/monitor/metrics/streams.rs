@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use natterjack_jetstream_server::JetStream;
 use natterjack_jetstream_server::stream::{ConsumerStats, Stream};
+use natterjack_jsapi::extensions::{ConsumerStatus, DeadLetterStatus, DelayedStatus, OrderingStatus};
 use natterjack_net::spawn::run_blocking;
 
 use super::BLOCKING_ROWS_MIN;
@@ -70,6 +71,48 @@ const CONSUMER: &[Column<ConsumerStats>] = &[
     ),
 ];
 
+const ORDERING: &[Column<OrderingStatus>] = &[
+    (
+        "consumer_locked_keys",
+        "Keys of an ordered consumer with an unacknowledged message.",
+        |o| o.keys_locked,
+    ),
+    (
+        "consumer_skipped_messages",
+        "Messages that wait because their key is locked.",
+        |o| o.waiting,
+    ),
+    (
+        "consumer_look_ahead_reached",
+        "1 while a consumer that orders by a header waits at its look-ahead limit.",
+        |o| o.look_ahead_reached.into(),
+    ),
+];
+
+const DEAD_LETTERS: &[Column<DeadLetterStatus>] = &[
+    (
+        "consumer_dead_letters_waiting",
+        "Dead letters that their target has not stored yet.",
+        |d| d.waiting,
+    ),
+    (
+        "consumer_dead_letters_total",
+        "Dead letters that their target has stored.",
+        |d| d.stored,
+    ),
+    (
+        "consumer_dead_letter_failures_total",
+        "Failed attempts to store a dead letter.",
+        |d| d.failed_attempts,
+    ),
+];
+
+const DELAYED: &[Column<DelayedStatus>] = &[(
+    "consumer_delayed_messages",
+    "Messages that wait for a nak's delay or a backoff.",
+    |d| d.waiting,
+)];
+
 /// The streams with a replica on this server, and their labels.
 fn local_streams(jetstream: &JetStream) -> Vec<(Labels, Arc<Stream>)> {
     let mut all = Vec::new();
@@ -103,6 +146,25 @@ pub(super) async fn put_consumers(page: &mut Metrics, jetstream: &JetStream) {
         let rows = consumers
             .iter()
             .map(|(stream, stats)| ((*stream).clone().with("consumer", &stats.name), stats));
-        page.table(CONSUMER, &rows.collect::<Vec<_>>());
+        let rows: Vec<_> = rows.collect();
+        page.table(CONSUMER, &rows);
+        page.table(ORDERING, &with_setting(&rows, |status| status.ordering.as_ref()));
+        page.table(
+            DEAD_LETTERS,
+            &with_setting(&rows, |status| status.dead_letters.as_ref()),
+        );
+        page.table(DELAYED, &with_setting(&rows, |status| status.delayed.as_ref()));
     });
+}
+
+/// The rows of the consumers that have a setting, with its state.
+fn with_setting<'a, T>(
+    rows: &[(Labels, &'a ConsumerStats)],
+    setting: fn(&ConsumerStatus) -> Option<&T>,
+) -> Vec<(Labels, &'a T)> {
+    let row = |(labels, stats): &(Labels, &'a ConsumerStats)| {
+        let state = setting(stats.settings.as_ref()?)?;
+        Some((labels.clone(), state))
+    };
+    rows.iter().filter_map(row).collect()
 }

@@ -4,6 +4,7 @@
 mod crash;
 pub(crate) mod direct;
 mod os;
+mod platform;
 pub mod sim;
 mod staging;
 mod state;
@@ -17,6 +18,8 @@ use bytes::Bytes;
 
 pub use os::OsDisk;
 pub(crate) use os::is_near_map_limit;
+pub use platform::is_portable;
+pub(crate) use platform::platform;
 pub use staging::HugePages;
 
 /// Zeros are written in chunks of this many bytes, so that other writes and syncs can interleave.

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Disk, DiskFile};
+use super::{Disk, DiskFile, platform};
 use crate::segment::map;
 
 /// Size of each write of zeros where the file system cannot preallocate.
@@ -72,23 +72,18 @@ impl Disk for OsDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        platform().sync_folder(&File::open(path)?)
     }
 }
 
 /// Number of live mappings of all stores in this process.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
-/// Linux's default for `vm.max_map_count`.
-const MAPPED_MAX: usize = 65_530;
 
 /// Whether so many files are mapped that no more should be mapped permanently. The rest of the system's limit is left
 /// for the allocator, threads and short-lived mappings.
 pub(crate) fn is_near_map_limit() -> bool {
     static LIMIT: OnceLock<usize> = OnceLock::new();
-    let limit = LIMIT.get_or_init(|| {
-        let text = fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
-        text.trim().parse().unwrap_or(MAPPED_MAX) / 4 * 3
-    });
+    let limit = LIMIT.get_or_init(|| platform().mappings_max() / 4 * 3);
     MAPPED.load(Ordering::Relaxed) >= *limit
 }
 
@@ -139,13 +134,6 @@ impl OsFile {
             }
             done => done,
         }
-    }
-
-    /// Turns `O_DIRECT` on or off. Returns `false` if the system refuses.
-    fn set_direct(&self, on: bool) -> bool {
-        use rustix::fs::{OFlags, fcntl_setfl};
-        // The file was opened without any other flag that this call changes.
-        fcntl_setfl(&self.file, if on { OFlags::DIRECT } else { OFlags::empty() }).is_ok()
     }
 
     fn write_once(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
@@ -201,11 +189,11 @@ impl DiskFile for OsFile {
 
     fn write_direct(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<bool> {
         let _direct = self.direct.lock();
-        if !self.set_direct(true) {
+        if !platform().set_direct(&self.file, true) {
             return Ok(false);
         }
         let written = write_all(slices, offset, |rest, at| self.write_once(rest, at));
-        self.set_direct(false);
+        platform().set_direct(&self.file, false);
         match written {
             // Some file systems accept the flag and then reject the write with this error.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
@@ -214,29 +202,22 @@ impl DiskFile for OsFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        platform().sync_data(&self.file)
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
         let now = self.len()?;
-        if now >= len {
+        if now >= len || platform().allocate(&self.file, now..len)? {
             return Ok(());
         }
-        let mode = rustix::fs::FallocateFlags::empty();
-        match rustix::fs::fallocate(&self.file, mode, now, len - now) {
-            Ok(()) => Ok(()),
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS | rustix::io::Errno::INVAL) => {
-                let zeros = vec![0; ZERO_BYTES];
-                let mut at = now;
-                while at < len {
-                    let n = usize::try_from(len - at).map_or(ZERO_BYTES, |n| n.min(ZERO_BYTES));
-                    self.write_at(&mut [IoSlice::new(&zeros[..n])], at)?;
-                    at += n as u64;
-                }
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
+        let zeros = vec![0; ZERO_BYTES];
+        let mut at = now;
+        while at < len {
+            let n = usize::try_from(len - at).map_or(ZERO_BYTES, |n| n.min(ZERO_BYTES));
+            self.write_at(&mut [IoSlice::new(&zeros[..n])], at)?;
+            at += n as u64;
         }
+        Ok(())
     }
 
     fn map(&self, len: usize) -> io::Result<Bytes> {

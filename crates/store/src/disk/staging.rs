@@ -5,9 +5,9 @@ use std::io;
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use memmap2::{Advice, MmapMut};
+use memmap2::MmapMut;
 
-use super::FILL_BYTES;
+use super::{FILL_BYTES, platform};
 
 /// Size and alignment of a huge page, bytes.
 const HUGE_BYTES: usize = 2 * 1024 * 1024;
@@ -30,14 +30,7 @@ impl HugePages {
     /// Returns this machine's setting.
     #[must_use]
     pub fn of_system() -> Self {
-        static SETTING: LazyLock<HugePages> = LazyLock::new(|| {
-            let text = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-            match text.unwrap_or_default() {
-                text if text.contains("[always]") => HugePages::Always,
-                text if text.contains("[madvise]") => HugePages::OnRequest,
-                _ => HugePages::Never,
-            }
-        });
+        static SETTING: LazyLock<HugePages> = LazyLock::new(|| platform().huge_pages());
         *SETTING
     }
 }
@@ -59,7 +52,7 @@ impl Staging {
         let map = MmapMut::map_anon(pages + HUGE_BYTES)?;
         let address = map.as_ptr().addr();
         let start = address.next_multiple_of(HUGE_BYTES) - address;
-        let _best_effort = map.advise_range(Advice::HugePage, start, pages);
+        platform().request_huge_pages(&map, start..start + pages);
         Ok(Self {
             map,
             used: start..start + bytes,

@@ -17,7 +17,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use memmap2::{Mmap, MmapOptions};
 use parking_lot::Mutex;
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
+use rustix::mm::{MapFlags, ProtFlags, madvise, mmap_anonymous};
+
+use crate::disk::platform;
 
 /// Maps the first `len` bytes of `file`.
 ///
@@ -70,7 +72,7 @@ pub(super) fn release_pages(bytes: &[u8]) {
     #[expect(unsafe_code, reason = "this advice would discard memory that no file holds")]
     // SAFETY: the range is a read-only, shared mapping of a file, which exists while `bytes` are borrowed. Its pages read the
     // same afterwards, and so do those that were replaced by zeros.
-    let _best_effort = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
+    let _best_effort = unsafe { madvise(start, len, platform().release_advice()) };
 }
 
 /// A mapping that is registered with [`handle_sigbus`] until it is dropped.
@@ -238,6 +240,7 @@ mod tests {
     use super::*;
 
     /// Resident size of the mapping that begins at `bytes`, KiB.
+    #[cfg(target_os = "linux")]
     fn resident(bytes: &[u8]) -> u64 {
         let all = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let start = format!("{:x}-", bytes.as_ptr().addr());
@@ -247,6 +250,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn released_pages_read_the_same() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file");

@@ -12,7 +12,14 @@ fn results_match_nats_server() {
     let text = include_str!("../testdata/check.txt");
     let (mut cases, mut mismatches) = (0, Vec::new());
     let sorted = |text: &str| {
-        let mut lines: Vec<&str> = text.split(" | ").collect();
+        // Our explanation follows nats-server's text for a wrong type.
+        let lines = text
+            .split(" | ")
+            .map(|line| match line.split_once(" (expected ") {
+                Some((go, _)) if go.contains("interface conversion") => go,
+                _ => line,
+            });
+        let mut lines: Vec<&str> = lines.collect();
         lines.sort_unstable();
         lines.join(" | ")
     };
@@ -44,6 +51,27 @@ fn results_match_nats_server() {
         mismatches.len(),
         mismatches.join("\n")
     );
+}
+
+#[test]
+fn a_wrong_type_is_explained() {
+    for (config, explanation) in [
+        ("port: abc", "an integer in \"port\" on line 1, found a string"),
+        (
+            "\nmax_payload: \"1MB\"",
+            "an integer in \"max_payload\" on line 2, found a string: write numbers and sizes such as 1MB without quotes",
+        ),
+        (
+            "jetstream {\n  store_dir: 5\n}",
+            "a string in \"store_dir\" on line 2, found an integer: put it in quotes",
+        ),
+    ] {
+        let errors = load(config, "m.conf", &mut NoSource, Options::default()).unwrap_err();
+        assert!(
+            errors[0].ends_with(&format!(" (expected {explanation})")),
+            "{errors:?}"
+        );
+    }
 }
 
 #[test]

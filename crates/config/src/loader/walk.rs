@@ -17,11 +17,27 @@ pub(crate) struct Diagnostics {
     pub(crate) unsupported: Vec<Unsupported>,
     /// Position to report for values of a wrong type, instead of their own.
     mismatch_position: Option<String>,
+    /// The innermost key of a table whose value is being read.
+    pub(crate) key: Option<String>,
 }
 
 /// `file:line:column` of a value.
 pub(crate) fn position(value: &Value) -> String {
     format!("{}:{}:{}", value.at.file, value.at.line, value.at.column)
+}
+
+/// What the manual calls a Go type.
+fn plain_type(go_type: &str) -> &str {
+    match go_type {
+        "string" => "a string",
+        "int64" => "an integer",
+        "float64" => "a decimal number",
+        "bool" => "true or false",
+        "time.Time" => "a date",
+        "[]interface {}" => "a list in [ ]",
+        "map[string]interface {}" => "a block in { }",
+        other => other,
+    }
 }
 
 impl Diagnostics {
@@ -54,11 +70,30 @@ impl Diagnostics {
         self.mismatch_position = before;
     }
 
+    /// Reports that `value` does not have the Go type `expected`: in nats-server's words, then in plain ones. The value
+    /// is not shown, since it may be a password.
     pub(crate) fn mismatch(&mut self, value: &Value, expected: &str) {
         let at = self.mismatch_position.clone().unwrap_or_else(|| position(value));
         let kind = value.go_type();
+        let (wanted, found, line) = (plain_type(expected), plain_type(kind), value.at.line);
+        let key = self
+            .key
+            .as_ref()
+            .map(|key| format!(" in {key:?}"))
+            .unwrap_or_default();
+        let advice = match (&value.kind, expected) {
+            (Kind::Text(text), "int64") if text.starts_with(|c: char| c.is_ascii_digit()) => {
+                ": write numbers and sizes such as 1MB without quotes"
+            }
+            (Kind::Text(_), "bool") => ": write it without quotes",
+            (Kind::Integer(_) | Kind::Float(_) | Kind::Bool(_) | Kind::Time(_), "string") => {
+                ": put it in quotes"
+            }
+            _ => "",
+        };
         self.errors.push(format!(
-            "{at}: interface conversion: interface {{}} is {kind}, not {expected}"
+            "{at}: interface conversion: interface {{}} is {kind}, not {expected} \
+             (expected {wanted}{key} on line {line}, found {found}{advice})"
         ));
     }
 

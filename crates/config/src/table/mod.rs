@@ -111,7 +111,9 @@ impl<T> Section<T> {
         let name = name.to_lowercase();
         let found = self.keys.iter().find(|key| key.names.contains(&name.as_str()));
         if let Some(key) = found {
+            let outer = f.key.replace(name.clone());
             (key.read)(&name, value, into, f);
+            f.key = outer;
         }
         found.is_some()
     }

@@ -168,7 +168,9 @@ fn invalid_ocsp_gets_nats_server_error_texts() {
         ),
         (
             "ocsp { mode: 1 }",
-            "1:0: interface conversion: interface {} is int64, not string".into(),
+            "1:0: interface conversion: interface {} is int64, not string \
+             (expected a string in \"mode\" on line 1, found an integer: put it in quotes)"
+                .into(),
         ),
         (
             "ocsp { x: 1 }",

@@ -2,6 +2,7 @@
 //! each to the broker and the peer transport. Stopping an instance keeps its data on disk.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -21,6 +22,8 @@ pub struct Host {
     pub broker: Arc<Broker>,
     /// Histograms for JetStream metrics.
     pub timings: Timings,
+    /// The storage directory that was chosen for lack of a `store_dir`. A reload must not choose another.
+    pub(crate) default_folder: OnceLock<PathBuf>,
     peers: OnceLock<Arc<Peers>>,
     jetstream: ArcSwapOption<JetStream>,
     /// Whether JetStream has been shut down permanently; locked during that shutdown.
@@ -32,6 +35,7 @@ impl Host {
         Arc::new(Self {
             broker,
             timings: Timings::default(),
+            default_folder: OnceLock::new(),
             peers: OnceLock::new(),
             jetstream: ArcSwapOption::empty(),
             is_shut_down: tokio::sync::Mutex::default(),

@@ -1,6 +1,7 @@
 //! The storage directory and its lock, and the disk and memory limits that derive from the machine.
 
 pub(crate) mod catalog;
+pub(crate) mod default_folder;
 mod error;
 pub mod inline_commit;
 pub(crate) mod maintenance;
@@ -11,26 +12,21 @@ pub(crate) mod strays;
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
+use natterjack_net::platform::platform;
 use natterjack_store::{Cipher, Encryption, Key};
 
 pub use error::{DirectoryError, StorageError};
+
+/// The file in the storage directory that a running server has locked.
+const LOCK_FILE: &str = "LOCK";
 
 /// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
 const RESERVE_DIVISOR: u64 = 32;
 const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
-
-/// The `jetstream` folder in the configured `store_dir`, or in the system's temporary directory.
-pub(crate) fn folder(options: &Options) -> PathBuf {
-    let base = options.storage().map_or_else(
-        || std::env::temp_dir().join("nats"),
-        |folder| Path::new(folder).to_owned(),
-    );
-    base.join("jetstream")
-}
 
 /// Creates the folder if needed, locks it for this process, and runs `open`. Returns the lock and the result of `open`
 /// once the folder is durable. Its syncs run beside those of `open`, so that a start does not wait for each in turn.
@@ -81,7 +77,7 @@ fn lock(folder: &Path) -> Result<File, DirectoryError> {
         Err(error) if error.kind() == ErrorKind::NotFound => create_folder(folder)?,
         _ => return Err(DirectoryError::NotADirectory),
     }
-    let path = folder.join("LOCK");
+    let path = folder.join(LOCK_FILE);
     let file = File::options()
         .create(true)
         .truncate(false)
@@ -197,7 +193,7 @@ pub(crate) fn resource_limits(options: &Options, folder: &Path) -> (u64, u64) {
 
 /// The machine's memory, or `GOMEMLIMIT` if that is less. Operators of nats-server set that variable in containers.
 fn machine_memory() -> u64 {
-    let machine = rustix::system::sysinfo().totalram;
+    let machine = platform().machine_memory_bytes();
     let limit = std::env::var("GOMEMLIMIT").ok();
     limit
         .and_then(|text| parse_go_bytes(&text))
@@ -226,42 +222,10 @@ const BUDGET_DIVISOR: u64 = 16;
 pub(crate) fn memory_budget(options: &Options) -> usize {
     let configured = options.jetstream.memory_budget_bytes;
     let budget = configured.unwrap_or_else(|| {
-        let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let machine = machine_memory();
-        let limit = cgroup_limit_files(&cgroups)
-            .iter()
-            .filter_map(|path| parse_limit(&std::fs::read_to_string(path).ok()?))
-            .min();
+        let (machine, limit) = (machine_memory(), platform().memory_limit_bytes());
         machine.min(limit.unwrap_or(machine)) / BUDGET_DIVISOR
     });
     usize::try_from(budget).unwrap_or(usize::MAX)
-}
-
-/// Paths of the memory limit files of this process's cgroup and its ancestors, for cgroup v2 and v1.
-fn cgroup_limit_files(cgroups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for line in cgroups.lines() {
-        let mut fields = line.splitn(3, ':').skip(1);
-        let (root, name) = match fields.next() {
-            Some("") => ("/sys/fs/cgroup", "memory.max"),
-            Some("memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
-            _ => continue,
-        };
-        let group = fields.next().unwrap_or_default().trim_start_matches('/');
-        let inner = Path::new(root).join(group);
-        files.extend(
-            inner
-                .ancestors()
-                .take_while(|path| path.starts_with(root))
-                .map(|path| path.join(name)),
-        );
-    }
-    files
-}
-
-/// Parses a cgroup limit. Returns `None` for `max`.
-fn parse_limit(text: &str) -> Option<u64> {
-    text.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -290,26 +254,5 @@ mod tests {
         ] {
             assert_eq!(parse_go_bytes(text), bytes, "{text}");
         }
-    }
-
-    #[test]
-    fn limits_of_parent_cgroups_apply() {
-        let names = |cgroups: &str| -> Vec<String> {
-            let files = cgroup_limit_files(cgroups);
-            files.iter().map(|f| f.display().to_string()).collect()
-        };
-        assert_eq!(
-            names("0::/a/b\n"),
-            [
-                "/sys/fs/cgroup/a/b/memory.max",
-                "/sys/fs/cgroup/a/memory.max",
-                "/sys/fs/cgroup/memory.max"
-            ]
-        );
-        assert_eq!(
-            names("5:cpu:/x\n4:memory:/\n"),
-            ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
-        );
-        assert_eq!((parse_limit("1024\n"), parse_limit("max\n")), (Some(1024), None));
     }
 }

@@ -44,6 +44,7 @@ use natterjack_broker::link::raft_channel::Path;
 use natterjack_broker::link::route::{self, Cluster};
 pub use natterjack_cluster::Peer;
 use natterjack_net::listen::{self, Listener};
+use natterjack_net::platform::platform;
 use natterjack_net::spawn::spawn_critical;
 use natterjack_raft::Member;
 use natterjack_raft::member::{Channel, Elections, Members, ServerId, server_id};
@@ -230,9 +231,8 @@ pub fn start(broker: &Arc<Broker>) -> Result<Option<Arc<Peers>>, StartError> {
 /// Disables transparent huge pages for this process. Each raft group reserves much more memory than it uses, and with 2
 /// MiB pages a thousand groups take 2 GiB.
 fn disable_huge_pages() {
-    #[cfg(target_os = "linux")]
     if HugePages::of_system() == HugePages::Always
-        && let Err(error) = nix::sys::prctl::set_thp_disable(true)
+        && let Err(error) = platform().disable_huge_pages()
     {
         tracing::debug!("Cannot disable transparent huge pages: {error}");
     }

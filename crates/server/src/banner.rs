@@ -18,6 +18,9 @@ pub(crate) fn log_server(broker: &Broker) {
     tracing::info!("  Version:  {NATS_SERVER_VERSION}");
     tracing::info!("  Natterjack: {}", env!("CARGO_PKG_VERSION"));
     tracing::info!("  Git:      [{}]", broker.info().git_commit);
+    if natterjack_net::platform::is_portable() && natterjack_store::disk::is_portable() {
+        tracing::info!("  System:   {}, with portable calls only", std::env::consts::OS);
+    }
     let cluster = broker.cluster_name();
     if !cluster.is_empty() {
         tracing::info!("  Cluster:  {cluster}");

@@ -1,6 +1,7 @@
 //! The server's command line: runs the server, or one of the commands that only print or send a signal.
 
 use std::io::Write as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use natterjack_config::{Command, Flags, USAGE, flags};
@@ -10,6 +11,7 @@ use natterjack_net::log;
 
 use crate::configuration::ConfigSource;
 use crate::process::{run, signal};
+use crate::server::GIT_COMMIT;
 use crate::tools::{fsck, migrate};
 
 pub(crate) fn print_stdout(text: &str) {
@@ -50,7 +52,7 @@ pub fn main(args: &[String]) -> ExitCode {
             text.map_or_else(fail, |text| print_ok(&text))
         }
         Command::Check(flags) => check_file(*flags),
-        Command::Version => print_ok(&format!("nats-server: v{NATS_SERVER_VERSION}")),
+        Command::Version => print_version(args.first().map_or("", String::as_str)),
         Command::Help => print_ok(USAGE),
         Command::Signal { signal, target } => {
             signal::send(&signal, &target).map_or_else(fail, |()| ExitCode::SUCCESS)
@@ -80,6 +82,19 @@ pub fn main(args: &[String]) -> ExitCode {
             ExitCode::from(status)
         }
     }
+}
+
+/// Prints nats-server's line, then Natterjack's own version. Scripts that call `program` by nats-server's name may parse
+/// all of the standard output, so for them the second line goes to standard error.
+fn print_version(program: &str) -> ExitCode {
+    print_stdout(&format!("nats-server: v{NATS_SERVER_VERSION}"));
+    let own = format!("natterjack: v{} ({GIT_COMMIT})", env!("CARGO_PKG_VERSION"));
+    if Path::new(program).ends_with("nats-server") {
+        print_stderr(&own);
+    } else {
+        print_stdout(&own);
+    }
+    ExitCode::SUCCESS
 }
 
 fn check_file(flags: Flags) -> ExitCode {

@@ -1,5 +1,6 @@
 //! Opens the store, and starts the accounts, their streams and their API.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +27,7 @@ use crate::backup::restore;
 use crate::host::Host;
 use crate::storage::catalog::CatalogLog;
 use crate::storage::{
-    self, StorageError, encryption, folder, inline_commit, lock_and_open, maintenance, memory_budget,
+    self, StorageError, default_folder, encryption, inline_commit, lock_and_open, maintenance, memory_budget,
     reserve_bytes, resource_limits,
 };
 
@@ -36,23 +37,34 @@ impl JetStream {
     /// # Errors
     /// The directory cannot be used.
     pub fn open(host: Arc<Host>) -> Result<Arc<Self>, StartError> {
-        let folder = folder(&host.broker.config.load_full().options);
         let sync = match host.options().jetstream.sync {
             Sync::Always => SyncMode::Always,
             Sync::Interval(ns) => SyncMode::Interval(std::time::Duration::from_nanos(ns)),
         };
-        let settings = || StoreOptions {
+        let settings = |folder: &Path| StoreOptions {
             sync,
             encryption: encryption(host.options()),
             memory_bytes_max: memory_budget(&host.broker.config.load_full().options),
-            reserve_bytes: reserve_bytes(&folder),
-            journal_files_max: storage::journal_files_max(&folder),
+            reserve_bytes: reserve_bytes(folder),
+            journal_files_max: storage::journal_files_max(folder),
             ..StoreOptions::default()
         };
-        let (lock, store) = lock_and_open(&folder, || {
-            restore::remove_staging_files(&folder);
-            Store::open(Arc::new(OsDisk), &folder, &settings())
-        })?;
+        let open = |folder: &Path| {
+            lock_and_open(folder, || {
+                restore::remove_staging_files(folder);
+                Store::open(Arc::new(OsDisk), folder, &settings(folder))
+            })
+        };
+        let options = &host.broker.config.load_full().options;
+        let named = options.storage().map(|base| Path::new(base).join("jetstream"));
+        let (folder, lock, store) = match named.or_else(|| host.default_folder.get().cloned()) {
+            Some(folder) => open(&folder).map(|(lock, store)| (folder, lock, store))?,
+            None => {
+                let opened = default_folder::open(&std::env::temp_dir(), options, open)?;
+                host.default_folder.get_or_init(|| opened.0.clone());
+                opened
+            }
+        };
         let store = store?;
         let catalog = CatalogLog::open(&store)?;
         let (memory_max, store_max) = resource_limits(&host.broker.config.load_full().options, &folder);

@@ -208,18 +208,3 @@ pub fn fingerprint(dir: &Path) -> Vec<(PathBuf, u64, Option<SystemTime>)> {
     files.sort_unstable();
     files
 }
-
-/// The id of another process that has a file under `dir` open, as far as `/proc` shows.
-pub fn process_using(dir: &Path) -> Option<u32> {
-    let dir = dir.canonicalize().ok()?;
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.find(|pid| {
-        let open = fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let mut files = open.filter_map(|entry| fs::read_link(entry.path()).ok());
-        *pid != std::process::id() && files.any(|file| file.starts_with(&dir) && file != dir)
-    })
-}

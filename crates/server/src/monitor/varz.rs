@@ -15,10 +15,10 @@ use natterjack_jsapi::account::ApiStats;
 use natterjack_jsapi::versioning::API_LEVEL;
 use natterjack_net::clock;
 use natterjack_net::format::{extend, seconds, to_json};
+use natterjack_net::platform::{cpu_time, platform};
 use natterjack_net::tls::Endpoint;
 use serde_json::{Map, Value, json};
 
-pub(crate) use super::cpu;
 use super::links::{gatewayz, leafz, routez};
 use super::{accountz, jsz};
 use crate::server::Server;
@@ -49,17 +49,9 @@ pub(super) fn format_duration(ns: i64) -> String {
     format!("{seconds}s")
 }
 
-/// Resident memory, in bytes. File-backed pages are excluded, since the kernel reclaims them when it needs to.
+/// Resident memory, in bytes. As in nats-server, it includes the pages of mapped files.
 pub(crate) fn memory() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    anonymous_pages(&text).unwrap_or(0) * rustix::param::page_size() as u64
-}
-
-/// The anonymous pages in `/proc/self/statm`: resident minus shared.
-fn anonymous_pages(statm: &str) -> Option<u64> {
-    let mut fields = statm.split(' ').skip(1);
-    let (resident, shared): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    Some(resident.saturating_sub(shared))
+    platform().resident_bytes()
 }
 
 /// `/debug/vars`. Of Go's runtime statistics, only the memory obtained from the OS has an equivalent here.
@@ -69,18 +61,12 @@ pub(crate) fn expvars() -> Value {
 
 /// CPU time used so far, in seconds.
 pub(super) fn cpu_seconds() -> f64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let ticks = std::time::Duration::from_secs(cpu::ticks(&stat).unwrap_or(0));
-    let per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(1);
-    (ticks / per_second.max(1)).as_secs_f64()
+    cpu_time().as_secs_f64()
 }
 
 /// CPU usage of this process, in percent of one core.
 pub(crate) fn cpu(server: &Server) -> Value {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let ticks = cpu::ticks(&stat).unwrap_or(0);
-    let per_second = rustix::param::clock_ticks_per_second();
-    server.cpu.percent(ticks, per_second, clock::mono())
+    server.cpu.percent(cpu_time(), clock::mono())
 }
 
 /// The state of the meta group, in a cluster.
@@ -407,13 +393,7 @@ pub(super) fn page(server: &Server) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::{anonymous_pages, format_duration};
-
-    #[test]
-    fn file_backed_pages_are_not_counted() {
-        assert_eq!(anonymous_pages("9000 500 300 10 0 400 0\n"), Some(200));
-        assert_eq!(anonymous_pages(""), None);
-    }
+    use super::format_duration;
 
     #[test]
     fn durations_are_formatted_with_units() {

@@ -3,6 +3,8 @@
 use std::io;
 use std::os::unix::net::UnixDatagram;
 
+use natterjack_net::platform::platform;
+
 /// The server accepts clients.
 pub(crate) const READY: &str = "READY=1";
 /// The server is shutting down.
@@ -20,15 +22,7 @@ pub(crate) fn notify(state: &str) {
 }
 
 fn send(socket: &str, state: &str) -> io::Result<()> {
-    let from = UnixDatagram::unbound()?;
-    #[cfg(target_os = "linux")]
-    if let Some(name) = socket.strip_prefix('@') {
-        use std::os::linux::net::SocketAddrExt;
-        let address = std::os::unix::net::SocketAddr::from_abstract_name(name)?;
-        from.send_to_addr(state.as_bytes(), &address)?;
-        return Ok(());
-    }
-    from.send_to(state.as_bytes(), socket)?;
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &platform().unix_address(socket)?)?;
     Ok(())
 }
 

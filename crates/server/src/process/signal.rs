@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use natterjack_net::platform::platform;
 use rustix::process::{Pid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
@@ -134,7 +135,7 @@ fn resolve(target: &str) -> Result<Vec<i32>, SendError> {
             pid.map_err(|_| SendError::InvalidPid(text.trim().to_owned()))?,
         ]);
     }
-    let (name, mut pids) = processes_with_same_name().map_err(|_| SendError::Unresolved)?;
+    let (name, mut pids) = processes_with_same_name().ok_or(SendError::Unresolved)?;
     pids.retain(|pid| pid.to_string().starts_with(prefix.unwrap_or_default()));
     match pids.len() {
         0 => Err(SendError::NoProcess(name)),
@@ -147,13 +148,12 @@ fn resolve(target: &str) -> Result<Vec<i32>, SendError> {
 }
 
 /// The name of this process, and the other processes with that name.
-fn processes_with_same_name() -> io::Result<(String, Vec<i32>)> {
-    let name = std::fs::read_to_string("/proc/self/comm")?;
-    let has_same_name = |pid: &i32| {
-        pid.cast_unsigned() != std::process::id()
-            && std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|other| other == name)
-    };
-    let pids = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    let pids = pids.filter(has_same_name).collect();
-    Ok((name.trim_end().to_owned(), pids))
+fn processes_with_same_name() -> Option<(String, Vec<i32>)> {
+    let mut all = platform().process_names();
+    all.sort_unstable();
+    let own = all.iter().position(|(pid, _)| *pid == std::process::id())?;
+    let (_, name) = all.remove(own);
+    let others = all.iter().filter(|(_, other)| *other == name);
+    let pids = others.map(|(pid, _)| pid.cast_signed()).collect();
+    Some((name, pids))
 }

@@ -220,6 +220,11 @@ fn handle_server_request(requester: &mut Requester<'_>, endpoint: &str, options:
         "PROFILEZ" => {
             let error = match options.text("name") {
                 "" => "Profile name not specified".to_owned(),
+                name @ ("allocs" | "block" | "cpu" | "goroutine" | "heap" | "mutex" | "threadcreate") => {
+                    format!(
+                        "Profile {name:?} not found: Natterjack is not a Go program and has no Go profiles"
+                    )
+                }
                 name => format!("Profile {name:?} not found"),
             };
             requester.send_page(Ok(json!({"profile": null, "error": error})));

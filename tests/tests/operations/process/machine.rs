@@ -1,6 +1,7 @@
 //! The machine around the server: its addresses, file descriptors, memory and folders.
 
 use async_nats::jetstream::stream::Config;
+use natterjack_launcher::Launcher;
 use natterjack_tests::{
     Options, Outcome, RawConnection, Server, eventually, finish, run, run_within, server_binary, within,
 };
@@ -193,6 +194,119 @@ fn a_store_in_use_is_refused() -> Outcome {
             "{}",
             done.stderr
         );
+        Ok(())
+    })
+}
+
+/// The body of `/varz`.
+async fn varz(server: &Server) -> Outcome<Value> {
+    let page = server.page("/varz").await?;
+    Ok(serde_json::from_str(
+        page.split_once("\r\n\r\n").ok_or("no head")?.1,
+    )?)
+}
+
+#[test]
+fn servers_without_a_store_dir_keep_their_own_streams() -> Outcome {
+    run(async {
+        let temp = tempfile::tempdir()?;
+        let start = |name: &str| {
+            let mut launcher = Launcher::new(server_binary()?);
+            launcher.jetstream = false;
+            launcher.args = ["-js", "-n", name].map(ToOwned::to_owned).to_vec();
+            launcher.env = vec![("TMPDIR".into(), temp.path().to_string_lossy().into_owned())];
+            Outcome::Ok(launcher.start()?)
+        };
+        let connect =
+            async |url: &str| Outcome::Ok(async_nats::jetstream::new(async_nats::connect(url).await?));
+        let mut running = Vec::new();
+        for name in ["A", "B", "C"] {
+            let server = start(name)?;
+            connect(server.url())
+                .await?
+                .create_stream(Config::from(name))
+                .await?;
+            assert_eq!(server.log()?.contains("belongs to another server"), name != "A");
+            running.push(server);
+        }
+        let same_name = start("B")?;
+        assert_eq!(connect(same_name.url()).await?.query_account().await?.streams, 0);
+        running.clear();
+        for name in ["C", "B", "A"] {
+            let server = start(name)?;
+            let js = connect(server.url()).await?;
+            js.get_stream(name).await?;
+            assert_eq!(js.query_account().await?.streams, 1);
+            running.push(server);
+        }
+        Ok(())
+    })
+}
+
+/// Runs a server with the calls of Linux, and one with those that macOS uses, and compares both with `/proc`.
+#[test]
+#[cfg(target_os = "linux")]
+fn native_and_portable_calls_do_the_same() -> Outcome {
+    let bytes_in = |path: &str, key: &str| -> Outcome<u64> {
+        let text = std::fs::read_to_string(path)?;
+        let kib = text.lines().find_map(|line| line.strip_prefix(key)).ok_or(key)?;
+        Ok(kib.trim_end_matches("kB").trim().parse::<u64>()? * 1024)
+    };
+    run_within(LONG, async {
+        for portable in ["0", "1"] {
+            // With a name of its own, `--signal` finds no server of another test.
+            let dir = tempfile::tempdir()?;
+            let link = dir.path().join(format!("nj{portable}-{}", std::process::id()));
+            std::os::unix::fs::symlink(server_binary()?, &link)?;
+            let mut server = Server::launch(Options {
+                executable: Some(link.clone()),
+                prelude: Some(format!(
+                    "export NATTERJACK_PORTABLE={portable} && unset GOMEMLIMIT"
+                )),
+                config: Some("http_port: -1\n".into()),
+                ..Options::default()
+            })
+            .await?;
+            assert_eq!(server.log()?.contains("portable calls only"), portable == "1");
+
+            // Large messages take the direct path on Linux, and enough of them reach a segment.
+            let payload = |n: u8| vec![n; 700_001];
+            let js = server.jetstream().await?;
+            js.create_stream(Config::from("S")).await?;
+            for n in 1..=24 {
+                js.publish("S", payload(n).into()).await?.await?;
+            }
+            server.kill().await?;
+            server.restart().await?;
+            let stream = server.jetstream().await?.get_stream("S").await?;
+            for n in 1..=24 {
+                assert!(stream.get_raw_message(n.into()).await?.payload == payload(n));
+            }
+
+            let ports_file = server.ports_file_name()?;
+            let pid = ports_file.trim_end_matches(".ports").rsplit('_').next();
+            let status = format!("/proc/{}/status", pid.ok_or("no pid")?);
+            eventually("`mem` to be the resident size", SOON, || async {
+                let shown = varz(&server).await?["mem"].as_u64().ok_or("no mem")?;
+                let resident = bytes_in(&status, "VmRSS:")?;
+                Ok((shown.abs_diff(resident) < resident / 20).then_some(()))
+            })
+            .await?;
+            let limit = &varz(&server).await?["jetstream"]["config"]["max_memory"];
+            let machine = bytes_in("/proc/meminfo", "MemTotal:")?;
+            // A container may show a smaller machine in `/proc` than the system call does.
+            assert!(limit.as_u64() >= Some(machine / 4 * 3), "{limit} of {machine}");
+
+            let mut signal = tokio::process::Command::new(&link);
+            signal
+                .args(["--signal", "reload"])
+                .env("NATTERJACK_PORTABLE", portable);
+            assert!(signal.status().await?.success());
+            eventually("the signal", SOON, || async {
+                Ok(server.log()?.contains("Trapped \"hangup\"").then_some(()))
+            })
+            .await?;
+        }
         Ok(())
     })
 }

@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 /// The original needs 64 ms; a debug build on a busy machine gets more.
 const READY: Duration = Duration::from_secs(5);
 
+/// How the second line of `-v` begins.
+const OWN_VERSION: &str = concat!("natterjack: v", env!("CARGO_PKG_VERSION"), " (");
+
 /// Runs the binary with a configuration file of this text and the flags.
 async fn checked(config: &str, flags: &[&str]) -> Outcome<(Finished, String)> {
     let dir = tempfile::tempdir()?;
@@ -94,11 +97,8 @@ fn a_link_called_nats_server_works() -> Outcome {
         let link = dir.path().join("nats-server");
         std::os::unix::fs::symlink(server_binary()?, &link)?;
         let version = finish(&link, &["-v"]).await?;
-        assert!(
-            version.stdout.starts_with("nats-server: v2.15.1\n"),
-            "{}",
-            version.stdout
-        );
+        assert_eq!(version.stdout, "nats-server: v2.15.1\n");
+        assert!(version.stderr.starts_with(OWN_VERSION), "{}", version.stderr);
         let server = Server::launch(Options {
             executable: Some(link),
             ..Options::default()
@@ -129,7 +129,8 @@ fn the_version_is_the_first_line() -> Outcome {
                 "{flag}"
             );
             assert!(
-                done.stdout.starts_with("nats-server: v2.15.1\n"),
+                done.stdout
+                    .starts_with(&format!("nats-server: v2.15.1\n{OWN_VERSION}")),
                 "{flag}: {}",
                 done.stdout
             );

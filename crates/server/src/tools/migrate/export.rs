@@ -11,8 +11,9 @@ use std::sync::Arc;
 use natterjack_config::options::Options;
 use natterjack_jetstream::filestore::{BlockWriter, Checksums, Message};
 use natterjack_jetstream_server::JetStream;
-use natterjack_jetstream_server::migration::{StoredStream, nats_store};
+use natterjack_jetstream_server::migration::StoredStream;
 use natterjack_jetstream_server::replicas::stored_replicas::StoredReplicas;
+use natterjack_net::platform::platform;
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -36,7 +37,7 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, Migrate
         return Err(MigrateError::NoStreams(from, "Natterjack"));
     }
     let to = Path::new(&args.to).join("jetstream");
-    if let Some(pid) = nats_store::process_using(&to) {
+    if let Some(pid) = platform().process_using(&to) {
         return Err(MigrateError::InUse(to, pid));
     }
     let streams = catalog.streams();

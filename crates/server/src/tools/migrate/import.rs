@@ -11,6 +11,7 @@ use natterjack_jetstream_server::migration::nats_store::{self, StreamDir};
 use natterjack_jetstream_server::migration::{ImportItem, messages};
 use natterjack_jetstream_server::{JetStream, JsAccount};
 use natterjack_jsapi::stream::StreamConfig;
+use natterjack_net::platform::platform;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -38,7 +39,7 @@ pub(super) async fn run(args: &Args, options: Options) -> Result<Report, Migrate
         for stream in &streams {
             let folder = root.join(&stream.account);
             if folders.insert(folder.clone())
-                && let Some(pid) = nats_store::process_using(&folder)
+                && let Some(pid) = platform().process_using(&folder)
             {
                 return Err(MigrateError::InUse(root.clone(), pid));
             }

@@ -1,0 +1,58 @@
+//! Chooses the storage directory of a server without a `store_dir`.
+//!
+//! That is `nats/jetstream` in the temporary directory, as for nats-server. If another server has it locked, this one
+//! takes `nats-<id>/jetstream`, where the id comes from its name or else its port. The lock file of the shared directory
+//! holds the id of its last user, so that servers find their own streams again in whichever order they restart.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use natterjack_config::Options;
+use natterjack_subject::names::name_hash;
+
+use super::{DirectoryError, LOCK_FILE};
+
+/// Maximum number of directories for servers with the same id, such as those that choose a free port.
+const SAME_ID_MAX: u32 = 1024;
+
+/// Calls `open` for the possible directories in `temp` until one is not in use. Returns it, with the result of `open`.
+pub(crate) fn open<T>(
+    temp: &Path,
+    options: &Options,
+    open: impl Fn(&Path) -> Result<(File, T), DirectoryError>,
+) -> Result<(PathBuf, File, T), DirectoryError> {
+    let id = server_id(options);
+    let folder = |name: &str| temp.join(name).join("jetstream");
+    let (shared, own) = (folder("nats"), folder(&format!("nats-{id}")));
+    let was_ours = std::fs::read(shared.join(LOCK_FILE)).is_ok_and(|last| last == id.as_bytes());
+    let first = (was_ours || !own.exists()).then(|| shared.clone());
+    let numbered = (2..=SAME_ID_MAX).map(|number| folder(&format!("nats-{id}-{number}")));
+    for candidate in first.into_iter().chain([own]).chain(numbered) {
+        let (mut lock, opened) = match open(&candidate) {
+            Err(DirectoryError::InUse(_)) => continue,
+            result => result?,
+        };
+        if candidate == shared {
+            // Without the id, the order of the next starts decides.
+            let _best_effort = lock.set_len(0).and_then(|()| lock.write_all(id.as_bytes()));
+        } else {
+            tracing::warn!(
+                "The default storage directory {} belongs to another server, so this one uses {}: set store_dir to choose one",
+                shared.display(),
+                candidate.display()
+            );
+        }
+        return Ok((candidate, lock, opened));
+    }
+    Err(DirectoryError::InUse(shared))
+}
+
+/// What tells this server from others on the machine and stays the same over restarts, as part of a file name.
+fn server_id(options: &Options) -> String {
+    match (options.server_name.as_str(), options.port) {
+        ("", ..0) => "any-port".to_owned(),
+        ("", port) => port.to_string(),
+        (name, _) => name_hash(name, 8),
+    }
+}

@@ -134,10 +134,15 @@ impl Running {
     }
 
     /// Asks it to end, and waits until it has.
-    pub(crate) fn terminate(mut self) {
+    pub(crate) fn terminate(self) {
+        self.end_with("TERM");
+    }
+
+    /// Sends it a signal, such as `TERM`, and waits until it has ended.
+    pub(crate) fn end_with(mut self, signal: &str) {
         // The shell's builtin, since `kill` is not installed everywhere.
         let asked = Command::new("sh")
-            .args(["-c", &format!("kill {}", self.child.id())])
+            .args(["-c", &format!("kill -s {signal} {}", self.child.id())])
             .status()
             .unwrap();
         assert!(asked.success() && self.child.wait().is_ok());

@@ -1,5 +1,8 @@
 //! Measurements, services, traces, diagnosis, and what needs no server.
 
+use std::io::Write as _;
+use std::net::TcpStream;
+
 use crate::support::Server;
 use crate::tool::{Running, command, fails, json, ok, run, said, start};
 
@@ -186,13 +189,25 @@ fn traffic_is_counted_each_second() {
 #[test]
 fn servers_for_trying_things_out() {
     let nowhere = Server::start();
-    for (line, servers) in [("dev", 1), ("dev --cluster 3", 3)] {
+    for (line, servers, signal) in [("dev", 1, "TERM"), ("dev --cluster 3", 3, "HUP")] {
         let mut dev = Running::new(&nowhere, line);
         let urls = std::iter::repeat_with(|| dev.line())
             .find_map(|line| Some(line.split_once("NATS_URL=")?.1.to_owned()));
         let urls = urls.unwrap();
         assert_eq!(urls.split(',').count(), servers);
         let (first, last) = (urls.split(',').next().unwrap(), urls.rsplit(',').next().unwrap());
+        let mut after = |label: &str| {
+            let mut lines = std::iter::repeat_with(|| dev.line()).take(5);
+            lines
+                .find_map(|line| Some(line.split_once(label)?.1.trim().to_owned()))
+                .unwrap()
+        };
+        let (console, list) = (after("http://"), after("natterjack"));
+        let mut page = TcpStream::connect(console.strip_suffix("/ui").unwrap()).unwrap();
+        page.write_all(b"GET /ui HTTP/1.0\r\n\r\n").unwrap();
+        assert!(std::io::read_to_string(page).unwrap().contains("200 OK"));
+        let listed = json(&nowhere, &format!("{list} {servers} --json --server {last}"));
+        assert_eq!(listed.as_array().unwrap().len(), servers, "{listed}");
         // At once, and through the server that started last.
         ok(
             &nowhere,
@@ -207,6 +222,10 @@ fn servers_for_trying_things_out() {
             greetings.has_ended()
         });
         assert!(arrived, "{line}");
-        dev.terminate();
+        dev.end_with(signal);
+        for url in urls.split(',') {
+            let address = url.trim_start_matches("nats://");
+            assert!(TcpStream::connect(address).is_err(), "{url} outlives SIG{signal}");
+        }
     }
 }

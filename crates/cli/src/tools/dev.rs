@@ -1,12 +1,15 @@
 //! `dev`: runs a temporary server or cluster, which is removed with its data when the command exits.
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use natterjack_client::server::ServerBuilder;
 use natterjack_client::{Client, Server};
 use natterjack_jetstream::limits::REPLICAS_MAX;
 use natterjack_jsapi::errors;
+use natterjack_subject::names::nuid;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -21,6 +24,8 @@ const ATTEMPTS_MAX: u32 = 3;
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Stream that is created and deleted to find out whether the cluster has formed.
 const PROBE_STREAM: &str = "DEV_PROBE";
+/// The user of the system account.
+const SYSTEM_USER: &str = "sys";
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -28,18 +33,13 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     if !(1..=SERVERS_MAX).contains(&size) {
         bail!("--cluster {size}: must be between 1 and {SERVERS_MAX}");
     }
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let shutdown = async {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    };
+    let shutdown = shutdown_signal()?;
     tokio::pin!(shutdown);
+    let password = nuid(&mut rand::random);
     let servers = if size == 1 {
-        vec![single(session)?]
+        vec![builder(session, None, &config(&password))?.start()?]
     } else {
-        cluster(size)?
+        cluster(session, size, &config(&password))?
     };
     let urls: Vec<String> = servers.iter().map(Server::url).collect();
     let what = if size == 1 {
@@ -51,10 +51,13 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         }
         "A cluster with JetStream is running. It stops"
     };
+    let monitoring = servers[0].url_of("monitoring");
     outln!(
         session,
-        "{what} with this command.\n\n  export NATS_URL={}\n",
-        urls.join(",")
+        "{what} with this command.\n\n  export NATS_URL={}\n\nConsole:         {}/ui\n\
+         System account:  natterjack --user {SYSTEM_USER} --password {password} server list\n",
+        urls.join(","),
+        monitoring.context("the server has no monitoring port")?
     )?;
     session.out.flush()?;
     shutdown.await;
@@ -62,23 +65,55 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn single(session: &Session) -> anyhow::Result<Server> {
+/// Installs handlers for the signals that end the command. A closed terminal sends SIGHUP, which the servers would take
+/// for a reload and outlive.
+fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut hangup, mut quit) = (signal(SignalKind::hangup())?, signal(SignalKind::quit())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+            _ = quit.recv() => {}
+        }
+    })
+}
+
+/// The configuration that all servers share. Clients without a login use the default account.
+fn config(password: &str) -> String {
+    format!(
+        "http: \"127.0.0.1:-1\"\naccounts {{ $SYS {{ users: [{{ user: {SYSTEM_USER}, password: {password:?} }}] }} }}\n"
+    )
+}
+
+/// A server with `config` and the flags of the command. Each `member` of a cluster, counted from 0, gets the next port and
+/// a folder of its own.
+fn builder(session: &Session, member: Option<usize>, config: &str) -> anyhow::Result<ServerBuilder> {
     let args = &session.args;
-    let mut builder = Server::builder();
+    let mut builder = Server::builder().config(config);
     if let Some(port) = args.number("port")? {
-        builder = builder.arg("-p").arg(port.to_string());
+        let offset = if port > 0 { member.unwrap_or(0) } else { 0 };
+        builder = builder
+            .arg("-p")
+            .arg(port.saturating_add(offset.try_into()?).to_string());
     }
-    if let Some(store) = args.non_empty("store") {
-        builder = builder.arg("-sd").arg(store);
+    if let Some(store) = args.non_empty("store").map(Path::new) {
+        let folder = member.map_or_else(|| store.to_owned(), |member| store.join(member_name(member)));
+        builder = builder.arg("-sd").arg(folder);
     }
-    Ok(builder.start()?)
+    Ok(builder)
+}
+
+fn member_name(member: usize) -> String {
+    format!("dev-{}", member + 1)
 }
 
 /// Starts a cluster. Retries with new ports, because another process may take a port before its server binds it.
-fn cluster(count: u64) -> anyhow::Result<Vec<Server>> {
+fn cluster(session: &Session, count: u64, config: &str) -> anyhow::Result<Vec<Server>> {
     let mut attempts = 1;
     loop {
-        match start(&free_ports(count)?) {
+        match start(session, &free_ports(count)?, config) {
             Err(_) if attempts < ATTEMPTS_MAX => attempts += 1,
             servers => return servers,
         }
@@ -95,7 +130,7 @@ fn free_ports(count: u64) -> anyhow::Result<Vec<u16>> {
     Ok(ports?)
 }
 
-fn start(ports: &[u16]) -> anyhow::Result<Vec<Server>> {
+fn start(session: &Session, ports: &[u16], shared: &str) -> anyhow::Result<Vec<Server>> {
     let routes: Vec<String> = ports
         .iter()
         .map(|port| format!("\"nats://127.0.0.1:{port}\""))
@@ -103,16 +138,16 @@ fn start(ports: &[u16]) -> anyhow::Result<Vec<Server>> {
     let routes = routes.join(", ");
     let server = |(number, port): (usize, &u16)| {
         let config = format!(
-            "server_name: dev-{}\ncluster {{\n  name: dev\n  listen: \"127.0.0.1:{port}\"\n  routes: [{routes}]\n}}\n",
-            number + 1
+            "{shared}server_name: {}\ncluster {{\n  name: dev\n  listen: \"127.0.0.1:{port}\"\n  routes: [{routes}]\n}}\n",
+            member_name(number)
         );
-        Ok(Server::builder().config(config).start()?)
+        Ok(builder(session, Some(number), &config)?.start()?)
     };
     ports.iter().enumerate().map(server).collect()
 }
 
 /// Waits until every server answers JetStream requests and a stream with the highest possible replica count can be
-/// placed. A leader may be elected before all servers have joined, and only the system account can list the members.
+/// placed. A leader may be elected before all servers have joined.
 async fn await_members(urls: &[String]) -> anyhow::Result<()> {
     let deadline = Instant::now() + FORMATION_TIMEOUT;
     for url in urls {

@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod codegen;
 mod conformance;
+mod cross;
 mod deny;
 mod dist;
 mod examples;
@@ -70,7 +71,13 @@ enum Task {
     /// Simulated clusters under faults by seed; `--seed 7 --trace` replays one
     Sim(sim::Arguments),
     /// Tarball, Debian package and container folder, below `target/dist`
-    Dist,
+    Dist {
+        /// Also run the README's first message with each package, and with `cargo install --git`
+        #[arg(long)]
+        check: bool,
+    },
+    /// Type-check server, CLI and libraries for macOS and for musl, both on aarch64
+    Cross,
     /// The tests that need only Rust
     Test,
     /// Everything else: lints, slow tests, outside clients and tools, conformance, cluster scenarios
@@ -104,7 +111,8 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Codegen { check } => codegen::run(&workspace, *check)?,
         Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
-        Task::Dist => dist::run_all(&workspace)?,
+        Task::Dist { check } => dist::run_all(&workspace, *check)?,
+        Task::Cross => cross::run(&workspace)?,
         Task::Test => return Ok(checks::test(&workspace)),
         Task::Verify => return Ok(checks::verify(&workspace)),
     };

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::{Parts, TEMPLATES, copy, copy_all, write};
+use super::{Compression, Parts, TEMPLATES, copy, copy_all, write};
 use crate::child::{command, output, run};
 use crate::report::say;
 use crate::workspace::Workspace;
@@ -65,8 +65,9 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
         std::fs::set_permissions(&target, std::fs::Permissions::from_mode(0o755))?;
     }
     let file = format!("natterjack_{}_{architecture}.deb", parts.version);
-    let mut build = command(workspace, "dpkg-deb", &["--root-owner-group", "--build"]);
-    build.arg(&tree).arg(folder.join(&file));
+    let mut build = command(workspace, "dpkg-deb", &["--root-owner-group"]);
+    build.args((parts.compression != Compression::On).then_some("-Znone"));
+    build.arg("--build").arg(&tree).arg(folder.join(&file));
     ensure!(run(&mut build)?, "dpkg-deb failed");
     Ok(Some(file))
 }

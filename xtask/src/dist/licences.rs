@@ -55,7 +55,16 @@ pub(super) fn list(workspace: &Workspace) -> Result<String> {
         "natterjack-cli",
     ];
     let list = tidied(&output(&mut command(workspace, "cargo", &tree))?);
-    let metadata = ["metadata", "--format-version", "1", "--locked"];
+    // Without the filter, cargo would download the packages of every other system.
+    let host = super::host()?;
+    let metadata = [
+        "metadata",
+        "--format-version",
+        "1",
+        "--locked",
+        "--filter-platform",
+        &host,
+    ];
     let metadata = output(&mut command(workspace, "cargo", &metadata))?;
     let metadata: Metadata = serde_json::from_str(&metadata)?;
     let shipped: BTreeSet<&str> = list.lines().filter_map(|line| line.split(": ").next()).collect();

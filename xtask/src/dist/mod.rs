@@ -1,6 +1,7 @@
 //! `cargo xtask dist`: builds a tarball, a Debian package and a container build context below `target/dist`. All contain the
 //! same statically linked programs.
 
+mod check;
 mod debian;
 mod licences;
 mod manual;
@@ -28,6 +29,17 @@ const SHELLS: [(&str, &str); 3] = [
     ("fish", "natterjack.fish"),
 ];
 
+/// The packages that cargo builds the programs from.
+const PACKAGES: [&str; 2] = ["natterjack-server", "natterjack-cli"];
+
+/// Whether packages are compressed. Tests save the time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Compression {
+    On,
+    #[cfg(test)]
+    Off,
+}
+
 /// Programs and pages to be packed.
 struct Parts {
     version: String,
@@ -40,57 +52,90 @@ struct Parts {
     /// Manual pages, in a folder for each section.
     manual: PathBuf,
     licences: PathBuf,
+    compression: Compression,
 }
 
-/// Builds everything.
-pub(crate) fn run_all(workspace: &Workspace) -> Result<Outcome> {
-    // Packaged files must be world-readable, whatever the umask.
-    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+/// Builds everything. With `check`, also tries each package and an installation from git.
+pub(crate) fn run_all(workspace: &Workspace, check: bool) -> Result<Outcome> {
+    ensure!(
+        cfg!(target_os = "linux"),
+        "packages are built on Linux only: use `cargo install` here"
+    );
     let folder = std::path::absolute(workspace.target().join("dist"))?;
     if folder.exists() {
         std::fs::remove_dir_all(&folder)?;
     }
-    std::fs::create_dir_all(&folder)?;
-    let parts = parts(workspace, &folder)?;
-    let mut made = vec![tarball(workspace, &folder, &parts)?];
-    made.extend(debian::package(workspace, &folder, &parts)?);
-    checksums(&folder, &made)?;
-    container(workspace, &folder, &parts)?;
-    for name in ["parts", "tree"] {
-        std::fs::remove_dir_all(folder.join(name)).with_context(|| name.to_owned())?;
-    }
-    for name in made {
+    let built = build(workspace)?;
+    let programs = ["natterjack-server", "natterjack"].map(|name| built.join(name));
+    let made = pack(workspace, &folder, programs, Compression::On)?;
+    for name in &made {
         say(format_args!("target/dist/{name}"));
     }
     say("target/dist/container: docker build -t natterjack target/dist/container");
+    if check {
+        check::packages(workspace, &folder, &made)?;
+        check::install_from_git(workspace)?;
+    }
     Ok(Outcome::of_step(true))
 }
 
-/// Builds the programs, and generates the CLI's completions and manual pages.
-fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
-    let version = output(Command::new("rustc").arg("-vV"))?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    let host = host.context("rustc names no host")?.to_owned();
+/// Builds the programs, and returns their folder.
+fn build(workspace: &Workspace) -> Result<PathBuf> {
+    let host = host()?;
     let build = ["build", "--release", "--locked", "--bins", "--target", &host];
-    let packages = ["-p", "natterjack-server", "-p", "natterjack-cli"];
     let mut build = command(workspace, "cargo", &build);
     // Statically linked programs run in an empty container and on any distribution.
     build
-        .args(packages)
+        .args(PACKAGES.iter().flat_map(|package| ["-p", package]))
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .env("RUSTFLAGS", "-C target-feature=+crt-static");
     ensure!(run(&mut build)?, "the programs cannot be built");
-    let built = std::path::absolute(workspace.target())?
+    Ok(std::path::absolute(workspace.target())?
         .join(&host)
-        .join("release");
+        .join("release"))
+}
+
+/// The target of this machine, such as `x86_64-unknown-linux-gnu`.
+fn host() -> Result<String> {
+    let host = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
+    Ok(host.trim().to_owned())
+}
+
+/// Packs the server and the CLI into `folder`. Returns the names of the archives.
+fn pack(
+    workspace: &Workspace,
+    folder: &Path,
+    programs: [PathBuf; 2],
+    compression: Compression,
+) -> Result<Vec<String>> {
+    // Packaged files must be world-readable, whatever the umask.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    std::fs::create_dir_all(folder)?;
+    let parts = parts(workspace, folder, programs, compression)?;
+    let mut made = vec![tarball(workspace, folder, &parts)?];
+    made.extend(debian::package(workspace, folder, &parts)?);
+    checksums(folder, &made)?;
+    container(workspace, folder, &parts)?;
+    for name in ["parts", "tree"] {
+        std::fs::remove_dir_all(folder.join(name)).with_context(|| name.to_owned())?;
+    }
+    Ok(made)
+}
+
+/// Generates the completions, manual pages and licence list that go with `programs`.
+fn parts(
+    workspace: &Workspace,
+    folder: &Path,
+    programs: [PathBuf; 2],
+    compression: Compression,
+) -> Result<Parts> {
+    let [server, tool] = programs;
     let own = folder.join("parts");
     let (completions, manual) = (own.join("completions"), own.join("man"));
-    let tool = built.join("natterjack");
     for (shell, name) in SHELLS {
         let script = output(Command::new(&tool).args(["completion", shell]))?;
         write(&completions.join(shell).join(name), script.as_bytes())?;
     }
-    let server = built.join("natterjack-server");
     write_manual(&manual, &tool, &server)?;
     let licences = own.join("LICENCES.txt");
     write(&licences, licences::list(workspace)?.as_bytes())?;
@@ -99,12 +144,13 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
     let version = manifest["workspace"]["package"]["version"].as_str();
     Ok(Parts {
         version: version.context("the workspace has no version")?.to_owned(),
-        machine: host.split('-').next().unwrap_or_default().to_owned(),
+        machine: std::env::consts::ARCH.to_owned(),
         server,
         tool,
         completions,
         manual,
         licences,
+        compression,
     })
 }
 
@@ -167,11 +213,16 @@ fn tarball(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<String
     for file in ["natterjack.service", "nats.conf"] {
         copy(&workspace.root.join(TEMPLATES).join(file), &tree.join(file))?;
     }
-    let file = format!("{name}.tar.gz");
+    let suffix = if parts.compression == Compression::On {
+        ".gz"
+    } else {
+        ""
+    };
+    let file = format!("{name}.tar{suffix}");
     let mut tar = command(
         workspace,
         "tar",
-        &["--owner=0", "--group=0", "--sort=name", "-czf"],
+        &["--owner=0", "--group=0", "--sort=name", "--auto-compress", "-cf"],
     );
     tar.arg(folder.join(&file))
         .arg("-C")

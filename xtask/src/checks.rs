@@ -11,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::suite::{Selection, Suite};
 use crate::workspace::Workspace;
-use crate::{cargo, clients, cluster, codegen, conformance, deny, sim, tidy};
+use crate::{cargo, clients, cluster, codegen, conformance, cross, deny, sim, tidy};
 
 /// Number of tests in the list of the slowest.
 const SLOWEST: usize = 20;
@@ -33,6 +33,11 @@ pub(crate) fn verify(workspace: &Workspace) -> Outcome {
     let mut steps = Steps::default();
     let mut background = Vec::new();
     let suite = steps.build(workspace);
+    let copy = workspace.clone();
+    background.push((
+        "cross",
+        child::in_background(Priority::Lowest, move || cross::run(&copy)),
+    ));
     if let Some(suite) = &suite {
         let seeds = sim::default_seeds(workspace);
         let seeds = child::in_background(Priority::Lowest, move || cargo::counted(&mut seeds?));

@@ -181,8 +181,9 @@ fn servers_for_trying_things_out() {
         };
         let (console, list) = (after("http://"), after("natterjack"));
         let mut page = TcpStream::connect(console.strip_suffix("/ui").unwrap()).unwrap();
-        page.write_all(b"GET /ui HTTP/1.0\r\n\r\n").unwrap();
-        assert!(std::io::read_to_string(page).unwrap().contains("200 OK"));
+        page.write_all(b"GET /ui/messages HTTP/1.0\r\n\r\n").unwrap();
+        let page = std::io::read_to_string(page).unwrap();
+        assert!(page.replace(' ', "").contains(r#""available":true"#), "{page}");
         let listed = json(&nowhere, &format!("{list} {servers} --json --server {last}"));
         assert_eq!(listed.as_array().unwrap().len(), servers, "{listed}");
         // At once, and through the server that started last.

@@ -17,17 +17,7 @@ from manual import links, selftest, steps, terminal
 CHECKOUT = pathlib.Path(__file__).resolve().parents[3]
 DOCS = CHECKOUT / "crates/server/docs"
 
-# Every page of DOCS is run unless it is named here.
-NOT_RUN = [
-    "console.md",
-    "install.md",
-    "monitoring.md",
-    "ordering.md",
-]
-PAGES = [
-    CHECKOUT / "README.md",
-    *(page for page in sorted(DOCS.glob("*.md")) if page.name not in NOT_RUN),
-]
+PAGES = [CHECKOUT / "README.md", CHECKOUT / "crates/cli/README.md", *sorted(DOCS.glob("*.md"))]
 
 # Pages mostly wait for their servers. The slowest start first.
 PAGES_AT_ONCE = 4

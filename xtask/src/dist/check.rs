@@ -40,7 +40,7 @@ pub(super) fn packages(workspace: &Workspace, folder: &Path, archives: &[String]
     message.run("container", place.path())
 }
 
-/// Installs the last commit of the checkout as from any git URL, and tries the programs.
+/// Installs the last commit of the checkout as `install.md` does from any git URL, and tries the programs.
 pub(super) fn install_from_git(workspace: &Workspace) -> Result<()> {
     let place = tempfile::tempdir()?;
     let commit = output(&mut command(workspace, "git", &["rev-parse", "HEAD"]))?;

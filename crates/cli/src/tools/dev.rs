@@ -26,6 +26,8 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_STREAM: &str = "DEV_PROBE";
 /// The user of the system account.
 const SYSTEM_USER: &str = "sys";
+/// The user of the default account. Clients need not name it, but the console shows messages only after a login.
+const USER: &str = "dev";
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -55,7 +57,8 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     outln!(
         session,
         "{what} with this command.\n\n  export NATS_URL={}\n\nConsole:         {}/ui\n\
-         System account:  natterjack --user {SYSTEM_USER} --password {password} server list\n",
+         System account:  natterjack --user {SYSTEM_USER} --password {password} server list\n\
+         Console login:   user {USER}, password {password}\n",
         urls.join(","),
         monitoring.context("the server has no monitoring port")?
     )?;
@@ -83,7 +86,9 @@ fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
 /// The configuration that all servers share. Clients without a login use the default account.
 fn config(password: &str) -> String {
     format!(
-        "http: \"127.0.0.1:-1\"\naccounts {{ $SYS {{ users: [{{ user: {SYSTEM_USER}, password: {password:?} }}] }} }}\n"
+        "http: \"127.0.0.1:-1\"\nhttp_console_messages: true\nhttp_console_actions: true\n\
+         accounts {{ $SYS {{ users: [{{ user: {SYSTEM_USER}, password: {password:?} }}] }} }}\n\
+         authorization {{ users: [{{ user: {USER}, password: {password:?} }}] }}\nno_auth_user: {USER}\n"
     )
 }
 

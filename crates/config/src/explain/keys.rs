@@ -3,7 +3,7 @@
 use crate::table::tls::ocsp;
 use crate::table::{
     Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, operator,
-    presentation, server, tls, websocket,
+    policies, presentation, server, tls, websocket,
 };
 
 /// Top-level blocks that no table has a key for, with their aliases.
@@ -49,6 +49,7 @@ fn top_level() -> Vec<Known> {
         of(&presentation::REPORTS),
         of(&tls::TOP),
         of(&operator::TOP),
+        of(&policies::TOP),
     ];
     let all = server::SECTIONS.iter().map(of).chain(tables);
     let mut keys: Vec<Known> = all.flatten().collect();
@@ -78,6 +79,7 @@ pub(super) fn at(path: &[&str]) -> Vec<Known> {
         [.., "ocsp_peer"] => of(&ocsp::PEER),
         ["ocsp"] => of(&ocsp::STAPLING),
         ["ocsp_cache"] => of(&ocsp::CACHE),
+        ["consumer_policies"] => of(&policies::POLICY),
         ["proxies"] => of(&logins::PROXIES),
         ["jetstream"] => of(&jetstream::BLOCK),
         ["jetstream", "limits"] => of(&jetstream::LIMITS),

@@ -46,6 +46,18 @@ impl HeaderBlock {
         Ok(())
     }
 
+    /// Adds a field of a received message, which need not be UTF-8. Line breaks become spaces.
+    #[doc(hidden)]
+    pub fn push_received(&mut self, name: &[u8], value: &[u8]) {
+        if self.lines.is_empty() {
+            headers::start(&mut self.lines);
+        }
+        let field = name.iter().chain(b": ").chain(value);
+        self.lines
+            .extend(field.map(|b| if matches!(b, b'\r' | b'\n') { b' ' } else { *b }));
+        self.lines.extend_from_slice(b"\r\n");
+    }
+
     /// Adds a field that is known to be valid.
     pub(crate) fn push_valid(&mut self, name: &str, value: &str) {
         let pushed = self.push(name, value);

@@ -5,6 +5,7 @@ mod connection;
 mod hello;
 mod jetstream;
 mod names;
+mod ordering;
 mod pull;
 mod secure;
 mod server;

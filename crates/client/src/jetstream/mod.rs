@@ -13,6 +13,7 @@ pub mod kv;
 mod message;
 pub mod object_store;
 mod ordered;
+pub mod ordering;
 mod publish;
 mod pull;
 mod push;

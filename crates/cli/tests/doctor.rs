@@ -10,7 +10,7 @@ fn the_first_example_of_the_readme_runs_and_is_healthy() {
     let example = include_str!("../README.md").split("```").nth(3).unwrap();
     let lines: Vec<&str> = example
         .lines()
-        .filter_map(|line| line.strip_prefix("natterjack "))
+        .filter_map(|line| line.strip_prefix("$ natterjack "))
         .collect();
     assert!(lines.len() > 3, "{example}");
     for line in lines {

@@ -4,6 +4,7 @@ use anyhow::bail;
 use natterjack_jsapi::Nanos;
 use serde_json::{Value, json};
 
+use super::settings;
 use crate::input::args::Args;
 use crate::input::fields::{self, Field, FieldType};
 use crate::input::{prompt, values};
@@ -71,10 +72,9 @@ pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
     if args.is_on("pull") || config["deliver_subject"].as_str() == Some("") {
         remove(&mut config, "deliver_subject");
     }
-    let is_push = !config["deliver_subject"].is_null();
     for (key, value) in [
         ("deliver_policy", "all"),
-        ("ack_policy", if is_push { "none" } else { "explicit" }),
+        ("ack_policy", default_ack_policy(&config)),
         ("replay_policy", "instant"),
     ] {
         if config[key].is_null() {
@@ -85,6 +85,15 @@ pub(super) fn new(args: &Args) -> anyhow::Result<Value> {
         config["max_deliver"] = (-1).into();
     }
     Ok(config)
+}
+
+/// Push consumers default to no acks, unless a setting needs them.
+fn default_ack_policy(config: &Value) -> &'static str {
+    if config["deliver_subject"].is_null() || !settings::own(config).is_empty() {
+        "explicit"
+    } else {
+        "none"
+    }
 }
 
 pub(super) fn set_name(config: &mut Value, name: &str, is_ephemeral: bool) {
@@ -120,11 +129,7 @@ fn prompt_for_settings(config: &mut Value, args: &Args) -> anyhow::Result<()> {
         )?;
     }
     if !args.given("ack") {
-        let default = if config["deliver_subject"].is_null() {
-            "explicit"
-        } else {
-            "none"
-        };
+        let default = default_ack_policy(config);
         let question = "Ack policy (explicit, all, none)";
         config["ack_policy"] = prompt::value(question, default, |text| fields::value(ACK, text))?;
     }
@@ -139,7 +144,9 @@ fn prompt_for_settings(config: &mut Value, args: &Args) -> anyhow::Result<()> {
 
 /// Applies the command-line flags to `config`.
 pub(super) fn apply(config: &mut Value, args: &Args) -> anyhow::Result<()> {
+    let before = settings::own(config);
     fields::apply(config, args, FIELDS)?;
+    settings::apply(config, before, args)?;
     if let Some(deliver) = args.non_empty("deliver") {
         set_deliver_policy(config, deliver)?;
     }

@@ -1,7 +1,10 @@
 //! `consumer`: create, list, show, edit and delete consumers, and fetch their messages.
 
 mod config;
+mod explain;
 mod next;
+mod redrive;
+pub(crate) mod settings;
 mod show;
 
 use anyhow::bail;
@@ -31,7 +34,8 @@ pub(crate) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
         "consumer edit" => edit(session).await,
         "consumer ls" => list(session).await,
         "consumer info" => print_selected(session, false).await,
-        "consumer explain" => explain(session).await,
+        "consumer explain" => explain::run(session).await,
+        "consumer redrive" => Box::pin(redrive::run(session)).await,
         "consumer state" => print_selected(session, true).await,
         "consumer rm" => remove(session).await,
         "consumer next" => next::run(session).await,
@@ -105,36 +109,6 @@ async fn select_stream_and_consumer(session: &Session) -> anyhow::Result<(String
     Ok((stream, consumer))
 }
 
-/// Prints why a consumer is not delivering, using Natterjack's `CONSUMER.EXPLAIN` API.
-async fn explain(session: &Session) -> anyhow::Result<()> {
-    let (stream, consumer) = select_stream_and_consumer(session).await?;
-    let call = format!(
-        "CONSUMER.EXPLAIN.{}.{}",
-        validate_name(&stream)?,
-        validate_name(&consumer)?
-    );
-    let response = session.api(&call, &Value::Null).await?;
-    let reasons = response["reasons"].as_array().cloned().unwrap_or_default();
-    if session.out.json {
-        return session.out.json(&reasons.into());
-    }
-    if reasons.is_empty() {
-        return Ok(outln!(
-            session,
-            "Consumer {stream} > {consumer} is delivering: nothing is blocking it"
-        )?);
-    }
-    outln!(
-        session,
-        "Consumer {stream} > {consumer} is not delivering at the moment:\n"
-    )?;
-    for reason in &reasons {
-        let text = |key: &str| reason[key].as_str().unwrap_or_default();
-        outln!(session, "  - {}: {}", text("text"), text("advice"))?;
-    }
-    Ok(())
-}
-
 async fn info(session: &Session, stream: &str, consumer: &str) -> anyhow::Result<Value> {
     session
         .api(
@@ -162,7 +136,11 @@ fn print(session: &Session, mut info: Value, only_state: bool) -> anyhow::Result
 
 async fn print_selected(session: &Session, only_state: bool) -> anyhow::Result<()> {
     let (stream, consumer) = select_stream_and_consumer(session).await?;
-    print(session, info(session, &stream, &consumer).await?, only_state)
+    let info = info(session, &stream, &consumer).await?;
+    if settings::is_nats_server(session).await? {
+        settings::warn_if_ignored(session, &info).await?;
+    }
+    print(session, info, only_state)
 }
 
 /// Creates or updates a consumer.
@@ -182,12 +160,11 @@ async fn create_or_update(
             call = format!("{call}.{filter}");
         }
     }
-    session
-        .api(
-            &call,
-            &json!({"stream_name": stream, "config": config, "action": action}),
-        )
-        .await
+    settings::check_server(session).await?;
+    let body = json!({"stream_name": stream, "config": config, "action": action});
+    let info = session.api(&call, &body).await?;
+    settings::warn_if_ignored(session, &info).await?;
+    Ok(info)
 }
 
 async fn create(session: &Session, stream: &str, config: &Value) -> anyhow::Result<()> {
@@ -239,7 +216,8 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
             new[key] = old[key].clone();
         }
     }
-    if !session.show_differences(&old, &new)? {
+    settings::check_server(session).await?;
+    if !session.show_differences(&settings::as_fields(&old), &settings::as_fields(&new))? {
         return Ok(());
     }
     if args.is_on("dry-run") {

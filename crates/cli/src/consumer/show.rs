@@ -3,6 +3,7 @@
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo, PriorityPolicy, SequenceInfo};
 use natterjack_jsapi::{GoTime, Nanos};
 
+use super::settings;
 use crate::stream::show::{api_levels, capitalize, cluster, title_case};
 use crate::view::{Cell, Sheet, human};
 
@@ -58,6 +59,7 @@ fn configuration(sheet: &mut Sheet, info: &ConsumerInfo) {
     sheet.row_if(config.ack_policy != AckPolicy::None, "Ack Wait", config.ack_wait);
     sheet.row("Replay Policy", capitalize(config.replay_policy.as_str()));
     sheet.row_if(config.max_deliver > 0, "Maximum Deliveries", config.max_deliver);
+    settings::rows(sheet, config);
     sheet.text("Sampling Rate", &config.sample_freq);
     limits(sheet, info);
 }
@@ -120,7 +122,7 @@ fn limits(sheet: &mut Sheet, info: &ConsumerInfo) {
     for (index, (key, value)) in config
         .metadata
         .iter()
-        .filter(|(key, _)| !key.starts_with("_nats."))
+        .filter(|(key, _)| !key.starts_with("_nats.") && !settings::is_key(key))
         .enumerate()
     {
         if index == 0 {

@@ -2,6 +2,7 @@
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo, PriorityPolicy};
+use natterjack_jsapi::extensions::{ConsumerSettings, ConsumerStatus};
 
 use super::remedy::{Change, Inspect, Remedy};
 use super::snapshot::{Snapshot, Source};
@@ -14,6 +15,41 @@ fn for_each_consumer(snapshot: &Snapshot, cause: impl Fn(&ConsumerInfo) -> Optio
     consumers
         .filter_map(|(account, c)| Some(Finding::of_asset(account, &[&c.stream_name, &c.name], cause(c)?)))
         .collect()
+}
+
+/// Like `for_each_consumer`, with the state of each consumer's settings, if it is known.
+fn for_each_status(
+    snapshot: &Snapshot,
+    cause: impl Fn(&ConsumerInfo, Option<&ConsumerStatus>) -> Option<String>,
+) -> Vec<Finding> {
+    let finding = |(index, (account, c)): (usize, &(String, ConsumerInfo))| {
+        let cause = cause(c, snapshot.statuses.get(&index))?;
+        Some(Finding::of_asset(account, &[&c.stream_name, &c.name], cause))
+    };
+    snapshot
+        .consumers
+        .iter()
+        .enumerate()
+        .filter_map(finding)
+        .collect()
+}
+
+/// The unacknowledged messages that count against `max_ack_pending`. Without a status, assumes that as many are delayed
+/// as may be.
+fn counted_acks(consumer: &ConsumerInfo, status: Option<&ConsumerStatus>) -> u64 {
+    let exempt = match status {
+        Some(status) => {
+            let delayed = status
+                .delayed
+                .as_ref()
+                .map_or(0, |d| d.waiting.min(d.max_delayed));
+            delayed + status.dead_letters.as_ref().map_or(0, |letters| letters.waiting)
+        }
+        None => ConsumerSettings::effective(&consumer.config)
+            .max_delayed
+            .map_or(0, u64::from),
+    };
+    consumer.num_ack_pending.unsigned_abs().saturating_sub(exempt)
 }
 
 /// Time since the last delivery, or since the consumer was created.
@@ -48,6 +84,47 @@ pub(super) const CHECKS: &[Check] = &[
         },
     },
     Check {
+        name: "stuck dead letters",
+        level: Level::Problem,
+        source: Source::ConsumerSettings,
+        remedy: Remedy::inspect(
+            "Check that a stream captures the subject and has room. The server keeps trying.",
+            Inspect::Explain,
+        ),
+        find: |s| {
+            for_each_status(s, |_, status| {
+                let letters = status?.dead_letters.as_ref()?;
+                let count = plural(letters.waiting, "dead letter");
+                (!letters.last_error.is_empty()).then(|| {
+                    format!(
+                        "{count} cannot be published to {:?}: {}",
+                        letters.subject, letters.last_error
+                    )
+                })
+            })
+        },
+    },
+    Check {
+        name: "consumers at their look-ahead limit",
+        level: Level::Problem,
+        source: Source::ConsumerSettings,
+        remedy: Remedy::inspect(
+            "Find out why that key's message is not acknowledged. Keys from subject tokens have no such limit.",
+            Inspect::Explain,
+        ),
+        find: |s| {
+            for_each_status(s, |_, status| {
+                let ordering = status?.ordering.as_ref()?;
+                let (count, key) = (plural(ordering.waiting, "message"), &ordering.first_waiting_key);
+                ordering.look_ahead_reached.then(|| {
+                    format!(
+                        "new keys are stalled behind {count} of locked keys; the oldest has the key {key:?}"
+                    )
+                })
+            })
+        },
+    },
+    Check {
         name: "consumers at max ack pending",
         level: Level::Problem,
         source: Source::Consumers,
@@ -56,9 +133,9 @@ pub(super) const CHECKS: &[Check] = &[
             Inspect::Consumer,
         ),
         find: |s| {
-            for_each_consumer(s, |c| {
+            for_each_status(s, |c, status| {
                 let max = c.config.max_ack_pending;
-                (max > 0 && c.num_ack_pending >= max).then(|| {
+                (max > 0 && counted_acks(c, status) >= max.unsigned_abs()).then(|| {
                     format!(
                         "delivery is stalled at the limit of {}",
                         plural(max, "unacknowledged message")

@@ -49,6 +49,7 @@ pub(super) enum Inspect {
     StreamGaps,
     Consumers,
     Consumer,
+    Explain,
     Cluster,
     Health,
     SlowClients,
@@ -74,6 +75,7 @@ impl Inspect {
             Self::StreamGaps => "stream gaps {}",
             Self::Consumers => "consumer report {}",
             Self::Consumer => "consumer info {}",
+            Self::Explain => "consumer explain {}",
             Self::Cluster => "server report jetstream",
             Self::Health => "server report health",
             Self::SlowClients => "server report connections --state closed --closed-reason slow",
@@ -172,6 +174,7 @@ mod tests {
     use std::os::unix::ffi::OsStringExt as _;
 
     use super::*;
+    use crate::doctor::Source;
     use crate::input::args::Args;
 
     /// The arguments that the CLI receives when a shell runs `command`.
@@ -220,7 +223,7 @@ mod tests {
     fn every_remedy_parses_and_inspections_only_read() {
         for check in crate::doctor::checks() {
             let names = ["S".to_owned(), "C".to_owned()];
-            let count = if check.source == crate::doctor::Source::Consumers {
+            let count = if matches!(check.source, Source::Consumers | Source::ConsumerSettings) {
                 2
             } else {
                 1
@@ -231,7 +234,7 @@ mod tests {
             let path = run_in_shell(&line).path;
             let only_reads = path
                 .split(' ')
-                .any(|word| ["info", "report", "gaps", "rtt"].contains(&word));
+                .any(|word| ["info", "report", "gaps", "rtt", "explain"].contains(&word));
             assert_eq!(only_reads, check.remedy.command.effect().is_none(), "{line}");
         }
     }

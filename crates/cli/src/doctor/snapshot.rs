@@ -9,9 +9,11 @@ use natterjack_client::{Info, RequestError};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::AccountInfo;
 use natterjack_jsapi::consumer::ConsumerInfo;
+use natterjack_jsapi::extensions::{ConsumerSettings, ConsumerStatus};
 use natterjack_jsapi::stream::StreamInfo;
 use serde_json::{Value, json};
 
+use crate::consumer::settings::{is_nats_server, request_explanation};
 use crate::input::values::now;
 use crate::jetstream::listing::{self, Listing, Unavailable};
 use crate::server::meta::{self, MetaGroup};
@@ -38,6 +40,8 @@ pub(super) enum Source {
     Account,
     Streams,
     Consumers,
+    /// The state of order per key, dead letters and delayed retries.
+    ConsumerSettings,
 }
 
 /// Why the data of a source is not complete.
@@ -74,6 +78,8 @@ pub(super) struct Snapshot {
     /// Streams and consumers that have a leader.
     pub(super) streams: Vec<Owned<StreamInfo>>,
     pub(super) consumers: Vec<Owned<ConsumerInfo>>,
+    /// The state of the consumers that have settings, by their index in `consumers`.
+    pub(super) statuses: BTreeMap<usize, ConsumerStatus>,
     pub(super) unavailable_streams: Vec<Owned<Unavailable>>,
     /// Each with the name of its stream.
     pub(super) unavailable_consumers: Vec<Owned<(String, Unavailable)>>,
@@ -122,7 +128,47 @@ impl Snapshot {
             let reason = "unavailable consumers cannot be inspected";
             snapshot.add_gap(&[Source::Consumers], &Gap::Partial(reason.into()));
         }
+        if !is_nats_server(session).await? {
+            snapshot.collect_statuses(session).await;
+        }
+        if let Some(gap) = snapshot.gaps.get(&Source::Consumers).cloned() {
+            snapshot.add_gap(&[Source::ConsumerSettings], &gap);
+        }
         Ok(snapshot)
+    }
+
+    async fn collect_statuses(&mut self, session: &Session) {
+        let consumers = self.consumers.iter().enumerate();
+        let wanted: Vec<(usize, String, String)> = consumers
+            .filter(|(_, (_, c))| !ConsumerSettings::effective(&c.config).is_empty())
+            .map(|(index, (_, c))| (index, c.stream_name.clone(), c.name.clone()))
+            .collect();
+        if self.info.acc_is_sys && !wanted.is_empty() {
+            let gap = Gap::Missing("a user of the account is required".into());
+            return self.add_gap(&[Source::ConsumerSettings], &gap);
+        }
+        let request = async |(index, stream, name): (usize, String, String)| {
+            anyhow::Ok((
+                index,
+                from_value::<ConsumerStatus>(&request_explanation(session, &stream, &name).await?)?,
+            ))
+        };
+        let mut responses = futures_util::stream::iter(wanted)
+            .map(request)
+            .buffered(LISTS_IN_FLIGHT);
+        let mut failures = 0;
+        while failures < LISTS_IN_FLIGHT
+            && let Some(response) = responses.next().await
+        {
+            match response {
+                Ok((index, status)) => drop(self.statuses.insert(index, status)),
+                Err(error) => {
+                    failures += 1;
+                    let reason = format!("some consumers could not be explained ({error:#})");
+                    self.add_gap(&[Source::ConsumerSettings], &Gap::Partial(reason));
+                }
+            }
+        }
     }
 
     /// Records `gap` for those of `sources` that have none yet.

@@ -138,6 +138,23 @@ fn the_system_user_sees_a_lost_quorum_and_the_streams_of_all_accounts() {
 }
 
 #[test]
+fn a_reached_look_ahead_is_a_finding() {
+    for is_reached in [false, true] {
+        let mut snapshot = healthy();
+        let consumer = from_value(&json!({"stream_name": "S", "name": "C"})).unwrap();
+        snapshot.consumers.push((String::new(), consumer));
+        let status = json!({"ordering": {"look_ahead_reached": is_reached, "first_waiting_key": "k"}});
+        snapshot.statuses.insert(0, from_value(&status).unwrap());
+        let (text, _) = output(&snapshot, false);
+        assert_eq!(
+            text.contains("the oldest has the key \"k\""),
+            is_reached,
+            "{text}"
+        );
+    }
+}
+
+#[test]
 fn only_this_machine_is_local() {
     for urls in [
         "nats://127.0.0.1:4222",

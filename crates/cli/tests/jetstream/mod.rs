@@ -4,4 +4,5 @@ mod backups;
 mod buckets;
 mod consumers;
 mod moving;
+mod ordering;
 mod streams;

@@ -268,7 +268,7 @@ mod tests {
         let expected = [
             "cluster.name \"C\" a.conf:1",
             "cluster.routes [\"nats://***@a:1\", \"***@b:2\"] a.conf:1",
-            "cluster.authorization.password (not shown)",
+            "cluster.authorization.pass (not shown)",
             "leafnodes.remotes[0].url \"nats://***@h\" a.conf:2",
             "leafnodes.remotes[0].tls.ca_file \"ca\" a.conf:2",
             "accounts.tls.users[0].user \"u\" a.conf:3",

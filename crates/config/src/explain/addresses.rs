@@ -34,7 +34,8 @@ fn reconcile_address(lines: &mut [Line<'_>], whole: usize, host: Option<usize>, 
             Err(_) => return,
         },
         Origin::Flag(_) => {
-            let Some((host, port)) = lines[whole].value.trim_matches('"').rsplit_once(':') else {
+            let parts = lines[whole].value.rsplit_once(':');
+            let Some((host, port)) = parts.filter(|(_, port)| port.parse::<i32>().is_ok()) else {
                 return;
             };
             let host = host.rsplit(['@', '/']).next().unwrap_or_default();

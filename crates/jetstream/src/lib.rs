@@ -12,7 +12,6 @@ pub mod clock;
 pub mod command;
 mod compat;
 pub mod consumer;
-mod cron;
 pub mod direct;
 pub mod effect;
 pub mod environment;

@@ -19,7 +19,11 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/store", &["subject"]),
     ("crates/mqtt", &["subject"]),
     ("crates/ordering", &["jsapi", "store", "subject"]),
-    ("crates/jetstream", &["jsapi", "ordering", "store", "subject"]),
+    ("crates/cron", &["jsapi"]),
+    (
+        "crates/jetstream",
+        &["cron", "jsapi", "ordering", "store", "subject"],
+    ),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
     ("crates/raft/null-histogram", &[]),

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use natterjack_cron::{self as cron, BadSchedule};
 use natterjack_jsapi::{ApiError, errors, headers};
 use natterjack_store::{BatchBuilder, LoadError, Message, RecordView, Seq, flags};
 use natterjack_subject::{is_valid_literal, matches};
@@ -11,7 +12,6 @@ use super::Stream;
 use super::header_block::{header, open_headers, parse_ttl, push_header, remove_where, set_header, value};
 use super::publish::{Incoming, ParsedHeaders};
 use crate::clock::Now;
-use crate::cron::{self, BadSchedule};
 
 /// Header value that removes a completed schedule.
 const PURGE: &[u8] = b"purge";

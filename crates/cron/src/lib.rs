@@ -1,5 +1,6 @@
 //! Computes when a schedule is next due, from a point in time, an interval, or a cron pattern of six fields in a time
 //! zone. The current time is an argument; time zones come from the built-in database.
+#![forbid(unsafe_code)]
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
@@ -14,22 +15,25 @@ const PATTERN_BYTES_MAX: usize = 1024;
 
 /// Why a schedule is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BadSchedule {
+pub enum BadSchedule {
+    /// The pattern is invalid, or never matches.
     Pattern,
+    /// The time zone is unknown.
     TimeZone,
 }
 
 /// When a schedule is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Due {
+pub struct Due {
     /// The time, nanoseconds.
-    pub(crate) at_ns: i64,
+    pub at_ns: i64,
     /// Whether the schedule repeats.
-    pub(crate) repeats: bool,
+    pub repeats: bool,
 }
 
 /// Whether `name` is a known time zone. `Local` is the server's zone, which is always UTC.
-pub(crate) fn is_time_zone(name: &[u8]) -> bool {
+#[must_use]
+pub fn is_time_zone(name: &[u8]) -> bool {
     std::str::from_utf8(name).is_ok_and(|name| zone_of(name).is_some() && !name.is_empty())
 }
 
@@ -44,7 +48,10 @@ fn zone_of(name: &str) -> Option<TimeZone> {
 }
 
 /// First time after `ts_ns` at which `pattern` is due. Times missed before `now_ns` are skipped.
-pub(crate) fn next(pattern: &str, zone: &str, ts_ns: i64, now_ns: i64) -> Result<Due, BadSchedule> {
+///
+/// # Errors
+/// The pattern or the zone is invalid.
+pub fn next(pattern: &str, zone: &str, ts_ns: i64, now_ns: i64) -> Result<Due, BadSchedule> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(BadSchedule::Pattern);
     }
@@ -88,7 +95,8 @@ const fn rounded(ns: i64) -> i64 {
 }
 
 /// Formats a time for `Nats-Schedule-Next`.
-pub(crate) fn format_time(at_ns: i64) -> String {
+#[must_use]
+pub fn format_time(at_ns: i64) -> String {
     GoTime(at_ns.div_euclid(SECOND_NS) * SECOND_NS).to_string()
 }
 

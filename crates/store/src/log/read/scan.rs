@@ -17,17 +17,27 @@ use crate::segment::index::postings::Postings;
 const MISSES_MIN: usize = if cfg!(test) { 2 } else { 16 };
 /// The index is used after this many misses for each subject that a lookup must visit.
 const MISSES_PER_SUBJECT: usize = if cfg!(test) { 1 } else { 4 };
+/// After this many misses, the planner counts the subjects that a lookup visits, up to [`COUNTED_MAX`]. The estimate for a
+/// filter such as `*.17.>` is all subjects, although a skip scan visits only a few.
+const MISSES_BEFORE_COUNT: usize = if cfg!(test) { 3 } else { 256 };
+const COUNTED_MAX: usize = 32;
 
 /// Decides when a scan that finds no matches should switch to the index.
 struct IndexPlanner<'a> {
     span: &'a Span<'a>,
     /// The span's index and the cost of a lookup; `None` until first needed.
     known: Option<Option<(Arc<Postings>, usize)>>,
+    /// Whether the cost was checked by counting.
+    is_counted: bool,
 }
 
 impl<'a> IndexPlanner<'a> {
     const fn new(span: &'a Span<'a>) -> Self {
-        Self { span, known: None }
+        Self {
+            span,
+            known: None,
+            is_counted: false,
+        }
     }
 
     /// Returns the index if a lookup is likely to be cheaper than reading on, after `misses` non-matching messages.
@@ -45,8 +55,12 @@ impl<'a> IndexPlanner<'a> {
             let cost = postings.lookup_cost(filter);
             Some((postings, cost))
         });
-        let (postings, cost) = known.as_ref()?;
-        (misses >= cost * MISSES_PER_SUBJECT).then(|| Arc::clone(postings))
+        let (postings, cost) = known.as_mut()?;
+        if (MISSES_BEFORE_COUNT..*cost * MISSES_PER_SUBJECT).contains(&misses) && !self.is_counted {
+            self.is_counted = true;
+            *cost = postings.visits(filter, COUNTED_MAX).unwrap_or(*cost);
+        }
+        (misses >= *cost * MISSES_PER_SUBJECT).then(|| Arc::clone(postings))
     }
 }
 

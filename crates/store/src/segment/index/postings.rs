@@ -160,7 +160,24 @@ impl Postings {
         start..end
     }
 
-    /// Number of subjects to visit for `set`.
+    /// Number of subjects that a skip scan visits for `set`; `None` if they are more than `max`.
+    pub(crate) fn visits(&self, set: &FilterSet, max: usize) -> Option<usize> {
+        let (mut visits, mut from) = (0, Vec::new());
+        for filter in set.filters() {
+            let Range { start: mut n, end } = self.range(filter);
+            while n < end {
+                visits = Some(visits + 1).filter(|visits| *visits <= max)?;
+                n = match skip_scan::next(filter, self.text(n), &mut from) {
+                    Next::Match => n + 1,
+                    Next::SkipTo => skip_scan::seek(n + 1..end, |n| self.text(n) < from.as_slice()),
+                    Next::End => end,
+                };
+            }
+        }
+        Some(visits)
+    }
+
+    /// Upper bound of the number of subjects to visit for `set`.
     pub(crate) fn lookup_cost(&self, set: &FilterSet) -> usize {
         set.filters().iter().map(|filter| self.range(filter).len()).sum()
     }
@@ -297,6 +314,19 @@ mod tests {
             .iter()
             .map(|n| Filter::parse(FILTERS[*n].as_bytes()).unwrap());
         FilterSet::new(parsed.collect())
+    }
+
+    #[test]
+    fn a_wildcard_with_few_values_makes_a_cheap_lookup() {
+        let mut subjects = SubjectCollector::default();
+        for n in 0..1000 {
+            subjects.add(format!("orders.{n}.paid").as_bytes(), n);
+        }
+        let postings = Postings::of(&subjects.into_table()).unwrap();
+        let visits =
+            |filter: &[u8]| postings.visits(&FilterSet::new(vec![Filter::parse(filter).unwrap()]), 32);
+        assert_eq!(visits(b"*.500.>"), Some(3));
+        assert_eq!(visits(b"*.*.open"), None);
     }
 
     proptest! {

@@ -66,8 +66,18 @@ impl PendingMap {
 
     fn find(&self, sseq: u64) -> Result<usize, usize> {
         // Nearly all lookups are for the first.
-        match self.items.front() {
-            Some(first) if first.sseq == sseq => Ok(0),
+        if self.items.front().is_some_and(|first| first.sseq == sseq) {
+            return Ok(0);
+        }
+        let Some(behind) = self.items.back().and_then(|last| last.sseq.checked_sub(sseq)) else {
+            return Err(self.items.len());
+        };
+        // While the first stays unacknowledged, the latest still tend to have consecutive sequences.
+        let guess = usize::try_from(behind)
+            .ok()
+            .and_then(|n| (self.items.len() - 1).checked_sub(n));
+        match guess {
+            Some(at) if self.items[at].sseq == sseq => Ok(at),
             _ => self.items.binary_search_by_key(&sseq, |p| p.sseq),
         }
     }

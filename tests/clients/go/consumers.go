@@ -22,6 +22,7 @@ var consumerCases = []namedCase{
 	{"prioritized_groups", prioritized},
 	{"pinned_clients", pinned},
 	{"pause_holds_messages_back", pause},
+	{"order_per_key_survives_an_update", orderPerKey},
 }
 
 // fill makes the stream S with this many messages.
@@ -239,4 +240,25 @@ func pause(b *bench) {
 	same([]uint64{}, got(take(d.Fetch(5, wait))))
 	same(false, got(s.ResumeConsumer(b.ctx, "d")).Paused)
 	same(numbers(1, 5), got(take(d.Fetch(5, wait))))
+}
+
+// orderPerKey sends the configuration that it got back in an update, as applications do.
+func orderPerKey(b *bench) {
+	d := b.consumer(3, jetstream.ConsumerConfig{Metadata: map[string]string{"natterjack.order_by": "subject"}})
+	config := d.CachedInfo().Config
+	config.MaxAckPending = 50
+	d = got(b.js.CreateOrUpdateConsumer(b.ctx, "S", config))
+	same("subject", d.CachedInfo().Config.Metadata["natterjack.order_by"])
+	for _, expected := range numbers(1, 3) {
+		batch := []jetstream.Msg{}
+		for m := range got(d.FetchNoWait(10)).Messages() {
+			batch = append(batch, m)
+		}
+		same(1, len(batch))
+		same(expected, sequence(batch[0]))
+		must(batch[0].DoubleAck(b.ctx))
+	}
+	config.Metadata["natterjack.order"] = "subject"
+	_, err := b.js.CreateOrUpdateConsumer(b.ctx, "S", config)
+	same(jetstream.ErrorCode(10094), refused(err))
 }

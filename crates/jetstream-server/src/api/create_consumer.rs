@@ -100,8 +100,9 @@ impl ApiTask {
             let error = error_without_stream(request, stream_name, &names, self.account.is_strict());
             return self.respond_error(request, call.response(), &error);
         };
-        // Most requests name no dead-letter subject, and need not be parsed twice.
-        let may_loop = String::from_utf8_lossy(&request.body).contains(DEAD_LETTER);
+        // Most requests name no dead-letter subject, and need not be parsed twice. An escape could hide the key.
+        let text = String::from_utf8_lossy(&request.body);
+        let may_loop = text.contains(DEAD_LETTER) || text.contains("\\u");
         let mut loops = Ok(());
         if let Some(params) = may_loop.then(|| with_dead_letter(&request.body)).flatten() {
             let name = names.consumer.as_ref().unwrap_or(&params.config.name);

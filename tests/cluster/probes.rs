@@ -92,7 +92,7 @@ pub(crate) struct Probe {
     roles: Arc<Roles>,
 }
 
-/// The probe's command line, which `cargo xtask cluster-test` passes one word a line if the language is installed.
+/// The command line of a probe or a worker, which `cargo xtask cluster-test` passes one word a line if the language is installed.
 pub(crate) fn command(language: &str) -> Option<Command> {
     let line = std::env::var(format!("NATTERJACK_PROBE_{}", language.to_uppercase())).ok()?;
     let mut words = line.lines();
@@ -102,7 +102,7 @@ pub(crate) fn command(language: &str) -> Option<Command> {
 }
 
 /// Repeats an API call until it succeeds, as it does once the cluster has the leaders that it needs.
-async fn call(js: &Context, subject: &str, body: &Value) -> Outcome<Value> {
+pub(crate) async fn call(js: &Context, subject: &str, body: &Value) -> Outcome<Value> {
     eventually(subject, RECOVERY_TIMEOUT * slowdown(), || async {
         let answer = api(js, subject, body).await.ok();
         Ok(answer.filter(|answer| answer["error"].is_null()))

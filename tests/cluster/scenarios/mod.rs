@@ -2,7 +2,9 @@
 
 mod congestion;
 mod consumer_group;
+mod damage;
 mod many;
+mod ordering;
 mod pauses;
 mod random;
 mod upgrade;
@@ -17,7 +19,6 @@ use serde_json::json;
 
 use self::pauses::{Change, Pauses};
 use crate::check::{RECOVERY_TIMEOUT, api, check, leader, placement, settled};
-use crate::damage as harm;
 use crate::environment::network::can_cut;
 use crate::faults::{Fault, RESUME_TIMEOUT, inject};
 use crate::load::{Load, STREAM, create};
@@ -113,19 +114,19 @@ pub(crate) const ALL: &[Scenario] = &[
         name: "damage",
         about: "each server in turn restarts with corrupt, truncated, missing or outdated files",
         is_selected: false,
-        run: |c| Box::pin(damage(c, usize::MAX)),
+        run: |c| Box::pin(damage::at_restart(c, usize::MAX)),
     },
     Scenario {
         name: "damage-some",
         about: "the same for the three likeliest kinds",
         is_selected: true,
-        run: |c| Box::pin(damage(c, 3)),
+        run: |c| Box::pin(damage::at_restart(c, 3)),
     },
     Scenario {
         name: "silent-damage",
         about: "disks of running servers lose a bit that nobody reads, and a day passes",
         is_selected: true,
-        run: |c| Box::pin(silent_damage(c)),
+        run: |c| Box::pin(damage::silent(c)),
     },
     Scenario {
         name: "registers",
@@ -174,6 +175,12 @@ pub(crate) const ALL: &[Scenario] = &[
         about: "a consumer gets its own raft group, survives faults of its leader, and leaves the group",
         is_selected: true,
         run: |c| Box::pin(consumer_group::run(c)),
+    },
+    Scenario {
+        name: "ordering",
+        about: "Go and Python workers keep the order per key, and dead letters are stored once, while leaders are killed",
+        is_selected: true,
+        run: |c| Box::pin(ordering::run(c)),
     },
     Scenario {
         name: "pauses-step-down",
@@ -233,18 +240,6 @@ pub(crate) const RANDOM: Scenario = Scenario {
 /// Large messages, and their size.
 const BULK: usize = 200;
 const BULK_BYTES: usize = 64 << 10;
-/// Log texts that report damage.
-const REPORTS: &[&str] = &[
-    "damage",
-    "Damage",
-    "not whole",
-    "everything again",
-    "lacks",
-    "lost",
-    "corrupt",
-];
-
-const REPORTS_SHOWN: usize = 8;
 
 /// Summary of a scenario that needs root and does not have it.
 pub(crate) const ROOT: &str = "left out: it takes root";
@@ -387,81 +382,6 @@ pub(crate) async fn fill(cluster: &Cluster) -> Outcome {
         .await?;
     }
     Ok(())
-}
-
-async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
-    cluster.start_all().await?;
-    create(&cluster.jetstream().await?, 3).await?;
-    fill(cluster).await?;
-    let load = Load::begin(cluster, 3).await?;
-    settled(cluster, 3).await?;
-    cluster.keep_old().await?;
-    load.makes_progress(RESUME_TIMEOUT).await?;
-    finish(cluster, load, 3).await?;
-    let (mut done, mut failed) = (0, Vec::new());
-    for (n, (how, files)) in harm::ALL.iter().take(kinds).enumerate() {
-        let load = Load::begin(cluster, 3).await?;
-        settled(cluster, 3).await?;
-        let n = (leader(cluster).await? + n) % cluster.nodes.len();
-        let since = cluster.log_len(n)?;
-        let outcome = match inject(cluster, &load, Fault::Damage(*how, *files), n).await {
-            Ok(_) => finish(cluster, load, 3).await,
-            // The server may be down, so that later kinds would only hide this error.
-            Err(error) => return Err(format!("{how:?} of {files:?}: {error}").into()),
-        };
-        let said = cluster.log_since(n, since)?;
-        let told = said
-            .lines()
-            .filter(|line| !line.contains("Healthcheck") && REPORTS.iter().any(|r| line.contains(r)));
-        // Each damaged message has a line.
-        let told: Vec<&str> = told.take(REPORTS_SHOWN).collect();
-        crate::say(&format!("  {}", told.join("\n  ")));
-        match outcome {
-            Ok(_) => done += 1,
-            Err(error) => failed.push(format!("{how:?} of {files:?}: {error}")),
-        }
-    }
-    if failed.is_empty() {
-        return Ok(format!(
-            "{done} kinds of damage healed, all replicas alike each time"
-        ));
-    }
-    Err(failed.join("; ").into())
-}
-
-/// Servers verify all messages only once a day.
-async fn silent_damage(cluster: &mut Cluster) -> Outcome<String> {
-    const DAY: i64 = 25 * 3600;
-    cluster.shift_clocks()?;
-    cluster.start_all().await?;
-    create(&cluster.jetstream().await?, 3).await?;
-    fill(cluster).await?;
-    let load = Load::begin(cluster, 3).await?;
-    settled(cluster, 3).await?;
-    let first = leader(cluster).await?;
-    let mut times = Vec::new();
-    for n in [first + 1, first] {
-        let n = n % cluster.nodes.len();
-        let since = cluster.log_len(n)?;
-        cluster.flip_while_running(n)?;
-        cluster.set_clock(n, DAY)?;
-        let (_, found) = timed(eventually("the damage is found", RECOVERY_TIMEOUT, || async {
-            Ok(cluster
-                .log_since(n, since)?
-                .contains("found damage")
-                .then_some(()))
-        }))
-        .await?;
-        let (_, healed) = timed(eventually("the damage is healed", RECOVERY_TIMEOUT, || async {
-            let said = cluster.log_since(n, since)?;
-            Ok(said.contains("JetStream finished repair").then_some(()))
-        }))
-        .await?;
-        times.push(format!("{found:.1} s, healed {healed:.1} s later"));
-        cluster.set_clock(n, 0)?;
-    }
-    let told = finish(cluster, load, 3).await?;
-    Ok(format!("found within {}; {told}", times.join(" and ")))
 }
 
 async fn registers(cluster: &mut Cluster) -> Outcome<String> {

@@ -1,4 +1,4 @@
-//! Prepares the pause probes, and passes their command lines to the driver of the cluster test.
+//! Prepares the pause probes and the workers, and passes their command lines to the driver of the cluster test.
 
 use std::process::Command;
 
@@ -10,17 +10,29 @@ use crate::report::say;
 use crate::venv;
 use crate::workspace::Workspace;
 
-/// Prepares the Go probe, and with `all` those in Python and JavaScript too. A missing runtime is reported.
+/// The name of the workers of the scenario `ordering`.
+const WORKER: &str = "worker";
+
+/// Prepares the workers and the Go probe, and with `all` the probes in Python and JavaScript too. A missing runtime is
+/// reported.
 pub(crate) fn prepare(workspace: &Workspace, driver: &mut Command, all: bool) -> Result<()> {
-    let go = build_go(workspace, &format!("./{PROBE}"), PROBE)?;
-    let mut probes = vec![("GO", go.map(|program| program.display().to_string()))];
+    let go = |name: &str| {
+        let program = build_go(workspace, &format!("./{name}"), name)?;
+        anyhow::Ok(program.map(|program| program.display().to_string()))
+    };
+    let venv = venv::ensure(workspace)?;
+    let python = |name: &str| {
+        let script = folder(workspace, "python").join(format!("{name}.py"));
+        venv.clone()
+            .map(|venv| format!("{}/bin/python\n{}", venv.display(), script.display()))
+    };
+    let mut probes = vec![
+        ("GO", go(PROBE)?),
+        ("GO_WORKER", go(WORKER)?),
+        ("PYTHON_WORKER", python(WORKER)),
+    ];
     if all {
-        let script = folder(workspace, "python").join(format!("{PROBE}.py"));
-        let python = venv::ensure(workspace)?;
-        probes.push((
-            "PYTHON",
-            python.map(|venv| format!("{}/bin/python\n{}", venv.display(), script.display())),
-        ));
+        probes.push(("PYTHON", python(PROBE)));
         let node = install_node(workspace, "node")?;
         probes.push((
             "NODE",
@@ -32,7 +44,7 @@ pub(crate) fn prepare(workspace: &Workspace, driver: &mut Command, all: bool) ->
             Ok(line) => {
                 driver.env(format!("NATTERJACK_PROBE_{language}"), line);
             }
-            Err(why) => say(format_args!("a pause probe is left out: {why}")),
+            Err(why) => say(format_args!("a probe or worker is left out: {why}")),
         }
     }
     Ok(())

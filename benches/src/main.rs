@@ -29,7 +29,7 @@ struct Arguments {
     /// Times each case runs on each server; medians are shown.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Distinct subjects of the case `js_subjects`, messages of the cases `reopen`, and at most the keys of `shapes`.
+    /// Distinct subjects of the case `js_subjects`, messages of the cases `reopen` and of a blocked key, and at most the keys of `shapes`.
     #[arg(long, default_value_t = 1_000_000)]
     subjects: usize,
     /// Write the figures here as well.
@@ -82,7 +82,7 @@ fn main() -> Result<()> {
         let mut row = Row::new(case.name);
         for _ in 0..arguments.rounds.max(1) {
             row.ours.push(run(&ours, case, &load)?);
-            if let Some(peer) = &peer {
+            if let Some(peer) = peer.as_ref().filter(|_| !case.is_ours_only) {
                 row.peer.push(run(peer, case, &load)?);
             }
         }

@@ -26,7 +26,7 @@ use crate::server::Server;
 pub struct Load {
     /// Duration of a case.
     pub span: Duration,
-    /// Number of subjects in the memory case, and of messages in the cases that reopen a store.
+    /// Number of subjects in the memory case, and of messages in the cases that reopen a store or block a key.
     pub subjects: usize,
 }
 
@@ -39,6 +39,8 @@ pub struct Case {
     pub jetstream: bool,
     /// Whether it needs a cluster of three.
     pub is_replicated: bool,
+    /// Whether it needs a feature that nats-server lacks.
+    pub is_ours_only: bool,
     /// Lines of the configuration of both servers.
     pub config: &'static str,
     /// Runs it.
@@ -53,6 +55,7 @@ const fn core(name: &'static str, run: Run) -> Case {
         name,
         jetstream: false,
         is_replicated: false,
+        is_ours_only: false,
         config: "",
         run,
     }
@@ -64,6 +67,7 @@ const fn secured(config: &'static str, name: &'static str, run: Run) -> Case {
         name,
         jetstream: false,
         is_replicated: false,
+        is_ours_only: false,
         config,
         run,
     }
@@ -79,6 +83,7 @@ const fn configured(config: &'static str, name: &'static str, run: Run) -> Case 
         name,
         jetstream: true,
         is_replicated: false,
+        is_ours_only: false,
         config,
         run,
     }
@@ -95,8 +100,17 @@ const fn replicated(name: &'static str, run: Run) -> Case {
         name,
         jetstream: true,
         is_replicated: true,
+        is_ours_only: false,
         config: "",
         run,
+    }
+}
+
+/// The same case, without nats-server.
+const fn ours_only(case: Case) -> Case {
+    Case {
+        is_ours_only: true,
+        ..case
     }
 }
 
@@ -135,7 +149,7 @@ const PACKED: &str = "\"storage\":\"file\",\"compression\":\"s2\"";
 
 /// All cases.
 pub fn all_cases() -> impl Iterator<Item = &'static Case> {
-    CASES.iter().chain(shapes::CASES)
+    CASES.iter().chain(shapes::CASES).chain(shapes::ordering::CASES)
 }
 
 const CASES: &[Case] = &[

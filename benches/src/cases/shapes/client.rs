@@ -146,8 +146,22 @@ impl Client {
 
     /// Asks consumer `C` of stream `S` for `batch` messages.
     pub(super) fn pull(&mut self, batch: usize) -> Result<()> {
+        self.pull_from("C", batch)
+    }
+
+    /// The same for another consumer.
+    pub(super) fn pull_from(&mut self, consumer: &str, batch: usize) -> Result<()> {
         let body = format!("{{\"batch\":{batch}}}");
-        self.queue("$JS.API.CONSUMER.MSG.NEXT.S.C", "", body.as_bytes())
+        self.queue(
+            &format!("$JS.API.CONSUMER.MSG.NEXT.S.{consumer}"),
+            "",
+            body.as_bytes(),
+        )
+    }
+
+    /// Queues a message to the inbox of client `id`, which may acknowledge it like a delivery.
+    pub(super) fn tell(&mut self, id: usize, body: &str) -> Result<()> {
+        self.queue(&format!("inbox.{id}.0"), "", body.as_bytes())
     }
 
     /// Waits for a delivery, calls `read` with its payload, and queues an ack that the server does not confirm.

@@ -3,6 +3,7 @@
 
 mod buckets;
 mod client;
+pub(super) mod ordering;
 mod paced;
 mod streams;
 

@@ -155,7 +155,7 @@ fn explain_nested<'a>(
             path,
             prefix: &format!("{}{name}{step}.", outer.prefix),
             map,
-            reload: outer.reload.or(key.reload.filter(|_| shares_table)),
+            reload: outer.reload.or_else(|| key.reload.filter(|_| shares_table)),
         };
         explain_block(lines, &block, flags);
     };

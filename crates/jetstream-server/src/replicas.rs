@@ -191,9 +191,8 @@ impl JsAccount {
             self.ack_v2_prefix(),
             queue_limits,
         ));
-        stream
-            .has_gap
-            .store(opening.is_sole() && damage.is_some(), Ordering::Relaxed);
+        let has_gap = opening.is_sole() && damage.is_some();
+        stream.has_gap.store(has_gap, Ordering::Relaxed);
         stream.changed_consumers.lock().are_lost = is_rebuilt;
         let raft = RaftDriver::start(
             network.clone(),

@@ -56,7 +56,6 @@ pub(super) fn install_from_git(workspace: &Workspace) -> Result<()> {
 }
 
 /// The commands with which the README stores a message and reads it back.
-
 struct FirstMessage {
     commands: Vec<String>,
     /// The body of the message.

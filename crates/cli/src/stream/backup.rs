@@ -35,6 +35,21 @@ pub(crate) async fn save(session: &Session) -> anyhow::Result<()> {
     save_stream(session, &name, Path::new(session.args.require("target")?)).await
 }
 
+/// The request for a snapshot whose chunks go to `inbox`.
+fn snapshot_request(session: &Session, inbox: &str) -> anyhow::Result<Value> {
+    let args = &session.args;
+    let mut request = json!({
+        "deliver_subject": inbox,
+        "no_consumers": args.switch("consumers") == Some(false),
+        "jsck": args.is_on("check"),
+        "chunk_size": args.size("chunk-size")?.unwrap_or(DEFAULT_CHUNK_BYTES),
+    });
+    if let Some(window) = args.size("window-size")? {
+        request["window_size"] = window.into();
+    }
+    Ok(request)
+}
+
 /// Backs up the stream `name` into the directory `target`.
 async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Result<()> {
     let args = &session.args;
@@ -46,15 +61,7 @@ async fn save_stream(session: &Session, name: &str, target: &Path) -> anyhow::Re
     let client = session.client().await?;
     let inbox = client.new_inbox();
     let mut chunks = client.subscribe(&inbox).await?;
-    let mut request = json!({
-        "deliver_subject": inbox,
-        "no_consumers": args.switch("consumers") == Some(false),
-        "jsck": args.is_on("check"),
-        "chunk_size": args.size("chunk-size")?.unwrap_or(DEFAULT_CHUNK_BYTES),
-    });
-    if let Some(window) = args.size("window-size")? {
-        request["window_size"] = window.into();
-    }
+    let request = snapshot_request(session, &inbox)?;
     let snapshot = session
         .api(&format!("STREAM.SNAPSHOT.{}", validate_name(name)?), &request)
         .await?;

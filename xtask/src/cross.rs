@@ -30,7 +30,11 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
     for target in TARGETS {
         if !install(workspace, target)? {
             let why = format!("no standard library for {target}, and `rustup target add` failed");
-            return Ok(Outcome::skipped(why));
+            // Reported, but no failure even in CI: not every mirror has these targets.
+            return Ok(Outcome {
+                skipped: Some(why),
+                ..Outcome::default()
+            });
         }
     }
     let arguments = [

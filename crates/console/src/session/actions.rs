@@ -21,7 +21,7 @@ pub(super) async fn publish(
         lines => format!("NATS/1.0\r\n{lines}\r\n"),
     };
     let response = connection
-        .request(&request.subject, &headers, &request.payload)
+        .request(&request.publish_subject(), &headers, &request.payload)
         .await?;
     if response.status().is_some() {
         return Err(Failure::new(

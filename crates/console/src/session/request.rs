@@ -169,6 +169,14 @@ impl Request {
         }
     }
 
+    /// The subject to publish to. A bucket in another domain is reached only through that domain's API prefix.
+    pub(super) fn publish_subject(&self) -> String {
+        if self.domain.is_empty() || !self.subject.starts_with("$KV.") {
+            return self.subject.clone();
+        }
+        format!("$JS.{}.API.{}", self.domain, self.subject)
+    }
+
     /// The body of CONNECT.
     pub(super) fn connect(&self) -> Value {
         let mut connect = json!({
@@ -226,6 +234,22 @@ mod tests {
             json!({"op": "publish", "subject": "a", "headers": {"A": "b\r\nC: d"}}),
         ] {
             assert_eq!(status(&bad), 400, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_key_is_written_in_the_domain_of_its_bucket() {
+        for (domain, subject, expected) in [
+            ("edge", "$KV.b.k", "$JS.edge.API.$KV.b.k"),
+            ("", "$KV.b.k", "$KV.b.k"),
+            ("edge", "orders.eu", "orders.eu"),
+        ] {
+            let request = Request {
+                domain: domain.to_owned(),
+                subject: subject.to_owned(),
+                ..Request::default()
+            };
+            assert_eq!(request.publish_subject(), expected);
         }
     }
 

@@ -98,5 +98,6 @@ fn stream(snapshot: &Snapshot, params: Params<'_>) -> Result<Value, Failure> {
     let stream = matching
         .next()
         .ok_or_else(|| Failure::new(404, format!("The account {account:?} has no stream {name:?}.")))?;
-    Ok(json!({"stream": stream, "history": stream.history}))
+    let is_shadowed = snapshot.is_shadowed(stream);
+    Ok(json!({"stream": stream, "history": stream.history, "is_shadowed": is_shadowed}))
 }

@@ -11,6 +11,7 @@ import { readCredentials } from "./nkeys.js";
 /** @typedef {{fields: Record<string, string | undefined>, signer?: import("./nkeys.js").Signer}} Login */
 
 const CREDENTIALS_BYTES_MAX = 64 * 1024;
+const SHADOWED = "This stream has no JetStream domain, and another one has the same name. Open the console of a server that stores it.";
 
 /** @type {Map<string, Login>} */
 const logins = new Map();
@@ -72,6 +73,7 @@ function loginFields({ account, account_label }) {
  */
 export function afterLogin(stream, content) {
   if (!access.available) return h("p", { class: "empty" }, access.reason);
+  if (stream.is_shadowed) return h("p", { class: "empty" }, SHADOWED);
   if (logins.has(stream.account)) return content();
   const { content: fields, logIn } = loginFields(stream);
   const error = h("p", { class: "error", role: "alert" });
@@ -91,7 +93,7 @@ export function afterLogin(stream, content) {
  * @param {() => unknown} [ondone]
  */
 export function action(stream, label, dialog, ondone) {
-  return access.actions && button(label, async () => {
+  return access.actions && !stream.is_shadowed && button(label, async () => {
     const isNew = !logins.has(stream.account);
     if (isNew) {
       const { content, logIn } = loginFields(stream);

@@ -65,6 +65,7 @@
  * @property {{messages: number, bytes: number, first_seq: number, last_seq: number, last_ts: string, num_subjects: number} | null} stored
  * @property {Replica[]} replicas
  * @property {{name: string, lag: number, error: {description: string} | null}[]} origins
+ * @property {boolean} [is_shadowed] Whether a request from this console could reach another stream of the same name.
  * @property {number} consumers
  * @property {number | null} rate
  */

@@ -25,6 +25,8 @@ pub struct Snapshot {
     pub(crate) now_ms: i64,
     /// The server that collected the reports.
     pub(crate) collector: ServerInfo,
+    /// The site of that server.
+    own_site: String,
     pub(crate) servers: Vec<ServerRow>,
     pub(crate) links: Vec<LinkRow>,
     pub(crate) clients: Vec<ClientRow>,
@@ -55,6 +57,7 @@ impl Snapshot {
         let mut snapshot = Self {
             now_ms,
             collector: reports.first().map(|own| own.server.clone()).unwrap_or_default(),
+            own_site: reports.first().map_or("", site).to_owned(),
             servers,
             links: servers::links(reports),
             clients: servers::clients(reports),
@@ -65,6 +68,18 @@ impl Snapshot {
         history::continue_from(&mut snapshot, previous);
         snapshot.findings = findings::find(&snapshot, reports);
         snapshot
+    }
+
+    /// Whether a request about `stream` from the collecting server could reach another stream of the same name. Only a
+    /// domain tells them apart.
+    pub(crate) fn is_shadowed(&self, stream: &StreamRow) -> bool {
+        let could_answer = |other: &StreamRow| {
+            other.name == stream.name
+                && other.account == stream.account
+                && other.site != stream.site
+                && (other.domain.is_empty() || other.site == self.own_site)
+        };
+        stream.domain.is_empty() && stream.site != self.own_site && self.streams.iter().any(could_answer)
     }
 
     /// The servers that may be running, and have sent no report.

@@ -179,3 +179,20 @@ fn equal_names_in_two_domains_are_two_streams() {
     let snapshot = first(&answers(vec![leaf("x"), leaf("y")]));
     assert_eq!((snapshot.streams.len(), snapshot.findings.len()), (2, 0));
 }
+
+#[test]
+fn a_remote_stream_without_a_domain_is_shadowed_by_a_local_one() {
+    let server = |name: &str, domain: &str, stream: &str| {
+        let replicas = json!([{"account": "A", "config": {"name": stream}, "is_leader": true}]);
+        from_page::<Report>(&json!({"server": {"server_name": name, "domain": domain}, "replicas": replicas}))
+    };
+    let snapshot = first(&answers(vec![
+        server("hub", "", "S"),
+        server("leaf", "", "S"),
+        server("named", "edge", "S"),
+        server("other", "", "T"),
+    ]));
+    let shadowed = snapshot.streams.iter().filter(|row| snapshot.is_shadowed(row));
+    let sites: Vec<&str> = shadowed.map(|row| row.site.as_str()).collect();
+    assert_eq!(sites, ["leaf"]);
+}

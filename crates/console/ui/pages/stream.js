@@ -121,7 +121,7 @@ export function streamPage({ site, account, name, view, q = "" }) {
     body.hidden = answer.error?.status === 404;
     if (answer.error && tab && !body.hidden) return;
     if (answer.error) return update(head, h("h1", {}, name), h("p", { class: "empty", role: "alert" }, messageOf(answer.error)));
-    stream = answer.stream;
+    stream = { ...answer.stream, is_shadowed: answer.is_shadowed };
     const browsers = BROWSERS.filter(([, , kind]) => !kind || kind === stream.kind);
     const browser = browsers.find(([id]) => id === view);
     const link = (/** @type {string} */ id, /** @type {string} */ title) =>

@@ -181,7 +181,7 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
     );
     page.single(
         "jetstream_damage_reports",
-        "Reports of damaged data since startup.",
+        "Reports of damage that is not repaired.",
         reports,
     );
     put_journal(page, &jetstream.journal_stats());

@@ -1,11 +1,14 @@
-//! Order per key and dead letters in a cluster: permissions across routes, and a consumer's leader that is killed.
+//! Order per key and dead letters in a cluster: permissions across routes, policies after a restore, and a
+//! consumer's leader that is killed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, cluster, eventually, is_original, patient, run_within};
+use natterjack_tests::{
+    Outcome, Server, cluster, eventually, is_original, patient, restore, run_within, snapshot,
+};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -97,6 +100,33 @@ fn order_and_dead_letters_survive_a_killed_leader() -> Outcome {
             let count = info["state"]["messages"].as_u64().unwrap_or(0);
             assert!(count <= MESSAGES / 10, "{count} dead letters");
             Ok((count == MESSAGES / 10).then_some(()))
+        })
+        .await
+    })
+}
+
+#[test]
+fn a_restored_consumer_gets_the_policies() -> Outcome {
+    run_within(2 * LIMIT, async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let origin = Server::with_config("").await?;
+        let client = origin.client().await?;
+        patient::api(&client, "STREAM.CREATE.S", r#"{"name":"S","subjects":["s.*"]}"#).await?;
+        let plain = r#"{"stream_name":"S","config":{"durable_name":"c","ack_policy":"explicit"}}"#;
+        patient::api(&client, "CONSUMER.CREATE.S.c", plain).await?;
+        let (asked, archive) = snapshot(&client).await?;
+
+        let policy = r#"consumer_policies: [ { order_by: subject, dead_letter: "s.loop" } ]"#;
+        let servers = cluster(3, policy).await?;
+        let client = servers[0].client().await?;
+        patient::api(&client, "STREAM.NAMES", "").await?;
+        let restored = restore(&client, &asked, &archive).await?;
+        assert!(restored["error"].is_null(), "{restored}");
+        eventually("the policy, without its loop", LIMIT, || async {
+            let info = patient::api(&client, "CONSUMER.EXPLAIN.S.c", "").await?;
+            Ok((info["ordering"]["order_by"] == "subject" && info["dead_letters"].is_null()).then_some(()))
         })
         .await
     })

@@ -21,7 +21,7 @@ pub(crate) enum Control {
     SetRunning(bool),
     SetBatchLimits(BatchLimits),
     SetCharge(Charge),
-    /// Applies the reloaded `consumer_policies` to the consumers.
+    /// Applies the `consumer_policies` to the consumers again.
     ApplyPolicies,
     /// Sets the label that identifies the stream in its folder.
     SetLabel(Bytes, Reply<()>),
@@ -127,6 +127,7 @@ fn update_config(
             if let Outcome::Failed(why) = outcome {
                 return reply.send(Err(errors::stream_update(why)));
             }
+            task.policies.restart();
             let cx = &mut task.cx;
             strays::relabel(&mut cx.group);
             let config = Arc::new(cx.group.stream().config().clone());

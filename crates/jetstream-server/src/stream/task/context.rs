@@ -12,6 +12,7 @@ use super::log::Log;
 use crate::reconcile::node::ClusterNode;
 use crate::source::upstream;
 use crate::stream::outbox::Outbox;
+use crate::stream::requests::Control;
 use crate::stream::{Stream, subscriptions};
 
 /// The server that serves a consumer.
@@ -72,6 +73,8 @@ impl StreamContext {
         }
         *self.stream.config.write() = config;
         self.stream.changed_consumers.lock().all_changed = true;
+        // The policies depend on the stream's subjects, and a restore ends with a change of the config.
+        self.stream.send(Control::ApplyPolicies);
         self.update_subscriptions();
     }
 

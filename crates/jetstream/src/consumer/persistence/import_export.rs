@@ -265,7 +265,7 @@ impl Consumers {
         }
         if !exact.0.is_empty() {
             let bytes = &mut exact.0.as_slice();
-            state = State::decode(bytes).filter(|state| state.next_sseq.max(state.next_cseq) < u64::MAX)?;
+            state = State::decode(bytes).filter(|state| state.next_sseq < u64::MAX)?;
             decode_tail(bytes, &mut state);
             state.owner = Owner::default();
             state
@@ -273,6 +273,10 @@ impl Consumers {
                 .as_ref()
                 .filter(|held| held.is_consistent(state.next_sseq, |sseq| state.pending.contains(sseq)))?;
         }
+        // An archive may hold anything, and these are incremented or decremented later.
+        let counts = state.redelivered.values().copied();
+        let highest = counts.chain([state.next_cseq, state.floor.consumer]).max()?;
+        (highest < u64::MAX / 2 && !state.pending.contains(0)).then_some(())?;
         let meta = ConsumerMeta {
             created: GoTime(now.wall_ns),
             name: name.to_owned(),
@@ -337,6 +341,25 @@ mod tests {
         let back = from_file(&ConsumerState::read(&file.write()).unwrap(), &config);
         assert_eq!((back.delivered(), back.floor), (state.delivered(), state.floor));
         assert_eq!((back.redelivered, back.pending.len()), (state.redelivered, 1));
+    }
+
+    #[test]
+    fn an_archived_state_that_would_overflow_is_refused() {
+        let is_accepted = |floor: u64, pending: u64, count: u64| {
+            let text = format!(
+                r#"{{"config":{{"durable_name":"D"}},"state":{{"delivered":{{"consumer_seq":2,"stream_seq":2}},
+                "ack_floor":{{"consumer_seq":{floor},"stream_seq":0}},"pending":{{"{pending}":{{"Sequence":1}}}},
+                "redelivered":{{"1":{count}}}}}}}"#
+            );
+            let mut consumers = Consumers::default();
+            consumers
+                .from_stored("D", text.as_bytes(), 2, Now::at(0))
+                .is_some()
+        };
+        assert!(is_accepted(0, 1, 1));
+        assert!(!is_accepted(u64::MAX, 1, 1));
+        assert!(!is_accepted(0, 0, 1));
+        assert!(!is_accepted(0, 1, u64::MAX));
     }
 
     #[test]

@@ -280,10 +280,10 @@ fn a_consumer_with_nothing_but_a_failing_dead_letter_is_reported() -> Outcome {
         let config = json!({"durable_name": "C", "ack_policy": "explicit", "metadata": metadata});
         let request = json!({"stream_name": "S", "config": config}).to_string();
         api(&client, "CONSUMER.CREATE.S.C", &request).await?;
-        let message = client.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "".into()).await?;
-        client
-            .publish(message.reply.ok_or("no reply subject")?, "+TERM".into())
-            .await?;
+        let consumer = context.get_consumer_from_stream("C", "S").await?;
+        let message = natterjack_tests::take(&consumer, 1).await?.remove(0);
+        let reply = message.reply.clone().ok_or("no reply subject")?;
+        client.publish(reply, "+TERM".into()).await?;
         eventually("the consumer in /slowz", LIMIT, || async {
             let page: Value = serde_json::from_str(&scrape(&server, "/slowz").await?)?;
             Ok((page["consumers"][0]["reasons"][0]["reason"] == "dead_letters").then_some(()))

@@ -200,6 +200,10 @@ impl Model {
 
     /// Applies new filters. Skipped messages stay skipped.
     pub(super) fn refilter(&mut self, config: ConsumerConfig, live: &StoredMessages) {
+        // An update that changes nothing does not settle the messages that a reset has passed.
+        if config == self.config {
+            return;
+        }
         let passed = live.range(..self.next).map(|(s, _)| *s);
         let over: Vec<u64> = passed
             .filter(|s| !self.pending.contains(s) && !self.listed.contains(s) && !self.exceeded.contains(s))

@@ -116,7 +116,11 @@ await run({
   async consume_goes_on_after_a_restart(nc, server) {
     const { d, js } = await consumer(nc, 5);
     const messages = await d.consume({ max_messages: 5, expires: 2000 });
-    const reading = take(messages, 10);
+    // The kill may undo the unconfirmed acks, so some messages may come twice.
+    const reading = take(messages, Infinity, (m) => {
+      m.ack();
+      if (m.seq === 10) messages.stop();
+    });
     await eventually("five acknowledged", async () => (await d.info()).ack_floor.stream_seq === 5);
     const { port } = new URL(server.url.replace("nats:", "http:"));
     await server.kill();

@@ -54,7 +54,7 @@ pub(super) enum Gap {
 /// How the account's JetStream API responded.
 #[derive(Debug, Default)]
 pub(super) enum JetStream {
-    /// It was not asked, or the user may not ask.
+    /// No request was sent, or the user lacks the permission.
     #[default]
     Unknown,
     Available(Box<AccountInfo>),

@@ -29,7 +29,8 @@ pub(crate) struct Unavailable {
 /// The result of a list request.
 #[derive(Debug, Default)]
 pub(crate) struct Listing<T> {
-    /// Those with a known state. One without a leader is here, with a replica's state, and also in `unavailable`.
+    /// The streams or consumers whose state is known. A leaderless one has a follower's state here, and is also
+    /// listed in `unavailable`.
     pub(crate) found: Vec<T>,
     pub(crate) unavailable: Vec<Unavailable>,
 }

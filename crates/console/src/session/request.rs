@@ -41,7 +41,7 @@ pub struct Request {
     sig: String,
     /// The nonce of the connection that waits for this request, if the login is signed.
     pub nonce: String,
-    /// For users who may not subscribe to `_INBOX.>`.
+    /// A custom inbox prefix, for users who may not subscribe to `_INBOX.>`.
     inbox_prefix: String,
 
     pub(super) op: Operation,
@@ -53,7 +53,7 @@ pub struct Request {
     pub(super) consumer: String,
     /// The first sequence to read, or the one to delete.
     pub(super) from: u64,
-    /// The time to read from, or to pause until.
+    /// The start time when reading messages; the end of the pause when pausing a consumer.
     pub(super) time: String,
     /// A filter for reading; the subject for publishing.
     pub(super) subject: String,

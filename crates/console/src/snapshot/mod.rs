@@ -25,7 +25,7 @@ pub struct Snapshot {
     pub(crate) now_ms: i64,
     /// The server that collected the reports.
     pub(crate) collector: ServerInfo,
-    /// The site of that server.
+    /// That server's [`site`]: the scope in which its stream names are unique.
     own_site: String,
     pub(crate) servers: Vec<ServerRow>,
     pub(crate) links: Vec<LinkRow>,

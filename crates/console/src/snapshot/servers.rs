@@ -8,7 +8,7 @@ use crate::exchange::Answers;
 use crate::report::{Client, Link, Report, ServerInfo, SlowClient};
 use crate::table::{Cell, Column, Row};
 
-/// How long a vanished server is listed as offline if no meta group vouches for it, milliseconds.
+/// How long a server that is gone stays listed as offline if it is in no meta group, milliseconds.
 const REMEMBERED_MS: i64 = 10 * 60 * 1000;
 
 /// The most urgent first.

@@ -231,7 +231,7 @@ impl Consumer {
         }
         self.num_pending = 0;
         if let Some(tracker) = &mut self.tracker {
-            // Damaged messages in a tail are skipped without being counted.
+            // Reset the count once no skipped message is left: damaged ones are dropped without decrementing it.
             let has_waiting = self
                 .state
                 .held

@@ -16,7 +16,7 @@ use super::HugePages;
 /// Linux's default for `vm.max_map_count`. Other systems get the same limit.
 const MAPPINGS_MAX: usize = 65_530;
 
-/// The calls that an operating system may do better than POSIX.
+/// File and memory operations that differ between operating systems. The default methods are portable.
 pub(crate) trait Platform: Sync {
     /// Syncs a file's data, and the metadata needed to read it back, to stable storage.
     fn sync_data(&self, file: &File) -> io::Result<()> {

@@ -82,7 +82,7 @@ impl Metrics {
         };
     }
 
-    /// Like [`Self::row`], for labels that are used once.
+    /// Writes one sample. Use [`Self::row`] if several metrics share the labels.
     pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         self.row(name, &Labels::new(labels), value);
     }

@@ -19,7 +19,7 @@ const SLOWEST: usize = 20;
 /// Runs the tests that need only Rust.
 pub(crate) fn test(workspace: &Workspace) -> Outcome {
     let mut steps = Steps::default();
-    if let Some(suite) = steps.build(workspace) {
+    if let Some(suite) = steps.build(workspace, Selection::Default) {
         steps.run("tests", || suite.run(Selection::Default));
         steps.run("cluster-test", || cluster::smoke_test(workspace));
     }
@@ -32,12 +32,12 @@ pub(crate) fn test(workspace: &Workspace) -> Outcome {
 pub(crate) fn verify(workspace: &Workspace) -> Outcome {
     let mut steps = Steps::default();
     let mut background = Vec::new();
-    let suite = steps.build(workspace);
     let copy = workspace.clone();
     background.push((
         "cross",
         child::in_background(Priority::Lowest, move || cross::run(&copy)),
     ));
+    let suite = steps.build(workspace, Selection::Verify);
     if let Some(suite) = &suite {
         let seeds = sim::default_seeds(workspace);
         let seeds = child::in_background(Priority::Lowest, move || cargo::counted(&mut seeds?));
@@ -109,12 +109,11 @@ impl Steps {
     }
 
     /// Builds the tests and the programs that later steps start. Returns `None` if the build fails.
-    fn build(&mut self, workspace: &Workspace) -> Option<Suite> {
+    fn build(&mut self, workspace: &Workspace, selection: Selection) -> Option<Suite> {
         let mut suite = None;
         self.run("build", || {
-            let built = Suite::build(workspace)?;
+            let built = Suite::build(workspace, selection)?;
             cargo::build(workspace, "cluster-test")?;
-            cargo::build(workspace, "natterjack-sim")?;
             suite = Some(built);
             Ok(Outcome::default())
         });

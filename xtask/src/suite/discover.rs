@@ -6,11 +6,15 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::Selection;
 use crate::child;
 use crate::workspace::Workspace;
 
 /// Packages whose integration tests start servers.
 const START_SERVERS: &[&str] = &["tests", "crates/cli", "crates/client"];
+
+/// The package of the simulation. It takes minutes to build, so its tests count as slow.
+const SIMULATION: (&str, &str) = ("natterjack-sim", "crates/sim");
 
 /// A test executable.
 #[derive(Debug, Clone)]
@@ -59,14 +63,17 @@ pub(super) struct Test {
     pub(super) starts_servers: bool,
 }
 
-/// Builds all test programs and returns their tests, sorted by label.
-pub(super) fn tests(workspace: &Workspace) -> Result<Vec<Test>> {
+/// Builds the test programs that `selection` needs and returns their tests, sorted by label.
+pub(super) fn tests(workspace: &Workspace, selection: Selection) -> Result<Vec<Test>> {
     let format = "--message-format=json-render-diagnostics";
     let mut build = child::command(
         workspace,
         "cargo",
         &["test", "--workspace", "--tests", "--no-run", format],
     );
+    if selection == Selection::Default {
+        build.args(["--exclude", SIMULATION.0]);
+    }
     let output = build
         .stderr(Stdio::inherit())
         .output()
@@ -95,6 +102,7 @@ fn tests_of(workspace: &Workspace, artifact: &Value) -> Result<Vec<Test>> {
         && START_SERVERS
             .iter()
             .any(|path| workspace.root.join(path) == package);
+    let slow = (workspace.root.join(SIMULATION.1) == package).then(|| "slow".to_owned());
     let program = Program {
         path: text("/executable")?.into(),
         package,
@@ -107,7 +115,8 @@ fn tests_of(workspace: &Workspace, artifact: &Value) -> Result<Vec<Test>> {
             ignored: ignored
                 .contains(&name)
                 .then(|| program.ignore_reason(&name))
-                .transpose()?,
+                .transpose()?
+                .or_else(|| slow.clone()),
             starts_servers,
             name,
         })

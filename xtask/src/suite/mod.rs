@@ -6,7 +6,7 @@
 //! | attribute | run by |
 //! | --- | --- |
 //! | none | `cargo xtask test` |
-//! | `#[ignore = "needs …"]`, `#[ignore = "slow…"]` | `cargo xtask verify` |
+//! | `#[ignore = "needs …"]`, `#[ignore = "slow…"]` | `cargo xtask verify`, which also runs all tests of the simulation |
 //! | any other `#[ignore]` | nothing; see the test for its command |
 
 mod discover;
@@ -34,6 +34,7 @@ const SERVER_TESTS_PER_CORE: usize = 2;
 
 /// Prefixes of the tests that compute for long and have no deadline. They get the CPU time that the other tests leave.
 const COMPUTE_ONLY: &[&str] = &[
+    "absences ",
     "crash ",
     "natterjack_jetstream ",
     "runs ",
@@ -63,18 +64,18 @@ pub(crate) struct Arguments {
 
 /// Builds the tests and runs those that `arguments` select.
 pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
-    let mut suite = Suite::build(workspace)?;
+    let selections: &[Selection] = if arguments.verify {
+        &[Selection::Verify, Selection::NatsCli]
+    } else {
+        &[Selection::Default]
+    };
+    let mut suite = Suite::build(workspace, selections[0])?;
     let filters = &arguments.filters;
     suite
         .tests
         .retain(|test| filters.is_empty() || filters.iter().any(|f| test.label.contains(f)));
     anyhow::ensure!(!suite.tests.is_empty(), "no test matches {filters:?}");
     let mut total = Outcome::default();
-    let selections: &[Selection] = if arguments.verify {
-        &[Selection::Verify, Selection::NatsCli]
-    } else {
-        &[Selection::Default]
-    };
     for selection in selections {
         let outcome = suite.run(*selection)?;
         total.add(&outcome);
@@ -123,9 +124,9 @@ pub(crate) struct Suite {
 }
 
 impl Suite {
-    /// Builds the test programs and the server, and lists the tests.
-    pub(crate) fn build(workspace: &Workspace) -> Result<Self> {
-        let tests = discover::tests(workspace)?;
+    /// Builds the server and the test programs that `selection` needs, and lists their tests.
+    pub(crate) fn build(workspace: &Workspace, selection: Selection) -> Result<Self> {
+        let tests = discover::tests(workspace, selection)?;
         let server = std::path::absolute(cargo::server(workspace)?)?;
         let workspace = workspace.clone();
         Ok(Self {

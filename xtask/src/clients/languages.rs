@@ -164,14 +164,23 @@ fn java(workspace: &Workspace) -> Result<Prepared> {
     })
 }
 
+/// `go build` or `go install` without optimisation and debug information, which takes less than half the time.
+fn go_compiler(workspace: &Workspace, verb: &str) -> Command {
+    let arguments = [verb, "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"];
+    let mut command = child::command(workspace, "go", &arguments);
+    command.env("GOGC", "400");
+    command
+}
+
 /// Builds the Go package at `path` as the program `name`, and returns where that is.
 pub(super) fn build_go(workspace: &Workspace, path: &str, name: &str) -> Result<Result<PathBuf, String>> {
     if let Some(missing) = first_missing(workspace, &[("go", "version")]) {
         return Ok(Err(missing));
     }
     let program = built(workspace, "go").join(name);
-    let mut build = child::command(workspace, "go", &["build", "-mod=readonly", "-o"]);
-    build.arg(&program).arg(path).current_dir(folder(workspace, "go"));
+    let mut build = go_compiler(workspace, "build");
+    build.args(["-mod=readonly", "-o"]).arg(&program).arg(path);
+    build.current_dir(folder(workspace, "go"));
     ensure!(child::fetch(&mut build)?, "go build failed in tests/clients/go");
     Ok(Ok(program))
 }
@@ -214,8 +223,8 @@ impl Tool {
         let tool = folder.join(name);
         if !tool.exists() {
             say(format_args!("building {name} {version}"));
-            let mut install = child::command(workspace, "go", &["install", &format!("{module}@{version}")]);
-            install.env("GOBIN", &folder);
+            let mut install = go_compiler(workspace, "install");
+            install.arg(format!("{module}@{version}")).env("GOBIN", &folder);
             ensure!(child::fetch(&mut install)?, "{name} cannot be built");
         }
         Ok(tool)

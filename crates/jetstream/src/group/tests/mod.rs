@@ -146,12 +146,10 @@ fn disk() -> SimDisk {
 }
 
 fn open(disk: &SimDisk) -> Store {
-    Store::open(
-        Arc::new(disk.clone()),
-        Path::new(FOLDER),
-        &StoreOptions::default(),
-    )
-    .unwrap()
+    // The simulated disk copies its files, so they are kept small.
+    let mut options = StoreOptions::default();
+    (options.journal_file_bytes, options.reserve_bytes) = (256 * 1024, 4096);
+    Store::open(Arc::new(disk.clone()), Path::new(FOLDER), &options).unwrap()
 }
 
 fn names() -> Names {

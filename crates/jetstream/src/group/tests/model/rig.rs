@@ -41,7 +41,8 @@ pub(super) struct Rig {
 pub(super) fn open(folder: &TempDir) -> Store {
     let options = StoreOptions {
         sync: SyncMode::Interval(Duration::from_secs(60)),
-        journal_file_bytes: 1024 * 1024,
+        journal_file_bytes: 256 * 1024,
+        reserve_bytes: 4096,
         ..StoreOptions::default()
     };
     Store::open(Arc::new(OsDisk), folder.path(), &options).unwrap()

@@ -381,7 +381,7 @@ fn check_without_checkpoint(
         let content = Bytes::from(read_file(disk, &path)?);
         check_header(&content, id, &path, report);
         let data = Data::open(pool, &path, id, content.into())?;
-        let offsets = write::scan(&data, id.base, data.end());
+        let offsets = write::scan_all(&data, id.base);
         let intact = offsets.iter().filter(|o| **o != crate::segment::HOLE).count();
         report.messages += intact as u64;
     }

@@ -65,6 +65,14 @@ pub trait Disk: Send + Sync + Debug {
     /// On an I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Creates `to` as a hard link to the file `from`. The new name is durable once its folder is synced.
+    ///
+    /// # Errors
+    /// When `to` exists, when hard links are unsupported, and on an I/O error.
+    fn link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Removes a file.
     ///
     /// # Errors

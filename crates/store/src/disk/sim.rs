@@ -96,6 +96,17 @@ impl SimDisk {
         self.0.lock().current.used()
     }
 
+    /// Bytes written so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn written(&self) -> u64 {
+        let bytes = |op: &Op| match op {
+            Op::Write { data, .. } => data.len() as u64,
+            _ => 0,
+        };
+        self.0.lock().log.iter().map(bytes).sum()
+    }
+
     /// Returns a possible state of the disk after a crash that follows the first `operations` operations.
     #[must_use]
     pub fn crash(&self, operations: usize, crash: Crash) -> Self {
@@ -220,6 +231,23 @@ impl Disk for SimDisk {
         });
         state.run(Op::Unlink {
             path: from.to_owned(),
+            inode,
+        });
+        Ok(())
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.0.lock();
+        let inode = state.current.names.get(from).copied();
+        let inode = inode.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+        if state.current.names.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        if state.change_fails() {
+            return Err(injected_error());
+        }
+        state.run(Op::Link {
+            path: to.to_owned(),
             inode,
         });
         Ok(())

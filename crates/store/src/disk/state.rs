@@ -79,7 +79,8 @@ impl Tree {
     }
 
     pub(super) fn used(&self) -> u64 {
-        self.names.values().map(|n| self.files[*n].len() as u64).sum()
+        let inodes: BTreeSet<Inode> = self.names.values().copied().collect();
+        inodes.into_iter().map(|n| self.files[n].len() as u64).sum()
     }
 
     /// Applies `op` to the tree. Syncs change nothing.

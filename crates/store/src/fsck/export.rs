@@ -208,7 +208,7 @@ impl<'a> Exporter<'a> {
             let content = read_file(disk, &dir.join(&name))?.into();
             let path = quarantined::original_dir(dir).join(&name);
             let data = Data::open(pool, &path, id, content)?;
-            let offsets = write::scan(&data, id.base, data.end());
+            let offsets = write::scan_all(&data, id.base);
             for at in offsets.into_iter().filter(|at| *at != crate::segment::HOLE) {
                 if let Some(message) = data.bytes_from(at as usize).and_then(Message::check) {
                     self.message(message.view())?;

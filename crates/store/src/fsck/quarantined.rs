@@ -107,7 +107,7 @@ pub(super) fn count_intact(
         return Ok(0);
     };
     let data = Data::open(pool, original_path, id, read_file(disk, path)?.into())?;
-    let offsets = write::scan(&data, id.base, data.end());
+    let offsets = write::scan_all(&data, id.base);
     let is_intact = |at: &&u32| data.bytes_from(**at as usize).and_then(Message::check).is_some();
     let intact = offsets.iter().filter(|at| **at != HOLE).filter(is_intact);
     Ok(intact.count() as u64)

@@ -9,10 +9,12 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::commit::linking::Linking;
 use super::commit::tail::TailPage;
 use super::frame::Seed;
 pub(crate) use super::header::{FRAMES_AT, HEADERS_BYTES, Header, Headers, Salt, read_headers};
 use super::header::{SECOND_AT, salt};
+use super::linkable::{LinkableFile, Locations, Owner};
 use super::reader::{Codec, FrameReader as Reader};
 use super::replica::HardStates;
 use crate::crypto::{AEAD_OVERHEAD, Sealer, Vault};
@@ -63,6 +65,7 @@ pub(crate) struct Files {
     next: Option<Ready>,
     /// The `NEWEST` file, which names the current file.
     newest: Newest,
+    locations: Arc<Locations>,
 }
 
 impl Files {
@@ -72,6 +75,7 @@ impl Files {
         dir: &Path,
         spares_max: usize,
         newest: Record,
+        locations: Arc<Locations>,
     ) -> Self {
         Self {
             newest: Newest::new(Arc::clone(&disk), dir, newest),
@@ -83,6 +87,7 @@ impl Files {
             spares_max,
             preallocator: Preallocator::default(),
             next: None,
+            locations,
         }
     }
 
@@ -109,6 +114,11 @@ impl Files {
     /// Registers file `id` as full.
     pub(crate) fn add_full(&mut self, id: u64, contents: FileContents) {
         self.full.insert(id, contents);
+    }
+
+    /// Whether file `id` is full and still needed.
+    pub(super) fn is_needed(&self, id: u64) -> bool {
+        self.full.contains_key(&id)
     }
 
     /// Number of full files that are still needed.
@@ -162,9 +172,12 @@ impl Files {
             let contents = self.full.remove(&id).unwrap_or_default();
             let path = self.path(id);
             let usable = (contents.encrypted || self.vault.is_none()) && !contents.sync_failed;
+            if contents.may_be_linked {
+                self.locations.forget(id);
+            }
             if contents.damaged {
                 self.disk.rename(&path, &path.with_extension(DAMAGED))?;
-            } else if usable && self.spare.len() < self.spares_max {
+            } else if usable && !contents.may_be_linked && self.spare.len() < self.spares_max {
                 self.spare.push((id, contents));
             } else {
                 self.disk.remove(&path)?;
@@ -220,12 +233,12 @@ impl Files {
     }
 
     /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
-    /// `large` says whether recent rounds were large.
-    pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool) {
+    /// `large` says whether recent rounds were large, and `linkable` asks for a new file.
+    pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool) {
         if self.preallocator.was_requested(id) {
             return;
         }
-        let source = match self.spare.pop() {
+        let source = match self.spare.pop_if(|_| !linkable) {
             Some((id, contents)) => Source::Spare(Spare {
                 path: self.path(id),
                 id,
@@ -237,7 +250,7 @@ impl Files {
             id,
             path: self.path(id),
             bytes,
-            large,
+            large: large || linkable,
         };
         self.preallocator.begin(&self.disk, &self.dir, wanted, source);
     }
@@ -263,7 +276,7 @@ impl Files {
 
     /// Creates file `id` as the successor of file `current`. Its first frame is `first_lsn`, and the last valid frame
     /// before it is `prev_lsn`. Uses the preallocated or a recycled file if there is one. After an error a partial file
-    /// may exist; [`CreateError`] says whether to retry.
+    /// may exist; [`CreateError`] says whether to retry. With an `owner` the file is linkable, if it is new.
     pub(super) fn create(
         &mut self,
         id: u64,
@@ -271,6 +284,7 @@ impl Files {
         prev_lsn: u64,
         current: Option<u64>,
         has_replicas: bool,
+        owner: Option<Owner>,
     ) -> Result<Created, CreateError> {
         self.await_prepared()?;
         let ready = match self.next.take() {
@@ -284,12 +298,15 @@ impl Files {
                 (Salt::Encrypted(key), Some(sealer))
             }
         };
+        let owner = owner.filter(|_| ready.is_fresh && sealer.is_none());
+        let has_replicas = has_replicas || owner.is_some();
         let header = Header {
             id,
             first_lsn,
             prev_lsn,
             salt,
             has_replicas,
+            owner,
         };
         let bytes = header.encode();
         // Write full pages, since the kernel would have to read a partial page first.
@@ -306,12 +323,22 @@ impl Files {
         let named = ready
             .file
             .len()
-            .and_then(|len| self.newest.set_current(id, len, needed));
-        if let Err(error) = named {
-            self.next = Some(ready);
-            return Err(CreateError::Write(error));
-        }
+            .and_then(|len| self.newest.set_current(id, len, needed).map(|()| len));
+        let len = match named {
+            Ok(len) => len,
+            Err(error) => {
+                self.next = Some(ready);
+                return Err(CreateError::Write(error));
+            }
+        };
+        self.locations.set_current(header);
+        let path = self.path(id);
         Ok(Created {
+            linking: Linking::new(LinkableFile {
+                path,
+                header,
+                bytes: len,
+            }),
             reader: has_replicas.then(|| self.reader(&header, &ready.file)),
             file: ready.file,
             seed: header.seed(),
@@ -350,16 +377,22 @@ impl Files {
         let file = self.disk.open(&path).map_err(CreateError::Write)?;
         // The name must be durable before the new header is, which must not appear under an old name.
         self.disk.sync_dir(&self.dir).map_err(CreateError::Sync)?;
-        Ok(Ready { id, file, contents })
+        Ok(Ready {
+            id,
+            file,
+            contents,
+            is_fresh: false,
+        })
     }
 
     /// Calls `erase` for each file that may contain one of the messages `seqs`, with the file's id and whether to zero
-    /// everything after its frames.
+    /// everything after its frames. With `only_linkable`, other files are skipped.
     pub(crate) fn erase(
         &mut self,
         group: GroupId,
         seqs: &[Seq],
-        erase: &mut dyn FnMut(&dyn DiskFile, u64, bool) -> io::Result<()>,
+        only_linkable: bool,
+        erase: &mut impl FnMut(&Arc<dyn DiskFile>, u64, bool) -> io::Result<()>,
     ) -> io::Result<()> {
         self.await_prepared().map_err(|error| match error {
             CreateError::Write(error) | CreateError::Sync(error) => error,
@@ -367,11 +400,12 @@ impl Files {
         let full = self.full.iter_mut().filter(|(_, c)| !c.damaged);
         let spare = self.spare.iter_mut().map(|(id, contents)| (&*id, contents));
         let next = self.next.iter_mut().map(|n| (&n.id, &mut n.contents));
-        for (id, contents) in full.chain(spare).chain(next) {
+        let all = full.chain(spare).chain(next);
+        for (id, contents) in all.filter(|(_, c)| c.may_be_linked || !only_linkable) {
             let stale = contents.stale.may_contain(group, seqs);
             if stale || contents.messages.may_contain(group, seqs) {
                 let file = self.disk.open_existing(&self.dir.join(name(*id)))?;
-                erase(file.as_ref(), *id, stale)?;
+                erase(&file, *id, stale)?;
             }
             if stale {
                 contents.stale = SeqRanges::default();
@@ -382,8 +416,9 @@ impl Files {
 }
 
 /// A file ready to be written.
-#[derive(Debug)]
 pub(crate) struct Created {
+    /// Set if the file is linkable.
+    pub(super) linking: Option<Linking>,
     pub(crate) file: Arc<dyn DiskFile>,
     /// Reads back entries of replicas; `None` if the file cannot have any.
     pub(super) reader: Option<Arc<Reader>>,

@@ -226,7 +226,7 @@ impl Frame {
 
     /// Parses the header at the start of `bytes`, if it is intact and belongs to this file. Also returns the frame's
     /// length without padding.
-    fn read_header(seed: &Seed, bytes: &[u8]) -> Option<(Self, usize)> {
+    pub(super) fn read_header(seed: &Seed, bytes: &[u8]) -> Option<(Self, usize)> {
         let header: &[u8; BODY_AT] = bytes.first_chunk()?;
         let len = usize::try_from(u32::from_le_bytes(field(header, 0))).ok()?;
         // Cheap checks first, since a search calls this for every eighth byte.

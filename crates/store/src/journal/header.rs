@@ -2,6 +2,7 @@
 
 use super::frame::Seed;
 use crate::crypto::{FILE_KEY_BYTES, FileKey};
+use crate::ids::{GroupId, Seq};
 
 /// First bytes of a journal file.
 const MAGIC: [u8; 8] = *b"NJJRNL03";
@@ -10,6 +11,8 @@ const ENCRYPTED_MAGIC: [u8; 8] = *b"NJJRNL02";
 /// First bytes of a journal file that may have entries of replicas.
 const REPLICAS_MAGIC: [u8; 8] = *b"NJJRNL04";
 const ENCRYPTED_REPLICAS_MAGIC: [u8; 8] = *b"NJJRNL05";
+/// First bytes of a journal file that a stream may link as a segment. It may have entries of replicas.
+pub(crate) const LINKABLE_MAGIC: [u8; 8] = *b"NJJRNL06";
 /// First bytes of a journal file of earlier versions, whose frames have CRC-32 only.
 const OLD_MAGIC: [u8; 8] = *b"NJJRNL01";
 /// Prefix of the magic in every version; two digits follow.
@@ -20,6 +23,8 @@ pub(super) const SECOND_AT: u64 = 4096;
 const HEADER_BYTES: usize = 64;
 /// Length of the checksummed part of an encrypted file's header.
 const ENCRYPTED_END: usize = 32 + FILE_KEY_BYTES;
+/// Length of the checksummed part of a linkable file's header.
+const LINKABLE_END: usize = 56;
 /// Offset of the first frame.
 pub(crate) const FRAMES_AT: u64 = SECOND_AT + HEADER_BYTES as u64;
 /// Number of leading bytes of a file that include both headers.
@@ -34,6 +39,16 @@ pub(crate) struct Header {
     pub(crate) salt: Salt,
     /// Whether the file may have entries of replicas.
     pub(crate) has_replicas: bool,
+    /// Set if the file is linkable.
+    pub(crate) owner: Option<Owner>,
+}
+
+/// The only stream with messages in a linkable file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) group: GroupId,
+    /// Lowest sequence that the file may have.
+    pub(crate) first_seq: Seq,
 }
 
 /// Salt of a file's checksums, and its key if it is encrypted.
@@ -59,8 +74,18 @@ impl Header {
         let mut out = [0; HEADER_BYTES];
         out[8..16].copy_from_slice(&self.id.to_le_bytes());
         out[16..24].copy_from_slice(&self.first_lsn.to_le_bytes());
-        let end = match self.salt {
-            Salt::Plain(salt) | Salt::Old(salt) => {
+        let end = match (self.salt, self.owner) {
+            (Salt::Plain(salt), Some(owner)) => {
+                // The file begins like a segment too, so that earlier versions refuse it under either name.
+                out[0..8].copy_from_slice(&LINKABLE_MAGIC);
+                out[16..20].copy_from_slice(&owner.group.0.to_le_bytes());
+                let crc = crc32fast::hash(&out[0..20]);
+                out[20..24].copy_from_slice(&crc.to_le_bytes());
+                let fields = [salt, self.prev_lsn, self.first_lsn, owner.first_seq.0];
+                out[24..LINKABLE_END].copy_from_slice(fields.map(u64::to_le_bytes).as_flattened());
+                LINKABLE_END
+            }
+            (Salt::Plain(salt) | Salt::Old(salt), _) => {
                 let magic = match (self.salt, self.has_replicas) {
                     (Salt::Old(_), _) => OLD_MAGIC,
                     (_, true) => REPLICAS_MAGIC,
@@ -71,7 +96,7 @@ impl Header {
                 out[32..40].copy_from_slice(&self.prev_lsn.to_le_bytes());
                 40
             }
-            Salt::Encrypted(key) => {
+            (Salt::Encrypted(key), _) => {
                 let magic = if self.has_replicas {
                     ENCRYPTED_REPLICAS_MAGIC
                 } else {
@@ -92,9 +117,17 @@ impl Header {
         let head: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
         let number = |at: usize| head[at..at + 8].try_into().ok().map(u64::from_le_bytes);
         let magic: [u8; 8] = *head.first_chunk()?;
-        let has_replicas = [REPLICAS_MAGIC, ENCRYPTED_REPLICAS_MAGIC].contains(&magic);
+        let has_replicas = [REPLICAS_MAGIC, ENCRYPTED_REPLICAS_MAGIC, LINKABLE_MAGIC].contains(&magic);
+        let (mut first_lsn, mut owner) = (number(16)?, None);
         let (end, salt, prev_lsn) = if [MAGIC, REPLICAS_MAGIC].contains(&magic) {
             (40, Salt::Plain(number(24)?), number(32)?)
+        } else if magic == LINKABLE_MAGIC {
+            first_lsn = number(40)?;
+            owner = Some(Owner {
+                group: GroupId(u32::from_le_bytes(*head[16..].first_chunk()?)),
+                first_seq: Seq(number(48)?),
+            });
+            (LINKABLE_END, Salt::Plain(number(24)?), number(32)?)
         } else if magic == OLD_MAGIC {
             (40, Salt::Old(number(24)?), number(32)?)
         } else if [ENCRYPTED_MAGIC, ENCRYPTED_REPLICAS_MAGIC].contains(&magic) {
@@ -106,10 +139,11 @@ impl Header {
         let crc = u32::from_le_bytes(head[end..end + 4].try_into().ok()?);
         (crc32fast::hash(&head[0..end]) == crc).then_some(Self {
             id: number(8)?,
-            first_lsn: number(16)?,
+            first_lsn,
             salt,
             prev_lsn,
             has_replicas,
+            owner,
         })
     }
 }
@@ -148,6 +182,13 @@ pub(crate) fn read_headers(id: u64, content: &[u8]) -> Headers {
     }
 }
 
+/// Reads the header of a linkable file with any id, from either copy.
+pub(crate) fn read_linkable(content: &[u8]) -> Option<Header> {
+    let second = || Header::decode(content.get(usize::try_from(SECOND_AT).ok()?..)?);
+    let header = Header::decode(content).or_else(second);
+    header.filter(|header| header.owner.is_some())
+}
+
 /// Recognises the magic of a later version. Both copies must have it, since damage would affect only one.
 fn unknown_magic([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     let magic = *first.first_chunk::<8>()?;
@@ -158,6 +199,7 @@ fn unknown_magic([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
         OLD_MAGIC,
         REPLICAS_MAGIC,
         ENCRYPTED_REPLICAS_MAGIC,
+        LINKABLE_MAGIC,
     ]
     .contains(&magic);
     (!is_known && digits.iter().all(u8::is_ascii_digit) && second.starts_with(&magic)).then_some(magic)

@@ -17,10 +17,12 @@
 
 pub(crate) mod bitflip;
 mod commit;
+mod current;
 mod erase;
 pub(crate) mod files;
 pub(crate) mod frame;
 mod header;
+pub(crate) mod linkable;
 pub(crate) mod reader;
 pub(crate) mod recover;
 pub(crate) mod replica;
@@ -44,7 +46,7 @@ use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
 pub use commit::inline_commit::{InlineCommitter, InlineWriter};
 use commit::{inline_commit, layout};
-pub(crate) use erase::Erasure;
+pub(crate) use erase::{Erasure, Records, Scope};
 use files::contents::FileContents;
 use files::{Files, newest};
 pub(crate) use frame::BODY_AT;
@@ -155,6 +157,7 @@ pub(crate) struct Shared {
     writing_since: Mutex<Option<Instant>>,
     /// Reasons for write retries, for the server's log.
     warnings: Mutex<Vec<String>>,
+    locations: Arc<linkable::Locations>,
 }
 
 impl Shared {
@@ -260,11 +263,13 @@ impl Journal {
             synced: AtomicU64::new(start.next_lsn.saturating_sub(1)),
             writing_since: Mutex::default(),
             warnings: Mutex::default(),
+            locations: Arc::new(linkable::Locations::new(settings.file_bytes)),
         });
         let reserve = reserve::Reserve::new(Arc::clone(&disk), dir.join(RESERVE), settings.reserve_bytes);
         let free_space = space::FreeSpace::new(Arc::clone(&disk), dir.clone());
         let witness = witness::Witness::new(Arc::clone(&disk), std::mem::take(&mut start.witness));
-        let mut files = Files::new(disk, vault, &dir, SPARES_MAX, std::mem::take(&mut start.newest));
+        let (newest, locations) = (std::mem::take(&mut start.newest), Arc::clone(&shared.locations));
+        let mut files = Files::new(disk, vault, &dir, SPARES_MAX, newest, locations);
         for (id, contents) in std::mem::take(&mut start.files) {
             files.add_full(id, contents);
         }
@@ -340,6 +345,11 @@ impl Journal {
     pub(crate) fn enable_inline_commit(&self, committer: Box<dyn InlineCommitter>) -> InlineWriter {
         let _already_set = self.shared.committer.set(committer);
         InlineWriter(Weak::clone(&self.inline_writer))
+    }
+
+    /// Locations of records in linkable files.
+    pub(crate) fn locations(&self) -> &linkable::Locations {
+        &self.shared.locations
     }
 
     /// Last durable LSN.

@@ -135,14 +135,13 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
         unused: [std::mem::take(&mut scan.unused), std::mem::take(&mut scan.blank)].concat(),
         torn: torn.iter().map(|f| (f.file, f.offset)).collect(),
     };
-    let mut contents: HashMap<u64, FileContents> = ids
-        .iter()
-        .filter(|id| !recovered.unused.contains(*id))
-        .map(|id| (*id, unknown_contents()))
-        .collect();
-    for id in &scan.encrypted {
-        contents.entry(*id).or_insert_with(unknown_contents).encrypted = true;
-    }
+    let contents_of = |id: &u64| FileContents {
+        encrypted: scan.encrypted.contains(id),
+        may_be_linked: scan.linkable.contains(id),
+        ..unknown_contents()
+    };
+    let used = ids.iter().filter(|id| !recovered.unused.contains(*id));
+    let mut contents: HashMap<u64, FileContents> = used.map(|id| (*id, contents_of(id))).collect();
     recovered.report_damage(std::mem::take(&mut scan.suspicions), synced, &mut contents);
     let claim = witness::read(disk.as_ref(), &recovered.start.witness)?;
     // Blank files are removed before the journal starts.

@@ -172,6 +172,7 @@ impl Writer {
                 self.hard_states.needs_release = true;
             }
         }
+        self.requeue_erasures();
     }
 
     /// Copies a hard state to the current file when it is the only needed frame of an old file, so that the file can be

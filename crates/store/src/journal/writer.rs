@@ -9,22 +9,24 @@ use std::time::Instant;
 
 use super::commit::inline_commit::SyncLatency;
 use super::commit::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
+use super::commit::linking::{bulk_bytes, continues};
 use super::commit::retry::Backoff;
 use super::commit::round::{Round, Size, is_command};
 use super::commit::tail::{TailPage, direct_write_bytes};
+use super::current::CurrentFile;
+use super::erase::Erasure;
 use super::files::contents::FileContents;
 use super::files::{CreateError, FRAMES_AT, Files};
-use super::frame::{BODY_AT, Frame, Seed, stride};
-use super::reader::FrameReader;
+use super::frame::{BODY_AT, Frame, stride};
+use super::linkable::Owner;
 use super::replica::{HardStates, ReplicaFields};
 use super::reserve::Reserve;
 use super::space::FreeSpace;
 use super::witness::Witness;
 use super::{AppendError, Pending, Settings, Shared, Start, SyncMode};
 use crate::batch::EntryBody;
-use crate::crypto::Sealer;
 use crate::disk::direct::DirectWriter;
-use crate::disk::{DiskFile, ZEROS, is_full, is_transient, page_remainder};
+use crate::disk::{is_full, is_transient};
 use crate::ids::{GroupId, LogIndex};
 use crate::seeded;
 
@@ -51,48 +53,6 @@ pub(super) struct Entry {
     pub(super) body: EntryBody,
     /// Extra fields if the entry belongs to a replica's log.
     pub(super) replica: Option<Arc<ReplicaFields>>,
-}
-
-pub(super) struct CurrentFile {
-    pub(super) id: u64,
-    seed: Seed,
-    sealer: Option<Sealer>,
-    pub(super) file: Arc<dyn DiskFile>,
-    at: u64,
-    /// Bytes written by large rounds.
-    large: u64,
-    reserved: u64,
-    /// Reads back entries of replicas; `None` if the file cannot have any.
-    pub(super) reader: Option<Arc<FrameReader>>,
-    /// Bytes after `at` that may contain refused frames from a partly failed write.
-    dirty_bytes: u64,
-    pub(super) contents: FileContents,
-    /// The last partial page. Any other write to the file must reset it.
-    pub(super) tail: TailPage,
-}
-
-impl CurrentFile {
-    /// Appends `frames`, of `total` bytes, to the file.
-    fn append(
-        &mut self,
-        direct_writer: &mut DirectWriter,
-        mut frames: Vec<&[u8]>,
-        total: u64,
-        direct: bool,
-    ) -> io::Result<()> {
-        frames.push(self.padding(total));
-        let file = self.file.as_ref();
-        self.tail
-            .write(direct_writer, file, self.at, &frames, total, direct)
-    }
-
-    /// Returns zeros to pad `total` bytes of frames to the end of the page or file; the next frames overwrite them. The
-    /// kernel would have to read a partial page that is not cached.
-    fn padding(&self, total: u64) -> &'static [u8] {
-        let end = self.at + total;
-        let rest = usize::try_from(self.reserved.saturating_sub(end)).unwrap_or(usize::MAX);
-        &ZEROS[..page_remainder(end).min(rest)]
-    }
 }
 
 pub(super) struct Writer {
@@ -127,6 +87,8 @@ pub(super) struct Writer {
     pub(super) hard_states: HardStates,
     /// Entries of replicas that wait for space.
     pub(super) deferred: Vec<Pending>,
+    /// Erasures in linkable files that wait until a replica has purged the entries.
+    pub(super) deferred_erasures: Vec<Erasure>,
     /// Whether the file header must announce entries of replicas, which earlier versions take for damage.
     needs_replica_header: bool,
     /// Whether writes may use the space for commands.
@@ -176,6 +138,7 @@ impl Writer {
             released,
             hard_states: HardStates::new(hard_states),
             deferred: Vec::new(),
+            deferred_erasures: Vec::new(),
             needs_replica_header: false,
             may_use_command_space: false,
         }
@@ -254,7 +217,7 @@ impl Writer {
             _ => Size::Small,
         };
         let between = usize::from(size == Size::Large) * frames.len() * GAP_BYTES_MAX;
-        self.ensure_file((total + between) as u64, commands)?;
+        self.ensure_file(frames, (total + between) as u64, commands)?;
         self.append_frames(frames, size)
             .map_err(|error| match error.downcast::<AppendError>() {
                 Ok(refused) => refused,
@@ -291,22 +254,18 @@ impl Writer {
             current.dirty_bytes = current.dirty_bytes.max(layout.total);
             return Err(error);
         }
-        current.at += layout.total;
+        current.record_round(frames, &layout, direct.then_some(self.settings.file_bytes));
         current.large += if large { layout.total } else { 0 };
         // While space is low no file is preallocated, since segments need the space more.
         if current.at > self.settings.file_bytes / PREPARE_DIVISOR && !self.shared.low.load(Ordering::Relaxed)
         {
-            let mostly_large = current.large > current.at / 2;
+            let (mostly_large, linkable) = (current.large > current.at / 2, self.next_owner().is_some());
             self.files
-                .prepare(self.next_file, self.settings.file_bytes, mostly_large);
+                .prepare(self.next_file, self.settings.file_bytes, mostly_large, linkable);
             if self.settings.is_stepped {
                 let _ignored = self.files.await_prepared();
             }
         }
-        let noted = layout.entries.iter().zip(frames);
-        noted
-            .filter(|(_, entry)| entry.replica.is_none())
-            .for_each(|(frame, _)| current.contents.record(frame));
         if !layout.replica_frames.is_empty() {
             self.record_replica_frames(frames, &layout);
         }
@@ -330,7 +289,7 @@ impl Writer {
         let has_entries = self.current.as_ref().is_some_and(|c| c.at > FRAMES_AT);
         if has_entries && self.files.full_count() == 0 {
             // On a small disk the current file takes much of the space. Roll over, so that checkpoints can free it.
-            if let Err(refused) = self.roll() {
+            if let Err(refused) = self.roll(None) {
                 return refused;
             }
             self.hard_states.needs_release = true;
@@ -350,19 +309,20 @@ impl Writer {
         COMMAND_BYTES.min(self.settings.file_bytes / 8)
     }
 
-    /// Makes room for `bytes` more: rolls over when the file is full, and allocates space ahead. On a full disk
+    /// Makes room for `frames` of `bytes`: rolls over when the file is full, and allocates space ahead. On a full disk
     /// commands stay in the current file.
-    fn ensure_file(&mut self, bytes: u64, commands: bool) -> Result<(), AppendError> {
+    fn ensure_file(&mut self, frames: &[Entry], bytes: u64, commands: bool) -> Result<(), AppendError> {
         let spare = if commands { 0 } else { self.command_bytes() };
         // A file never grows beyond its configured size: syncs would wait for its new length and for zeros.
         let has_header = |c: &CurrentFile| c.reader.is_some() || !self.needs_replica_header;
         let has_room =
             |c: &CurrentFile| c.at <= FRAMES_AT || c.at + bytes + spare <= self.settings.file_bytes;
-        let fits = |c: &CurrentFile| has_header(c) && has_room(c);
+        let fits = |c: &CurrentFile| has_header(c) && has_room(c) && c.accepts(frames);
         if !self.current.as_ref().is_some_and(fits) {
-            let rolled = self.roll();
+            let rolled = self.roll(self.next_owner().filter(|owner| continues(*owner, frames)));
             let stay = |c: &CurrentFile| {
-                commands && c.at + bytes <= c.reserved && (c.reader.is_some() || !self.needs_replica_header)
+                let has_header = c.reader.is_some() || !self.needs_replica_header;
+                commands && c.at + bytes <= c.reserved && has_header && c.accepts(frames)
             };
             match rolled {
                 Err(AppendError::Full) if self.current.as_ref().is_some_and(stay) => return Ok(()),
@@ -389,15 +349,15 @@ impl Writer {
         let Some(current) = &mut self.current else {
             return Err(AppendError::Closed);
         };
-        if let Err(error) = current.file.fill(wanted) {
+        if let Err(error) = current.grow(wanted, bulk_bytes(frames, self.settings.file_bytes) > 0) {
             return Err(self.on_write_error(&error));
         }
         current.reserved = wanted;
         Ok(())
     }
 
-    /// Syncs the current file and starts a new one.
-    fn roll(&mut self) -> Result<(), AppendError> {
+    /// Syncs the current file and starts a new one, which is linkable if it has an `owner`.
+    fn roll(&mut self, owner: Option<Owner>) -> Result<(), AppendError> {
         // The old file must be durable before anything in the new one is.
         if let Some(current) = &self.current
             && let Err(error) = current.file.sync_data()
@@ -405,7 +365,7 @@ impl Writer {
             // This also starts a new file.
             return self.on_sync_error(&[], error);
         }
-        match self.begin_file() {
+        match self.begin_file(owner) {
             Ok(()) => Ok(()),
             // After a transient error, the header can be written and the name synced again.
             Err(CreateError::Sync(error)) if !is_transient(&error) => Err(self.poison(&error)),
@@ -414,7 +374,7 @@ impl Writer {
     }
 
     /// Starts a new file. The current one must be synced, or its unsynced entries be about to be rewritten.
-    pub(super) fn begin_file(&mut self) -> Result<(), CreateError> {
+    pub(super) fn begin_file(&mut self, owner: Option<Owner>) -> Result<(), CreateError> {
         // If this fails, the next release retries.
         let _ignored = self.files.release(&self.released, &self.hard_states);
         let has_replicas = self.needs_replica_header || !self.hard_states.is_empty();
@@ -426,6 +386,7 @@ impl Writer {
             self.last_lsn,
             current,
             has_replicas,
+            owner,
         )?;
         let reserved = created.file.len().map_err(CreateError::Write)?;
         let old = self.current.replace(CurrentFile {
@@ -434,6 +395,7 @@ impl Writer {
             file: created.file,
             at: FRAMES_AT,
             large: 0,
+            bulk: 0,
             reserved,
             reader: created.reader,
             dirty_bytes: 0,
@@ -441,9 +403,11 @@ impl Writer {
             contents: FileContents {
                 encrypted: created.sealer.is_some(),
                 stale: created.stale,
+                may_be_linked: created.linking.is_some(),
                 ..FileContents::default()
             },
             sealer: created.sealer,
+            linking: created.linking,
         });
         self.next_file += 1;
         if let Some(old) = old {
@@ -514,6 +478,7 @@ impl Writer {
         self.needs_rewrite = false;
         self.unsynced_bytes = 0;
         self.unsynced.clear();
+        self.publish_locations();
         self.commit_hard_states();
     }
 

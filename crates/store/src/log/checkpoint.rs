@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::drain::RETRY_NS;
+use super::drain::link::scrub_before_release;
 use super::open::rebuild::SavedIndexes;
 use super::upkeep::verify::damaged_slots;
 use super::{CHECKPOINT_AGE_NS, StreamLog};
@@ -33,7 +34,7 @@ use crate::ids::{LogIndex, Seq};
 use crate::journal::Journal;
 use crate::log::Storage;
 use crate::segment::data::Data;
-use crate::segment::{Segment, SegmentId};
+use crate::segment::{Segment, SegmentId, linked};
 use crate::store::Context;
 
 const MAGIC: [u8; 8] = *b"NJCKPT01";
@@ -70,6 +71,22 @@ pub(crate) struct Erase {
     pub(crate) segment: SegmentId,
     pub(crate) at: u64,
     pub(crate) len: u64,
+}
+
+impl Erase {
+    /// Stands for message `seq`, wherever it is in the linked file of `segment`. No record has the offset 0.
+    pub(super) const fn in_link(segment: SegmentId, seq: Seq) -> Self {
+        Self {
+            segment,
+            at: 0,
+            len: seq.0,
+        }
+    }
+
+    /// Returns the message if this was made by [`Self::in_link`].
+    pub(super) fn linked_seq(self) -> Option<Seq> {
+        (self.at == 0).then_some(Seq(self.len))
+    }
 }
 
 /// Content of a checkpoint.
@@ -277,7 +294,7 @@ impl StreamLog {
             last_ts_ns: self.state.last_ts_ns,
             segments: self.segments.iter().filter(|s| s.slots > 0).map(entry).collect(),
             lost: self.lost.lock().keys().copied().collect(),
-            erase: self.jobs.erase.clone(),
+            erase: self.jobs.pending_erases(),
             scrub: self.jobs.to_scrub(),
             indexes: None,
         };
@@ -311,6 +328,7 @@ impl StreamLog {
                 poison_on_failure(journal, disk.sync_dir(&parent))?;
             }
             checkpoint.write(disk.as_ref(), vault.as_deref(), &dir)?;
+            scrub_before_release(journal, group, applied, checkpoint.scrub);
             match &member {
                 Some(log) => log.save(journal, applied),
                 None => journal.release(group, Some(applied)),
@@ -410,6 +428,10 @@ pub(crate) fn poison_on_failure(journal: &Journal, synced: io::Result<()>) -> io
 /// # Errors
 /// On an I/O error. The journal is poisoned unless the error is transient and every record is still intact.
 pub(crate) fn sync_segment(journal: &Journal, file: &dyn DiskFile, segment: &Segment) -> io::Result<()> {
+    // The journal has synced a linked file, and may be appending to it.
+    if segment.source.is_some() && linked::header_of(file)?.is_some() {
+        return Ok(());
+    }
     let Err(error) = file.sync_data() else {
         return Ok(());
     };

@@ -2,6 +2,7 @@
 //! owner assigns offsets; the worker writes.
 
 pub(super) mod layout;
+pub(super) mod link;
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +17,8 @@ use super::upkeep::rewrite::RewriteJob;
 use super::{DRAIN_BYTES, DRAIN_SMALL_BYTES, REPLAY_BYTES_MAX, Storage, StreamLog};
 use crate::disk::is_full;
 use crate::ids::{LogIndex, Seq};
-use crate::journal::Erasure;
+use crate::journal::linkable::LinkableFile;
+use crate::journal::{Erasure, Scope};
 use crate::record::ALIGN;
 use crate::segment::blocks::Blocks;
 use crate::segment::data::Data;
@@ -37,6 +39,8 @@ pub(super) struct DrainJob {
     pub(super) layout: SegmentLayout,
     /// The block file, if the segment is compressed or encrypted.
     pub(super) blocks: Option<Arc<Blocks>>,
+    /// The journal file to link, if the segment is linked.
+    source: Option<Arc<LinkableFile>>,
     pub(super) outcome: Option<Outcome<io::Result<Appended>>>,
     /// Whether the last attempt failed; shared with the worker.
     failed: Arc<AtomicBool>,
@@ -79,6 +83,7 @@ pub(super) struct Jobs {
     pub(super) faults: u64,
     /// Whether the owner expects nobody to read new messages.
     pub(super) is_unread: bool,
+    pub(super) links: link::Links,
 }
 
 /// A running request to overwrite erased messages in the journal.
@@ -89,6 +94,14 @@ pub(super) struct ScrubJob {
 }
 
 impl Jobs {
+    /// Records that are still to be overwritten in segments.
+    pub(super) fn pending_erases(&mut self) -> Vec<Erase> {
+        self.links
+            .unfinished()
+            .chain(self.erase.iter().copied())
+            .collect()
+    }
+
     /// Messages that are still to be overwritten in the journal.
     pub(super) fn to_scrub(&self) -> Vec<Seq> {
         let in_progress = self.scrubbing.iter().flat_map(|s| &s.seqs);
@@ -107,8 +120,10 @@ impl StreamLog {
         }
     }
 
-    /// Creates an empty segment that starts at `base`.
-    fn new_segment(&self, base: Seq) -> Segment {
+    /// Seals the last segment, and adds an empty one that starts at `base` and links `source`, if there is one.
+    fn start_segment(&mut self, base: Seq, source: Option<Arc<LinkableFile>>) {
+        self.seal_last();
+        self.pick_free_generation(base);
         let id = SegmentId {
             base,
             generation: self.generation,
@@ -117,27 +132,27 @@ impl StreamLog {
         if self.storage == Storage::File {
             segment.data = self.target(id).new_data();
         }
-        segment
+        segment.source = source;
+        self.segments.push_back(segment);
     }
 
     /// Assigns all records of the tail to segments, and queues their writes.
     pub(super) fn assign_tail(&mut self) {
         while self.tail_assigned < self.tail.len() {
-            self.assign_to_segment();
+            if !self.assign_linked() {
+                self.assign_to_segment();
+            }
         }
     }
 
     /// Assigns records until one segment is full.
     fn assign_to_segment(&mut self) {
-        let from = Seq(self.tail_base.0 + self.tail_assigned as u64);
-        let fits = self
-            .segments
-            .back()
-            .is_some_and(|s| !s.sealed && s.end() == from && s.len < self.segment_bytes);
+        let from = self.first_unassigned();
+        let fits = self.segments.back().is_some_and(|s| {
+            !s.sealed && s.source.is_none() && s.end() == from && s.len < self.segment_bytes
+        });
         if !fits {
-            self.seal_last();
-            self.pick_free_generation(from);
-            self.segments.push_back(self.new_segment(from));
+            self.start_segment(from, None);
         }
         let limit = self.segment_bytes;
         let Some(segment) = self.segments.back_mut() else {
@@ -155,25 +170,33 @@ impl StreamLog {
         );
         let covers = layout.covers;
         self.tail_assigned += covers;
-        let (id, blocks) = (segment.id(), segment.data.blocks());
         if self.storage == Storage::Memory {
             self.copy_to_memory_segment(&layout.parts, covers);
             return;
         }
+        self.queue_drain(at, layout);
+        if self.segments.back().is_some_and(|s| s.len >= limit) {
+            self.seal_last();
+        }
+    }
+
+    /// Queues the write of `layout` at offset `at` of the last segment.
+    fn queue_drain(&mut self, at: u64, layout: SegmentLayout) {
+        let Some(segment) = self.segments.back() else {
+            return;
+        };
         let mut job = DrainJob {
-            segment: id,
+            segment: segment.id(),
             at,
             layout,
-            blocks,
+            blocks: segment.data.blocks(),
+            source: segment.source.clone(),
             outcome: None,
             failed: Arc::default(),
             retry_ns: 0,
         };
         self.submit_drain(&mut job);
         self.jobs.draining.push_back(job);
-        if self.segments.back().is_some_and(|s| s.len >= limit) {
-            self.seal_last();
-        }
     }
 
     /// Copies records to a memory segment, which is sealed at once.
@@ -205,6 +228,7 @@ impl StreamLog {
             count: job.layout.count,
             // A removal reads its message.
             is_unread: self.jobs.is_unread && !self.jobs.removed && !self.jobs.removed_at_checkpoint,
+            source: job.source.clone(),
         };
         let cap = self.segment_bytes + DRAIN_BYTES;
         let (failed, unwritten) = (Arc::clone(&job.failed), Arc::clone(&self.jobs.unwritten));
@@ -368,7 +392,7 @@ impl StreamLog {
         }
         self.collect_drained(self.last_append_ns);
         if self.jobs.draining.is_empty() && self.undrained.bytes() >= threshold {
-            self.assign_tail();
+            self.assign_durable();
         }
         // Replay may block on the worker, so that the journal's content is never in memory all at once.
         if self.applied <= self.replay_end && self.undrained.bytes() > REPLAY_BYTES_MAX {
@@ -433,9 +457,14 @@ impl StreamLog {
         if let Some(segment) = self.segments.iter_mut().find(|s| s.id() == job.segment) {
             segment.data = appended.data;
             segment.file = appended.file;
+            if !appended.is_linked && segment.source.take().is_some() {
+                self.stop_linking();
+            }
         }
-        let bytes = job.layout.parts.iter().map(Bytes::len).sum();
-        self.context.counters.drained(bytes);
+        if !appended.is_linked {
+            let bytes = job.layout.parts.iter().map(Bytes::len).sum();
+            self.context.counters.drained(bytes);
+        }
         self.drop_front(job.layout.covers);
     }
 
@@ -475,13 +504,14 @@ impl StreamLog {
         let count = std::mem::take(&mut self.jobs.scrub_at_checkpoint);
         let seqs: Vec<Seq> = self.jobs.scrub.drain(..count).collect();
         let done = Arc::new(AtomicBool::new(false));
-        self.context.journal.erase(Erasure {
-            group: self.group,
+        let erasure = Erasure::new(
+            self.group,
             applied,
-            is_replica: false,
-            seqs: seqs.clone(),
-            done: Arc::clone(&done),
-        });
+            seqs.clone(),
+            Scope::AllFiles,
+            Arc::clone(&done),
+        );
+        self.context.journal.erase(erasure);
         self.jobs.scrubbing = Some(ScrubJob { seqs, done });
     }
 
@@ -507,7 +537,10 @@ impl StreamLog {
 
     /// Queues a job that overwrites bytes of a segment. If it fails, it is retried when the stream is next opened,
     /// provided that the checkpoint still lists it. A removed segment needs no erasing.
-    pub(super) fn submit_erase(&self, erase: Erase) {
+    pub(super) fn submit_erase(&mut self, erase: Erase) {
+        if let Some(seq) = erase.linked_seq() {
+            return self.submit_link_erase(erase, seq);
+        }
         let target = self.target(erase.segment);
         let segment = self.segments.iter().find(|s| s.id() == erase.segment);
         let blocks = segment.and_then(|s| s.data.blocks());

@@ -234,6 +234,7 @@ impl MsgStore for StreamLog {
         let changed = std::mem::replace(&mut self.compress, on) != on;
         if changed && self.storage == Storage::File {
             self.seal_last();
+            self.update_linking();
         }
     }
 
@@ -391,6 +392,7 @@ impl MsgStore for StreamLog {
     }
 
     fn destroy(self: Box<Self>) {
+        self.context.journal.locations().set_enabled(self.group, false);
         self.context.journal.release(self.group, None);
         if self.storage == Storage::File {
             let (disk, dir) = (Arc::clone(&self.context.disk), self.dir.clone());

@@ -24,7 +24,7 @@ use crate::journal::recover::replay::{RecoveredEntry, gaps};
 use crate::memory::Share;
 use crate::segment::data::Data;
 use crate::segment::index::{self, SegmentIndex};
-use crate::segment::{HOLE, Offsets, Segment, parse_name, write};
+use crate::segment::{HOLE, Offsets, Segment, linked, parse_name, write};
 use crate::store::Context;
 use crate::traits::{Limits, MsgStore as _, State};
 use salvage::segments_in;
@@ -94,7 +94,7 @@ impl StreamLog {
             Storage::Memory => UndrainedBytes::default(),
         };
         let subjects = empty_subject_index(&context, &files.dir, options.storage);
-        Ok(Self {
+        let log = Self {
             worker: context.worker.for_stream(),
             context,
             group,
@@ -136,7 +136,9 @@ impl StreamLog {
             applied: LogIndex(0),
             checkpointed: LogIndex(0),
             member: None,
-        })
+        };
+        log.update_linking();
+        Ok(log)
     }
 
     /// Opens a stream from its checkpoint. Without one, recovers what the journal and the segments have.
@@ -322,6 +324,7 @@ impl StreamLog {
         for erase in &checkpoint.erase {
             self.submit_erase(*erase);
         }
+        self.jobs.links.erased_through = checkpoint.scrub.iter().copied().max().unwrap_or_default();
         self.jobs.scrub.clone_from(&checkpoint.scrub);
         self.jobs.scrub_at_checkpoint = checkpoint.scrub.len();
         self.submit_scrub(checkpoint.applied);
@@ -365,8 +368,9 @@ impl StreamLog {
             Ok(file) => {
                 let len = usize::try_from(file.len()?).unwrap_or(0);
                 let content = self.context.pool.content(&data_path, file.as_ref(), len)?;
-                segment.data =
-                    Data::open(&self.context.pool, &data_path, entry.id(), content)?.up_to(entry.len);
+                let data = Data::open(&self.context.pool, &data_path, entry.id(), content)?;
+                segment.source = linked::describe(&data_path, &data);
+                segment.data = data.up_to(entry.len);
                 true
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => false,

@@ -26,6 +26,10 @@ impl StreamLog {
         if seq < self.state.first_seq || seq > self.last() {
             return false;
         }
+        // Do this first: the removal may drop the message's segment.
+        if erase && self.storage == Storage::File && self.next_live(seq) == Some(seq) {
+            self.erase_in_links(seq);
+        }
         let details = if let Some(slot) = self.tail_slot(seq) {
             self.remove_from_tail(seq, slot, erase)
         } else {

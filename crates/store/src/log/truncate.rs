@@ -91,6 +91,10 @@ impl StreamLog {
         self.intact_batches.truncate(Seq(self.tail_base.0 + keep as u64));
         self.state.last_seq = last;
         self.truncate_segments(last);
+        if self.segments.back().is_some_and(|s| s.source.is_some()) {
+            // Its file may have the truncated messages, which a salvage would take from an unsealed segment.
+            self.seal_last();
+        }
         // Sequences will be reused, and a truncated segment has no index.
         self.chunks.clear();
         if self.tail.is_empty() {
@@ -143,7 +147,7 @@ impl StreamLog {
     }
 }
 
-fn truncate_segment(segment: &mut Segment, keep: usize) {
+pub(super) fn truncate_segment(segment: &mut Segment, keep: usize) {
     let offsets = (0..keep).map(|slot| {
         let offset = segment.offset(slot).and_then(|o| u32::try_from(o).ok());
         offset.unwrap_or(crate::segment::HOLE)

@@ -26,8 +26,10 @@ impl StreamLog {
         let idle = now_ns.saturating_sub(self.last_append_ns) > DRAIN_IDLE_NS;
         let must_defer_writes = self.must_defer_writes();
         let large = self.undrained.bytes() >= DRAIN_BYTES && self.has_unassigned();
-        if (large || idle && self.needs_idle_drain()) && !must_defer_writes {
+        if idle && self.needs_idle_drain() && !must_defer_writes {
             self.assign_tail();
+        } else if large && !must_defer_writes {
+            self.assign_durable();
         }
         self.maintain_subject_index(now_ns);
         self.check_mapping_faults();

@@ -135,7 +135,7 @@ impl Blocks {
         let file = match file {
             Some(file) => file,
             None => {
-                let file = disk.open(&self.path)?;
+                let file = super::linked::open_unlinked(disk, &self.path)?;
                 file.write_at(&mut [IoSlice::new(&self.header)], 0)?;
                 file
             }

@@ -105,6 +105,15 @@ impl Data {
         }
     }
 
+    /// Returns the whole content, unless it is in blocks.
+    pub(crate) fn plain(&self) -> Option<Bytes> {
+        match self {
+            Self::Plain(bytes) => Some(bytes.clone()),
+            Self::Lazy(lazy) => Some(lazy.bytes()),
+            Self::Blocks(_) => None,
+        }
+    }
+
     /// Contiguous parts with records, and their offsets.
     pub(crate) fn runs(&self) -> Box<dyn Iterator<Item = (u64, Bytes)> + '_> {
         let bytes = match self {

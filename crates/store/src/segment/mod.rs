@@ -8,6 +8,7 @@ pub(crate) mod data;
 pub(crate) mod deleted;
 pub(crate) mod index;
 pub(crate) mod lazy;
+pub(crate) mod linked;
 pub(crate) mod map;
 pub(crate) mod pool;
 mod resident;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use crate::disk::DiskFile;
 use crate::ids::Seq;
+use crate::journal::linkable::LinkableFile;
 use crate::record::Message;
 use crate::segment::deleted::SlotSet;
 use data::Data;
@@ -64,6 +66,8 @@ pub(crate) struct Segment {
     pub(crate) sealed: bool,
     /// The open file, while the segment grows.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
+    /// The journal file that the segment's file is a link to.
+    pub(crate) source: Option<Arc<LinkableFile>>,
     /// Subjects collected while the segment grows.
     pub(crate) collected: Arc<CollectedSubjects>,
     pub(crate) resident: Resident,
@@ -110,6 +114,7 @@ impl Segment {
             deleted: SlotSet::default(),
             live_bytes: 0,
             sealed: false,
+            source: None,
             file: None,
             collected: Arc::default(),
             resident: Resident::default(),
@@ -129,6 +134,7 @@ impl Segment {
             deleted: self.deleted.clone(),
             live_bytes: self.live_bytes,
             sealed: true,
+            source: self.source.clone(),
             file: None,
             collected: Arc::default(),
             resident: Resident::default(),

@@ -13,9 +13,11 @@ use super::index::collector::{CollectedSubjects, SubjectCollector, SubjectTable,
 use super::index::{self, SegmentIndex};
 use super::lazy::FileBytes;
 use super::pool::SegmentContext;
-use super::{BLOCKS_MAGIC, HOLE, MAGIC, RECORDS_AT, SegmentId, data_name, index_name};
+use super::{BLOCKS_MAGIC, HOLE, MAGIC, RECORDS_AT, SegmentId, data_name, index_name, linked};
 use crate::disk::{Disk, DiskFile, is_full};
 use crate::ids::Seq;
+use crate::journal::BODY_AT;
+use crate::journal::linkable::{LINKABLE_MAGIC, LinkableFile, message_spans};
 use crate::record::{Message, RecordView};
 use crate::segment::deleted::SlotSet;
 
@@ -37,9 +39,9 @@ pub(super) fn header(magic: [u8; 8], SegmentId { base, generation }: SegmentId) 
 
 /// Whether `data` begins with an intact header of this segment.
 pub(crate) fn header_is_intact(data: &[u8], id: SegmentId) -> bool {
-    [MAGIC, BLOCKS_MAGIC]
-        .into_iter()
-        .any(|magic| data.starts_with(&header(magic, id)))
+    let is_own = |magic| data.starts_with(&header(magic, id));
+    // Only the first copy of a journal header is passed.
+    is_own(MAGIC) || is_own(BLOCKS_MAGIC) || data.get(..BODY_AT).and_then(linked::header_in).is_some()
 }
 
 /// Magic of an intact header of an unknown version.
@@ -47,7 +49,7 @@ pub(super) fn unknown_header(data: &[u8]) -> Option<[u8; 8]> {
     let header: &[u8; 24] = data.first_chunk()?;
     let magic = *header.first_chunk::<8>()?;
     let is_intact = crc32fast::hash(&header[..20]).to_le_bytes() == header[20..];
-    (is_intact && ![MAGIC, BLOCKS_MAGIC].contains(&magic)).then_some(magic)
+    (is_intact && ![MAGIC, BLOCKS_MAGIC, LINKABLE_MAGIC].contains(&magic)).then_some(magic)
 }
 
 /// The segment file of a job.
@@ -80,7 +82,13 @@ impl Target {
         self.pool.content(&self.data_path(), file, len)
     }
 
-    fn data_path(&self) -> PathBuf {
+    /// Returns all of the plain data file, which is open as `file`.
+    pub(crate) fn whole(&self, file: &dyn DiskFile) -> io::Result<Data> {
+        let len = usize::try_from(file.len()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
+        Ok(self.content(file, len)?.into())
+    }
+
+    pub(crate) fn data_path(&self) -> PathBuf {
         self.dir.join(data_name(self.id))
     }
 
@@ -95,6 +103,8 @@ pub(crate) struct Appended {
     /// The open file for further appends, unless it is a block file.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     pub(crate) data: Data,
+    /// Whether the file is a link to a journal file, so that nothing was written.
+    pub(crate) is_linked: bool,
 }
 
 /// Records to be appended.
@@ -107,6 +117,8 @@ pub(crate) struct NewRecords {
     pub(crate) count: usize,
     /// Whether nobody is likely to read them.
     pub(crate) is_unread: bool,
+    /// The journal file that has the records at the same offsets.
+    pub(crate) source: Option<Arc<LinkableFile>>,
 }
 
 /// Appends records to a segment. Its file doubles as it grows, up to `cap` bytes.
@@ -124,14 +136,25 @@ pub(crate) fn append(
         return Ok(Appended {
             file: None,
             data: Data::Blocks(blocks),
+            is_linked: false,
         });
     }
     let total: u64 = parts.iter().map(|r| r.len() as u64).sum();
     let large = are_large(records.count, total);
+    if let Some(source) = &records.source
+        && let Some(file) = linked::link(target.disk.as_ref(), source, &target.data_path())?
+    {
+        collected.add(target.id.base, at, parts, large);
+        return Ok(Appended {
+            file: None,
+            data: target.whole(file.as_ref())?,
+            is_linked: true,
+        });
+    }
     let file = match file {
         Some(file) => file,
         None => {
-            let file = target.disk.open(&target.data_path())?;
+            let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
             file.write_at(&mut [IoSlice::new(&header(MAGIC, target.id))], 0)?;
             file
         }
@@ -154,11 +177,10 @@ pub(crate) fn append(
     } else {
         collected.abandon();
     }
-    let len = usize::try_from(file.len()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
-    let data = target.content(file.as_ref(), len)?.into();
     Ok(Appended {
+        data: target.whole(file.as_ref())?,
         file: Some(file),
-        data,
+        is_linked: false,
     })
 }
 
@@ -259,7 +281,7 @@ pub(crate) fn rewrite(
         )?;
     } else {
         let file_header = header(MAGIC, target.id);
-        let file = target.disk.open(&target.data_path())?;
+        let file = linked::open_unlinked(target.disk.as_ref(), &target.data_path())?;
         file.write_at(&mut [IoSlice::new(&file_header), IoSlice::new(&packed)], 0)?;
     }
     let file = target.disk.open_existing(&target.data_path())?;
@@ -319,7 +341,7 @@ pub(crate) fn pack(data: &Data, offsets: &[u32], deleted: &SlotSet) -> (Vec<u8>,
     (packed, new_offsets)
 }
 
-/// Overwrites `len` bytes at `at`, up to the end of the file.
+/// Overwrites `len` bytes at `at`, up to the end of the file. A linked file is left to the journal.
 pub(crate) fn erase(target: &Target, blocks: Option<&Blocks>, at: u64, len: u64) -> io::Result<()> {
     if let Some(blocks) = blocks {
         return blocks.erase(target.disk.as_ref(), at, len);
@@ -327,6 +349,9 @@ pub(crate) fn erase(target: &Target, blocks: Option<&Blocks>, at: u64, len: u64)
     let path = target.data_path();
     let file = target.disk.open_existing(&path)?;
     let all = usize::try_from(file.len()?).unwrap_or(0);
+    if linked::header_of(file.as_ref())?.is_some() {
+        return Ok(());
+    }
     let content = target.content(file.as_ref(), all)?;
     if let Data::Blocks(blocks) = Data::open(&target.pool, &path, target.id, content)? {
         // The segment was rewritten, but the last checkpoint still refers to this file.
@@ -340,7 +365,32 @@ pub(crate) fn erase(target: &Target, blocks: Option<&Blocks>, at: u64, len: u64)
 /// Finds records by reading `data` from the start up to `len`, for segments without a usable index. Returns one offset
 /// per sequence from `base`.
 pub(crate) fn scan(data: &Data, base: Seq, len: u64) -> Vec<u32> {
+    scan_up_to(data, base, Some(len))
+}
+
+/// Like [`scan`], for a file whose length in use no checkpoint records.
+pub(crate) fn scan_all(data: &Data, base: Seq) -> Vec<u32> {
+    scan_up_to(data, base, None)
+}
+
+fn scan_up_to(data: &Data, base: Seq, known_len: Option<u64>) -> Vec<u32> {
+    let len = known_len.unwrap_or_else(|| data.end());
     let mut offsets = Vec::new();
+    if let Some(mut content) = data.plain()
+        && let Some(header) = linked::header_in(&content)
+    {
+        content.truncate(usize::try_from(len).unwrap_or(usize::MAX));
+        // Follow the frames, since a command of any group could contain what looks like a record.
+        for span in message_spans(&header, &content, known_len.is_some()) {
+            scan_run(
+                &content[span.bytes.clone()],
+                span.bytes.start as u64,
+                base,
+                &mut offsets,
+            );
+        }
+        return offsets;
+    }
     for (start, run) in data.runs() {
         let until = usize::try_from(len.saturating_sub(start)).unwrap_or(usize::MAX);
         scan_run(&run[..until.min(run.len())], start, base, &mut offsets);

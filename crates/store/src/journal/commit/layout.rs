@@ -35,6 +35,8 @@ pub(crate) struct Layout {
     bodies: Vec<Bytes>,
     /// Frames that hold entries.
     pub(crate) entries: Vec<Frame>,
+    /// File offset of each entry's body.
+    pub(crate) body_offsets: Vec<u64>,
     /// Frames of replicas: index in `entries`, file offset and length.
     pub(crate) replica_frames: Vec<(usize, u64, usize)>,
     /// Bytes of all frames with padding.
@@ -83,6 +85,7 @@ impl Layout {
                 out.replica_frames
                     .push((out.entries.len(), context.at + out.total, BODY_AT + body.len()));
             }
+            out.body_offsets.push(context.at + out.total + BODY_AT as u64);
             out.push(context, &frame, body)?;
             out.entries.push(frame);
         }

@@ -2,6 +2,7 @@
 
 pub(super) mod inline_commit;
 pub(super) mod layout;
+pub(super) mod linking;
 mod main_loop;
 pub(super) mod retry;
 pub(super) mod round;

@@ -50,6 +50,9 @@ impl Writer {
     /// When the disk is full: `entries` are refused, and acknowledged entries are kept for the next attempt. Also when
     /// the journal stops first, or on a permanent error.
     pub(crate) fn rewrite_unsynced(&mut self, entries: &[Entry]) -> Result<(), AppendError> {
+        if let Some(current) = self.current.as_ref().filter(|_| !entries.is_empty()) {
+            current.void_last_round();
+        }
         let mut backoff = Backoff::default();
         loop {
             self.abandon_current();
@@ -82,7 +85,7 @@ impl Writer {
 
     /// Starts a new file, writes all unsynced entries and then `entries` to it, and syncs it.
     fn write_to_new_file(&mut self, entries: &[Entry]) -> io::Result<()> {
-        self.begin_file().map_err(|error| match error {
+        self.begin_file(None).map_err(|error| match error {
             CreateError::Write(error) | CreateError::Sync(error) => error,
         })?;
         let all: Vec<Entry> = self.unsynced.iter().chain(entries).cloned().collect();

@@ -8,6 +8,7 @@ use crate::journal::frame::{Frame, Kind};
 
 /// Summary of one journal file.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of a file")]
 pub(crate) struct FileContents {
     /// Highest log index of each group in the file; for a replica, the LSN of its last entry.
     pub(crate) highest: HashMap<GroupId, LogIndex>,
@@ -22,6 +23,8 @@ pub(crate) struct FileContents {
     /// Whether the file is encrypted. An encrypted store does not recycle unencrypted files, whose content would stay
     /// readable.
     pub(crate) encrypted: bool,
+    /// Whether a segment may be a link to the file, which is then not recycled.
+    pub(crate) may_be_linked: bool,
 }
 
 impl FileContents {
@@ -89,6 +92,12 @@ impl SeqRanges {
     fn cover(&mut self, group: GroupId, first: Seq, last: Seq) {
         let span = self.by_group.entry(group).or_insert((first, last));
         *span = (span.0.min(first), span.1.max(last));
+    }
+
+    /// Returns the group and its last sequence, if there is exactly one group.
+    pub(crate) fn sole_group(&self) -> Option<(GroupId, Seq)> {
+        let (group, (_, last)) = self.by_group.iter().next()?;
+        (self.by_group.len() == 1).then_some((*group, *last))
     }
 
     /// Whether the file may contain one of `seqs`.

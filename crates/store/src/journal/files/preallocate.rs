@@ -55,6 +55,8 @@ pub(crate) struct Ready {
     pub(super) file: Arc<dyn DiskFile>,
     /// Entries left over from before it was recycled.
     pub(super) contents: FileContents,
+    /// Whether the file is new and has its full size, so that it can be linkable.
+    pub(super) is_fresh: bool,
 }
 
 /// Result of a preallocation.
@@ -131,7 +133,12 @@ fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, spare: Spare) -> Prepar
     {
         return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
     }
-    Prepared::Ready(Ready { id, file, contents })
+    Prepared::Ready(Ready {
+        id,
+        file,
+        contents,
+        is_fresh: false,
+    })
 }
 
 fn create_fresh(disk: &dyn Disk, dir: &Path, spec: &FileSpec) -> Result<Ready, CreateError> {
@@ -147,5 +154,6 @@ fn create_fresh(disk: &dyn Disk, dir: &Path, spec: &FileSpec) -> Result<Ready, C
         id: spec.id,
         file,
         contents: FileContents::default(),
+        is_fresh: true,
     })
 }

@@ -70,6 +70,8 @@ pub(crate) struct Scan<'a> {
     pub(crate) blank: Vec<u64>,
     /// Files that are encrypted.
     pub(crate) encrypted: Vec<u64>,
+    /// Files that are linkable, or may be because their headers are damaged.
+    pub(crate) linkable: Vec<u64>,
     /// Files with a header, and their sizes.
     pub(crate) sizes: HashMap<u64, u64>,
     /// First LSN of the oldest file.
@@ -130,6 +132,7 @@ impl<'a> Scan<'a> {
             Headers::Unknown(magic) => return Err(unknown_format(&dir.join(&name), magic)),
             Headers::Damaged => {
                 self.previous = None;
+                self.linkable.push(id);
                 let rest = usize::try_from(FRAMES_AT).unwrap_or(usize::MAX);
                 if content.get(rest..).is_some_and(|c| c.iter().any(|b| *b != 0)) {
                     self.report(
@@ -141,6 +144,7 @@ impl<'a> Scan<'a> {
                 return Ok(());
             }
         };
+        self.linkable.extend(header.owner.map(|_| id));
         self.sizes.insert(id, content.len() as u64);
         self.first_lsn.get_or_insert(header.first_lsn);
         self.max_prev_lsn = self.max_prev_lsn.max(header.prev_lsn);

@@ -10,6 +10,7 @@ use crate::batch::{Batch, is_zero_copy};
 use crate::disk::{DIRECT_BYTES, ZEROS};
 use crate::ids::Seq;
 use crate::journal::BODY_AT;
+use crate::journal::linkable::Location;
 use crate::segment::index::collector::are_large;
 use crate::segment::{HOLE, Offsets, Segment};
 
@@ -147,6 +148,43 @@ pub(super) fn lay_out<'a>(
                 offsets.push(HOLE);
                 segment.deleted.insert(segment.slots);
             }
+        }
+        layout.covers += 1;
+        segment.slots += 1;
+    }
+    layout
+}
+
+/// Assigns records of `tail` to the end of a linked `segment`, at their `locations`, until one has none. Zeros stand
+/// for the rest of the file, in case the records have to be copied.
+pub(super) fn lay_out_linked<'a>(
+    segment: &mut Segment,
+    tail: impl Iterator<Item = &'a Option<Bytes>>,
+    locations: &[Location],
+) -> SegmentLayout {
+    let mut layout = SegmentLayout::default();
+    let Offsets::Ram(offsets) = &mut segment.offsets else {
+        return layout;
+    };
+    let (offsets, mut locations) = (Arc::make_mut(offsets), locations.iter());
+    for record in tail {
+        if let Some(bytes) = record {
+            let Some(location) = locations.find(|location| location.is_of(bytes)) else {
+                break;
+            };
+            let gap = usize::try_from(u64::from(location.at) - segment.len).unwrap_or(0);
+            let zeros = (0..gap)
+                .step_by(ZEROS.len())
+                .map(|at| &ZEROS[..ZEROS.len().min(gap - at)]);
+            layout.parts.extend(zeros.map(Bytes::from_static));
+            layout.parts.push(bytes.clone());
+            layout.count += 1;
+            offsets.push(location.at);
+            segment.len = u64::from(location.at) + bytes.len() as u64;
+            segment.live_bytes += bytes.len() as u64;
+        } else {
+            offsets.push(HOLE);
+            segment.deleted.insert(segment.slots);
         }
         layout.covers += 1;
         segment.slots += 1;

@@ -20,10 +20,11 @@ use crate::ids::{LogIndex, Seq};
 use crate::journal::recover::replay::{Gap, RecoveredEntry, gaps};
 use crate::log::StreamLog;
 use crate::log::checkpoint::{Checkpoint, SegmentEntry};
+use crate::log::truncate::truncate_segment;
 use crate::record::{self, NewRecord, flags};
 use crate::segment::data::Data;
 use crate::segment::pool::SegmentContext;
-use crate::segment::{HOLE, Offsets, Segment, SegmentId, parse_name, write};
+use crate::segment::{HOLE, Offsets, Segment, SegmentId, linked, parse_name, write};
 
 /// Maximum number of sequences per substitute entry.
 const ENTRY_SEQS_MAX: u64 = 256;
@@ -47,6 +48,10 @@ impl OrphanSegments {
             return;
         };
         let after = usize::try_from(known.slots).unwrap_or(usize::MAX)..segment.slots;
+        if known.sealed && segment.source.is_some() && !after.is_empty() {
+            // A linked file has later messages whether or not they belong to the segment.
+            return truncate_segment(segment, after.start);
+        }
         let truncated: Vec<_> = after
             .filter(|slot| segment.offset(*slot).is_some_and(|at| (at as u64) < known.len))
             .collect();
@@ -117,7 +122,8 @@ pub(crate) fn scan_segment_file(
     let file = disk.open_existing(&path)?;
     let content = pool.content(&path, file.as_ref(), usize::try_from(file.len()?).unwrap_or(0))?;
     segment.data = Data::open(pool, &path, id, content)?;
-    let offsets = write::scan(&segment.data, id.base, segment.data.end());
+    segment.source = linked::describe(&path, &segment.data);
+    let offsets = write::scan_all(&segment.data, id.base);
     segment.slots = offsets.len();
     for (slot, _) in offsets.iter().enumerate().filter(|(_, o)| **o == HOLE) {
         segment.deleted.insert(slot);
@@ -146,6 +152,14 @@ impl StreamLog {
                 continue;
             }
             let mut segment = scan_segment_file(disk.as_ref(), &pool, &self.dir, *id)?;
+            // A linked file continues after its segment, and the next segment knows better what followed.
+            let next = found.get(n + 1).filter(|next| next.generation >= id.generation);
+            if let Some(slots) = next
+                .filter(|_| segment.source.is_some())
+                .and_then(|next| segment.slot(next.base))
+            {
+                truncate_segment(&mut segment, slots);
+            }
             if segment.slots == 0 || segment.end() > end {
                 continue;
             }

@@ -74,10 +74,11 @@ impl StreamLog {
             return;
         }
         let must_encrypt = self.storage == Storage::File && self.context.pool.vault.is_some();
-        let wanted = |s: &&Segment| {
-            let dead = s.len.saturating_sub(RECORDS_AT).saturating_sub(s.live_bytes);
+        let wanted = |(n, s): &(usize, &Segment)| {
+            let (len, live_bytes) = self.file_usage(*n);
+            let dead = len.saturating_sub(RECORDS_AT).saturating_sub(live_bytes);
             let sparse = dead >= COMPACT_BYTES_MIN.min(self.segment_bytes / 4)
-                && s.live_bytes * COMPACT_LIVE_DIVISOR < s.len
+                && live_bytes * COMPACT_LIVE_DIVISOR < len
                 && !self.expires_soon(s, dead);
             let is_fragmented = || self.compress && s.data.blocks().is_some_and(|b| b.is_fragmented());
             s.sealed
@@ -89,7 +90,7 @@ impl StreamLog {
                 // the new file.
                 && !self.is_garbage(rewritten(s.id()))
         };
-        let Some(segment) = self.segments.iter().find(wanted) else {
+        let Some((_, segment)) = self.segments.iter().enumerate().find(wanted) else {
             return;
         };
         let offsets: Vec<u32> = (0..segment.slots)
@@ -146,6 +147,7 @@ impl StreamLog {
         let copied: Vec<_> = copied.filter_map(|e| Some((*e, slot_at(e.at)?))).collect();
         segment.generation = job.new.generation;
         segment.data = sealed.data;
+        segment.source = None;
         segment.index = Some(sealed.index);
         segment.offsets = Offsets::Index;
         segment.len = sealed.len;

@@ -1,0 +1,83 @@
+//! The journal file that is being written.
+
+use std::io;
+use std::sync::Arc;
+
+use super::commit::layout::Layout;
+use super::commit::linking::{Linking, bulk_bytes};
+use super::commit::tail::TailPage;
+use super::files::contents::FileContents;
+use super::frame::Seed;
+use super::reader::FrameReader;
+use super::writer::Entry;
+use crate::crypto::Sealer;
+use crate::disk::direct::DirectWriter;
+use crate::disk::{DiskFile, ZEROS, page_remainder};
+
+pub(super) struct CurrentFile {
+    pub(super) id: u64,
+    pub(super) seed: Seed,
+    pub(super) sealer: Option<Sealer>,
+    pub(super) file: Arc<dyn DiskFile>,
+    pub(super) at: u64,
+    /// Bytes written by large rounds.
+    pub(super) large: u64,
+    /// Bytes of large messages in bulk rounds, see [`bulk_bytes`].
+    pub(super) bulk: u64,
+    /// Set if the file is linkable.
+    pub(super) linking: Option<Linking>,
+    pub(super) reserved: u64,
+    /// Reads back entries of replicas; `None` if the file cannot have any.
+    pub(super) reader: Option<Arc<FrameReader>>,
+    /// Bytes after `at` that may contain refused frames from a partly failed write.
+    pub(super) dirty_bytes: u64,
+    pub(super) contents: FileContents,
+    /// The last partial page. Any other write to the file must reset it.
+    pub(super) tail: TailPage,
+}
+
+impl CurrentFile {
+    /// Appends `frames`, of `total` bytes, to the file.
+    pub(super) fn append(
+        &mut self,
+        direct_writer: &mut DirectWriter,
+        mut frames: Vec<&[u8]>,
+        total: u64,
+        direct: bool,
+    ) -> io::Result<()> {
+        frames.push(self.padding(total));
+        let file = self.file.as_ref();
+        self.tail
+            .write(direct_writer, file, self.at, &frames, total, direct)
+    }
+
+    /// Records the round `entries` that was appended. `file_bytes` is set if the round is synced at once.
+    pub(super) fn record_round(&mut self, entries: &[Entry], layout: &Layout, file_bytes: Option<u64>) {
+        if let Some(linking) = &mut self.linking {
+            linking.record(entries, layout, self.at);
+        }
+        self.at += layout.total;
+        self.bulk += file_bytes.map_or(0, |file_bytes| bulk_bytes(entries, file_bytes));
+        let frames = layout.entries.iter().zip(entries);
+        for (frame, _) in frames.filter(|(_, entry)| entry.replica.is_none()) {
+            self.contents.record(frame);
+        }
+    }
+
+    /// Extends the file to `len` bytes. Zeros make small syncs faster, but would double the writes of bulk rounds.
+    pub(super) fn grow(&self, len: u64, is_bulk: bool) -> io::Result<()> {
+        if is_bulk {
+            self.file.reserve(len)
+        } else {
+            self.file.fill(len)
+        }
+    }
+
+    /// Returns zeros to pad `total` bytes of frames to the end of the page or file; the next frames overwrite them. The
+    /// kernel would have to read a partial page that is not cached.
+    fn padding(&self, total: u64) -> &'static [u8] {
+        let end = self.at + total;
+        let rest = usize::try_from(self.reserved.saturating_sub(end)).unwrap_or(usize::MAX);
+        &ZEROS[..page_remainder(end).min(rest)]
+    }
+}

@@ -22,7 +22,7 @@ use natterjack_store::disk::sim::{Crash, Faults, Stale};
 use natterjack_store::{Cipher, SyncMode};
 
 use driver::{Coding, Run};
-use scripts::{Script, all_scripts, keys, scripts};
+use scripts::{Script, all_scripts, keys, linked, scripts};
 
 /// Ways of what a crash leaves, behind every operation.
 const SEEDS: u64 = 14;
@@ -103,6 +103,25 @@ fn every_crash_point_of_every_script() {
     assert!(scripts().len() >= 30);
     println!("{states:?}");
     assert!(seeds() < SEEDS || states.different >= 100_000, "{states:?}");
+}
+
+#[test]
+fn every_crash_point_of_linked_segments() {
+    of_each(&linked(), |script| {
+        let mut run = Run::new(SyncMode::Always, script.streams, Faults::default());
+        run.run(&script.steps);
+        assert!(!run.over, "{}: nothing failed", script.name);
+        let has_link = |operations| {
+            let disk = run.disk.crash(operations, Crash::Keep);
+            let mut segments = disk
+                .files()
+                .into_iter()
+                .filter(|(path, _)| path.starts_with("/store/streams"));
+            segments.any(|(path, _)| disk.content(&path).unwrap().starts_with(b"NJJRNL06"))
+        };
+        assert!((0..run.disk.operations()).any(has_link), "{}", script.name);
+        check_all(&script.name, &run, 2);
+    });
 }
 
 /// Runs `script` with one thing going wrong at each of some places, then crashes at the end in several ways.

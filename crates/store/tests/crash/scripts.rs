@@ -505,6 +505,69 @@ fn owners() -> Vec<Script> {
     ]
 }
 
+/// Entries of large messages, of which a journal file holds two, so that all but the first file become segments.
+pub(crate) fn linked() -> Vec<Script> {
+    let large = || Do(Append(1, 1200));
+    let begin = |rest: &[Step]| [again(5, &[large(), Upkeep]), rest.to_vec()].concat();
+    let end = [large(), Upkeep, Checkpoint(1), Restart, large(), Upkeep];
+    let one = |name, rest: &[Step]| script(name, 1, [begin(rest), end.to_vec()].concat());
+    let other = [On(2, Append(1, 30)), large(), On(2, Remove(1)), large(), Upkeep];
+    vec![
+        one(
+            "link journal files",
+            &[Checkpoint(1), Do(Append(2, 1100)), large(), Do(Append(3, 20))],
+        ),
+        one(
+            "erase in linked files",
+            &[Do(Erase(3)), large(), Do(Erase(6)), Checkpoint(1), Do(Erase(5))],
+        ),
+        one(
+            "truncate linked files",
+            &[
+                Snapshot(1),
+                large(),
+                Do(Truncate(5)),
+                Checkpoint(1),
+                Do(Truncate(3)),
+            ],
+        ),
+        one(
+            "rewrite and purge linked files",
+            &[Do(Remove(4)), Upkeep, Checkpoint(1), Do(Purge)],
+        ),
+        script(
+            "another stream ends a linked file",
+            2,
+            [begin(&other), end.to_vec()].concat(),
+        ),
+    ]
+}
+
+/// Random scripts in which the first stream mostly appends large messages.
+fn drawn_linked(count: u64) -> Vec<Script> {
+    let one = |number: u64| {
+        let mut seed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let step = |n: u64| match roll(&mut seed, 12) {
+            _ if n < 3 => Do(Append(1, 1200)),
+            0..=4 => Do(Append(1 + roll(&mut seed, 2), 1100 + roll(&mut seed, 300))),
+            5 | 6 => Upkeep,
+            7 => Checkpoint(1),
+            8 => Do([Erase, Remove, Truncate]
+                [usize::try_from(roll(&mut seed, 3)).unwrap()](
+                1 + roll(&mut seed, n)
+            )),
+            9 => Do(Erase(1 + roll(&mut seed, n))),
+            _ => drawn_step(&mut seed),
+        };
+        script(
+            &format!("drawn and linked {number}"),
+            2,
+            (0..24).map(step).collect(),
+        )
+    };
+    (0..count).map(one).collect()
+}
+
 /// The scripts that were thought out.
 pub(crate) fn scripts() -> Vec<Script> {
     [
@@ -516,6 +579,7 @@ pub(crate) fn scripts() -> Vec<Script> {
         mixed(),
         snapshots(),
         owners(),
+        linked(),
     ]
     .into_iter()
     .flatten()
@@ -524,5 +588,6 @@ pub(crate) fn scripts() -> Vec<Script> {
 
 /// These, and those drawn by chance.
 pub(crate) fn all_scripts() -> Vec<Script> {
-    scripts().into_iter().chain((0..DRAWN).map(drawn)).collect()
+    let drawn = (0..DRAWN).map(drawn).chain(drawn_linked(DRAWN / 4));
+    scripts().into_iter().chain(drawn).collect()
 }

@@ -4,6 +4,7 @@ mod commit;
 mod corruption;
 mod disk;
 mod erase;
+mod linked;
 mod purged;
 mod relaxed;
 mod replicas;

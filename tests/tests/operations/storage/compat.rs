@@ -250,6 +250,17 @@ async fn stores_of_released_versions_open_whole() -> Outcome {
 
 #[tokio::test]
 #[ignore = "needs tar and xz"]
+async fn a_journal_file_that_is_also_a_segment_opens_whole() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let folder = stores().join("d3f16480");
+    let server = open(&folder.join("large.tar.xz")).await?;
+    check_all(&server, &folder.join("large.json")).await
+}
+
+#[tokio::test]
+#[ignore = "needs tar and xz"]
 async fn stored_delays_of_naks_hold() -> Outcome {
     if is_original().await? {
         return Ok(());

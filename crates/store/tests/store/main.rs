@@ -5,6 +5,7 @@ mod corruption;
 mod disk;
 mod erase;
 mod folders;
+mod linked;
 mod purged;
 mod relaxed;
 mod replicas;

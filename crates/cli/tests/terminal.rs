@@ -18,7 +18,7 @@ impl Terminal {
         let mut child = Command::new("python3")
             .args([
                 "-c",
-                "import pty, sys; pty.spawn(sys.argv[1:])",
+                "import pty, signal, sys; signal.signal(signal.SIGHUP, signal.SIG_IGN); pty.spawn(sys.argv[1:])",
                 env!("CARGO_BIN_EXE_natterjack"),
             ])
             .args(["--no-context", "--server", &server.url()])
@@ -108,4 +108,17 @@ fn keys_choose_a_stream_and_control_top() {
     terminal.answer("q quit", "s");
     terminal.answer("Subscriptions", "osub");
     terminal.answer("Sort by [cid]: sub", "");
+
+    // It ends with its terminal, even where SIGHUP is ignored.
+    let python = terminal.child.id();
+    let top = std::fs::read_to_string(format!("/proc/{python}/task/{python}/children")).unwrap();
+    let program = format!("/proc/{}/exe", top.trim());
+    assert!(std::fs::read_link(&program).is_ok());
+    drop(terminal);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while std::fs::read_link(&program).is_ok() {
+        assert!(Instant::now() < deadline, "top is still running");
+        // Only its parent could wait for it.
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }

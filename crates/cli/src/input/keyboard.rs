@@ -103,6 +103,8 @@ impl Keyboard {
                 return Ok(Some(key));
             }
         }
+        // A closed terminal also reads as empty, and its SIGHUP may be ignored.
+        termios::tcgetattr(io::stdin())?;
         Ok(None)
     }
 }

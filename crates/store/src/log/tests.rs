@@ -606,6 +606,31 @@ fn the_first_segment_is_rewritten_only_in_a_small_stream() {
 }
 
 #[test]
+fn a_large_first_segment_is_rewritten_only_once_the_stream_is_idle() {
+    let mut run = Run::sized(Storage::File, 4 * 1024 * 1024);
+    append_large(&mut run, 5000, 990);
+    run.log.checkpoint(run.applied, Bytes::new());
+    let purge = Purge {
+        up_to: Some(Seq(2500)),
+        ..Purge::default()
+    };
+    run.log.purge(&purge, &mut IgnoreRemoved);
+    let folder = run.path.join("streams/00000001");
+    let has_copy = || {
+        let mut files = std::fs::read_dir(&folder).unwrap();
+        files.any(|file| file.unwrap().path().to_str().unwrap().ends_with("-0001.dat"))
+    };
+    for _ in 0..10 {
+        run.store.flush();
+        run.log.upkeep(2);
+    }
+    assert!(!has_copy());
+    (0..10).for_each(|_| run.maintain(&Step::Upkeep));
+    assert!(has_copy());
+    run.store.shutdown();
+}
+
+#[test]
 fn a_batch_is_freed_with_its_last_message() {
     let mut run = Run::sized(Storage::File, 64 * 1024);
     let body = append_large(&mut run, 10, 100);

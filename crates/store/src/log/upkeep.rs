@@ -36,7 +36,7 @@ impl StreamLog {
         // Rewriting frees space but needs some first.
         if !self.context.journal.is_out_of_space() {
             self.seal_sparse_last();
-            self.start_rewrite();
+            self.start_rewrite(now_ns);
             self.index_one();
         }
         // While space is short, only a checkpoint allows files to be removed.

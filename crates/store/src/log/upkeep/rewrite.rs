@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::ids::Seq;
 use crate::log::checkpoint::Erase;
-use crate::log::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, Storage, StreamLog};
+use crate::log::{COMPACT_BYTES_MIN, COMPACT_LIVE_DIVISOR, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::record::RecordView;
 use crate::segment::data::Data;
 use crate::segment::write::{self, Sealed};
@@ -59,17 +59,20 @@ impl StreamLog {
         }
     }
 
-    /// Whether `segment` is the first of a file stream, and its `dead` bytes are few compared with the stream's size.
-    /// Limits and acks remove messages from the front, so a rewritten copy would soon be deleted.
-    fn expires_soon(&self, segment: &Segment, dead: u64) -> bool {
+    /// Whether `segment` is the first of a file stream, and either its `dead` bytes are few compared with the stream's
+    /// size, or a large copy would delay the syncs of an active stream. Limits and acks remove messages from the front,
+    /// so a rewritten copy would soon be deleted.
+    fn expires_soon(&self, segment: &Segment, dead: u64, now_ns: i64) -> bool {
+        let is_active = now_ns.saturating_sub(self.last_append_ns) <= DRAIN_IDLE_NS;
+        let is_costly = is_active && segment.live_bytes >= COMPACT_BYTES_MIN;
         self.storage == Storage::File
             && segment.base <= self.state.first_seq
-            && dead.saturating_mul(FIRST_SEGMENT_DIVISOR) < self.state.bytes
+            && (is_costly || dead.saturating_mul(FIRST_SEGMENT_DIVISOR) < self.state.bytes)
             && !self.context.journal.is_low()
     }
 
     /// Starts to rewrite one segment that is sparse, split into small blocks, or unencrypted in an encrypted store.
-    pub(super) fn start_rewrite(&mut self) {
+    pub(super) fn start_rewrite(&mut self, now_ns: i64) {
         if self.jobs.rewriting.is_some() {
             return;
         }
@@ -79,7 +82,7 @@ impl StreamLog {
             let dead = len.saturating_sub(RECORDS_AT).saturating_sub(live_bytes);
             let sparse = dead >= COMPACT_BYTES_MIN.min(self.segment_bytes / 4)
                 && live_bytes * COMPACT_LIVE_DIVISOR < len
-                && !self.expires_soon(s, dead);
+                && !self.expires_soon(s, dead, now_ns);
             let is_fragmented = || self.compress && s.data.blocks().is_some_and(|b| b.is_fragmented());
             s.sealed
                 && s.live() > 0

@@ -12,6 +12,8 @@ use super::{DIRECT_BYTES, DiskFile, ZERO_COPY_BYTES_MIN, aligned_start, page_rem
 pub(crate) struct DirectWriter {
     buffer: Option<Staging>,
     bytes: usize,
+    /// Size of one write, at most `bytes`.
+    write_bytes: usize,
     /// Whether long aligned slices are written in place. Copying is faster when only the buffer is backed by a huge
     /// page.
     zero_copy: bool,
@@ -27,8 +29,14 @@ impl DirectWriter {
         Self {
             buffer: None,
             bytes,
+            write_bytes: bytes,
             zero_copy: HugePages::of_system() != HugePages::OnRequest,
         }
+    }
+
+    /// Limits the following writes to `bytes` each, rounded up to whole pages.
+    pub(crate) fn limit_writes(&mut self, bytes: usize) {
+        self.write_bytes = bytes.next_multiple_of(DIRECT_BYTES).min(self.bytes);
     }
 
     /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache.
@@ -47,7 +55,7 @@ impl DirectWriter {
         };
         let mut write = PendingWrite {
             file,
-            buffer: buffer.bytes(),
+            buffer: &mut buffer.bytes()[..self.write_bytes],
             copied: 0,
             parts: Vec::new(),
             at,

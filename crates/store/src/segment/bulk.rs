@@ -11,8 +11,12 @@ use crate::disk::direct::DirectWriter;
 
 /// Minimum size of a direct write, bytes.
 const BULK_BYTES_MIN: u64 = 256 * 1024;
-/// Size of one write, bytes.
+/// Largest size of one write, bytes.
 const WRITE_BYTES: usize = 1024 * 1024;
+/// The size while the worker keeps up. A sync of the journal waits for the write before it in the disk's queue.
+const SHORT_WRITE_BYTES: usize = 128 * 1024;
+/// Size of a job from which the worker counts as behind, bytes.
+const BEHIND_BYTES: u64 = 1536 * 1024;
 
 /// Buffer for direct writes.
 #[derive(Debug)]
@@ -37,7 +41,13 @@ impl BulkWriter {
         if total < BULK_BYTES_MIN || !may_bypass {
             return write_plain(file, parts, at).map(|()| false);
         }
-        self.0.lock().write(file, at, parts.iter().map(Bytes::as_ref))?;
+        let mut writer = self.0.lock();
+        writer.limit_writes(if total < BEHIND_BYTES {
+            SHORT_WRITE_BYTES
+        } else {
+            WRITE_BYTES
+        });
+        writer.write(file, at, parts.iter().map(Bytes::as_ref))?;
         Ok(true)
     }
 }

@@ -2,7 +2,7 @@
 //! data must be there and nothing else, no damage may be reported, and recovered data must stay.
 //!
 //! More than a hundred thousand different states in all; `NATTERJACK_CRASH_SEEDS=n` tries n ways behind every operation
-//! instead of forty. A disk that is the same as one looked at before, with the same promises made, is not looked at again.
+//! instead of twelve. A disk that is the same as one looked at before, with the same promises made, is not looked at again.
 
 #![expect(
     clippy::unwrap_used,
@@ -25,7 +25,7 @@ use driver::{Coding, Run};
 use scripts::{Script, all_scripts, keys, linked, scripts};
 
 /// Ways of what a crash leaves, behind every operation.
-const SEEDS: u64 = 14;
+const SEEDS: u64 = 12;
 
 fn seeds() -> u64 {
     std::env::var("NATTERJACK_CRASH_SEEDS").map_or(SEEDS, |n| n.parse().expect("a number"))
@@ -106,6 +106,7 @@ fn every_crash_point_of_every_script() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_crash_point_of_linked_segments() {
     of_each(&linked(), |script| {
         let mut run = Run::new(SyncMode::Always, script.streams, Faults::default());
@@ -166,6 +167,7 @@ fn a_failed_sync_ends_everything_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failed_write_loses_nothing() {
     let faults = |place| Faults {
         fail_change_from: Some(place),

@@ -43,22 +43,15 @@ pub(crate) fn clippy_alone(workspace: &Workspace) -> Result<Outcome> {
     Ok(Outcome::of_step(true))
 }
 
-/// Lints all targets of all packages.
-pub(crate) fn clippy(workspace: &Workspace) -> Result<Outcome> {
-    let all = cargo(
+/// Lints all targets of all packages. `system` has the arguments that select another system than this one.
+pub(crate) fn clippy(workspace: &Workspace, system: &[String]) -> Result<Outcome> {
+    let mut all = child::command(
         workspace,
-        &[
-            "clippy",
-            "-q",
-            "--workspace",
-            "--all-targets",
-            "--",
-            "-D",
-            "warnings",
-        ],
-    )?;
-    if !all.is_success() {
-        return Ok(all);
+        "cargo",
+        &["clippy", "-q", "--workspace", "--all-targets"],
+    );
+    if !child::run(all.args(system).args(["--", "-D", "warnings"]))? {
+        return Ok(Outcome::of_step(false));
     }
     say("clippy of tests/clients/rust");
     let arguments = [

@@ -35,7 +35,7 @@ pub(crate) fn verify(workspace: &Workspace) -> Outcome {
     let copy = workspace.clone();
     background.push((
         "cross",
-        child::in_background(Priority::Lowest, move || cross::run(&copy)),
+        child::in_background(Priority::Lowest, move || cross::run(&copy, &[cross::MACOS])),
     ));
     let suite = steps.build(workspace, Selection::Verify);
     if let Some(suite) = &suite {
@@ -54,7 +54,7 @@ pub(crate) fn verify(workspace: &Workspace) -> Outcome {
     steps.run("doc tests", || cargo::doc_tests(workspace));
     // Clippy holds the lock on the target directory. It starts after the builds above, and the Rust client waits for it.
     let copy = workspace.clone();
-    let clippy = child::in_background(Priority::Low, move || cargo::clippy(&copy));
+    let clippy = child::in_background(Priority::Low, move || clippy_for_musl(&copy));
     background.push(("clippy", clippy));
     if let Some(suite) = &suite {
         with_servers(workspace, suite, &mut steps);
@@ -63,6 +63,19 @@ pub(crate) fn verify(workspace: &Workspace) -> Outcome {
         steps.run(name, || child::wait_for(work));
     }
     steps.finish()
+}
+
+/// Lints for musl on ARM, which saves a separate type check of that system. No code here depends on the processor or the
+/// C library, so clippy sees the same code as for this machine.
+fn clippy_for_musl(workspace: &Workspace) -> Result<Outcome> {
+    if !cross::install(workspace, cross::MUSL)? {
+        say(format_args!(
+            "{} is not installed: clippy checks this system instead",
+            cross::MUSL
+        ));
+        return cargo::clippy(workspace, &[]);
+    }
+    cargo::clippy(workspace, &cross::target_arguments(workspace, &[cross::MUSL])?)
 }
 
 /// Runs the steps that start servers, while the clients are built in the background.

@@ -4,6 +4,7 @@
 //! replaced with the settings that their Rust code needs.
 
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -13,8 +14,10 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::workspace::Workspace;
 
-/// Between them, these cover macOS, ARM and musl.
-const TARGETS: [&str; 2] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl"];
+/// Covers macOS.
+pub(crate) const MACOS: &str = "aarch64-apple-darwin";
+/// Covers Linux on ARM, and musl.
+pub(crate) const MUSL: &str = "aarch64-unknown-linux-musl";
 /// Every library is a dependency of one of these.
 const PACKAGES: [&str; 4] = ["-p", "natterjack-server", "-p", "natterjack-cli"];
 /// Packages whose build scripts are replaced, with the `cfg`s that those would set.
@@ -25,9 +28,9 @@ const C_LIBRARIES: [(&str, &[&str]); 4] = [
     ("ring", &[]),
 ];
 
-/// Checks all targets; warnings are errors. Builds in a folder of its own, so it can run beside other cargo commands.
-pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
-    for target in TARGETS {
+/// Checks `targets`; warnings are errors. Builds in a folder of its own, so it can run beside other cargo commands.
+pub(crate) fn run(workspace: &Workspace, targets: &[&str]) -> Result<Outcome> {
+    for target in targets {
         if !install(workspace, target)? {
             let why = format!("no standard library for {target}, and `rustup target add` failed");
             // Reported, but no failure even in CI: not every mirror has these targets.
@@ -48,8 +51,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
     // One invocation builds the procedural macros and build scripts once for all targets.
     check
         .args(PACKAGES)
-        .args(TARGETS.map(|target| format!("--target={target}")))
-        .args(overrides(workspace)?)
+        .args(target_arguments(workspace, targets)?)
         .env("CARGO_TARGET_DIR", workspace.target().join("cross"))
         .env("CARGO_INCREMENTAL", "0");
     let done = check.output().context("cannot run cargo")?;
@@ -66,33 +68,44 @@ pub(crate) fn run(workspace: &Workspace) -> Result<Outcome> {
 }
 
 /// Installs the standard library of `target` unless it is there. Returns whether it is now.
-fn install(workspace: &Workspace, target: &str) -> Result<bool> {
+pub(crate) fn install(workspace: &Workspace, target: &str) -> Result<bool> {
+    // rustup has no lock of its own.
+    static RUSTUP: Mutex<()> = Mutex::new(());
+    let _alone = RUSTUP.lock().unwrap_or_else(PoisonError::into_inner);
     let arguments = ["--print", "target-libdir", "--target", target];
     let folder = output(&mut command(workspace, "rustc", &arguments))?;
     let mut rustup = command(workspace, "rustup", &["target", "add", target]);
     Ok(Path::new(folder.trim()).is_dir() || fetch(&mut rustup).unwrap_or(false))
 }
 
-/// The arguments that replace the build scripts of [`C_LIBRARIES`]. Cargo finds those by their `links` names, which
-/// change with their versions.
-fn overrides(workspace: &Workspace) -> Result<Vec<String>> {
+/// Cargo's arguments that select `targets` and replace the build scripts of [`C_LIBRARIES`]. Cargo finds those by their
+/// `links` names, which change with their versions.
+pub(crate) fn target_arguments(workspace: &Workspace, targets: &[&str]) -> Result<Vec<String>> {
     let mut metadata = command(
         workspace,
         "cargo",
         &["metadata", "--format-version=1", "--locked"],
     );
-    metadata.args(TARGETS.map(|target| format!("--filter-platform={target}")));
+    metadata.args(targets.iter().map(|target| format!("--filter-platform={target}")));
     let metadata: Value = serde_json::from_str(&output(&mut metadata)?)?;
-    let mut arguments = Vec::new();
+    let mut arguments: Vec<_> = targets
+        .iter()
+        .map(|target| format!("--target={target}"))
+        .collect();
     for package in metadata["packages"]
         .as_array()
         .context("cargo lists no packages")?
     {
         let library = C_LIBRARIES.iter().find(|(name, _)| package["name"] == *name);
         if let Some(((_, cfgs), links)) = library.zip(package["links"].as_str()) {
-            arguments
-                .extend(TARGETS.map(|target| format!("--config=target.{target}.{links}.rustc-cfg={cfgs:?}")));
+            let replace = |target| format!("--config=target.{target}.{links}.rustc-cfg={cfgs:?}");
+            arguments.extend(targets.iter().map(replace));
         }
+    }
+    // criterion's `alloca` has C code and no `links` name. Its result is never linked, so any compiler will do.
+    for tool in ["CC", "AR"].into_iter().filter(|_| targets.contains(&MUSL)) {
+        let program = tool.to_lowercase();
+        arguments.push(format!("--config=env.{tool}_{MUSL}={program:?}"));
     }
     Ok(arguments)
 }

@@ -100,7 +100,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
     let mut outcome = match task {
         Task::Tidy => tidy::run(&workspace)?,
         Task::Fmt => cargo::fmt(&workspace)?,
-        Task::Clippy { alone: false } => cargo::clippy(&workspace)?,
+        Task::Clippy { alone: false } => cargo::clippy(&workspace, &[])?,
         Task::Clippy { alone: true } => cargo::clippy_alone(&workspace)?,
         Task::Examples => examples::run(&workspace)?,
         Task::Deny => deny::run(&workspace)?,
@@ -112,7 +112,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
         Task::Dist { check } => dist::run_all(&workspace, *check)?,
-        Task::Cross => cross::run(&workspace)?,
+        Task::Cross => cross::run(&workspace, &[cross::MACOS, cross::MUSL])?,
         Task::Test => return Ok(checks::test(&workspace)),
         Task::Verify => return Ok(checks::verify(&workspace)),
     };

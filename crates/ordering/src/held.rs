@@ -63,16 +63,26 @@ impl Held {
         self.dead.insert(seq, term.map(Box::from));
     }
 
-    /// Records the first delivery of a message.
+    #[inline]
+    pub fn unmark_dead(&mut self, seq: u64) {
+        self.dead.remove(&seq);
+    }
+
+    /// Returns whether the message was skipped.
+    pub fn unskip(&mut self, seq: u64) -> bool {
+        self.skipped.remove(&seq)
+    }
+
+    /// Records the first delivery of a message that is not skipped.
+    #[inline]
     pub fn deliver(&mut self, seq: u64, consumer_seq: u64) {
-        self.skipped.remove(&seq);
         self.deliveries.push_back((consumer_seq, seq));
     }
 
     /// Forgets a message that is acknowledged, given up or removed.
     pub fn settle(&mut self, seq: u64) {
-        self.skipped.remove(&seq);
-        self.dead.remove(&seq);
+        self.unskip(seq);
+        self.unmark_dead(seq);
     }
 
     /// Forgets the messages before `first`. Tails move on when they are read next.
@@ -81,9 +91,26 @@ impl Held {
         self.dead = self.dead.split_off(&first);
     }
 
+    /// Stream sequence of the message that [`Self::first_consumer_seq`] has found. `None` if that has to be called again,
+    /// because most recorded deliveries are not among the `pending` ones.
+    #[inline]
+    #[must_use]
+    pub fn oldest_delivery(&self, pending: usize) -> Option<u64> {
+        let oldest = self
+            .deliveries
+            .front()
+            .filter(|_| !self.is_mostly_settled(pending));
+        oldest.map(|(_, seq)| *seq)
+    }
+
+    #[inline]
+    fn is_mostly_settled(&self, pending: usize) -> bool {
+        self.deliveries.len() > 4 * pending + 64
+    }
+
     /// The lowest consumer sequence among the `pending` messages, which `is_pending` recognizes by stream sequence.
     pub fn first_consumer_seq(&mut self, pending: usize, is_pending: impl Fn(u64) -> bool) -> Option<u64> {
-        if self.deliveries.len() > 4 * pending + 64 {
+        if self.is_mostly_settled(pending) {
             self.deliveries.retain(|(_, seq)| is_pending(*seq));
         }
         while self

@@ -12,14 +12,40 @@ impl State {
         Held::new(self.pending.iter().map(|pending| (pending.cseq, pending.sseq)))
     }
 
+    /// Applies the usual changes that leave the ack floor where it is. Returns `None` for any other, without applying it.
+    fn apply_above_floor(&mut self, policy: AckPolicy, change: Change<'_>) -> Option<()> {
+        let held = self.held.as_deref_mut()?;
+        let oldest = held.oldest_delivery(self.pending.len())?;
+        match change {
+            Change::Skip { sseq } if sseq >= self.next_sseq => held.skip(sseq),
+            Change::Deliver { sseq, cseq, .. } if sseq >= self.next_sseq => held.deliver(sseq, cseq),
+            Change::Deliver { sseq, cseq, .. } if held.unskip(sseq) => held.deliver(sseq, cseq),
+            Change::Ack { sseq } if sseq != oldest && sseq.saturating_sub(1) > self.floor.stream => {
+                self.pending.remove(sseq)?;
+                self.redelivered.remove(&sseq);
+                held.unmark_dead(sseq);
+                return Some(());
+            }
+            _ => return None,
+        }
+        self.apply_in_order(policy, change);
+        Some(())
+    }
+
     pub(super) fn apply_held(&mut self, policy: AckPolicy, change: Change<'_>) {
+        if policy == AckPolicy::Explicit && self.apply_above_floor(policy, change).is_some() {
+            return;
+        }
         let mut held = self.held.take().unwrap_or_else(|| Box::new(self.new_held()));
         match change {
             Change::Skip { sseq } => held.skip(sseq),
             Change::OpenTail { sseq, pattern } => held.open_tail(sseq, pattern),
             Change::MoveTail { from, to } => held.move_tail(from, to),
             Change::DeadLetter { sseq, term } if self.pending.contains(sseq) => held.mark_dead(sseq, term),
-            Change::Deliver { sseq, cseq, .. } if !self.pending.contains(sseq) => held.deliver(sseq, cseq),
+            Change::Deliver { sseq, cseq, .. } if !self.pending.contains(sseq) => {
+                held.unskip(sseq);
+                held.deliver(sseq, cseq);
+            }
             Change::Ack { sseq } | Change::Removed { sseq } | Change::MaxDeliverReached { sseq, .. } => {
                 held.settle(sseq)
             }
@@ -45,9 +71,8 @@ impl State {
 
     /// Whether `sseq` is a skipped message outside the tails.
     pub(crate) fn is_skipped(&self, sseq: u64) -> bool {
-        self.held
-            .as_ref()
-            .is_some_and(|held| held.skipped().contains(&sseq))
+        let held = self.held.as_ref().filter(|_| sseq < self.next_sseq);
+        held.is_some_and(|held| held.skipped().contains(&sseq))
     }
 
     pub(crate) fn is_dead(&self, sseq: u64) -> bool {

@@ -1,7 +1,12 @@
 //! Pending messages, by stream sequence. Deliveries ascend and acks mostly come for the first, so this is a deque with
 //! holes and not a tree.
 
+use std::cell::Cell;
+use std::cmp::Ordering;
 use std::collections::VecDeque;
+
+/// Probes of a search that assume consecutive sequences, before it bisects.
+const GUESSES: usize = 4;
 
 /// A delivered message without acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +44,8 @@ pub(crate) struct PendingMap {
     live: usize,
     /// Number of live items with a `delayed_until`.
     delayed: usize,
+    /// Where the last search ended. A message is looked up several times in a row, and acks come in runs.
+    hint: Cell<usize>,
 }
 
 impl PendingMap {
@@ -64,22 +71,40 @@ impl PendingMap {
         true
     }
 
+    #[inline]
     fn find(&self, sseq: u64) -> Result<usize, usize> {
-        // Nearly all lookups are for the first.
-        if self.items.front().is_some_and(|first| first.sseq == sseq) {
-            return Ok(0);
+        let hint = self.hint.get();
+        if self.items.get(hint).is_some_and(|p| p.sseq == sseq) {
+            return Ok(hint);
         }
-        let Some(behind) = self.items.back().and_then(|last| last.sseq.checked_sub(sseq)) else {
-            return Err(self.items.len());
+        let found = match self.items.back() {
+            Some(last) if last.sseq >= sseq => self.search(sseq, hint.min(self.items.len() - 1)),
+            _ => Err(self.items.len()),
         };
-        // While the first stays unacknowledged, the latest still tend to have consecutive sequences.
-        let guess = usize::try_from(behind)
-            .ok()
-            .and_then(|n| (self.items.len() - 1).checked_sub(n));
-        match guess {
-            Some(at) if self.items[at].sseq == sseq => Ok(at),
-            _ => self.items.binary_search_by_key(&sseq, |p| p.sseq),
+        self.hint.set(found.unwrap_or_else(|at| at));
+        found
+    }
+
+    /// Searches from position `at`. Sequences ascend, so their difference bounds that of the positions; with few gaps it
+    /// is nearly exact.
+    fn search(&self, sseq: u64, mut at: usize) -> Result<usize, usize> {
+        let (mut low, mut high, mut probes) = (0, self.items.len(), 0);
+        while low < high {
+            at = if probes < GUESSES {
+                at.clamp(low, high - 1)
+            } else {
+                low.midpoint(high)
+            };
+            let found = self.items[at].sseq;
+            let distance = usize::try_from(found.abs_diff(sseq)).unwrap_or(usize::MAX);
+            match found.cmp(&sseq) {
+                Ordering::Equal => return Ok(at),
+                Ordering::Less => (low, at) = (at + 1, at.saturating_add(distance)),
+                Ordering::Greater => (high, at) = (at, at.saturating_sub(distance)),
+            }
+            probes += 1;
         }
+        Err(low)
     }
 
     pub(crate) fn get(&self, sseq: u64) -> Option<&Pending> {

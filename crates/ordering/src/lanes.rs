@@ -11,8 +11,10 @@ use hashbrown::{HashMap, HashTable};
 use natterjack_jsapi::extensions::{LOOK_AHEAD, OrderBy};
 use natterjack_store::Message;
 use natterjack_subject::FilterSet;
+use smallvec::SmallVec;
 
 use crate::key::{is_pattern, tail_filter, write_key};
+use crate::seq_hash::SeqHashing;
 
 /// Skipped messages of a subject key that are known by sequence; the rest is its tail.
 pub const QUEUE_MAX: usize = 16;
@@ -24,34 +26,38 @@ const CROWDED_LANES: usize = 1024;
 const CROWDED_SKIPS: usize = 256;
 /// Settled keys from which a commit is due at once.
 const SETTLED_MAX: usize = 2048;
-/// Longest wait for a commit if a settled key has a backlog, and if none has, nanoseconds.
-const CONTESTED_DELAY_NS: u64 = 2_000_000;
-const UNCONTESTED_DELAY_NS: u64 = 10_000_000;
+/// Longest wait for a commit while workers have other messages, nanoseconds.
+const COMMIT_DELAY_NS: u64 = 10_000_000;
 
-#[derive(Debug, Default)]
+/// The part of a lane that every delivery and ack touches. It is small, since most of their cost is cache misses.
+#[derive(Debug, Default, Clone, Copy)]
 struct Lane {
-    key: Vec<u8>,
-    hash: u64,
+    hash: u32,
     /// Pending messages; more than one only if they were delivered under another `order_by`.
     pending: u32,
     /// Settled messages whose commit is outstanding.
     settled: u32,
+    /// Whether its [`Backlog`] is not empty.
+    has_backlog: bool,
+}
+
+impl Lane {
+    const fn is_locked(self) -> bool {
+        self.pending > 0 || self.settled > 0
+    }
+}
+
+/// The skipped messages of a lane.
+#[derive(Debug, Default)]
+struct Backlog {
     queue: VecDeque<u64>,
     tail: Option<u64>,
 }
 
-impl Lane {
-    const fn is_locked(&self) -> bool {
-        self.pending > 0 || self.settled > 0
-    }
-
-    fn has_backlog(&self) -> bool {
-        !self.queue.is_empty() || self.tail.is_some()
-    }
-
+impl Backlog {
     /// The message that may be delivered.
-    fn ready(&self) -> Option<u64> {
-        self.queue.front().copied().filter(|_| !self.is_locked())
+    fn ready(&self, lane: Lane) -> Option<u64> {
+        self.queue.front().copied().filter(|_| !lane.is_locked())
     }
 
     fn needs_refill(&self) -> bool {
@@ -70,12 +76,17 @@ struct Counts {
 }
 
 impl Counts {
-    fn apply(&mut self, lane: &Lane, change: fn(usize, usize) -> usize) {
+    fn apply(&mut self, lane: Lane, has_tail: bool, change: impl Fn(usize, usize) -> usize) {
         self.locked = change(self.locked, lane.is_locked().into());
-        self.with_backlog = change(self.with_backlog, lane.has_backlog().into());
-        self.with_tail = change(self.with_tail, lane.tail.is_some().into());
-        self.contested = change(self.contested, (lane.settled > 0 && lane.has_backlog()).into());
+        self.with_backlog = change(self.with_backlog, lane.has_backlog.into());
+        self.with_tail = change(self.with_tail, has_tail.into());
+        self.contested = change(self.contested, (lane.settled > 0 && lane.has_backlog).into());
     }
+}
+
+/// Widens a lane's hash for the table, which uses the lowest and the highest bits.
+fn widen(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
 }
 
 /// What to do with the message at the cursor.
@@ -94,10 +105,13 @@ pub struct Lanes {
     /// `None` while the backlog of a consumer that is no longer ordered is delivered.
     order: Option<OrderBy>,
     hasher: RandomState,
-    by_key: HashTable<usize>,
+    by_key: HashTable<u32>,
     /// The lanes of pending and skipped messages.
-    by_seq: HashMap<u64, usize, RandomState>,
+    by_seq: HashMap<u64, usize, SeqHashing>,
     lanes: Vec<Lane>,
+    /// The key and the backlog of each lane, at its index.
+    keys: Vec<SmallVec<[u8; 16]>>,
+    backlogs: Vec<Backlog>,
     unused: Vec<usize>,
     counts: Counts,
     /// Skipped messages that may be delivered.
@@ -107,6 +121,8 @@ pub struct Lanes {
     refills: Vec<usize>,
     /// The key that was last looked up.
     key: Vec<u8>,
+    /// The message and the hash of `key`, while that is known to have no lane.
+    free_key: Option<(u64, u32)>,
     crowded_skips: usize,
     /// Messages that may still be skipped in this turn.
     pub steps: usize,
@@ -150,61 +166,93 @@ impl Lanes {
     }
 
     fn write_key(&mut self, subject: &[u8], headers: &[u8]) -> bool {
+        self.free_key = None;
         let order = self.order.as_ref();
         order.is_some_and(|order| write_key(order, subject, headers, &mut self.key))
     }
 
-    /// The lane of the key that was last written.
-    fn find(&self, hash: u64) -> Option<usize> {
-        self.by_key
-            .find(hash, |at| self.lanes[*at].key == self.key)
-            .copied()
+    /// The hash of the key that was last written.
+    fn hash(&self) -> u32 {
+        (self.hasher.hash_one(&self.key) >> 32) as u32
     }
 
-    fn lane_of(&mut self, subject: &[u8], headers: &[u8]) -> Option<&Lane> {
-        self.write_key(subject, headers).then_some(())?;
-        Some(&self.lanes[self.find(self.hasher.hash_one(&self.key))?])
+    /// The lane of the key that was last written.
+    fn find(&self, hash: u32) -> Option<usize> {
+        let is_match =
+            |at: &u32| self.lanes[*at as usize].hash == hash && *self.keys[*at as usize] == *self.key;
+        self.by_key.find(widen(hash), is_match).map(|at| *at as usize)
     }
 
     /// Returns the lane of a message, a new one if necessary; `None` if it has no key.
     fn open(&mut self, subject: &[u8], headers: &[u8]) -> Option<usize> {
         self.write_key(subject, headers).then_some(())?;
-        let hash = self.hasher.hash_one(&self.key);
-        if let Some(at) = self.find(hash) {
-            return Some(at);
-        }
-        let at = self.unused.pop().unwrap_or_else(|| {
+        let hash = self.hash();
+        self.find(hash).or_else(|| self.add_lane(hash))
+    }
+
+    /// Adds a lane for the key that was last written.
+    fn add_lane(&mut self, hash: u32) -> Option<usize> {
+        let at = self.unused.pop().unwrap_or(self.lanes.len());
+        let number = u32::try_from(at).ok()?;
+        if at == self.lanes.len() {
             self.lanes.push(Lane::default());
-            self.lanes.len() - 1
-        });
-        self.lanes[at].key.clone_from(&self.key);
+            self.keys.push(SmallVec::new());
+            self.backlogs.push(Backlog::default());
+        }
+        self.keys[at].clear();
+        self.keys[at].extend_from_slice(&self.key);
         self.lanes[at].hash = hash;
-        self.by_key.insert_unique(hash, at, |at| self.lanes[*at].hash);
+        let rehash = |at: &u32| widen(self.lanes[*at as usize].hash);
+        self.by_key.insert_unique(widen(hash), number, rehash);
         Some(at)
     }
 
     /// Changes a lane, updates everything that is derived from it, and closes it if it is idle.
-    fn update(&mut self, at: usize, change: impl FnOnce(&mut Lane)) {
-        let lane = &mut self.lanes[at];
-        let (was_ready, needed_refill) = (lane.ready(), lane.needs_refill());
-        self.counts.apply(lane, usize::wrapping_sub);
-        change(lane);
-        self.counts.apply(lane, usize::wrapping_add);
-        if was_ready != lane.ready() {
+    fn update(&mut self, at: usize, change: impl FnOnce(&mut Lane, &mut Backlog)) {
+        let (lane, backlog) = (&mut self.lanes[at], &mut self.backlogs[at]);
+        let (was_ready, needed_refill) = (backlog.ready(*lane), backlog.needs_refill());
+        self.counts
+            .apply(*lane, backlog.tail.is_some(), usize::wrapping_sub);
+        change(lane, backlog);
+        lane.has_backlog = !backlog.queue.is_empty() || backlog.tail.is_some();
+        self.counts
+            .apply(*lane, backlog.tail.is_some(), usize::wrapping_add);
+        if was_ready != backlog.ready(*lane) {
             if let Some(seq) = was_ready {
                 self.ready.remove(&seq);
             }
-            self.ready.extend(lane.ready());
+            self.ready.extend(backlog.ready(*lane));
         }
-        if lane.needs_refill() && !needed_refill {
+        if backlog.needs_refill() && !needed_refill {
             self.refills.push(at);
         }
+        if !lane.has_backlog {
+            backlog.queue.shrink_to(QUEUE_MAX);
+        }
+        self.close_if_idle(at);
+    }
+
+    /// Like [`Self::update`] for a change of the lock, but without reading an empty backlog.
+    fn update_lock(&mut self, at: usize, change: impl FnOnce(&mut Lane)) {
+        let lane = &mut self.lanes[at];
+        if lane.has_backlog {
+            return self.update(at, |lane, _| change(lane));
+        }
+        self.counts.locked -= usize::from(lane.is_locked());
+        change(lane);
+        self.counts.locked += usize::from(lane.is_locked());
+        self.close_if_idle(at);
+    }
+
+    fn close_if_idle(&mut self, at: usize) {
+        let lane = self.lanes[at];
         if !lane.is_locked()
-            && !lane.has_backlog()
-            && let Ok(entry) = self.by_key.find_entry(lane.hash, |other| *other == at)
+            && !lane.has_backlog
+            && let Ok(entry) = self
+                .by_key
+                .find_entry(widen(lane.hash), |other| *other as usize == at)
         {
             entry.remove();
-            lane.queue.shrink_to(QUEUE_MAX);
             self.unused.push(at);
         }
     }
@@ -212,14 +260,21 @@ impl Lanes {
     /// Locks the key of a message that is delivered for the first time.
     pub fn lock(&mut self, message: &Message) {
         let seq = message.seq().0;
-        let Some(at) = self.open(message.subject(), message.headers()) else {
+        let lane = match self.free_key.take() {
+            Some((decided, hash)) if decided == seq => self.add_lane(hash),
+            _ => self.open(message.subject(), message.headers()),
+        };
+        let Some(at) = lane else {
             self.ready.remove(&seq);
             return;
         };
         self.by_seq.insert(seq, at);
-        self.update(at, |lane| {
+        if !self.lanes[at].has_backlog {
+            return self.update_lock(at, |lane| lane.pending += 1);
+        }
+        self.update(at, |lane, backlog| {
             lane.pending += 1;
-            lane.queue.pop_front_if(|first| *first == seq);
+            backlog.queue.pop_front_if(|first| *first == seq);
         });
     }
 
@@ -230,17 +285,16 @@ impl Lanes {
             return;
         };
         let is_new = self.by_seq.try_insert(seq, at).is_ok();
-        self.update(at, |lane| {
+        self.update(at, |_, Backlog { queue, .. }| {
             if is_new {
-                lane.queue
-                    .insert(lane.queue.partition_point(|other| *other < seq), seq);
+                queue.insert(queue.partition_point(|other| *other < seq), seq);
             }
         });
     }
 
     pub fn set_tail(&mut self, pattern: &[u8], from: Option<u64>) {
         if let Some(at) = self.open(pattern, &[]) {
-            self.update(at, |lane| lane.tail = from);
+            self.update(at, |_, backlog| backlog.tail = from);
         }
     }
 
@@ -250,13 +304,15 @@ impl Lanes {
             self.ready.remove(&seq);
             return;
         };
-        if let Ok(position) = self.lanes[at].queue.binary_search(&seq) {
-            return self.update(at, |lane| {
-                lane.queue.remove(position);
+        if self.lanes[at].has_backlog
+            && let Ok(position) = self.backlogs[at].queue.binary_search(&seq)
+        {
+            return self.update(at, |_, backlog| {
+                backlog.queue.remove(position);
             });
         }
         self.settled.push_back((barrier, at));
-        self.update(at, |lane| {
+        self.update_lock(at, |lane| {
             (lane.pending, lane.settled) = (lane.pending - 1, lane.settled + 1)
         });
     }
@@ -265,19 +321,15 @@ impl Lanes {
     pub(crate) fn confirm(&mut self, barrier: u64) {
         self.crowded_skips = 0;
         while let Some((_, at)) = self.settled.pop_front_if(|(needed, _)| *needed <= barrier) {
-            self.update(at, |lane| lane.settled -= 1);
+            self.update_lock(at, |lane| lane.settled -= 1);
         }
     }
 
     /// How long the `upcoming` barrier may wait for more acks; `None` if no key needs it.
     pub(crate) fn commit_delay_ns(&self, upcoming: u64) -> Option<u64> {
         self.settled.back().filter(|(needed, _)| *needed == upcoming)?;
-        Some(match self.is_contested() {
-            _ if self.settled.len() >= SETTLED_MAX => 0,
-            true if self.is_starved => 0,
-            true => CONTESTED_DELAY_NS,
-            false => UNCONTESTED_DELAY_NS,
-        })
+        let is_due = self.settled.len() >= SETTLED_MAX || (self.is_starved && self.is_contested());
+        Some(if is_due { 0 } else { COMMIT_DELAY_NS })
     }
 
     /// Whether a commit will make a skipped message deliverable.
@@ -290,7 +342,7 @@ impl Lanes {
     }
 
     pub(crate) fn key_of(&self, seq: u64) -> Option<&[u8]> {
-        Some(&self.lanes[*self.by_seq.get(&seq)?].key)
+        Some(&self.keys[*self.by_seq.get(&seq)?])
     }
 
     /// The oldest skipped message that may be delivered.
@@ -303,25 +355,31 @@ impl Lanes {
     pub fn next_refill(&mut self) -> Option<(u64, Vec<u8>)> {
         while self
             .refills
-            .pop_if(|at| !self.lanes[*at].needs_refill())
+            .pop_if(|at| !self.backlogs[*at].needs_refill())
             .is_some()
         {}
-        let lane = &self.lanes[*self.refills.last()?];
-        Some((lane.tail?, lane.key.clone()))
+        let at = *self.refills.last()?;
+        Some((self.backlogs[at].tail?, self.keys[at].to_vec()))
     }
 
     /// Whether a tail covers the messages on `subject` from the cursor on.
     pub fn has_tail(&mut self, subject: &[u8]) -> bool {
-        self.counts.with_tail > 0 && self.lane_of(subject, &[]).is_some_and(|lane| lane.tail.is_some())
+        self.counts.with_tail > 0
+            && self.write_key(subject, &[])
+            && self
+                .find(self.hash())
+                .is_some_and(|at| self.backlogs[at].tail.is_some())
     }
 
     /// Decides on the message at the cursor, which no tail covers, while `skipped` messages are known by sequence.
     /// `filters` are the consumer's; `None` forbids a tail, because not all later messages of the key are wanted.
     pub fn decide(&mut self, message: &Message, skipped: usize, filters: Option<&FilterSet>) -> Verdict {
-        let Some(queued) = self
-            .lane_of(message.subject(), message.headers())
-            .map(|lane| lane.queue.len())
-        else {
+        if !self.write_key(message.subject(), message.headers()) {
+            return Verdict::Deliver;
+        }
+        let hash = self.hash();
+        let Some(queued) = self.find(hash).map(|at| self.backlogs[at].queue.len()) else {
+            self.free_key = Some((message.seq().0, hash));
             return Verdict::Deliver;
         };
         if self.counts.with_backlog >= CROWDED_LANES && self.is_contested() {

@@ -26,6 +26,7 @@ mod lanes;
 mod letters;
 pub mod loops;
 pub mod policy;
+mod seq_hash;
 mod tracker;
 
 pub use barrier::Barrier;

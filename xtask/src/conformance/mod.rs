@@ -96,6 +96,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
             judge
                 .outcome
                 .note(&format!("differed at first: {}/{case}", transcript.name));
+            verdicts[number].iter().for_each(say);
         }
         verdicts.extend(second);
         judge.count(transcript, &verdicts);
@@ -126,10 +127,21 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcom
     Ok(outcome)
 }
 
-/// Repeats the cases that differ, alone and with longer timeouts, so that a busy machine does not decide the result.
+/// Repeats the cases that differ with longer timeouts, so that a busy machine does not decide the result. The cases before
+/// them are played too, since they may have filled the stream that the file keeps.
 fn second_attempt(file: &Transcript, programs: Programs<'_>, judge: &Judge, first: &Verdicts) -> Verdicts {
     let differs = |number: usize| first.get(&number).is_some_and(|found| !found.is_empty());
-    judge.file(file, &play_pair(file, programs, &differs, SECOND_ANSWER_TIMEOUT))
+    let last = first.keys().copied().rfind(|number| differs(*number));
+    let is_needed = |number: usize| match file.header.keep {
+        Some(_) => first.contains_key(&number) && Some(number) <= last,
+        None => differs(number),
+    };
+    let mut second = judge.file(
+        file,
+        &play_pair(file, programs, &is_needed, SECOND_ANSWER_TIMEOUT),
+    );
+    second.retain(|number, _| differs(*number));
+    second
 }
 
 /// The transcript files in `folder` and its subfolders, sorted by file name.

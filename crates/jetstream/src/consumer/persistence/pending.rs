@@ -1,9 +1,10 @@
 //! Pending messages, by stream sequence. Deliveries ascend and acks mostly come for the first, so this is a deque with
 //! holes and not a tree.
 
-use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Probes of a search that assume consecutive sequences, before it bisects.
 const GUESSES: usize = 4;
@@ -44,8 +45,18 @@ pub(crate) struct PendingMap {
     live: usize,
     /// Number of live items with a `delayed_until`.
     delayed: usize,
-    /// Where the last search ended. A message is looked up several times in a row, and acks come in runs.
-    hint: Cell<usize>,
+    hint: Hint,
+}
+
+/// Where the last search ended. A message is looked up several times in a row, and acks come in runs. It is atomic
+/// only because the public `State` must stay `Sync`.
+#[derive(Debug, Default)]
+struct Hint(AtomicUsize);
+
+impl Clone for Hint {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 impl PendingMap {
@@ -73,7 +84,7 @@ impl PendingMap {
 
     #[inline]
     fn find(&self, sseq: u64) -> Result<usize, usize> {
-        let hint = self.hint.get();
+        let hint = self.hint.0.load(Relaxed);
         if self.items.get(hint).is_some_and(|p| p.sseq == sseq) {
             return Ok(hint);
         }
@@ -81,7 +92,7 @@ impl PendingMap {
             Some(last) if last.sseq >= sseq => self.search(sseq, hint.min(self.items.len() - 1)),
             _ => Err(self.items.len()),
         };
-        self.hint.set(found.unwrap_or_else(|at| at));
+        self.hint.0.store(found.unwrap_or_else(|at| at), Relaxed);
         found
     }
 

@@ -102,7 +102,7 @@ pub(crate) fn target_arguments(workspace: &Workspace, targets: &[&str]) -> Resul
             arguments.extend(targets.iter().map(replace));
         }
     }
-    // criterion's `alloca` has C code and no `links` name. Its result is never linked, so any compiler will do.
+    // The build script of criterion's `alloca` cannot be replaced. Its C code is never linked, so the host's compiler will do.
     for tool in ["CC", "AR"].into_iter().filter(|_| targets.contains(&MUSL)) {
         let program = tool.to_lowercase();
         arguments.push(format!("--config=env.{tool}_{MUSL}={program:?}"));

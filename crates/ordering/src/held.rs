@@ -91,8 +91,8 @@ impl Held {
         self.dead = self.dead.split_off(&first);
     }
 
-    /// Stream sequence of the message that [`Self::first_consumer_seq`] has found. `None` if that has to be called again,
-    /// because most recorded deliveries are not among the `pending` ones.
+    /// Stream sequence of the oldest pending delivery, as of the last call of [`Self::first_consumer_seq`]. Returns `None`
+    /// if the list of deliveries is much longer than `pending`, so that another call has to compact it.
     #[inline]
     #[must_use]
     pub fn oldest_delivery(&self, pending: usize) -> Option<u64> {

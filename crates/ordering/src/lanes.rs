@@ -121,7 +121,8 @@ pub struct Lanes {
     refills: Vec<usize>,
     /// The key that was last looked up.
     key: Vec<u8>,
-    /// The message and the hash of `key`, while that is known to have no lane.
+    /// Sequence and key hash of the message that [`Self::decide`] found without a lane, so that [`Self::lock`] need
+    /// not look its key up again.
     free_key: Option<(u64, u32)>,
     crowded_skips: usize,
     /// Messages that may still be skipped in this turn.
@@ -171,12 +172,12 @@ impl Lanes {
         order.is_some_and(|order| write_key(order, subject, headers, &mut self.key))
     }
 
-    /// The hash of the key that was last written.
+    /// Hashes the key that [`Self::write_key`] left in `self.key`.
     fn hash(&self) -> u32 {
         (self.hasher.hash_one(&self.key) >> 32) as u32
     }
 
-    /// The lane of the key that was last written.
+    /// Returns the lane of `self.key`, which has this `hash`.
     fn find(&self, hash: u32) -> Option<usize> {
         let is_match =
             |at: &u32| self.lanes[*at as usize].hash == hash && *self.keys[*at as usize] == *self.key;
@@ -190,7 +191,7 @@ impl Lanes {
         self.find(hash).or_else(|| self.add_lane(hash))
     }
 
-    /// Adds a lane for the key that was last written.
+    /// Adds a lane for `self.key`, which has this `hash`.
     fn add_lane(&mut self, hash: u32) -> Option<usize> {
         let at = self.unused.pop().unwrap_or(self.lanes.len());
         let number = u32::try_from(at).ok()?;

@@ -51,7 +51,7 @@ impl CurrentFile {
             .write(direct_writer, file, self.at, &frames, total, direct)
     }
 
-    /// Records the round `entries` that was appended. `file_bytes` is set if the round is synced at once.
+    /// Records the round `entries` that was appended. `file_bytes` is set if it was written with direct I/O.
     pub(super) fn record_round(&mut self, entries: &[Entry], layout: &Layout, file_bytes: Option<u64>) {
         if let Some(linking) = &mut self.linking {
             linking.record(entries, layout, self.at);

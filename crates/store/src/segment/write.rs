@@ -380,7 +380,7 @@ fn scan_up_to(data: &Data, base: Seq, known_len: Option<u64>) -> Vec<u32> {
         && let Some(header) = linked::header_in(&content)
     {
         content.truncate(usize::try_from(len).unwrap_or(usize::MAX));
-        // Follow the frames, since a command of any group could contain what looks like a record.
+        // Scan only frames of messages: other log entries in the file could contain bytes that parse as a record.
         for span in message_spans(&header, &content, known_len.is_some()) {
             scan_run(
                 &content[span.bytes.clone()],

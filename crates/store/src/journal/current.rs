@@ -7,6 +7,7 @@ use super::commit::layout::Layout;
 use super::commit::linking::{Linking, bulk_bytes};
 use super::commit::tail::TailPage;
 use super::files::contents::FileContents;
+use super::files::fill_rate::FillRate;
 use super::frame::Seed;
 use super::reader::FrameReader;
 use super::writer::Entry;
@@ -20,6 +21,7 @@ pub(super) struct CurrentFile {
     pub(super) sealer: Option<Sealer>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) at: u64,
+    pub(super) fill_rate: FillRate,
     /// Bytes written by large rounds.
     pub(super) large: u64,
     /// Bytes of large messages in bulk rounds, see [`bulk_bytes`].

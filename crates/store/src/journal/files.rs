@@ -1,6 +1,7 @@
 //! The journal's files: which exist, which groups still need them, and which can be recycled.
 
 pub(super) mod contents;
+pub(super) mod fill_rate;
 pub(super) mod newest;
 mod preallocate;
 
@@ -8,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::commit::linking::Linking;
 use super::commit::tail::TailPage;
@@ -233,8 +235,9 @@ impl Files {
     }
 
     /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
-    /// `large` says whether recent rounds were large, and `linkable` asks for a new file.
-    pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool) {
+    /// `large` says whether recent rounds were large, and `linkable` asks for a new file. Zeros are written over the time
+    /// `spread`, or until the file is needed.
+    pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool, spread: Duration) {
         if self.preallocator.was_requested(id) {
             return;
         }
@@ -251,6 +254,7 @@ impl Files {
             path: self.path(id),
             bytes,
             large: large || linkable,
+            spread,
         };
         self.preallocator.begin(&self.disk, &self.dir, wanted, source);
     }

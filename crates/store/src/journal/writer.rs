@@ -16,6 +16,7 @@ use super::commit::tail::{TailPage, direct_write_bytes};
 use super::current::CurrentFile;
 use super::erase::Erasure;
 use super::files::contents::FileContents;
+use super::files::fill_rate::FillRate;
 use super::files::{CreateError, FRAMES_AT, Files};
 use super::frame::{BODY_AT, Frame, stride};
 use super::linkable::Owner;
@@ -35,12 +36,10 @@ use crate::seeded;
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 /// A synced round of at least the file size divided by this is large: its bodies are written without a copy.
 const LARGE_ROUND_DIVISOR: u64 = 128;
-/// File space is allocated ahead in steps of this size, bytes.
-const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
+/// Step in which a file that was not preallocated grows, bytes. Entries wait for the zeros of a step.
+const RESERVE_BYTES: u64 = 1024 * 1024;
 /// The step while space is low, bytes.
 const LOW_RESERVE_BYTES: u64 = 512 * 1024;
-/// The next file is preallocated once one part in this many of the current file is used.
-const PREPARE_DIVISOR: u64 = 4;
 /// Maximum of unsynced bytes, which are also kept in memory.
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Allocated bytes of a file that only commands may use, so that deletions can be logged on a full disk.
@@ -256,12 +255,16 @@ impl Writer {
         }
         current.record_round(frames, &layout, direct.then_some(self.settings.file_bytes));
         current.large += if large { layout.total } else { 0 };
+        let (file_bytes, clock) = (self.settings.file_bytes, || {
+            (!self.settings.is_stepped).then(Instant::now)
+        });
         // While space is low no file is preallocated, since segments need the space more.
-        if current.at > self.settings.file_bytes / PREPARE_DIVISOR && !self.shared.low.load(Ordering::Relaxed)
+        if let Some(spread) = current.fill_rate.advance(current.at, file_bytes, clock)
+            && !self.shared.low.load(Ordering::Relaxed)
         {
             let (mostly_large, linkable) = (current.large > current.at / 2, self.next_owner().is_some());
             self.files
-                .prepare(self.next_file, self.settings.file_bytes, mostly_large, linkable);
+                .prepare(self.next_file, file_bytes, mostly_large, linkable, spread);
             if self.settings.is_stepped {
                 let _ignored = self.files.await_prepared();
             }
@@ -394,6 +397,7 @@ impl Writer {
             seed: created.seed,
             file: created.file,
             at: FRAMES_AT,
+            fill_rate: FillRate::default(),
             large: 0,
             bulk: 0,
             reserved,

@@ -4,11 +4,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use super::CreateError;
 use super::contents::FileContents;
 use crate::disk::{Disk, DiskFile};
+
+/// Bytes of zeros between two pauses. A sync of the journal waits for about this much.
+const STEP_BYTES: u64 = 256 * 1024;
 
 /// The file to preallocate.
 #[derive(Debug)]
@@ -18,15 +23,30 @@ pub(crate) struct FileSpec {
     pub(super) bytes: u64,
     /// Whether recent rounds were large. Zero-filling the file would then cost more than it saves in syncs.
     pub(super) large: bool,
+    /// Time over which to spread the zeros.
+    pub(super) spread: Duration,
 }
 
-impl FileSpec {
+/// A preallocation, as its thread sees it.
+struct Job {
+    spec: FileSpec,
+    /// Disconnects when the journal waits for the file, which ends the pauses.
+    unhurried: Receiver<()>,
+}
+
+impl Job {
     fn allocate(&self, file: &dyn DiskFile) -> io::Result<()> {
-        if self.large {
-            file.reserve(self.bytes)
-        } else {
-            file.fill(self.bytes)
+        let FileSpec { bytes, spread, .. } = self.spec;
+        if self.spec.large {
+            return file.reserve(bytes);
         }
+        let steps = bytes.div_ceil(STEP_BYTES);
+        let pause = spread / u32::try_from(steps.max(1)).unwrap_or(u32::MAX);
+        for step in file.len()? / STEP_BYTES + 1..steps {
+            file.fill(step * STEP_BYTES)?;
+            let _hurried = self.unhurried.recv_timeout(pause);
+        }
+        file.fill(bytes)
     }
 }
 
@@ -70,7 +90,8 @@ pub(crate) enum Prepared {
 /// Runs the preallocation of the next file.
 #[derive(Debug, Default)]
 pub(crate) struct Preallocator {
-    thread: Option<JoinHandle<Prepared>>,
+    /// The thread, and the other end of [`Job::unhurried`].
+    thread: Option<(JoinHandle<Prepared>, SyncSender<()>)>,
     /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
     tried: Option<u64>,
 }
@@ -85,21 +106,25 @@ impl Preallocator {
     pub(super) fn begin(&mut self, disk: &Arc<dyn Disk>, dir: &Path, spec: FileSpec, source: Source) {
         self.tried = Some(spec.id);
         let (disk, dir) = (Arc::clone(disk), dir.to_owned());
+        let (patience, unhurried) = sync_channel(0);
+        let job = Job { spec, unhurried };
         let make = move || match source {
-            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &spec, spare),
-            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &spec) {
+            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &job, spare),
+            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &job) {
                 Ok(ready) => Prepared::Ready(ready),
                 Err(error) => Prepared::Failed(error, None),
             },
         };
         // If the thread cannot start, the file is created when needed.
         let thread = std::thread::Builder::new().name("journal-next".into());
-        self.thread = thread.spawn(make).ok();
+        self.thread = thread.spawn(make).ok().map(|thread| (thread, patience));
     }
 
     /// Waits for the file.
     pub(super) fn finish(&mut self) -> Option<Prepared> {
-        let prepared = self.thread.take()?.join();
+        let (thread, patience) = self.thread.take()?;
+        drop(patience);
+        let prepared = thread.join();
         // After a panic, which is logged, the file is created when needed.
         prepared.ok()
     }
@@ -112,7 +137,8 @@ impl Drop for Preallocator {
     }
 }
 
-fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, spare: Spare) -> Prepared {
+fn recycle(disk: &dyn Disk, dir: &Path, job: &Job, spare: Spare) -> Prepared {
+    let spec = &job.spec;
     let Spare { path, id, contents } = spare;
     if let Err(error) = disk.rename(&path, &spec.path) {
         return Prepared::Failed(CreateError::Write(error), Some((id, contents)));
@@ -128,7 +154,7 @@ fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, spare: Spare) -> Prepar
     };
     // A shorter file is used as it is if the disk is full.
     if file.len().is_ok_and(|len| len < spec.bytes)
-        && spec.allocate(file.as_ref()).is_ok()
+        && job.allocate(file.as_ref()).is_ok()
         && let Err(error) = file.sync_data()
     {
         return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
@@ -141,9 +167,10 @@ fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, spare: Spare) -> Prepar
     })
 }
 
-fn create_fresh(disk: &dyn Disk, dir: &Path, spec: &FileSpec) -> Result<Ready, CreateError> {
+fn create_fresh(disk: &dyn Disk, dir: &Path, job: &Job) -> Result<Ready, CreateError> {
+    let spec = &job.spec;
     let file = disk.open(&spec.path).map_err(CreateError::Write)?;
-    if let Err(error) = spec.allocate(file.as_ref()) {
+    if let Err(error) = job.allocate(file.as_ref()) {
         // The space is needed elsewhere. If removal fails, recovery removes the unused file.
         let _ignored = disk.remove(&spec.path);
         return Err(CreateError::Write(error));
@@ -156,4 +183,29 @@ fn create_fresh(disk: &dyn Disk, dir: &Path, spec: &FileSpec) -> Result<Ready, C
         contents: FileContents::default(),
         is_fresh: true,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::OsDisk;
+
+    #[test]
+    fn waiting_for_the_file_ends_the_pauses() {
+        let (folder, disk) = (tempfile::tempdir().unwrap(), Arc::new(OsDisk) as Arc<dyn Disk>);
+        let spec = FileSpec {
+            id: 2,
+            path: folder.path().join("next"),
+            bytes: 3 * STEP_BYTES + 100,
+            large: false,
+            spread: Duration::from_secs(600),
+        };
+        let (mut preallocator, began) = (Preallocator::default(), std::time::Instant::now());
+        preallocator.begin(&disk, folder.path(), spec, Source::Fresh);
+        let Some(Prepared::Ready(ready)) = preallocator.finish() else {
+            panic!("the file was not preallocated");
+        };
+        assert_eq!(ready.file.len().unwrap(), 3 * STEP_BYTES + 100);
+        assert!(began.elapsed() < Duration::from_secs(150), "it paused");
+    }
 }

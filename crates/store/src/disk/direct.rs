@@ -12,8 +12,6 @@ use super::{DIRECT_BYTES, DiskFile, ZERO_COPY_BYTES_MIN, aligned_start, page_rem
 pub(crate) struct DirectWriter {
     buffer: Option<Staging>,
     bytes: usize,
-    /// Size of one write, at most `bytes`.
-    write_bytes: usize,
     /// Whether long aligned slices are written in place. Copying is faster when only the buffer is backed by a huge
     /// page.
     zero_copy: bool,
@@ -29,17 +27,12 @@ impl DirectWriter {
         Self {
             buffer: None,
             bytes,
-            write_bytes: bytes,
             zero_copy: HugePages::of_system() != HugePages::OnRequest,
         }
     }
 
-    /// Limits the following writes to `bytes` each, rounded up to whole pages.
-    pub(crate) fn limit_writes(&mut self, bytes: usize) {
-        self.write_bytes = bytes.next_multiple_of(DIRECT_BYTES).min(self.bytes);
-    }
-
-    /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache.
+    /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache. No write
+    /// exceeds the buffer, or `write_bytes_max` rounded up to whole pages.
     ///
     /// # Errors
     /// On an I/O error; some bytes may have been written.
@@ -48,14 +41,16 @@ impl DirectWriter {
         file: &dyn DiskFile,
         at: u64,
         slices: impl IntoIterator<Item = &'s [u8]>,
+        write_bytes_max: usize,
     ) -> io::Result<()> {
+        let write_bytes = write_bytes_max.min(self.bytes).next_multiple_of(DIRECT_BYTES);
         let buffer = match &mut self.buffer {
             Some(buffer) => buffer,
             none => none.insert(Staging::new(self.bytes)?),
         };
         let mut write = PendingWrite {
             file,
-            buffer: &mut buffer.bytes()[..self.write_bytes],
+            buffer: &mut buffer.bytes()[..write_bytes],
             copied: 0,
             parts: Vec::new(),
             at,
@@ -217,7 +212,7 @@ mod tests {
             }
             let slices: Vec<&[u8]> = memory.iter().map(|(buffer, start, len)| &buffer[*start..start + len]).collect();
             let mut writer = DirectWriter { zero_copy, ..DirectWriter::new(WRITE_BYTES) };
-            writer.write(file.as_ref(), begin, slices.iter().copied()).unwrap();
+            writer.write(file.as_ref(), begin, slices.iter().copied(), usize::MAX).unwrap();
             let mut content = read_open(file.as_ref()).unwrap();
             let written = content.split_off(usize::try_from(begin).unwrap().min(content.len()));
             prop_assert!(written == slices.concat(), "what was written reads back");

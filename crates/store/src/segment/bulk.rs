@@ -41,13 +41,14 @@ impl BulkWriter {
         if total < BULK_BYTES_MIN || !may_bypass {
             return write_plain(file, parts, at).map(|()| false);
         }
-        let mut writer = self.0.lock();
-        writer.limit_writes(if total < BEHIND_BYTES {
+        let write_bytes = if total < BEHIND_BYTES {
             SHORT_WRITE_BYTES
         } else {
             WRITE_BYTES
-        });
-        writer.write(file, at, parts.iter().map(Bytes::as_ref))?;
+        };
+        self.0
+            .lock()
+            .write(file, at, parts.iter().map(Bytes::as_ref), write_bytes)?;
         Ok(true)
     }
 }

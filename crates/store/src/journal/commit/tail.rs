@@ -62,7 +62,7 @@ impl TailPage {
         let from = at - before.len() as u64;
         let all = once(before).chain(frames.iter().copied());
         if direct {
-            writer.write(file, from, all)?;
+            writer.write(file, from, all, usize::MAX)?;
         } else {
             let mut slices: Vec<IoSlice<'_>> = all.map(IoSlice::new).collect();
             file.write_at(&mut slices, from)?;

@@ -4,8 +4,12 @@ use super::{Finding, parameters};
 
 /// Longest source file, tests not counted.
 const LINES_MAX: usize = 600;
-/// Files that may use `unsafe`: the memory map of a segment, and the allocator's set-up.
-const UNSAFE: &[&str] = &["crates/store/src/segment/map.rs", "crates/server/src/main.rs"];
+/// Files that may use `unsafe`: the memory map of a segment, the scheduler hint, and the allocator's set-up.
+const UNSAFE: &[&str] = &[
+    "crates/store/src/segment/map.rs",
+    "crates/store/src/disk/platform.rs",
+    "crates/server/src/main.rs",
+];
 /// Tests on a simulated clock, where a sleep takes no time and cannot race.
 const SIMULATED_TIME: &str = "crates/raft/src/member/tests/";
 

@@ -42,7 +42,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::batch::EntryBody;
 use crate::crypto::Vault;
-use crate::disk::Disk;
+use crate::disk::{Disk, platform};
 use crate::ids::{GroupId, LogIndex};
 pub use commit::inline_commit::{InlineCommitter, InlineWriter};
 use commit::{inline_commit, layout};
@@ -296,6 +296,7 @@ impl Journal {
             let guard = ExitGuard(Arc::clone(&shared));
             move || {
                 let _guard = guard;
+                platform().prefer_short_waits();
                 writer::Writer::run(&writer);
             }
         })?;

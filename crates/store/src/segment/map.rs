@@ -1,4 +1,4 @@
-//! Read-only mappings of files. This is the workspace's only `unsafe` code, apart from setting one allocator option.
+//! Read-only mappings of files. This is the workspace's only `unsafe` code, apart from an allocator option and a scheduler hint.
 //!
 //! A mapping's length is fixed, and the file is at least that long when it is mapped. The store never shortens existing
 //! files; it replaces and removes them. Bytes after the published end may change under a reader but are never read:

@@ -71,7 +71,13 @@ impl Task {
         };
         match result {
             Ok((0, _)) => Read::Ended,
-            Ok((n, capacity)) => Read::Some { more: n == capacity },
+            Ok((n, capacity)) => {
+                // A short read of small messages is not followed by one that blocks.
+                if n < capacity && !self.has_large_messages {
+                    self.release_buffer();
+                }
+                Read::Some { more: n == capacity }
+            }
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                 self.release_buffer();
                 Read::Blocked

@@ -64,6 +64,21 @@ pub fn count_copy(_bytes: usize) {
     COPIED.set(COPIED.get() + _bytes as u64);
 }
 
+/// Reads from `stream`. A short read has emptied the socket, so clearing its readiness saves the system call that would find
+/// that out. After a long read more input is likely, and that call is cheaper than waiting for the next event.
+fn read_plain(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    const SHORT_BYTES: usize = 4096;
+    let mut read = 0;
+    let outcome = stream.try_io(Interest::READABLE, || {
+        read = stream.try_read(buffer)?;
+        if (1..buffer.len().min(SHORT_BYTES)).contains(&read) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Ok(read)
+    });
+    if read > 0 { Ok(read) } else { outcome }
+}
+
 impl Io {
     /// Plain TCP.
     pub fn tcp(stream: TcpStream) -> Self {
@@ -190,7 +205,7 @@ impl Io {
 
     fn read_socket(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.tls_layers() {
-            None => self.with_socket(|stream| stream.try_read(buffer)),
+            None => self.with_socket(|stream| read_plain(stream, buffer)),
             Some((tls, outer)) => {
                 self.with_socket(|stream| tls.read(RawSocket { stream, outer }, &mut &mut *buffer))
             }

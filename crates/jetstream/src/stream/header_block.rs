@@ -20,18 +20,15 @@ pub(crate) fn value<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
 
 /// Start and end of the line with the field `name`.
 fn locate(block: &[u8], name: &str) -> Option<(usize, usize)> {
-    let needle = name.as_bytes();
-    let mut from = 0;
-    while let Some(found) = find(&block[from..], needle) {
-        let at = from + found;
-        let end = at + needle.len();
-        if at >= 2 && &block[at - 2..at] == b"\r\n" && block.get(end) == Some(&b':') {
-            let stop = find(&block[end + 1..], b"\r\n")?;
-            return Some((at, end + 1 + stop + 2));
-        }
-        from = end;
-    }
-    None
+    // Most names are absent, and a search for each would cost more than a look at the few line starts.
+    let value_at = |at: usize| at + name.len() + 1;
+    let has_name = |at: &usize| {
+        block.get(value_at(*at) - 1) == Some(&b':')
+            && block[..*at].ends_with(b"\r\n")
+            && block[*at..].starts_with(name.as_bytes())
+    };
+    let at = memchr::memchr_iter(b'\n', block).map(|n| n + 1).find(has_name)?;
+    Some((at, value_at(at) + find(&block[value_at(at)..], b"\r\n")? + 2))
 }
 
 fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {

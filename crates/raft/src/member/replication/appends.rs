@@ -117,8 +117,9 @@ where
     S: Stream<Item = AppendEntriesRequest<MemberTypes<Rt>>> + Unpin,
     T: Transport,
 {
-    pub(super) fn new(connection: Connection<T>, requests: S) -> Self {
-        Self {
+    /// The pipeline is boxed, since it moves with every response.
+    pub(super) fn new(connection: Connection<T>, requests: S) -> Box<Self> {
+        Box::new(Self {
             connection,
             requests: Some(requests),
             queued: None,
@@ -127,12 +128,12 @@ where
             last_channel: Channel::Quick,
             response_time: None,
             burst: None,
-        }
+        })
     }
 
     /// Returns the next response, and the pipeline if it can continue. It cannot after an error, or if the follower did
     /// not accept the whole request.
-    pub(super) async fn next_response(mut self) -> Option<(AppendResult<Rt>, Option<Self>)> {
+    pub(super) async fn next_response(mut self: Box<Self>) -> Option<(AppendResult<Rt>, Option<Box<Self>>)> {
         let (response, sent) = poll_fn(|context| self.poll(context)).await?;
         if response.is_ok() && sent.prev != sent.last {
             let took = sent.sent_at.elapsed();
@@ -224,7 +225,9 @@ where
     fn commit_update_delay(&self) -> Option<Duration> {
         if self.connection.has_waiting_reads() {
             None
-        } else if self.is_lazy() {
+        } else if self.connection.is_lazy_enabled() {
+            // This grows with the load. With many groups that are each only a little busy, separate commit updates would
+            // double the number of calls.
             Some(lazy_replication::delay_for(
                 self.response_time.unwrap_or_default(),
             ))
@@ -640,6 +643,24 @@ mod tests {
             follower.acknowledge().await;
             let update = follower.submit(request(1, 1, 0)).await;
             assert_eq!(update.is_some(), has_waiting_reads);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_update_waits_longer_for_a_slow_follower_that_serves_no_reads() {
+        for is_lazy in [false, true] {
+            let lazy_replication = Arc::<LazyReplication>::default();
+            lazy_replication.set(is_lazy);
+            let mut follower = connect_follower_as(2, &lazy_replication).await;
+            assert_eq!(follower.submit(messages(1, 1)).await, Some(1));
+            assert!(timeout(BUSY_TIMEOUT / 5, follower.results.recv()).await.is_err());
+            follower.acknowledge().await;
+            follower.requests.try_send(request(1, 1, 0)).unwrap();
+            let early = timeout(BUSY_TIMEOUT / 2, follower.received.recv()).await;
+            assert_eq!(early.is_err(), is_lazy);
+            if is_lazy {
+                assert!(timeout(BUSY_TIMEOUT, follower.received.recv()).await.is_ok());
+            }
         }
     }
 

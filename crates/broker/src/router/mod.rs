@@ -309,8 +309,8 @@ impl Dispatcher {
             .any(|(_, member)| self.deliver_to_sub(member, message, to, encoded))
     }
 
-    /// Chooses the first queue member to try, uniformly across the cluster. Members behind a leaf node are chosen only
-    /// if there are no others.
+    /// Chooses the first queue member to try, uniformly across the cluster unless a local service is preferred. Members
+    /// behind a leaf node are chosen only if there are no others.
     fn pick_queue_member(&mut self, queue: &QueueMatch<SubRef>, message: &Routed<'_>) -> usize {
         let random = self.random();
         let below = |n: usize| usize::try_from(random % (n.max(1) as u64)).unwrap_or(0);
@@ -319,6 +319,11 @@ impl Dispatcher {
             && self.account.gateways.get().is_none()
         {
             return below(queue.members.len());
+        }
+        let is_preferred =
+            |member: &SubRef| matches!(&member.0.target, Target::Service(service) if service.is_preferred());
+        if let Some(preferred) = queue.members.iter().position(is_preferred) {
+            return preferred;
         }
         let is_for_routes = message.is_for_routes();
         let cluster_weight = |member: &SubRef| match &member.0.target {

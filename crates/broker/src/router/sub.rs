@@ -31,6 +31,11 @@ pub trait Service: Send + Sync + Debug {
     fn accepts_consumer_deliveries(&self) -> bool {
         false
     }
+
+    /// Whether the service gets its queue group's messages in preference to members on other servers.
+    fn is_preferred(&self) -> bool {
+        false
+    }
 }
 
 /// Target of messages.

@@ -187,6 +187,11 @@ struct DirectGetService {
 }
 
 impl Service for DirectGetService {
+    /// A local replica saves two hops between servers. An overloaded one shares the gets with its peers.
+    fn is_preferred(&self) -> bool {
+        !self.for_origin && !self.stream.inbox.backpressure.is_full()
+    }
+
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let Some(reply) = message
             .reply

@@ -91,12 +91,52 @@ fn a_restarted_replica_answers_no_direct_get_before_it_has_caught_up() -> Outcom
         servers[away].terminate().await?;
         fill(&servers[0].jetstream().await?, "S", 1..=20).await?;
         servers[away].restart().await?;
-        // A third of the requests go to it once it takes part.
+        // Its own clients' requests go to it once it takes part.
+        let client = servers[away].client().await?;
+        let get = || client.request("$JS.API.DIRECT.GET.S", r#"{"seq":1}"#.into());
+        // Interest may still be on its way to this server.
+        assert_eq!(retry("a first answer", get).await?.status, None);
         for _ in 0..500 {
-            let answer = client
-                .request("$JS.API.DIRECT.GET.S", r#"{"seq":1}"#.into())
-                .await?;
+            let answer = get().await?;
             assert_eq!(answer.status, None, "{answer:?}");
+        }
+        Ok(())
+    })
+}
+
+/// Number of messages that `server` has sent to other servers.
+async fn routed(server: &Server) -> Outcome<u64> {
+    let page = server.page("/routez").await?;
+    let page: Value = serde_json::from_str(page.split_once("\r\n\r\n").ok_or("no body")?.1)?;
+    let routes = page["routes"].as_array().ok_or("no routes")?;
+    Ok(routes.iter().filter_map(|route| route["out_msgs"].as_u64()).sum())
+}
+
+#[test]
+fn a_server_with_a_replica_answers_its_clients_direct_gets_itself() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let config = json!({"name": "S", "num_replicas": 3, "allow_direct": true});
+        api(
+            &servers[0].client().await?,
+            "STREAM.CREATE.S",
+            &config.to_string(),
+        )
+        .await?;
+        fill(&servers[0].jetstream().await?, "S", 1..=1).await?;
+        for server in &servers {
+            let client = server.client().await?;
+            let get = || client.request("$JS.API.DIRECT.GET.S", r#"{"seq":1}"#.into());
+            retry("a first answer", get).await?;
+            // A follower takes part only once it has caught up. A random choice would forward about 130 gets.
+            eventually("local answers", SOON, || async {
+                let before = routed(server).await?;
+                for _ in 0..200 {
+                    assert_eq!(get().await?.status, None);
+                }
+                Ok((routed(server).await? - before < 40).then_some(()))
+            })
+            .await?;
         }
         Ok(())
     })

@@ -12,19 +12,9 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::workspace::Workspace;
 
-/// The manifest of the one package outside the workspace.
-const STANDALONE_MANIFEST: &str = "tests/clients/rust/Cargo.toml";
-
 /// `cargo fmt` over all packages, changing nothing.
 pub(crate) fn fmt(workspace: &Workspace) -> Result<Outcome> {
-    let members = cargo(workspace, &["fmt", "--all", "--check"])?;
-    if !members.is_success() {
-        return Ok(members);
-    }
-    cargo(
-        workspace,
-        &["fmt", "--check", "--manifest-path", STANDALONE_MANIFEST],
-    )
+    cargo(workspace, &["fmt", "--all", "--check"])
 }
 
 /// Lints each published crate alone, as its users build it, so that no feature of one hides a fault of another. This checks most
@@ -50,23 +40,8 @@ pub(crate) fn clippy(workspace: &Workspace, system: &[String]) -> Result<Outcome
         "cargo",
         &["clippy", "-q", "--workspace", "--all-targets"],
     );
-    if !child::run(all.args(system).args(["--", "-D", "warnings"]))? {
-        return Ok(Outcome::of_step(false));
-    }
-    say("clippy of tests/clients/rust");
-    let arguments = [
-        "clippy",
-        "-q",
-        "--lib",
-        "--manifest-path",
-        STANDALONE_MANIFEST,
-        "--",
-        "-D",
-        "warnings",
-    ];
-    let mut standalone = child::command(workspace, "cargo", &arguments);
-    standalone.env("CARGO_TARGET_DIR", workspace.target());
-    Ok(Outcome::of_step(child::run(&mut standalone)?))
+    all.args(system).args(["--", "-D", "warnings"]);
+    Ok(Outcome::of_step(child::run(&mut all)?))
 }
 
 /// The server under test: `NATTERJACK_SERVER`, or a build of this checkout.

@@ -1,18 +1,20 @@
-//! The test files of async-nats' own package, put together with the library in `tests/clients/rust` that starts servers
-//! for them. Which of them are left out, and why, is in `skip.toml` there. Never changes a test file.
+//! The test files of async-nats' own package, built into one program of the package in `tests/clients/rust`. Which of
+//! them are left out, and why, is in `skip.toml` there. Never changes a test file.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
-use super::languages::{copy, copy_file};
-use super::{Prepared, Program, built, folder, skips, stems};
+use super::{Prepared, Program, built, skips, stems};
 use crate::child;
 use crate::report::say;
 use crate::workspace::Workspace;
 
 const PACKAGE: &str = "async-nats";
+/// The test target that includes the files.
+const TARGET: &str = "async_nats_tests";
 /// Tests mostly wait, so more of them run at once than there are cores.
 const THREADS: &str = "6";
 
@@ -24,47 +26,54 @@ pub(super) fn names(workspace: &Workspace) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Assembles the package, builds it, and makes a program of each file.
+/// Builds the files, and makes a program of each.
 pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
     let skips = skips::read(workspace, "rust")?;
-    let tests = package(workspace)?.join("tests");
+    let package = package(workspace)?;
+    let tests = package.join("tests");
     skips::check(&skips, "fn", |file| {
         Ok(std::fs::read_to_string(tests.join(format!("{file}.rs")))?)
     })?;
-    let target = built(workspace, "rust");
     let names = names(workspace)?;
-    assemble(workspace, &tests, &target, &names)?;
-    say("building the test files of async-nats");
-    ensure!(
-        child::run(&mut cargo(workspace, &target, &["--no-run"]))?,
-        "the test files of async-nats do not build"
-    );
+    let executable = build(workspace, &tests, &names)?;
+    let listed = child::output(Command::new(&executable).arg("--list"))?;
     let program = |name: String| {
-        let mut command = cargo(workspace, &target, &["--test", &name]);
-        command.args(["--", "--exact", "--test-threads", THREADS]);
-        for test in skips::tests(&skips, &name) {
-            command.args(["--skip", test]);
-        }
-        let (workspace, target) = (workspace.clone(), target.clone());
-        Program {
+        let prefix = format!("{name}::");
+        let is_run = |test: &&str| {
+            let test = test.strip_prefix(&prefix);
+            test.is_some_and(|test| skips::tests(&skips, &name).all(|skipped| skipped != test))
+        };
+        let tests = listed.lines().filter_map(|line| line.strip_suffix(": test"));
+        let tests: Vec<&str> = tests.filter(is_run).collect();
+        // Without names the program would run every test, including those that connect to other hosts.
+        ensure!(!tests.is_empty(), "{name} has no tests to run");
+        let (workspace, executable, package) = (workspace.clone(), executable.clone(), package.clone());
+        let harness = move |threads| {
+            let mut command =
+                child::command(&workspace, &executable, &["--exact", "--test-threads", threads]);
+            command.current_dir(&package);
+            command
+        };
+        let mut command = harness(THREADS);
+        command.args(tests);
+        Ok(Program {
             command,
             name: format!("rust/{name}"),
             again: Some(Box::new(move |tests| {
-                let mut command = cargo(&workspace, &target, &["--test", &name]);
-                command.args(["--", "--exact", "--test-threads", "1"]);
+                let mut command = harness("1");
                 command.args(tests);
                 command
             })),
-        }
+        })
     };
-    Ok(Ok(names.into_iter().map(program).collect()))
+    names.into_iter().map(program).collect::<Result<_>>().map(Ok)
 }
 
 /// Where cargo keeps the sources of the version our own tests are built with.
 fn package(workspace: &Workspace) -> Result<PathBuf> {
     let arguments = ["metadata", "--format-version", "1", "--locked"];
     let output = child::output(&mut child::command(workspace, "cargo", &arguments))?;
-    let metadata: serde_json::Value = serde_json::from_str(&output)?;
+    let metadata: Value = serde_json::from_str(&output)?;
     let manifest = metadata["packages"]
         .as_array()
         .into_iter()
@@ -78,34 +87,30 @@ fn package(workspace: &Workspace) -> Result<PathBuf> {
     Ok(folder.to_owned())
 }
 
-fn assemble(workspace: &Workspace, tests: &Path, target: &Path, names: &[String]) -> Result<()> {
-    let own = folder(workspace, "rust");
-    copy(&own.join("src"), &target.join("src"))?;
-    copy_file(&own.join("Cargo.lock"), &target.join("Cargo.lock"))?;
-    // The relative path to the launcher does not resolve from the copy.
-    let launcher = toml::Value::from(workspace.root.join("tests/launcher").to_string_lossy().as_ref());
-    let manifest = std::fs::read_to_string(own.join("Cargo.toml"))?;
-    let manifest = manifest.replace("\"../../launcher\"", &launcher.to_string());
-    std::fs::write(target.join("Cargo.toml"), manifest)?;
-    let copies = target.join("tests");
-    copy(&tests.join("configs"), &copies.join("configs"))?;
-    copy(&tests.join("configs/digests"), &copies.join("configs/digests"))?;
-    for left_out in stems(&copies, ".rs")? {
-        if !names.contains(&left_out) {
-            std::fs::remove_file(copies.join(format!("{left_out}.rs")))?;
-        }
+/// Builds the files `names` of the folder `tests`, and returns the executable.
+fn build(workspace: &Workspace, tests: &Path, names: &[String]) -> Result<PathBuf> {
+    let module = |name: &String| format!("#[path = {:?}]\nmod {name};\n", tests.join(format!("{name}.rs")));
+    let modules: String = names.iter().map(module).collect();
+    let folder = std::path::absolute(built(workspace, "rust"))?;
+    let list = folder.join("modules.rs");
+    // A new modification time would cause a rebuild.
+    if !std::fs::read_to_string(&list).is_ok_and(|there| there == modules) {
+        std::fs::create_dir_all(&folder)?;
+        std::fs::write(&list, modules)?;
     }
-    for name in names {
-        let file = format!("{name}.rs");
-        copy_file(&tests.join(&file), &copies.join(&file))?;
-    }
-    Ok(())
-}
-
-/// `cargo test` on the assembled package, with the packages and versions of its lock file.
-fn cargo(workspace: &Workspace, target: &Path, arguments: &[&str]) -> Command {
-    let mut command = child::command(workspace, "cargo", &["test", "--quiet", "--locked"]);
-    command.current_dir(target).args(arguments);
-    command.env("CARGO_TARGET_DIR", workspace.target());
-    command
+    say("building the test files of async-nats");
+    let format = "--message-format=json-render-diagnostics";
+    let arguments = ["test", "-q", "--workspace", "--test", TARGET, "--no-run", format];
+    let output = child::command(workspace, "cargo", &arguments)
+        .env("ASYNC_NATS_MODULES", list)
+        .stderr(Stdio::inherit())
+        .output()
+        .context("cannot run cargo")?;
+    let messages = String::from_utf8_lossy(&output.stdout);
+    let executable = messages
+        .lines()
+        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+        .filter(|message| message["target"]["name"] == TARGET)
+        .find_map(|message| message["executable"].as_str().map(PathBuf::from));
+    executable.context("the test files of async-nats do not build")
 }

@@ -94,6 +94,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),
     ("xtask", &["launcher"]),
     ("tests/launcher", &[]),
+    ("tests/clients/rust", &["launcher"]),
     ("tests", &[ANY]),
     ("benches", &[ANY]),
 ];
@@ -116,6 +117,7 @@ const KEPT: &[(&str, &[&str])] = &[
             "crates/sim",
             "crates/cli",
             "tests",
+            "tests/clients/rust",
             "benches",
         ],
     ),

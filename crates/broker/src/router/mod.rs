@@ -27,6 +27,7 @@ use crate::conn::{CloseReason, Conn};
 use crate::link::gateway::interest::is_meta_request;
 use crate::link::gateway::link::Gateway;
 use crate::link::leaf::link::Leaf;
+use crate::link::route::interest::API;
 use crate::link::route::link::Route;
 use crate::mqtt::subscriber::Subscriber;
 use dispatcher::Dispatcher;
@@ -389,9 +390,12 @@ impl Dispatcher {
                     && !message.is_from_leaf_cluster(remote.origin.as_deref())
                     && remote.route.allows(Action::Deliver, to, sub.queue.as_deref()) =>
             {
-                let next_hop = || NextHop::Route(Arc::clone(&remote.route));
-                encoded.add_remote_receiver(&remote.route.conn, next_hop, sub.queue.as_deref());
-                remote.origin.is_some() || !self.is_ignored_by_api(sub, to)
+                let is_ignored = remote.origin.is_none() && self.is_ignored_by_api(sub, to);
+                if !(is_ignored && remote.route.splits_api_interest) {
+                    let next_hop = || NextHop::Route(Arc::clone(&remote.route));
+                    encoded.add_remote_receiver(&remote.route.conn, next_hop, sub.queue.as_deref());
+                }
+                !is_ignored
             }
             Target::Leaf(remote) if remote.leaf.should_forward(to, sub.queue.as_deref(), message) => {
                 let next_hop = || NextHop::Leaf(Arc::clone(&remote.leaf));
@@ -418,13 +422,10 @@ impl Dispatcher {
     }
 
     /// Whether `sub` is another server's JetStream API subscription, and `to` a pull or direct get. The API leaves
-    /// those to streams, so it must not prevent a 503. The message is still forwarded, since a client there may
-    /// subscribe to the same subject.
+    /// those to streams, so it must not prevent a 503. A client there may subscribe to the same subject, so the
+    /// message is still forwarded, unless that server would announce such a client separately.
     fn is_ignored_by_api(&self, sub: &Sub, to: &[u8]) -> bool {
-        *sub.subject == *b"$JS.API.>"
-            && sub.queue.is_none()
-            && !is_meta_request(to)
-            && self.broker.has_jetstream()
+        *sub.subject == *API && sub.queue.is_none() && !is_meta_request(to) && self.broker.has_jetstream()
     }
 
     /// Delivers `message` to an MQTT client.

@@ -219,6 +219,10 @@ pub struct RouteInfo {
     #[serde(skip_serializing_if = "is_default")]
     #[doc(hidden)]
     pub nj_trace: bool,
+    /// Whether its interest in `$JS.API.>` excludes pulls and direct gets, which it announces separately. Only Natterjack sends it.
+    #[serde(skip_serializing_if = "is_default")]
+    #[doc(hidden)]
+    pub nj_api_interest: bool,
 }
 
 impl RouteInfo {

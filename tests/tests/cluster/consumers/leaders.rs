@@ -165,6 +165,29 @@ fn a_replicated_mirror_drops_no_direct_get_of_its_origin() -> Outcome {
     })
 }
 
+#[test]
+fn a_client_that_watches_the_api_sees_other_servers_pulls_and_direct_gets() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let (sender, watcher) = (servers[0].client().await?, servers[1].client().await?);
+        let mut seen = watcher.subscribe("$JS.API.>").await?;
+        for subject in ["$JS.API.DIRECT.GET.S", "$JS.API.CONSUMER.MSG.NEXT.S.C"] {
+            // The watcher's interest may still be on its way to the sender's server.
+            let mut is_seen = async || {
+                sender.publish(subject, "{}".into()).await?;
+                let next = tokio::time::timeout(ANSWER, seen.next()).await.ok().flatten();
+                Outcome::Ok(next.is_some_and(|message| message.subject.as_str() == subject))
+            };
+            within(subject, SOON, async {
+                while !is_seen().await? {}
+                Outcome::Ok(())
+            })
+            .await?;
+        }
+        Ok(())
+    })
+}
+
 /// Two servers that do not lead the stream.
 async fn followers(client: &Client) -> Outcome<[String; 2]> {
     let led = leader(client, "STREAM.INFO.S").await?;

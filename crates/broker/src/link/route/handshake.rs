@@ -240,6 +240,7 @@ impl Task {
                     ..
                 }
             ),
+            splits_api_interest: info.nj_api_interest,
             subscriptions: 0.into(),
             permissions: Some(self.cluster.permissions.load_full())
                 .filter(|own| **own != Permissions::default()),

@@ -12,6 +12,12 @@ use super::link::Route;
 use crate::link::interest::{Counts, InterestKey, is_propagated};
 use crate::router::sub::{Sub, Target};
 
+/// Every server's JetStream API subscribes to this.
+pub(crate) const API: &[u8] = b"$JS.API.>";
+/// The part of [`API`] that streams serve. Other servers do not forward it for [`API`], or every pull and direct get would
+/// reach every server. So these subjects are announced too, for any other subscriber of [`API`].
+const STREAM_REQUESTS: [&[u8]; 2] = [b"$JS.API.CONSUMER.MSG.NEXT.>", b"$JS.API.DIRECT.GET.>"];
+
 #[derive(Debug, Default)]
 struct State {
     counts: Counts,
@@ -62,7 +68,7 @@ impl Interest {
         self.change(sub, |count| count.saturating_sub(1));
     }
 
-    fn change(&self, sub: &Sub, change: impl FnOnce(usize) -> usize) {
+    fn change(&self, sub: &Sub, change: impl Fn(usize) -> usize) {
         if !is_propagated(sub, self.is_system) {
             return;
         }
@@ -70,13 +76,23 @@ impl Interest {
         if let Target::Leaf(remote) = &sub.target {
             key.origin = Some(remote.leaf.remote_cluster.as_bytes().into());
         }
+        let is_plain = key.queue.is_none() && key.origin.as_deref().is_none_or(<[u8]>::is_empty);
+        if *key.subject == *API && is_plain && !matches!(sub.target, Target::Service(_)) {
+            for subject in STREAM_REQUESTS {
+                self.change_count(&InterestKey::plain(subject), &change);
+            }
+        }
+        self.change_count(&key, change);
+    }
+
+    fn change_count(&self, key: &InterestKey, change: impl FnOnce(usize) -> usize) {
         let mut state = self.state.lock();
         let State { counts, routes } = &mut *state;
-        let change = counts.change(&key, change);
-        if change.must_announce(&key) && self.may_announce(&key) {
+        let change = counts.change(key, change);
+        if change.must_announce(key) && self.may_announce(key) {
             // Sent under the lock: other servers get changes in their order, and before any message that depends on them.
             for route in routes {
-                route.announce(&self.account, &key, change.after);
+                route.announce(&self.account, key, change.after);
             }
         }
     }

@@ -31,6 +31,8 @@ pub struct Route {
     pub is_solicited: bool,
     /// Whether the configuration names the other server.
     pub is_configured: bool,
+    /// Whether the other server announces its subscribers' interest in pulls and direct gets apart from `$JS.API.>`.
+    pub(crate) splits_api_interest: bool,
     /// Number of the other server's subscriptions over it.
     pub subscriptions: AtomicU64,
     /// The cluster's permissions, if it has any. A reload that changes them closes the route.

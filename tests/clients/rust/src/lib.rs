@@ -41,6 +41,8 @@ pub fn run_server(config: &str) -> Server {
 /// As [`run_server`].
 #[must_use]
 pub fn run_server_with_port(config: &str, port: Option<&str>) -> Server {
+    // The workspace enables two providers, so rustls cannot choose one for the client by itself.
+    drop(rustls::crypto::ring::default_provider().install_default());
     let mut launcher = Launcher::new(program());
     launcher.port = Some(port.map_or(-1, |port| port.parse().expect("a port number")));
     // The configuration file decides whether JetStream is on.
@@ -75,7 +77,8 @@ impl Server {
     /// Where clients connect.
     #[must_use]
     pub fn client_url(&self) -> String {
-        self.0.url().to_owned()
+        // The test certificates are for this name.
+        self.0.url().replace("tls://127.0.0.1", "tls://localhost")
     }
 
     /// The port clients connect to.

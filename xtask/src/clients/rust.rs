@@ -93,7 +93,7 @@ fn build(workspace: &Workspace, tests: &Path, names: &[String]) -> Result<PathBu
     let modules: String = names.iter().map(module).collect();
     let folder = std::path::absolute(built(workspace, "rust"))?;
     let list = folder.join("modules.rs");
-    // A new modification time would cause a rebuild.
+    // Write the list only if it changed, since cargo rebuilds the tests whenever its modification time does.
     if !std::fs::read_to_string(&list).is_ok_and(|there| there == modules) {
         std::fs::create_dir_all(&folder)?;
         std::fs::write(&list, modules)?;

@@ -421,9 +421,9 @@ impl Dispatcher {
         }
     }
 
-    /// Whether `sub` is another server's JetStream API subscription, and `to` a pull or direct get. The API leaves
-    /// those to streams, so it must not prevent a 503. A client there may subscribe to the same subject, so the
-    /// message is still forwarded, unless that server would announce such a client separately.
+    /// Whether `sub` is another server's JetStream API subscription, and `to` a pull or direct get. Streams answer
+    /// those, not the API, so `sub` does not count as a responder. The message is still forwarded in case a client there
+    /// subscribes to `$JS.API.>`, except over a route with `splits_api_interest`.
     fn is_ignored_by_api(&self, sub: &Sub, to: &[u8]) -> bool {
         *sub.subject == *API && sub.queue.is_none() && !is_meta_request(to) && self.broker.has_jetstream()
     }

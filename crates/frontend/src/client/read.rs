@@ -72,7 +72,7 @@ impl Task {
         match result {
             Ok((0, _)) => Read::Ended,
             Ok((n, capacity)) => {
-                // A short read of small messages is not followed by one that blocks.
+                // A short read may clear the socket's readiness, so the `WouldBlock` arm would never release the buffer.
                 if n < capacity && !self.has_large_messages {
                     self.release_buffer();
                 }

@@ -9,11 +9,11 @@ extern crate futures_util as futures;
 extern crate self as jsonschema;
 extern crate self as reqwest;
 
-// One file reaches this module through the root of its crate.
+// `jetstream_tests.rs` imports `crate::jetstream`.
 use async_nats::jetstream;
 use serde_json::Value;
 
-/// Makes the files look for their fixtures in the working directory.
+/// Shadows `env!`, so that the tests find their configs and certificates in async-nats' folder, the working directory.
 macro_rules! env {
     ("CARGO_MANIFEST_DIR") => {
         "."

@@ -14,8 +14,8 @@ use crate::router::sub::{Sub, Target};
 
 /// Every server's JetStream API subscribes to this.
 pub(crate) const API: &[u8] = b"$JS.API.>";
-/// The part of [`API`] that streams serve. Other servers do not forward it for [`API`], or every pull and direct get would
-/// reach every server. So these subjects are announced too, for any other subscriber of [`API`].
+/// Pulls and direct gets. Interest in [`API`] alone does not attract them over a route, since every server has it. When a
+/// client subscribes to [`API`], these subjects are announced too, so that it still receives them.
 const STREAM_REQUESTS: [&[u8]; 2] = [b"$JS.API.CONSUMER.MSG.NEXT.>", b"$JS.API.DIRECT.GET.>"];
 
 #[derive(Debug, Default)]

@@ -31,7 +31,7 @@ pub struct Route {
     pub is_solicited: bool,
     /// Whether the configuration names the other server.
     pub is_configured: bool,
-    /// Whether the other server announces its subscribers' interest in pulls and direct gets apart from `$JS.API.>`.
+    /// Whether the other server's interest in `$JS.API.>` excludes pulls and direct gets, which it announces separately.
     pub(crate) splits_api_interest: bool,
     /// Number of the other server's subscriptions over it.
     pub subscriptions: AtomicU64,

@@ -226,8 +226,8 @@ where
         if self.connection.has_waiting_reads() {
             None
         } else if self.connection.is_lazy_enabled() {
-            // This grows with the load. With many groups that are each only a little busy, separate commit updates would
-            // double the number of calls.
+            // The delay grows with the response time, so under load the commit index piggybacks on the next entry. With
+            // many groups at a low rate each, separate commit updates would double the number of RPCs.
             Some(lazy_replication::delay_for(
                 self.response_time.unwrap_or_default(),
             ))

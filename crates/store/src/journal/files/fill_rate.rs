@@ -23,7 +23,7 @@ pub(crate) struct FillRate {
 
 impl FillRate {
     /// Records that `used` of `file_bytes` are written. Once the next file is due, returns the time over which to spread
-    /// its zeros. A `clock` without a time, as in simulations, makes it due at the earliest point.
+    /// its zeros. In simulations `clock` returns `None`, and the next file is due after `EARLIEST_PARTS`.
     pub(crate) fn advance(
         &mut self,
         used: u64,

@@ -12,7 +12,7 @@ use super::CreateError;
 use super::contents::FileContents;
 use crate::disk::{Disk, DiskFile};
 
-/// Bytes of zeros between two pauses. A sync of the journal waits for about this much.
+/// Bytes of zeros written between two pauses, which limits how long they can delay a sync of the journal.
 const STEP_BYTES: u64 = 256 * 1024;
 
 /// The file to preallocate.
@@ -27,7 +27,7 @@ pub(crate) struct FileSpec {
     pub(super) spread: Duration,
 }
 
-/// A preallocation, as its thread sees it.
+/// Input of the preallocation thread.
 struct Job {
     spec: FileSpec,
     /// Disconnects when the journal waits for the file, which ends the pauses.
@@ -90,7 +90,7 @@ pub(crate) enum Prepared {
 /// Runs the preallocation of the next file.
 #[derive(Debug, Default)]
 pub(crate) struct Preallocator {
-    /// The thread, and the other end of [`Job::unhurried`].
+    /// The running thread, and a sender. Dropping the sender makes the thread finish without pauses.
     thread: Option<(JoinHandle<Prepared>, SyncSender<()>)>,
     /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
     tried: Option<u64>,

@@ -23,7 +23,7 @@ pub(crate) use platform::platform;
 pub use staging::HugePages;
 
 /// Zeros are written in chunks of this many bytes, so that other writes and syncs can interleave.
-const FILL_BYTES: usize = 256 * 1024;
+pub(crate) const FILL_BYTES: usize = 256 * 1024;
 
 /// Alignment of direct I/O, which bypasses the page cache, in bytes. No disk has larger sectors, and no page is written
 /// partly with direct and partly with buffered I/O.
@@ -161,22 +161,7 @@ pub trait DiskFile: Send + Sync + Debug {
     /// # Errors
     /// On an I/O error.
     fn fill(&self, len: u64) -> io::Result<()> {
-        let mut at = self.len()?;
-        let mut zeros = staging::Staging::zeros(len.saturating_sub(at))?;
-        let zeros = &zeros.bytes()[..FILL_BYTES];
-        while at < len {
-            let max_len = match page_remainder(at) {
-                0 => FILL_BYTES,
-                rest => rest,
-            };
-            let n = usize::try_from(len - at).map_or(max_len, |n| n.min(max_len));
-            let is_aligned = max_len == FILL_BYTES && n.is_multiple_of(DIRECT_BYTES);
-            if !(is_aligned && self.write_direct(&mut [IoSlice::new(&zeros[..n])], at)?) {
-                self.write_at(&mut [IoSlice::new(&zeros[..n])], at)?;
-            }
-            at += n as u64;
-        }
-        Ok(())
+        fill_paced(self, len, || ())
     }
 
     /// Maps the first `len` bytes for reading. Later writes below `len` are visible in the mapping. The file must never
@@ -185,6 +170,31 @@ pub trait DiskFile: Send + Sync + Debug {
     /// # Errors
     /// When the file is shorter, or on an I/O error.
     fn map(&self, len: usize) -> io::Result<Bytes>;
+}
+
+/// Like [`DiskFile::fill`], and calls `pause` after each write of [`FILL_BYTES`].
+pub(crate) fn fill_paced(
+    file: &(impl DiskFile + ?Sized),
+    len: u64,
+    mut pause: impl FnMut(),
+) -> io::Result<()> {
+    let mut at = file.len()?;
+    let mut zeros = staging::Staging::zeros(len.saturating_sub(at))?;
+    let zeros = &zeros.bytes()[..FILL_BYTES];
+    while at < len {
+        let max_len = match page_remainder(at) {
+            0 => FILL_BYTES,
+            rest => rest,
+        };
+        let n = usize::try_from(len - at).map_or(max_len, |n| n.min(max_len));
+        let is_aligned = max_len == FILL_BYTES && n.is_multiple_of(DIRECT_BYTES);
+        if !(is_aligned && file.write_direct(&mut [IoSlice::new(&zeros[..n])], at)?) {
+            file.write_at(&mut [IoSlice::new(&zeros[..n])], at)?;
+        }
+        at += n as u64;
+        pause();
+    }
+    Ok(())
 }
 
 /// Whether `error` means a full disk or an exceeded quota.

@@ -38,6 +38,9 @@ const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 const LARGE_ROUND_DIVISOR: u64 = 128;
 /// Step in which a file that was not preallocated grows, bytes. Entries wait for the zeros of a step.
 const RESERVE_BYTES: u64 = 1024 * 1024;
+/// The step for rounds of [`MEDIUM_BYTES_MIN`] and more, whose writers care about throughput: each step costs a sync of
+/// metadata.
+const FAST_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 /// The step while space is low, bytes.
 const LOW_RESERVE_BYTES: u64 = 512 * 1024;
 /// Maximum of unsynced bytes, which are also kept in memory.
@@ -334,6 +337,8 @@ impl Writer {
         }
         let step = if self.shared.low.load(Ordering::Relaxed) {
             LOW_RESERVE_BYTES
+        } else if bytes >= MEDIUM_BYTES_MIN {
+            FAST_RESERVE_BYTES
         } else {
             RESERVE_BYTES
         };

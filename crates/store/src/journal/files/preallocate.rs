@@ -10,10 +10,7 @@ use std::time::Duration;
 
 use super::CreateError;
 use super::contents::FileContents;
-use crate::disk::{Disk, DiskFile};
-
-/// Bytes of zeros written between two pauses, which limits how long they can delay a sync of the journal.
-const STEP_BYTES: u64 = 256 * 1024;
+use crate::disk::{Disk, DiskFile, FILL_BYTES, fill_paced};
 
 /// The file to preallocate.
 #[derive(Debug)]
@@ -27,26 +24,17 @@ pub(crate) struct FileSpec {
     pub(super) spread: Duration,
 }
 
-/// Input of the preallocation thread.
-struct Job {
-    spec: FileSpec,
-    /// Disconnects when the journal waits for the file, which ends the pauses.
-    unhurried: Receiver<()>,
-}
-
-impl Job {
-    fn allocate(&self, file: &dyn DiskFile) -> io::Result<()> {
-        let FileSpec { bytes, spread, .. } = self.spec;
-        if self.spec.large {
-            return file.reserve(bytes);
+impl FileSpec {
+    /// Gives `file` its size. `unhurried` disconnects when the journal waits for the file, which ends the pauses.
+    fn allocate(&self, file: &dyn DiskFile, unhurried: &Receiver<()>) -> io::Result<()> {
+        if self.large {
+            return file.reserve(self.bytes);
         }
-        let steps = bytes.div_ceil(STEP_BYTES);
-        let pause = spread / u32::try_from(steps.max(1)).unwrap_or(u32::MAX);
-        for step in file.len()? / STEP_BYTES + 1..steps {
-            file.fill(step * STEP_BYTES)?;
-            let _hurried = self.unhurried.recv_timeout(pause);
-        }
-        file.fill(bytes)
+        let writes = self.bytes.div_ceil(FILL_BYTES as u64).max(1);
+        let pause = self.spread / u32::try_from(writes).unwrap_or(u32::MAX);
+        fill_paced(file, self.bytes, || {
+            let _hurried = unhurried.recv_timeout(pause);
+        })
     }
 }
 
@@ -107,10 +95,9 @@ impl Preallocator {
         self.tried = Some(spec.id);
         let (disk, dir) = (Arc::clone(disk), dir.to_owned());
         let (patience, unhurried) = sync_channel(0);
-        let job = Job { spec, unhurried };
         let make = move || match source {
-            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &job, spare),
-            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &job) {
+            Source::Spare(spare) => recycle(disk.as_ref(), &dir, &spec, &unhurried, spare),
+            Source::Fresh => match create_fresh(disk.as_ref(), &dir, &spec, &unhurried) {
                 Ok(ready) => Prepared::Ready(ready),
                 Err(error) => Prepared::Failed(error, None),
             },
@@ -137,8 +124,7 @@ impl Drop for Preallocator {
     }
 }
 
-fn recycle(disk: &dyn Disk, dir: &Path, job: &Job, spare: Spare) -> Prepared {
-    let spec = &job.spec;
+fn recycle(disk: &dyn Disk, dir: &Path, spec: &FileSpec, unhurried: &Receiver<()>, spare: Spare) -> Prepared {
     let Spare { path, id, contents } = spare;
     if let Err(error) = disk.rename(&path, &spec.path) {
         return Prepared::Failed(CreateError::Write(error), Some((id, contents)));
@@ -154,7 +140,7 @@ fn recycle(disk: &dyn Disk, dir: &Path, job: &Job, spare: Spare) -> Prepared {
     };
     // A shorter file is used as it is if the disk is full.
     if file.len().is_ok_and(|len| len < spec.bytes)
-        && job.allocate(file.as_ref()).is_ok()
+        && spec.allocate(file.as_ref(), unhurried).is_ok()
         && let Err(error) = file.sync_data()
     {
         return Prepared::Failed(CreateError::Sync(error), Some((id, contents)));
@@ -167,10 +153,14 @@ fn recycle(disk: &dyn Disk, dir: &Path, job: &Job, spare: Spare) -> Prepared {
     })
 }
 
-fn create_fresh(disk: &dyn Disk, dir: &Path, job: &Job) -> Result<Ready, CreateError> {
-    let spec = &job.spec;
+fn create_fresh(
+    disk: &dyn Disk,
+    dir: &Path,
+    spec: &FileSpec,
+    unhurried: &Receiver<()>,
+) -> Result<Ready, CreateError> {
     let file = disk.open(&spec.path).map_err(CreateError::Write)?;
-    if let Err(error) = job.allocate(file.as_ref()) {
+    if let Err(error) = spec.allocate(file.as_ref(), unhurried) {
         // The space is needed elsewhere. If removal fails, recovery removes the unused file.
         let _ignored = disk.remove(&spec.path);
         return Err(CreateError::Write(error));
@@ -196,7 +186,7 @@ mod tests {
         let spec = FileSpec {
             id: 2,
             path: folder.path().join("next"),
-            bytes: 3 * STEP_BYTES + 100,
+            bytes: 3 * FILL_BYTES as u64 + 100,
             large: false,
             spread: Duration::from_secs(600),
         };
@@ -205,7 +195,7 @@ mod tests {
         let Some(Prepared::Ready(ready)) = preallocator.finish() else {
             panic!("the file was not preallocated");
         };
-        assert_eq!(ready.file.len().unwrap(), 3 * STEP_BYTES + 100);
+        assert_eq!(ready.file.len().unwrap(), 3 * FILL_BYTES as u64 + 100);
         assert!(began.elapsed() < Duration::from_secs(150), "it paused");
     }
 }

@@ -70,7 +70,10 @@ impl<S> Cache<S> {
         if is_literal(filter) {
             map.remove(filter);
         } else {
-            map.retain(|subject, _| !matches(subject, filter));
+            // Comparing the bytes before the first wildcard is much cheaper than matching, and rules out most subjects.
+            let literal = filter.split(|byte| matches!(byte, b'*' | b'>')).next();
+            let prefix = literal.unwrap_or_default();
+            map.retain(|subject, _| !(subject.starts_with(prefix) && matches(subject, filter)));
         }
     }
 

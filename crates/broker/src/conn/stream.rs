@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes};
-use natterjack_net::socket::io::not_connected;
 use natterjack_net::socket::io::tls::Tls;
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use natterjack_net::socket::io::{not_connected, read_once};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::conn::Conn;
@@ -37,16 +37,9 @@ impl ByteStream {
         if let Some(tls) = self.conn.io.tls() {
             return tls.read((&*self.socket).into(), buffer);
         }
-        let (capacity, mut read) = (buffer.remaining(), 0);
-        let outcome = self.socket.try_io(Interest::READABLE, || {
-            read = self.socket.try_read_buf(buffer)?;
-            // A short read has emptied the socket. Clearing its readiness saves the system call that would find that out.
-            if (1..capacity).contains(&read) {
-                return Err(ErrorKind::WouldBlock.into());
-            }
-            Ok(read)
-        });
-        if read > 0 { Ok(read) } else { outcome }
+        read_once(&self.socket, buffer.remaining(), || {
+            self.socket.try_read_buf(buffer)
+        })
     }
 }
 

@@ -64,19 +64,24 @@ pub fn count_copy(_bytes: usize) {
     COPIED.set(COPIED.get() + _bytes as u64);
 }
 
-/// Reads from `stream`. A short read has emptied the socket, so clearing its readiness saves the system call that would find
-/// that out. After a long read more input is likely, and that call is cheaper than waiting for the next event.
-fn read_plain(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+/// Calls `read`, which reads up to `room` bytes from `stream`. A short read has emptied the socket, so clearing its
+/// readiness saves the system call that would find that out. After a long read more input is likely, and that call is
+/// cheaper than waiting for the next event.
+pub fn read_once(
+    stream: &TcpStream,
+    room: usize,
+    read: impl FnOnce() -> io::Result<usize>,
+) -> io::Result<usize> {
     const SHORT_BYTES: usize = 4096;
-    let mut read = 0;
+    let mut len = 0;
     let outcome = stream.try_io(Interest::READABLE, || {
-        read = stream.try_read(buffer)?;
-        if (1..buffer.len().min(SHORT_BYTES)).contains(&read) {
+        len = read()?;
+        if (1..room.min(SHORT_BYTES)).contains(&len) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(read)
+        Ok(len)
     });
-    if read > 0 { Ok(read) } else { outcome }
+    if len > 0 { Ok(len) } else { outcome }
 }
 
 impl Io {
@@ -205,7 +210,7 @@ impl Io {
 
     fn read_socket(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.tls_layers() {
-            None => self.with_socket(|stream| read_plain(stream, buffer)),
+            None => self.with_socket(|stream| read_once(stream, buffer.len(), || stream.try_read(buffer))),
             Some((tls, outer)) => {
                 self.with_socket(|stream| tls.read(RawSocket { stream, outer }, &mut &mut *buffer))
             }
@@ -275,7 +280,9 @@ impl Io {
             (None, Some((tls, outer))) => {
                 self.with_socket(|stream| tls.read(RawSocket { stream, outer }, &mut buffer.limit(capacity)))
             }
-            (None, None) => self.with_socket(|stream| stream.try_read_buf(buffer)),
+            (None, None) => {
+                self.with_socket(|stream| read_once(stream, capacity, || stream.try_read_buf(buffer)))
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! `LinkHandler`, the retry rules in `dial`, the TLS handshake in `tls`, and the counting and announcing of
 //! subscriptions in `interest`. [`raft_channel`] hands a connection over to `natterjack-peers`.
 
+pub mod api_interest;
 mod dial;
 pub mod gateway;
 mod interest;

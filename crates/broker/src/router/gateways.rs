@@ -11,7 +11,7 @@ use super::dispatcher::Dispatcher;
 use super::message::{Routed, Via};
 use super::sub::{SubRef, Target};
 use super::trace::Link;
-use crate::link::gateway::interest::is_meta_request;
+use crate::link::api_interest::is_meta_request;
 use crate::link::gateway::link::Gateway;
 use crate::link::gateway::replies::{GatewayReply, PREFIX};
 use crate::link::to_routed;

@@ -24,10 +24,10 @@ use natterjack_proto::encode;
 use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
 use crate::conn::{CloseReason, Conn};
-use crate::link::gateway::interest::is_meta_request;
+use crate::link::api_interest::is_meta_request;
+use crate::link::api_interest::{API, API_IS_WATCHED};
 use crate::link::gateway::link::Gateway;
 use crate::link::leaf::link::Leaf;
-use crate::link::route::interest::API;
 use crate::link::route::link::Route;
 use crate::mqtt::subscriber::Subscriber;
 use dispatcher::Dispatcher;
@@ -406,9 +406,12 @@ impl Dispatcher {
                 if remote.should_forward(to, message)
                     && !self.stays_in_cluster(&remote.gateway, to, message) =>
             {
-                let next_hop = || NextHop::Gateway(Arc::clone(&remote.gateway));
-                encoded.add_remote_receiver(&remote.gateway.conn, next_hop, sub.queue.as_deref());
-                !self.is_ignored_by_api(sub, to)
+                let is_ignored = self.is_ignored_by_api(sub, to);
+                if !(is_ignored && remote.gateway.splits_api_interest) || self.is_api_watched() {
+                    let next_hop = || NextHop::Gateway(Arc::clone(&remote.gateway));
+                    encoded.add_remote_receiver(&remote.gateway.conn, next_hop, sub.queue.as_deref());
+                }
+                !is_ignored
             }
             Target::Route(_) | Target::Leaf(_) | Target::Gateway(_) => {
                 if self.trace.is_some() {
@@ -423,9 +426,14 @@ impl Dispatcher {
 
     /// Whether `sub` is another server's JetStream API subscription, and `to` a pull or direct get. Streams answer
     /// those, not the API, so `sub` does not count as a responder. The message is still forwarded in case a client there
-    /// subscribes to `$JS.API.>`, except over a route with `splits_api_interest`.
+    /// subscribes to `$JS.API.>`, except over a link with `splits_api_interest`.
     fn is_ignored_by_api(&self, sub: &Sub, to: &[u8]) -> bool {
         *sub.subject == *API && sub.queue.is_none() && !is_meta_request(to) && self.broker.has_jetstream()
+    }
+
+    /// Whether another cluster has a subscriber to `$JS.API.>` besides its servers.
+    fn is_api_watched(&self) -> bool {
+        self.account.sublist.read().has_interest(API_IS_WATCHED)
     }
 
     /// Delivers `message` to an MQTT client.

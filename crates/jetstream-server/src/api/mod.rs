@@ -26,6 +26,7 @@ mod template;
 use std::sync::Arc;
 
 use natterjack_broker::conn::Conn;
+use natterjack_broker::link::api_interest::is_stream_request;
 use natterjack_broker::router::dispatcher::Dispatcher;
 use natterjack_broker::router::message::Routed;
 use natterjack_broker::router::sub::Service;
@@ -52,8 +53,6 @@ use crate::stream::outbox::Outbox;
 use crate::stream::task::reads::{Consistency, Read};
 use cluster::{election, moves};
 
-/// Calls that the streams' own subscriptions handle.
-const STREAM_SERVED_PREFIXES: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
 /// Bytes of unanswered requests above which their publishers are throttled.
 const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -135,7 +134,7 @@ impl ApiService {
 impl Service for ApiService {
     fn on_message(&self, message: &Routed<'_>, dispatcher: &mut Dispatcher) -> bool {
         let suffix = message.subject.get(API_PREFIX.len()..).unwrap_or_default();
-        if STREAM_SERVED_PREFIXES.iter().any(|p| suffix.starts_with(p)) || self.is_handled_elsewhere() {
+        if is_stream_request(message.subject) || self.is_handled_elsewhere() {
             return false;
         }
         let request = Request {

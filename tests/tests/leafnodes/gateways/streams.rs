@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use async_nats::{Client, RequestErrorKind};
-use natterjack_tests::{Outcome, api, eventually, run_within, within};
+use futures_util::{FutureExt as _, StreamExt as _};
+use natterjack_tests::{Outcome, Server, api, eventually, run_within, within};
 use serde_json::{Value, json};
 
-use crate::client;
 use crate::gateways::clusters;
+use crate::{client, page};
 
 const LIMIT: Duration = Duration::from_secs(180);
 const SOON: Duration = Duration::from_secs(60);
@@ -67,6 +68,48 @@ fn pulls_and_direct_gets_without_a_target_have_no_responders_across_gateways() -
                 Ok((refusal == Some(RequestErrorKind::NoResponders)).then_some(()))
             })
             .await?;
+        }
+        Ok(())
+    })
+}
+
+/// Number of messages that `server` has sent to cluster B.
+async fn sent_to_b(server: &Server) -> Outcome<u64> {
+    let page = page(server, "/gatewayz").await?;
+    Ok(page["outbound_gateways"]["B"]["connection"]["out_msgs"]
+        .as_u64()
+        .ok_or("no gateway")?)
+}
+
+#[test]
+fn direct_gets_cross_a_gateway_only_for_a_subscriber() -> Outcome {
+    const GETS: u64 = 500;
+    run_within(LIMIT, async {
+        let members = [(None, "a1", "A"), (None, "b1", "B"), (None, "b2", "B")];
+        let servers = clusters(&members, JETSTREAM, "").await?;
+        let near = client(&servers[0], "a").await?;
+        let config = json!({"name": "S", "allow_direct": true});
+        ask_until_in(&near, "STREAM.CREATE.S", &config, "A").await?;
+        let get = || near.request("$JS.API.DIRECT.GET.S", r#"{"seq":1}"#.into());
+        eventually("a direct get", SOON, || async { Ok(get().await.ok()) }).await?;
+        let before = sent_to_b(&servers[0]).await?;
+        for _ in 0..GETS {
+            get().await?;
+        }
+        let sent = sent_to_b(&servers[0]).await? - before;
+        assert!(sent < GETS / 2, "{sent} messages crossed the gateway");
+        // One of them is at the end of the gateway, the other behind a route.
+        for server in &servers[1..] {
+            let watcher = client(server, "a").await?;
+            let mut seen = watcher.subscribe("$JS.API.>").await?;
+            // The watcher's interest may still be on its way.
+            let watch = async {
+                while seen.next().now_or_never().is_none() {
+                    get().await?;
+                }
+                Outcome::Ok(())
+            };
+            within("a watched get", SOON, watch).await?;
         }
         Ok(())
     })

@@ -22,10 +22,10 @@ use natterjack_proto::encode;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
 
-use super::interest::is_meta_request;
 use super::{Gateways, Inbound, channel};
 use crate::broker::Broker;
 use crate::conn::CloseReason;
+use crate::link::api_interest::is_meta_request;
 use crate::link::raft_channel::{NewConnection, divert_legacy};
 use crate::link::remote::{self, Dispatchers, log_closed};
 use crate::link::{HandshakeOp, LinkHandler, Refused, ServerLink, read_loop, unquoted};

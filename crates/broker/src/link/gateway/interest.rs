@@ -12,22 +12,13 @@ use parking_lot::Mutex;
 
 use crate::account::{Account, Traffic};
 use crate::conn::Conn;
+use crate::link::api_interest::{API, API_IS_WATCHED};
 use crate::link::interest::{Counts, InterestKey, announce, is_propagated};
 use crate::link::send_protocol;
 use crate::router::sub::{Sub, SubRef, Target};
 
 /// How long other clusters may not yet know of a new subscription, in nanoseconds.
 const RECENT_NS: u64 = 2_000_000_000;
-
-/// Prefix of JetStream API requests, and the requests under it that a single stream answers.
-const API_PREFIX: &[u8] = b"$JS.API.";
-const STREAM_REQUESTS: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
-
-/// Whether a request on `subject` is for the meta group.
-pub(crate) fn is_meta_request(subject: &[u8]) -> bool {
-    let endpoint = subject.strip_prefix(API_PREFIX);
-    endpoint.is_some_and(|endpoint| !STREAM_REQUESTS.iter().any(|prefix| endpoint.starts_with(prefix)))
-}
 
 #[derive(Debug, Default)]
 struct State {
@@ -85,14 +76,25 @@ impl Interest {
         }
     }
 
-    fn change(&self, sub: &Sub, change: impl FnOnce(usize) -> usize) {
-        let key = InterestKey::of(sub);
+    fn change(&self, sub: &Sub, change: impl Fn(usize) -> usize) {
+        let is_own_api = match &sub.target {
+            Target::Service(_) => true,
+            Target::Route(remote) => remote.origin.is_none() && remote.route.splits_api_interest,
+            _ => false,
+        };
+        if *sub.subject == *API && !is_own_api {
+            self.change_count(&InterestKey::plain(API_IS_WATCHED), &change);
+        }
+        self.change_count(&InterestKey::of(sub), change);
+    }
+
+    fn change_count(&self, key: &InterestKey, change: impl FnOnce(usize) -> usize) {
         let mut state = self.state.lock();
-        let change = state.counts.change(&key, change);
+        let change = state.counts.change(key, change);
         if change.is_first_or_last() {
             // Sent under the lock, which keeps changes in order.
             for conn in &state.links {
-                self.announce(conn, &key, change.after);
+                self.announce(conn, key, change.after);
             }
         }
     }
@@ -143,27 +145,6 @@ impl Interest {
             let queues = found.queues.iter().flat_map(|queue| &queue.members);
             let mut all = found.plain.iter().chain(queues);
             all.any(|SubRef(sub)| self.is_announced(sub) && is_recent(sub.since_ns))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stream_requests_are_not_meta_requests() {
-        for subject in ["$JS.API.INFO", "$JS.API.STREAM.CREATE.*", "$JS.API.>"] {
-            assert!(is_meta_request(subject.as_bytes()), "{subject}");
-        }
-        for subject in [
-            "$JS.API.CONSUMER.MSG.NEXT.S.*",
-            "$JS.API.DIRECT.GET.S",
-            "$JS.ACK.S.>",
-            "a",
-            ">",
-        ] {
-            assert!(!is_meta_request(subject.as_bytes()), "{subject}");
         }
     }
 }

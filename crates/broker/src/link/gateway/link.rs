@@ -27,6 +27,8 @@ pub struct Gateway {
     pub(crate) hash: Box<[u8]>,
     /// The other server's name.
     pub(crate) remote_name: String,
+    /// Whether its interest in `$JS.API.>` excludes pulls and direct gets; see [`link::api_interest`].
+    pub(crate) splits_api_interest: bool,
     /// Number of the other cluster's subscriptions.
     pub subscriptions: AtomicU64,
 }

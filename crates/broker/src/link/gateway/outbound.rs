@@ -74,6 +74,7 @@ pub(super) async fn serve(
         cluster: cluster.to_owned(),
         hash: hash(cluster),
         remote_name: info.server_name.clone(),
+        splits_api_interest: info.nj_api_interest,
         subscriptions: 0.into(),
     });
     let mut task = Task {

@@ -9,14 +9,9 @@ use natterjack_auth::access::{Action, Party, decide};
 use parking_lot::Mutex;
 
 use super::link::Route;
+use crate::link::api_interest::{API, STREAM_REQUESTS};
 use crate::link::interest::{Counts, InterestKey, is_propagated};
 use crate::router::sub::{Sub, Target};
-
-/// Every server's JetStream API subscribes to this.
-pub(crate) const API: &[u8] = b"$JS.API.>";
-/// Pulls and direct gets. Interest in [`API`] alone does not attract them over a route, since every server has it. When a
-/// client subscribes to [`API`], these subjects are announced too, so that it still receives them.
-const STREAM_REQUESTS: [&[u8]; 2] = [b"$JS.API.CONSUMER.MSG.NEXT.>", b"$JS.API.DIRECT.GET.>"];
 
 #[derive(Debug, Default)]
 struct State {

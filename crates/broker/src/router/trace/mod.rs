@@ -22,7 +22,7 @@ use super::dispatcher::Dispatcher;
 use super::message::Routed;
 use super::sub::{Service, Sub};
 use crate::conn::{Conn, Kind};
-use crate::link::gateway::interest::is_meta_request;
+use crate::link::api_interest::is_stream_request;
 use crate::system;
 pub(super) use imports::Crossing;
 pub(crate) use links::{Link, announces_tracing, supports_tracing};
@@ -173,7 +173,7 @@ impl Dispatcher {
         // nats-server imports its APIs from the system account, on the publisher's server. Pulls and direct gets go to
         // streams without that import.
         let (system, subject) = (self.broker.system_account(), message.subject);
-        let is_for_stream = subject.starts_with(b"$JS.API.") && !is_meta_request(subject);
+        let is_for_stream = is_stream_request(subject);
         let is_imported =
             *self.account.name != *system && !message.is_from_route_or_gateway() && !is_for_stream;
         let imported = system::system_subject(&self.account.name, subject).filter(|_| is_imported);

@@ -14,6 +14,8 @@ use super::requests::TaskRequest;
 const SHARE_BYTES_MIN: usize = 8 * 1024;
 /// Size of the inbox's own buffer. Further messages go to buffers from a pool that all streams share.
 const INLINE_BYTES_MAX: usize = 64 * 1024;
+/// Size of a batch from which more messages in it would save little.
+const SMALL_BATCH_BYTES: usize = 16 * 1024;
 /// Capacity of the item list that is retained between rounds.
 const ITEMS_CAPACITY_MAX: usize = 4096;
 
@@ -182,6 +184,11 @@ impl Inbox {
             message: buffered,
             limit,
         }));
+    }
+
+    /// Whether the inbox holds a few published messages, and nothing else.
+    pub(super) const fn is_small_batch(&self) -> bool {
+        self.messages > 0 && self.messages == self.items.len() && self.message_bytes < SMALL_BATCH_BYTES
     }
 
     /// Returns a view of a buffered message.

@@ -163,6 +163,10 @@ impl StreamTask {
             let wait = Duration::from_nanos(due.min(self.upkeep.due_at).saturating_sub(now));
             // May wake slightly late: stream timers have nanosecond resolution, Tokio's have milliseconds.
             let _timed_out = timeout(wait, self.cx.stream.inbox.wait_for_items()).await;
+            // With concurrent publishers, let the other ready connections add their messages to the same entry.
+            if self.cx.group.unapplied_bytes() > 0 && self.cx.stream.inbox.peek(Inbox::is_small_batch) {
+                tokio::task::yield_now().await;
+            }
         }
         self.cx.stream.inbox.close();
         self.cx.stream.backlog.release();

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+pub use natterjack_runtime::ServerRuntime;
 pub use openraft_rt::AsyncRuntime;
-pub use openraft_rt_tokio::TokioRuntime;
 use rand::RngExt as _;
 
 /// Interval between checks whether a checkpoint is durable.

@@ -13,7 +13,7 @@ use natterjack_cluster::driver::{RaftDriver, ReplicaDriver, is_stream};
 use natterjack_cluster::reconcile::{Loaded, Opening, Source};
 use natterjack_jetstream::meta::{Assignment, LocalEntry};
 use natterjack_net::spawn::{run_blocking, spawn_critical};
-use natterjack_raft::Member;
+use natterjack_peers::Member;
 use natterjack_raft::member::{NeedsSnapshot, ServerId, Status};
 use natterjack_store::{GroupId, MemberLog, MsgStore};
 

@@ -24,7 +24,7 @@ use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::extensions::ConsumerStatus;
 use natterjack_jsapi::stream::{SourceInfo, StreamConfig, StreamState};
 use natterjack_net::mailbox::{Backpressure, Mailbox};
-use natterjack_raft::Member;
+use natterjack_peers::Member;
 use natterjack_raft::member::NeedsSnapshot;
 use natterjack_store::GroupId;
 use parking_lot::{Mutex, RwLock};

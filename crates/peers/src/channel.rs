@@ -159,17 +159,24 @@ impl RaftChannel {
             return self.session.refuse(n, "the server is busy");
         };
         let (peers, from, session) = (Arc::clone(&self.peers), self.peer, Arc::clone(&self.session));
-        let is_ordered = matches!(call, Item::Raft(_));
+        let is_raft = matches!(call, Item::Raft(_));
         let mut reply = async move { peers.handle_call(from, call).await }.boxed();
         // Poll once here, so that entries reach the member in arrival order. Their replies then wait for the disk.
-        let first_poll = is_ordered.then(|| unconstrained(&mut reply).now_or_never());
-        tokio::spawn(async move {
+        let first_poll = is_raft.then(|| unconstrained(&mut reply).now_or_never());
+        let in_flight = session.count_call();
+        let task = async move {
             let reply = match first_poll.flatten() {
                 Some(reply) => reply,
                 None => reply.await,
             };
             session.reply(n, reply).await;
-            drop(permit);
-        });
+            drop((permit, in_flight));
+        };
+        if is_raft {
+            natterjack_runtime::spawn(task);
+        } else {
+            // A topic's handler may run for long, which would delay the channel's other tasks.
+            tokio::spawn(task);
+        }
     }
 }

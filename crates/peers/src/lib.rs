@@ -46,8 +46,8 @@ pub use natterjack_cluster::Peer;
 use natterjack_net::listen::{self, Listener};
 use natterjack_net::platform::platform;
 use natterjack_net::spawn::spawn_critical;
-use natterjack_raft::Member;
 use natterjack_raft::member::{Channel, Elections, Members, ServerId, server_id};
+use natterjack_runtime::{ServerRuntime, colocate};
 use natterjack_store::disk::HugePages;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -61,6 +61,9 @@ use frames::{Heartbeat, Hello};
 use round_trips::LinkState;
 use scheduler::{Registration, ScheduleState};
 use sessions::Sessions;
+
+/// A raft member on this server.
+pub type Member = natterjack_raft::Member<ServerRuntime>;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of calls that one raft group handles concurrently.
@@ -426,7 +429,7 @@ impl Peers {
             return self.changed.notify_waiters();
         };
         for kind in [Channel::Quick, Channel::Bulk] {
-            self.spawn(dial::reconnect_loop(Arc::clone(self), id, kind));
+            self.spawn(colocate(dial::reconnect_loop(Arc::clone(self), id, kind)));
         }
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_raft::Member;
+use crate::Member;
 use natterjack_raft::member::{ElectionAction, Elections};
 use natterjack_store::LogIndex;
 use parking_lot::Mutex;

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, ready};
@@ -18,6 +19,8 @@ use super::pieces;
 const QUEUE_FRAMES: usize = 1024;
 /// Maximum size of the calls that wait to be written. A larger call is queued when no other call waits.
 const QUEUE_BUDGET_KIB: usize = 16 << 10;
+/// Number of unanswered calls from which a frame is likely to be followed by others.
+const BUSY_CALLS_MIN: usize = 2;
 
 /// A queued frame, with the share of the budget that it holds until it is written.
 struct Queued {
@@ -49,6 +52,8 @@ pub(super) struct Session {
     queue: mpsc::Sender<Queued>,
     budget: Arc<Semaphore>,
     next_call_id: AtomicU64,
+    /// Has one reference for the session, and one for each unanswered call in either direction.
+    calls: Arc<()>,
     /// Calls that wait for a reply; `None` once the session is closed.
     pending: Mutex<Option<PendingCalls>>,
 }
@@ -77,13 +82,21 @@ impl Session {
             queue,
             budget: Arc::new(Semaphore::new(QUEUE_BUDGET_KIB)),
             next_call_id: AtomicU64::new(1),
+            calls: Arc::default(),
             pending: Mutex::new(Some(HashMap::new())),
         };
         // The frame whose body is being sent in pieces.
         let mut unfinished = None;
+        let (mut is_idle, calls) = (true, Arc::downgrade(&session.calls));
         let frames = stream::poll_fn(move |context| {
             if unfinished.is_none() {
-                unfinished = ready!(queued.poll_recv(context));
+                let next = queued.poll_recv(context);
+                let was_idle = std::mem::replace(&mut is_idle, next.is_pending());
+                unfinished = ready!(next);
+                if was_idle && calls.strong_count() > BUSY_CALLS_MIN {
+                    // Let the other ready tasks queue their frames, so that they share one write.
+                    ready!(pin!(tokio::task::yield_now()).poll(context));
+                }
             }
             if let Some(Queued { frame, .. }) = unfinished.as_mut().filter(|_| !role.is_legacy())
                 && let Some(piece) = pieces::split_off(frame)
@@ -96,6 +109,11 @@ impl Session {
             }))
         });
         (session, frames)
+    }
+
+    /// Counts an unanswered call until the result is dropped.
+    pub(super) fn count_call(&self) -> Arc<()> {
+        Arc::clone(&self.calls)
     }
 
     /// Queues a frame that expects no reply. Returns `false` if the queue is full.
@@ -133,7 +151,7 @@ impl Session {
         }
         let call_id = self.next_call_id.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
-        let _guard = PendingGuard(self, call_id);
+        let _guards = (PendingGuard(self, call_id), self.count_call());
         self.pending
             .lock()
             .as_mut()

@@ -176,7 +176,7 @@ impl Node {
             ..Start::default()
         };
         let log = Arc::new(MemoryLog::default());
-        let member = Member::start(start, log, peers.transport(7), Box::new(on_event));
+        let member = colocate(Member::start(start, log, peers.transport(7), Box::new(on_event)));
         let member = Arc::new(member.await.unwrap());
         Self {
             _registration: peers.register(7, Arc::clone(&member), Duration::ZERO),

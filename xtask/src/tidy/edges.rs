@@ -27,9 +27,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
     ("crates/raft/null-histogram", &[]),
+    ("crates/runtime", &[]),
     (
         "crates/cluster",
-        &["jsapi", "subject", "store", "jetstream", "raft"],
+        &["jsapi", "subject", "store", "jetstream", "raft", "runtime"],
     ),
     ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
     ("crates/console", &["jsapi", "subject"]),
@@ -47,7 +48,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "crates/peers",
         &[
-            "broker", "net", "cluster", "raft", "store", "proto", "auth", "config",
+            "broker", "net", "cluster", "raft", "runtime", "store", "proto", "auth", "config",
         ],
     ),
     (
@@ -58,6 +59,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "net",
             "cluster",
             "raft",
+            "runtime",
             "jetstream",
             "ordering",
             "store",
@@ -114,6 +116,7 @@ const KEPT: &[(&str, &[&str])] = &[
             "crates/server",
             "crates/raft",
             "crates/cluster",
+            "crates/runtime",
             "crates/sim",
             "crates/cli",
             "tests",

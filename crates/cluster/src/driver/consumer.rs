@@ -17,7 +17,7 @@ use natterjack_raft::member::{
 use natterjack_store::{EntryBody, LogId, LogIndex};
 
 use super::{MemberEvent, Network, RaftDriver, ReplicaDriver, Restart, Sink, Started};
-use crate::runtime::{AsyncRuntime, TokioRuntime, await_saved};
+use crate::runtime::{AsyncRuntime, ServerRuntime, await_saved};
 use crate::{LEVEL_CONSUMERS, Peer};
 
 /// How long the members of a new group leave the election to its first server.
@@ -207,7 +207,7 @@ impl ConsumerBase {
 }
 
 #[derive(Debug)]
-pub struct ConsumerDriver<Rt: AsyncRuntime = TokioRuntime> {
+pub struct ConsumerDriver<Rt: AsyncRuntime = ServerRuntime> {
     key: GroupKey,
     raft: RaftDriver<Rt>,
     /// The last entry of the group that was passed to the stream.

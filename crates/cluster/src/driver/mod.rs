@@ -18,17 +18,17 @@ use natterjack_raft::member::{AppliedState, Event, Inbox, JournalLog};
 use parking_lot::Mutex;
 pub use replica::{Absence, ReplicaDriver};
 
-use crate::runtime::{AsyncRuntime, TokioRuntime};
+use crate::runtime::{AsyncRuntime, ServerRuntime};
 
 /// Keeps a member reachable until it is dropped.
 pub type Registration = Box<dyn Any + Send>;
 /// Queues events for the owner of a driver.
 pub type Sink = Arc<dyn Fn(MemberEvent) + Send + Sync>;
 /// Stops a member and starts its successor, for [`RaftDriver::install`].
-pub type Restart<Rt = TokioRuntime> = BoxFuture<'static, io::Result<Started<Rt>>>;
+pub type Restart<Rt = ServerRuntime> = BoxFuture<'static, io::Result<Started<Rt>>>;
 
 /// Connects the members of one group.
-pub trait Network<Rt: AsyncRuntime = TokioRuntime>: Send + Sync {
+pub trait Network<Rt: AsyncRuntime = ServerRuntime>: Send + Sync {
     /// Starts this server's member.
     fn start(
         &self,
@@ -49,7 +49,7 @@ pub struct MemberEvent {
 
 /// A started member, whose events are buffered until it is attached.
 #[derive(Debug)]
-pub struct Started<Rt: AsyncRuntime = TokioRuntime> {
+pub struct Started<Rt: AsyncRuntime = ServerRuntime> {
     pub member: Arc<Member<Rt>>,
     buffered: Arc<Mutex<Option<Vec<MemberEvent>>>>,
 }
@@ -86,7 +86,7 @@ enum Phase {
 }
 
 /// Starts and replaces this server's member of a group, and drops the events of its predecessors.
-pub struct RaftDriver<Rt: AsyncRuntime = TokioRuntime> {
+pub struct RaftDriver<Rt: AsyncRuntime = ServerRuntime> {
     launcher: Arc<Launcher<Rt>>,
     current: Started<Rt>,
     generation: u64,

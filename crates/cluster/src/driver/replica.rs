@@ -19,7 +19,7 @@ use natterjack_raft::{Checkpoints, Member, Replica};
 use natterjack_store::{EntryBody, LogId, LogIndex, Seq, seeded};
 
 use super::{RaftDriver, Restart, Started};
-use crate::runtime::{AsyncRuntime, TokioRuntime};
+use crate::runtime::{AsyncRuntime, ServerRuntime};
 
 /// Bytes of log that are retained for an offline member, however small the stream is.
 const RETAINED_BYTES_MIN: u64 = 32 << 20;
@@ -49,7 +49,7 @@ struct Suspension {
 }
 
 #[derive(Debug)]
-pub struct ReplicaDriver<Rt: AsyncRuntime = TokioRuntime> {
+pub struct ReplicaDriver<Rt: AsyncRuntime = ServerRuntime> {
     pub raft: RaftDriver<Rt>,
     pub replica: Replica,
     checkpoints: Checkpoints,

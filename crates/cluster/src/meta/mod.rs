@@ -24,7 +24,7 @@ use tokio::sync::{Notify, RwLock, mpsc, oneshot};
 
 use crate::driver::{MemberEvent, Network, RaftDriver};
 use crate::membership::{self, identity};
-use crate::runtime::{AsyncRuntime, TokioRuntime, random, timeout};
+use crate::runtime::{AsyncRuntime, ServerRuntime, random, timeout};
 use crate::{Node, Notice, reconcile};
 
 /// The group id of the meta group.
@@ -59,7 +59,7 @@ impl State {
 
 /// The meta group as this server sees it, and the volatile state of the control plane.
 #[derive(Debug)]
-pub struct MetaState<Rt: AsyncRuntime = TokioRuntime> {
+pub struct MetaState<Rt: AsyncRuntime = ServerRuntime> {
     pub(crate) me: ServerId,
     driver: Mutex<RaftDriver<Rt>>,
     log: Arc<JournalLog>,

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use natterjack_cluster::LocalReplica;
 use natterjack_cluster::driver::ReplicaDriver;
-use natterjack_cluster::runtime::TokioRuntime;
+use natterjack_cluster::runtime::ServerRuntime;
 use natterjack_jetstream::{Now, StreamGroup};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
-use natterjack_raft::Member;
+use natterjack_peers::Member;
 use natterjack_raft::member::{NeedsSnapshot, ServerId};
 use natterjack_store::{GroupId, LogIndex};
 use parking_lot::Mutex;
@@ -131,7 +131,7 @@ impl OpenReplica {
     }
 }
 
-impl LocalReplica<TokioRuntime> for OpenReplica {
+impl LocalReplica<ServerRuntime> for OpenReplica {
     fn name(&self) -> (String, String) {
         (self.account.account.name.to_string(), self.stream.name.clone())
     }

@@ -11,7 +11,7 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use natterjack_cluster::meta::MetaState;
 use natterjack_cluster::reconcile::{Opening, cleanup};
-use natterjack_cluster::runtime::TokioRuntime;
+use natterjack_cluster::runtime::ServerRuntime;
 use natterjack_cluster::{Disposal, LocalReplica as _, Node, Notice, Peer, Service, Settings, Task};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_jetstream::meta::{Assigned, Assignment};
@@ -43,7 +43,7 @@ async fn is_self_route(route: &RouteUrl, port: u16) -> bool {
 }
 
 impl Node for ClusterNode {
-    type Rt = TokioRuntime;
+    type Rt = ServerRuntime;
     type Replica = OpenReplica;
 
     fn meta(&self) -> &MetaState {

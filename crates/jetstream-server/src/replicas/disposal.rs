@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use natterjack_cluster::Disposal;
-use natterjack_cluster::runtime::{TokioRuntime, await_saved};
+use natterjack_cluster::runtime::{ServerRuntime, await_saved};
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::meta::LocalEntry;
 use natterjack_jetstream::{Silent, StreamGroup};
@@ -148,7 +148,7 @@ async fn checkpoint_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), 
     let mut replay = |index, body| group.replay(&Committed { index, body }, time::now(), &mut Silent);
     run_blocking(true, || read_entries_after(log, applied, &mut replay))?;
     let (applied, state) = (group.applied(), bytes::Bytes::from(group.checkpoint()));
-    await_saved::<TokioRuntime, _>(|| {
+    await_saved::<ServerRuntime, _>(|| {
         let store = group.store();
         let _busy = store.upkeep(time::now().wall_ns);
         let is_saved = store.checkpointed() >= applied;

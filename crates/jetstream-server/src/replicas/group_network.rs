@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use natterjack_cluster::driver::{MemberEvent, Network, Registration, Sink};
+use natterjack_peers::Member;
 use natterjack_peers::{Peers, Topic};
-use natterjack_raft::Member;
 use natterjack_raft::member::{AppliedState, Inbox, JournalLog, ServerId, Start};
+use natterjack_runtime::colocate;
 
 use crate::meta;
 use crate::stream::Stream;
@@ -71,7 +72,12 @@ impl Network for PeerNetwork {
             mark: applied_state,
             servers: self.servers.clone(),
         };
-        Box::pin(Member::start(start, log, self.peers.transport(self.group), inbox))
+        Box::pin(colocate(Member::start(
+            start,
+            log,
+            self.peers.transport(self.group),
+            inbox,
+        )))
     }
 
     fn register(&self, member: &Arc<Member>) -> Registration {

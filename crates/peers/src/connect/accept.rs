@@ -12,10 +12,11 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request as HttpRequest, Response as HttpResponse};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use natterjack_broker::link::raft_channel::{HANDSHAKE_TIMEOUT, Identity};
 use natterjack_broker::login::unauthenticated::Slot;
 use natterjack_raft::member::Channel;
+use natterjack_runtime::colocate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -23,6 +24,7 @@ use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::executor::GroupExecutor;
 use super::upgrade::bind_identity;
 use crate::Peers;
 use crate::channel::RaftChannel;
@@ -56,7 +58,7 @@ where
         opened,
     };
     let service = service_fn(move |request| acceptor.clone().handle_request(request));
-    let mut http = http2::Builder::new(TokioExecutor::new());
+    let mut http = http2::Builder::new(GroupExecutor);
     http.timer(TokioTimer::new())
         .initial_stream_window_size(frames::WINDOW_BYTES)
         .initial_connection_window_size(frames::WINDOW_BYTES)
@@ -74,12 +76,15 @@ where
             _ => tracing::debug!("{label} - No raft channel was opened"),
         }
     };
-    tokio::select! {
-        ended = connection => if let Err(error) = ended {
-            tracing::debug!("{label} - Raft channel closed: {error}");
-        },
-        () = channel => {}
-    }
+    colocate(async {
+        tokio::select! {
+            ended = connection => if let Err(error) = ended {
+                tracing::debug!("{label} - Raft channel closed: {error}");
+            },
+            () = channel => {}
+        }
+    })
+    .await;
 }
 
 type Frames = BoxStream<'static, Result<Frame, Status>>;

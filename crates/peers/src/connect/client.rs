@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::http::uri::{PathAndQuery, Uri};
 use hyper::http::{Request as HttpRequest, Response as HttpResponse};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use natterjack_broker::link::raft_channel::Identity;
 use natterjack_raft::member::Channel;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,6 +18,7 @@ use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
 use tonic::{Request, Status};
 
+use super::executor::GroupExecutor;
 use crate::Peers;
 use crate::channel::RaftChannel;
 use crate::frames::{self, FrameCodec, Item, MESSAGE_BYTES_MAX};
@@ -48,7 +49,7 @@ async fn http2_handshake<S>(peers: &Peers, stream: S) -> io::Result<SendRequest<
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut http = http2::Builder::new(TokioExecutor::new());
+    let mut http = http2::Builder::new(GroupExecutor);
     http.timer(TokioTimer::new())
         .initial_stream_window_size(frames::WINDOW_BYTES)
         .initial_connection_window_size(frames::WINDOW_BYTES)
@@ -61,7 +62,7 @@ where
         .await
         .map_err(io::Error::other)?;
     // The task ends when the last request does.
-    tokio::spawn(connection);
+    natterjack_runtime::spawn(connection.map(drop));
     Ok(sender)
 }
 

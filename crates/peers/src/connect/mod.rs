@@ -3,6 +3,7 @@
 pub(crate) mod accept;
 pub(crate) mod client;
 pub(crate) mod dial;
+mod executor;
 pub(crate) mod legacy;
 pub(crate) mod paths;
 mod upgrade;

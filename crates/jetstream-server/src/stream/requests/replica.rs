@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use natterjack_cluster::driver::{MemberEvent, ReplicaDriver, Started};
 use natterjack_jetstream::{Now, StreamGroup};
-use natterjack_raft::Member;
+use natterjack_peers::Member;
 use natterjack_raft::member::{NeedsSnapshot, ServerId};
 use tokio::sync::oneshot;
 

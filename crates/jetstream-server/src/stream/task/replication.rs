@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use natterjack_cluster::driver::{Absence, MemberEvent, ReplicaDriver};
 use natterjack_jetstream::{Effects, Now, Outcome, StreamGroup, Ticket};
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
-use natterjack_raft::Member;
+use natterjack_peers::Member;
 use natterjack_raft::member::{Event, NeedsSnapshot, Payload};
 use natterjack_store::EntryBody;
 

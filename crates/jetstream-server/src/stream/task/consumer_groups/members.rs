@@ -7,7 +7,7 @@ use std::sync::Arc;
 use natterjack_cluster::driver::{ConsumerDriver, ConsumerStartup, MemberEvent, RaftDriver, Started};
 use natterjack_jetstream::{GroupKey, Now};
 use natterjack_net::clock;
-use natterjack_raft::Member;
+use natterjack_peers::Member;
 use natterjack_store::Health;
 
 use super::{ClusterContext, ConsumerGroupInfo, GroupRequest};

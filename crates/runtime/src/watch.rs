@@ -1,0 +1,146 @@
+//! A watch channel for openraft, which updates about ten of them for each entry. tokio's is built for many receivers,
+//! and locks eight lists of waiters on every send.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use openraft_rt::watch::{self, RecvError, SendError};
+use parking_lot::{RwLock, RwLockReadGuard};
+use tokio::sync::Notify;
+
+#[derive(Debug)]
+pub struct Watch;
+
+#[derive(Debug)]
+struct Shared<T> {
+    value: RwLock<T>,
+    /// Number of changes. Incremented under the write lock.
+    version: AtomicU64,
+    senders: AtomicUsize,
+    receivers: AtomicUsize,
+    /// Notified after a change, and when the last sender is dropped.
+    changed: Notify,
+}
+
+#[derive(Debug)]
+pub struct Sender<T>(Arc<Shared<T>>);
+
+#[derive(Debug)]
+pub struct Receiver<T> {
+    shared: Arc<Shared<T>>,
+    seen: u64,
+}
+
+impl watch::Watch for Watch {
+    type Sender<T: Send + Sync> = Sender<T>;
+    type Receiver<T: Send + Sync> = Receiver<T>;
+    type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
+
+    fn channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
+        let shared = Arc::new(Shared {
+            value: RwLock::new(value),
+            version: AtomicU64::new(0),
+            senders: AtomicUsize::new(1),
+            receivers: AtomicUsize::new(0),
+            changed: Notify::new(),
+        });
+        let receiver = Receiver::new(&shared, 0);
+        (Sender(shared), receiver)
+    }
+}
+
+impl<T: Send + Sync> watch::WatchSender<Watch, T> for Sender<T> {
+    fn send(&self, mut value: T) -> Result<(), SendError<T>> {
+        if self.0.receivers.load(Ordering::Acquire) == 0 {
+            return Err(SendError(value));
+        }
+        // The old value is dropped outside the lock.
+        self.send_if_modified(|current| {
+            std::mem::swap(current, &mut value);
+            true
+        });
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        let mut value = self.0.value.write();
+        if !modify(&mut value) {
+            return false;
+        }
+        self.0.version.fetch_add(1, Ordering::SeqCst);
+        drop(value);
+        self.0.changed.notify_waiters();
+        true
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.0.value.read()
+    }
+
+    fn subscribe(&self) -> Receiver<T> {
+        Receiver::new(&self.0, self.0.version.load(Ordering::SeqCst))
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        self.0.senders.fetch_add(1, Ordering::SeqCst);
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.changed.notify_waiters();
+        }
+    }
+}
+
+impl<T> Receiver<T> {
+    fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
+        shared.receivers.fetch_add(1, Ordering::AcqRel);
+        let shared = Arc::clone(shared);
+        Self { shared, seen }
+    }
+}
+
+impl<T: Send + Sync> watch::WatchReceiver<Watch, T> for Receiver<T> {
+    async fn changed(&mut self) -> Result<(), RecvError> {
+        loop {
+            // In this order, neither a notification nor the last change before the close is missed.
+            let notified = self.shared.changed.notified();
+            let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
+            let version = self.shared.version.load(Ordering::SeqCst);
+            if std::mem::replace(&mut self.seen, version) != version {
+                return Ok(());
+            }
+            if is_closed {
+                return Err(RecvError(()));
+            }
+            notified.await;
+        }
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.shared.value.read()
+    }
+
+    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        let value = self.shared.value.read();
+        self.seen = self.shared.version.load(Ordering::SeqCst);
+        value
+    }
+}
+
+impl<T> Clone for Receiver<T> {
+    fn clone(&self) -> Self {
+        Self::new(&self.shared, self.seen)
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.shared.receivers.fetch_sub(1, Ordering::AcqRel);
+    }
+}

@@ -175,7 +175,7 @@ impl RaftChannel {
         if is_raft {
             natterjack_runtime::spawn(task);
         } else {
-            // A topic's handler may run for long, which would delay the channel's other tasks.
+            // Handlers of other RPCs can be slow. In the channel's own task they would delay raft messages.
             tokio::spawn(task);
         }
     }

@@ -13,7 +13,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-/// Passes over the woken tasks after which a group yields to other tokio tasks.
+/// Maximum iterations of the poll loop before a group yields to other tokio tasks.
 const PASSES_MAX: usize = 16;
 
 type Task = BoxFuture<'static, ()>;
@@ -59,9 +59,9 @@ struct Scheduler {
 
 #[derive(Default)]
 struct State {
-    /// Tasks that were spawned during the current pass.
+    /// Tasks that were spawned during this iteration of the poll loop.
     spawned: Vec<Task>,
-    /// Whether a task was woken since the current pass began.
+    /// Whether a task was woken during this iteration of the poll loop, so that another is needed.
     is_woken: bool,
     /// The waker of the tokio task. `None` while that runs or is scheduled.
     waker: Option<Waker>,
@@ -118,7 +118,7 @@ impl Group {
         self.tasks.is_empty() && self.scheduler.state.lock().spawned.is_empty()
     }
 
-    /// Polls the woken tasks in passes, and `finish` after each pass, until that is ready or no task is woken.
+    /// The poll loop: polls the woken tasks and then `finish`, until `finish` is ready or no task is woken.
     fn poll_until<T>(&mut self, context: &Context<'_>, mut finish: impl FnMut(&Self) -> Poll<T>) -> Poll<T> {
         let waker = Waker::from(Arc::clone(&self.scheduler));
         CURRENT.sync_scope(Arc::clone(&self.scheduler), || {
@@ -146,7 +146,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // Stale wakers keep the scheduler alive, and must not keep these tasks.
+        // Wakers can keep the scheduler alive after the group, which would leak these tasks.
         let spawned = std::mem::take(&mut self.scheduler.state.lock().spawned);
         drop(spawned);
     }

@@ -1,8 +1,8 @@
 //! Interest in the JetStream API across servers.
 //!
-//! Every server subscribes to [`API`], but streams handle pulls and direct gets through subscriptions of their own. A
-//! server that sets `nj_api_interest` therefore gets those requests for that subscription only when it says that
-//! somebody else has it too.
+//! Every server subscribes to [`API`], but streams handle pulls and direct gets through subscriptions of their own. If a
+//! remote server sets `nj_api_interest`, its interest in [`API`] therefore attracts no pulls or direct gets. It announces
+//! extra subjects when a client of its own subscribes to [`API`] and needs them.
 
 use natterjack_jsapi::subjects::API_PREFIX;
 

@@ -14,7 +14,7 @@ use super::requests::TaskRequest;
 const SHARE_BYTES_MIN: usize = 8 * 1024;
 /// Size of the inbox's own buffer. Further messages go to buffers from a pool that all streams share.
 const INLINE_BYTES_MAX: usize = 64 * 1024;
-/// Size of a batch from which more messages in it would save little.
+/// Queued bytes below which the stream's task yields once, to batch more messages into one log entry.
 const SMALL_BATCH_BYTES: usize = 16 * 1024;
 /// Capacity of the item list that is retained between rounds.
 const ITEMS_CAPACITY_MAX: usize = 4096;

@@ -235,8 +235,8 @@ impl Files {
     }
 
     /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
-    /// `large` says whether recent rounds were large, and `linkable` asks for a new file. Zero-filling is throttled to take
-    /// about `spread`, and runs at full speed once the journal waits for the file.
+    /// With `large` (recent writes were large) the space is only reserved. With `linkable` (the file may become a segment) no
+    /// file is recycled. Zero-filling is throttled to take about `spread`, and runs at full speed once the journal waits for it.
     pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool, linkable: bool, spread: Duration) {
         if self.preallocator.was_requested(id) {
             return;

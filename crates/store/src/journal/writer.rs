@@ -38,8 +38,8 @@ const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 const LARGE_ROUND_DIVISOR: u64 = 128;
 /// Step in which a file that was not preallocated grows, bytes. Entries wait for the zeros of a step.
 const RESERVE_BYTES: u64 = 1024 * 1024;
-/// The step for rounds of [`MEDIUM_BYTES_MIN`] and more, whose writers care about throughput: each step costs a sync of
-/// metadata.
+/// Growth step for writes of at least [`MEDIUM_BYTES_MIN`], bytes. Extending a file makes the next sync write metadata too,
+/// so larger steps give more throughput.
 const FAST_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 /// The step while space is low, bytes.
 const LOW_RESERVE_BYTES: u64 = 512 * 1024;

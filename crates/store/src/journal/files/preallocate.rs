@@ -25,7 +25,7 @@ pub(crate) struct FileSpec {
 }
 
 impl FileSpec {
-    /// Gives `file` its size. `unhurried` disconnects when the journal waits for the file, which ends the pauses.
+    /// Extends `file` to its full size. Zero-filling is throttled until the sender of `unhurried` is dropped.
     fn allocate(&self, file: &dyn DiskFile, unhurried: &Receiver<()>) -> io::Result<()> {
         if self.large {
             return file.reserve(self.bytes);
@@ -78,7 +78,7 @@ pub(crate) enum Prepared {
 /// Runs the preallocation of the next file.
 #[derive(Debug, Default)]
 pub(crate) struct Preallocator {
-    /// The running thread, and a sender. Dropping the sender makes the thread finish without pauses.
+    /// The preallocation thread, and a sender that is dropped to stop throttling its writes.
     thread: Option<(JoinHandle<Prepared>, SyncSender<()>)>,
     /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
     tried: Option<u64>,

@@ -10,7 +10,7 @@ use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 use natterjack_raft::member::{Channel, ServerId};
 use tokio::sync::Semaphore;
 use tokio::task::unconstrained;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::Streaming;
 
 use super::frames::{Frame, Hello, Item};
@@ -29,6 +29,13 @@ const NO_ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_BUDGET_KIB: usize = 160 << 10;
 /// Minimum charge of a call against [`CALL_BUDGET_KIB`], which bounds the number of small calls.
 const CALL_KIB_MIN: usize = 16;
+
+/// What became of an incoming frame.
+enum Received {
+    Accepted,
+    /// It completed a call for which [`CALL_BUDGET_KIB`] has no room.
+    OverBudget,
+}
 
 /// A channel on which both servers have exchanged their `Hello`. It carries this server's calls until it is dropped.
 pub(super) struct RaftChannel {
@@ -98,7 +105,12 @@ impl RaftChannel {
                     received_at = Instant::now();
                     let Ok(Some(frame)) = frame else { return };
                     let bytes = self.reassembly.bytes() + frame.item.as_ref().map_or(0, Item::body_len);
-                    if let Err(error) = run_blocking(bytes >= BLOCKING_BYTES_MIN, || self.receive(frame)) {
+                    let call_id = frame.call_id;
+                    let handled = match run_blocking(bytes >= BLOCKING_BYTES_MIN, || self.receive(frame)) {
+                        Ok(Received::OverBudget) => refuse(&self.session, call_id).await,
+                        received => received.map(drop),
+                    };
+                    if let Err(error) = handled {
                         return tracing::warn!("Closing a raft channel: {error}");
                     }
                 }
@@ -135,9 +147,11 @@ impl RaftChannel {
         needed.is_none_or(|(id, cluster)| cluster.has_route_to(id))
     }
 
-    fn receive(&mut self, frame: Frame) -> io::Result<()> {
+    fn receive(&mut self, frame: Frame) -> io::Result<Received> {
         let Frame { call_id: n, item } = frame;
-        let Some(item) = item else { return Ok(()) };
+        let Some(item) = item else {
+            return Ok(Received::Accepted);
+        };
         match self.reassembly.push(item)? {
             Some(Item::Reply(body)) => self.session.on_reply(n, Ok(body)),
             Some(Item::Failed(text)) => self.session.on_reply(n, Err(io::Error::other(text))),
@@ -145,18 +159,18 @@ impl RaftChannel {
                 self.echo.receive(&heartbeat, self.peers.now());
                 self.peers.on_heartbeat(self.peer, self.incarnation, heartbeat);
             }
-            Some(call @ (Item::Raft(_) | Item::Request(_))) => self.spawn_call(n, call),
+            Some(call @ (Item::Raft(_) | Item::Request(_))) => return Ok(self.spawn_call(n, call)),
             Some(Item::Hello(_) | Item::Piece(_)) | None => {}
         }
-        Ok(())
+        Ok(Received::Accepted)
     }
 
     /// Handles call number `n` in a separate task.
-    fn spawn_call(&self, n: u64, call: Item) {
+    fn spawn_call(&self, n: u64, call: Item) -> Received {
         let kib = (call.body_len() / 1024 + 1).clamp(CALL_KIB_MIN, CALL_BUDGET_KIB);
         let kib = u32::try_from(kib).unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(&self.call_budget).try_acquire_many_owned(kib) else {
-            return self.session.refuse(n, "the server is busy");
+            return Received::OverBudget;
         };
         let (peers, from, session) = (Arc::clone(&self.peers), self.peer, Arc::clone(&self.session));
         let is_raft = matches!(call, Item::Raft(_));
@@ -178,5 +192,14 @@ impl RaftChannel {
             // Handlers of other RPCs can be slow. In the channel's own task they would delay raft messages.
             tokio::spawn(task);
         }
+        Received::Accepted
     }
+}
+
+/// Refuses a call that is over the budget. Waits for room to send that, since the caller of an unanswered call is
+/// stuck until its timeout. Fails if there is none for [`IDLE_TIMEOUT`], so that two busy servers cannot deadlock.
+async fn refuse(session: &Session, call_id: u64) -> io::Result<()> {
+    let refusal = session.reply(call_id, Err(io::Error::other("the server is busy")));
+    let sent = timeout(IDLE_TIMEOUT, refusal).await;
+    sent.map_err(|_| io::Error::other("the other server does not read its replies"))
 }

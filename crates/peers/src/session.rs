@@ -129,14 +129,6 @@ impl Session {
         let _ended = self.queue.send(Queued { frame, permit: None }).await;
     }
 
-    /// Rejects one of the other server's calls. The error is dropped if the queue is full, because that server is not
-    /// reading.
-    pub(super) fn refuse(&self, call_id: u64, why: &str) {
-        let item = Some(Item::Failed(why.to_owned()));
-        let frame = Frame { call_id, item };
-        let _full = self.queue.try_send(Queued { frame, permit: None });
-    }
-
     /// Sends `item` and waits for the reply. The caller must apply a timeout.
     pub(super) async fn call(&self, item: Item) -> io::Result<Bytes> {
         let bytes = item.body_len();

@@ -339,6 +339,29 @@ async fn garbage_and_silence_close_the_connection() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn every_call_of_a_burst_gets_a_reply() {
+    /// More than a channel handles at once and queues replies for.
+    const CALLS: usize = 15_000;
+    let (a, b) = (peers(local_info("a")), peers(local_info("b")));
+    let channel = open(&a, logged_in(&b, "a"), "b", Channel::Quick).await.unwrap();
+    let mut calls = tokio::task::JoinSet::new();
+    for _ in 0..CALLS {
+        let (transport, to) = (b.transport(7), a.me());
+        calls.spawn(async move { transport.call(to, Bytes::new(), Channel::Quick).await });
+    }
+    // The calls pile up while `a` is not reading.
+    assert!(timeout(Duration::from_secs(1), calls.join_next()).await.is_err());
+    tokio::spawn(colocate(channel.run()));
+    let replies = calls.join_all().await;
+    let errors: BTreeSet<_> = replies.into_iter().map(|r| r.unwrap_err().to_string()).collect();
+    let expected = [
+        "the raft group has no member on this server",
+        "the server is busy",
+    ];
+    assert_eq!(Vec::from_iter(errors), expected);
+}
+
 #[tokio::test]
 async fn calls_to_a_server_that_never_reads_are_bounded() {
     let (session, _unread) = Session::new(Role::Dialled);

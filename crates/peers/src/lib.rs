@@ -19,6 +19,7 @@ mod connect;
 mod directory;
 mod error;
 mod frames;
+mod heartbeat_requests;
 mod hooks;
 mod pieces;
 mod rescue;

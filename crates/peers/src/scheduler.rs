@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Member;
 use natterjack_raft::member::{ElectionAction, Elections};
-use natterjack_store::LogIndex;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::Peers;
+use super::heartbeat_requests::HeartbeatRequests;
+use super::{Member, Peers};
 
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// An idle group is checked only once in this many ticks.
@@ -36,16 +35,15 @@ pub(super) struct Registration {
 pub(super) struct ScheduleState {
     elections: Elections,
     is_leader: bool,
-    /// The last log index and the commit index at the last check, if the member may be missing updates from its leader.
-    stale: Option<(Option<LogIndex>, Option<LogIndex>)>,
+    heartbeat_requests: HeartbeatRequests,
 }
 
 impl ScheduleState {
-    pub(super) const fn new(elections: Elections) -> Self {
+    pub(super) fn new(elections: Elections) -> Self {
         Self {
             elections,
             is_leader: false,
-            stale: None,
+            heartbeat_requests: HeartbeatRequests::default(),
         }
     }
 }
@@ -116,10 +114,9 @@ fn tick(peers: &Peers, is_due: impl Fn(u64) -> bool) -> Vec<u64> {
             }
             let stale = registration.member.may_be_stale(&status);
             let stale = stale.then_some((status.last, status.committed));
-            if stale.is_some() && act.is_none() && state.stale == stale {
+            if act.is_none() && state.heartbeat_requests.is_due(now, stale) {
                 registration.member.request_heartbeat();
             }
-            state.stale = stale;
         } else {
             state.elections.skip_round(now);
         }

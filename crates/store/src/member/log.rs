@@ -288,6 +288,10 @@ impl Log {
         plan.into_iter().map(|(at, piece)| piece.read(at)).collect()
     }
 
+    pub(super) fn is_on_disk(&self, index: LogIndex) -> bool {
+        self.state.lock().slots.is_on_disk(index)
+    }
+
     /// Records that the journal has written `frame` at `location`.
     pub(crate) fn written(&self, frame: &Frame, location: EntryLocation) {
         self.state.lock().slots.written(frame, location);

@@ -184,6 +184,13 @@ impl MemberLog {
         self.log.read(range, max_bytes)
     }
 
+    /// Whether a read from `index` on has to wait for the disk. The newest entries are in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_blocks(&self, index: LogIndex) -> bool {
+        self.log.is_on_disk(index)
+    }
+
     /// Last entry covered by a durable checkpoint.
     #[must_use]
     pub fn saved(&self) -> LogIndex {

@@ -255,6 +255,12 @@ impl Slots {
         self.cached_from = self.slots.len();
     }
 
+    /// Whether reading the entry at `index` needs the disk.
+    pub(super) fn is_on_disk(&self, index: LogIndex) -> bool {
+        let slot = self.slots.get(self.position(index.max(self.first())));
+        slot.is_some_and(|slot| slot.body.is_none())
+    }
+
     /// Plans the reads for `range`, up to `max_bytes` but at least one entry.
     pub(super) fn plan(&self, range: Range<LogIndex>, max_bytes: usize) -> Vec<(LogId, PlannedRead)> {
         let (mut bytes, mut found) = (0usize, Vec::new());

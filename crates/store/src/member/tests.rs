@@ -312,6 +312,7 @@ fn filled(disk: &SimDisk, count: u64, size: usize) -> (Store, MemberLog) {
 fn old_entries_are_read_from_the_journal() {
     let (_store, log) = filled(&SimDisk::default(), 24, 1 << 20);
     assert!(log.log.memory() <= 5 << 20, "{}", log.log.memory());
+    assert!(log.read_blocks(LogIndex(12)) && !log.read_blocks(LogIndex(24)));
     for n in [1, 2, 12, 24] {
         let found = log.read(LogIndex(n)..LogIndex(99), 0).unwrap();
         assert_eq!(found, [record(at(1, n), 1 << 20)]);

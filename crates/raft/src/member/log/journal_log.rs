@@ -205,4 +205,8 @@ impl LogStorage for JournalLog {
         let records = self.log.read(range, max_bytes)?;
         records.into_iter().map(from_store).collect()
     }
+
+    fn read_blocks(&self, from: LogIndex) -> bool {
+        self.log.read_blocks(from)
+    }
 }

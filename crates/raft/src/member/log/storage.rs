@@ -87,6 +87,12 @@ pub trait LogStorage: Send + Sync + Debug + 'static {
     /// # Errors
     /// When an entry cannot be read.
     fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>>;
+
+    /// Whether a read from index `from` on has to wait for a disk.
+    #[doc(hidden)]
+    fn read_blocks(&self, _from: LogIndex) -> bool {
+        false
+    }
 }
 
 /// Waits until a write is durable.
@@ -152,7 +158,16 @@ impl<Rt: AsyncRuntime> RaftLogReader<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
-        let mut entries = self.entries(LogIndex(start + 1)..LogIndex(end + 1), READ_BYTES)?;
+        let range = LogIndex(start + 1)..LogIndex(end + 1);
+        let mut entries = if self.storage.read_blocks(range.start) {
+            // The member's tasks may share a thread, and a follower that catches up must not delay the commits.
+            let (log, wanted) = (self.clone(), range.clone());
+            let read = Rt::spawn_blocking(move || log.entries(wanted, READ_BYTES)).await;
+            // Fails in a simulated runtime, which has no threads.
+            read.unwrap_or_else(|_| self.entries(range, READ_BYTES))?
+        } else {
+            self.entries(range, READ_BYTES)?
+        };
         // A purge can race with replication. Return nothing instead of a gap; `AppendPipeline` fails the resulting empty request.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();

@@ -15,12 +15,19 @@ use crate::crypto::Sealer;
 use crate::disk::direct::DirectWriter;
 use crate::disk::{DiskFile, ZEROS, page_remainder};
 
+/// A growth step holds at least this many average rounds.
+const STEP_ROUNDS: u64 = 64;
+const STEP_BYTES_MIN: u64 = 256 * 1024;
+const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
 pub(super) struct CurrentFile {
     pub(super) id: u64,
     pub(super) seed: Seed,
     pub(super) sealer: Option<Sealer>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) at: u64,
+    /// Number of rounds written.
+    pub(super) rounds: u64,
     pub(super) fill_rate: FillRate,
     /// Bytes written by large rounds.
     pub(super) large: u64,
@@ -59,11 +66,22 @@ impl CurrentFile {
             linking.record(entries, layout, self.at);
         }
         self.at += layout.total;
+        self.rounds += 1;
         self.bulk += file_bytes.map_or(0, |file_bytes| bulk_bytes(entries, file_bytes));
         let frames = layout.entries.iter().zip(entries);
         for (frame, _) in frames.filter(|(_, entry)| entry.replica.is_none()) {
             self.contents.record(frame);
         }
+    }
+
+    /// Returns the step in which the file grows for a round of `bytes`, if it was not preallocated. Entries wait for the
+    /// zeros of a step, so small steps shorten the tail latency. Each also makes a sync write metadata, so large rounds
+    /// need large steps to keep their throughput.
+    pub(super) fn growth_step(&self, bytes: u64) -> u64 {
+        let average = (self.at + bytes) / (self.rounds + 1);
+        (average * STEP_ROUNDS)
+            .clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
+            .next_power_of_two()
     }
 
     /// Extends the file to `len` bytes. Zeros make small syncs faster, but would double the writes of bulk rounds.

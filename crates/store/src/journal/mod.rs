@@ -102,10 +102,25 @@ pub(crate) struct Pending {
     pub(crate) done: Completion,
 }
 
+impl Pending {
+    /// Number of messages and commands that wait for the entry's sync.
+    fn waiters(&self) -> u64 {
+        match &self.body {
+            _ if self.relaxed => 0,
+            EntryBody::Messages(batch) => batch.count.into(),
+            EntryBody::Command(_) => 1,
+        }
+    }
+}
+
 #[derive(Default)]
 struct Queue {
     pending: Vec<Pending>,
     bytes: usize,
+    /// Number of messages and commands in `pending` that wait for a sync.
+    waiters: u64,
+    /// During a commit delay, the number of `waiters` that ends it. Otherwise 0.
+    awaited: u64,
     /// When the oldest entry in `pending` was queued.
     since: Option<Instant>,
     released: Vec<(GroupId, Option<LogIndex>)>,
@@ -127,8 +142,14 @@ impl Queue {
         has_requests || self.is_full || self.stop
     }
 
+    fn push(&mut self, pending: Pending) {
+        self.bytes += layout::body_bytes(&pending.body).len();
+        self.waiters += pending.waiters();
+        self.pending.push(pending);
+    }
+
     fn take_pending(&mut self) -> Vec<Pending> {
-        (self.bytes, self.since) = (0, None);
+        (self.bytes, self.waiters, self.since) = (0, 0, None);
         std::mem::take(&mut self.pending)
     }
 
@@ -317,11 +338,7 @@ impl Journal {
         if queue.stop {
             return Err(AppendError::Closed);
         }
-        queue.bytes += match &pending.body {
-            EntryBody::Messages(batch) => batch.body.len(),
-            EntryBody::Command(body) => body.len(),
-        };
-        queue.pending.push(pending);
+        queue.push(pending);
         self.shared.dispatch(queue, inline_commit::BYTES_MAX);
         Ok(())
     }
@@ -336,8 +353,7 @@ impl Journal {
         if queue.stop {
             return Err((pending.done, AppendError::Closed));
         }
-        queue.bytes += layout::body_bytes(&pending.body).len();
-        queue.pending.push(pending);
+        queue.push(pending);
         self.shared.dispatch(queue, inline_commit::REPLICA_BYTES_MAX);
         Ok(())
     }

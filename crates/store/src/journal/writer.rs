@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use super::commit::commit_delay::CommitDelay;
 use super::commit::inline_commit::SyncLatency;
 use super::commit::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
 use super::commit::linking::{bulk_bytes, continues};
@@ -36,13 +37,8 @@ use crate::seeded;
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
 /// A synced round of at least the file size divided by this is large: its bodies are written without a copy.
 const LARGE_ROUND_DIVISOR: u64 = 128;
-/// Step in which a file that was not preallocated grows, bytes. Entries wait for the zeros of a step.
-const RESERVE_BYTES: u64 = 1024 * 1024;
-/// Growth step for writes of at least [`MEDIUM_BYTES_MIN`], bytes. Extending a file makes the next sync write metadata too,
-/// so larger steps give more throughput.
-const FAST_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
-/// The step while space is low, bytes.
-const LOW_RESERVE_BYTES: u64 = 512 * 1024;
+/// Maximum growth step of a file while space is low, bytes.
+const LOW_SPACE_STEP_BYTES: u64 = 512 * 1024;
 /// Maximum of unsynced bytes, which are also kept in memory.
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Allocated bytes of a file that only commands may use, so that deletions can be logged on a full disk.
@@ -65,6 +61,7 @@ pub(super) struct Writer {
     pub(super) free_space: FreeSpace,
     pub(super) witness: Witness,
     pub(super) sync_latency: SyncLatency,
+    pub(super) commit_delay: CommitDelay,
     direct_writer: DirectWriter,
     pub(super) current: Option<CurrentFile>,
     pub(super) next_lsn: u64,
@@ -124,6 +121,7 @@ impl Writer {
             free_space,
             witness,
             sync_latency: SyncLatency::default(),
+            commit_delay: CommitDelay::default(),
             direct_writer: DirectWriter::new(direct_write_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
@@ -167,6 +165,9 @@ impl Writer {
         };
         if outcome == Err(AppendError::Full) {
             self.deferred.extend(round.defer_replica_entries());
+        }
+        if must_sync && outcome.is_ok() {
+            self.plan_commit_delay(&round);
         }
         round.complete(&outcome);
     }
@@ -335,19 +336,15 @@ impl Writer {
                 other => other?,
             }
         }
-        let step = if self.shared.low.load(Ordering::Relaxed) {
-            LOW_RESERVE_BYTES
-        } else if bytes >= MEDIUM_BYTES_MIN {
-            FAST_RESERVE_BYTES
-        } else {
-            RESERVE_BYTES
-        };
-        let step = step.min(self.settings.file_bytes);
         let Some(current) = &self.current else {
             return Err(AppendError::Closed);
         };
         if current.at + bytes + spare <= current.reserved {
             return Ok(());
+        }
+        let mut step = current.growth_step(bytes).min(self.settings.file_bytes);
+        if self.shared.low.load(Ordering::Relaxed) {
+            step = step.min(LOW_SPACE_STEP_BYTES);
         }
         let wanted = (current.at + bytes + spare).next_multiple_of(step);
         let more = wanted - current.reserved;
@@ -402,6 +399,7 @@ impl Writer {
             seed: created.seed,
             file: created.file,
             at: FRAMES_AT,
+            rounds: 0,
             fill_rate: FillRate::default(),
             large: 0,
             bulk: 0,
@@ -568,12 +566,12 @@ mod tests {
     use crate::disk::{Disk as _, OsDisk};
     use crate::ids::Seq;
 
-    const FILE_BYTES: u64 = 256 * 1024;
+    const KIB: u64 = 1024;
 
-    fn journal(dir: PathBuf) -> Journal {
+    fn journal(dir: PathBuf, file_bytes: u64) -> Journal {
         let settings = Settings {
             sync: SyncMode::Always,
-            file_bytes: FILE_BYTES,
+            file_bytes,
             reserve_bytes: 4096,
             files_max: 16,
             is_stepped: false,
@@ -591,13 +589,13 @@ mod tests {
         Journal::start(Arc::new(OsDisk), dir, settings, None, start).unwrap()
     }
 
-    #[test]
-    fn no_file_grows_once_it_is_full() {
+    /// Writes `rounds` of `round_bytes` each, and returns the lengths of the journal's files.
+    fn file_lengths(file_bytes: u64, rounds: u64, round_bytes: usize) -> Vec<u64> {
         let folder = tempfile::tempdir().unwrap();
-        let journal = journal(folder.path().to_owned());
-        for n in 1..=200 {
+        let journal = journal(folder.path().to_owned(), file_bytes);
+        for n in 1..=rounds {
             let (sender, receiver) = mpsc::channel();
-            let batch = Batch::from_disk(Bytes::from(vec![1; 8 * 1024]), Seq(n), 1);
+            let batch = Batch::from_disk(Bytes::from(vec![1; round_bytes]), Seq(n), 1);
             let pending = Pending {
                 group: GroupId(1),
                 index: LogIndex(n),
@@ -613,10 +611,20 @@ mod tests {
         drop(journal);
         let names = OsDisk.list(folder.path()).unwrap();
         let ids = names.iter().filter(|name| files::id_of(name).is_some());
-        let lengths: Vec<u64> = ids
-            .map(|name| folder.path().join(name).metadata().unwrap().len())
-            .collect();
+        ids.map(|name| folder.path().join(name).metadata().unwrap().len())
+            .collect()
+    }
+
+    #[test]
+    fn no_file_grows_once_it_is_full() {
+        let lengths = file_lengths(256 * KIB, 200, 8 * 1024);
         assert!(lengths.len() > 5, "{lengths:?}");
-        assert!(lengths.iter().all(|len| *len == FILE_BYTES), "{lengths:?}");
+        assert!(lengths.iter().all(|len| *len == 256 * KIB), "{lengths:?}");
+    }
+
+    #[test]
+    fn a_file_grows_in_steps_that_suit_its_rounds() {
+        assert_eq!(file_lengths(16 << 20, 10, 100), [COMMAND_BYTES + 256 * KIB]);
+        assert_eq!(file_lengths(16 << 20, 10, 40_000), [4096 * KIB]);
     }
 }

@@ -70,6 +70,11 @@ impl SyncLatency {
     pub(crate) fn record(&mut self, sync: Duration) {
         self.0 = self.0 - self.0 / AVERAGE_DIVISOR + sync / AVERAGE_DIVISOR;
     }
+
+    /// The average, if it is too long for inline commit.
+    pub(crate) fn if_slow(&self) -> Option<Duration> {
+        Some(self.0).filter(|average| *average > SYNC_LATENCY_MAX)
+    }
 }
 
 /// Handle with which an [`InlineCommitter`] writes rounds. Does nothing once the store is closed.
@@ -115,7 +120,7 @@ impl InlineWriter {
 
 impl Shared {
     /// Offers the entry that was just queued to the inline committer if the round has at most `bytes_max`. Otherwise
-    /// wakes the journal thread.
+    /// wakes the journal thread, unless its commit delay waits for more entries.
     pub(in crate::journal) fn dispatch(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
         queue.since.get_or_insert_with(Instant::now);
         let is_inline = queue.inline.is_enabled
@@ -123,7 +128,7 @@ impl Shared {
             && (queue.inline.is_accepted || self.committer.get().is_some_and(|b| b.offer()));
         if is_inline {
             queue.inline.is_accepted = true;
-        } else {
+        } else if queue.waiters >= queue.awaited {
             self.hand_over(queue);
         }
     }
@@ -158,7 +163,7 @@ impl Writer {
             && self.unsynced_bytes <= BYTES_MAX
             && !self.needs_rewrite
             && !self.is_sync_due();
-        self.sync_latency.0 <= SYNC_LATENCY_MAX
+        self.sync_latency.if_slow().is_none()
             && (self.unsynced.is_empty() || can_carry_unsynced)
             && self.deferred.is_empty()
             && !self.hard_states.needs_release

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::layout::body_bytes;
+use super::round::Round;
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::erase::Erasure;
 use crate::journal::frame::BODY_AT;
@@ -16,6 +17,8 @@ use crate::journal::{Pending, Queue, SyncMode};
 const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of entries per round.
 const ROUND_FRAMES_MAX: usize = 4096;
+/// Maximum bytes of a round with a commit delay. Larger rounds are limited by bandwidth, which a delay leaves unused.
+const DELAYED_BYTES_MAX: usize = 256 * 1024;
 /// Longest time a relaxed entry stays unsynced.
 const RELAXED_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying replica entries that were deferred on a full disk.
@@ -108,6 +111,19 @@ impl Writer {
         }
     }
 
+    /// Lets the next round wait for the publishers of `round`, which is synced but not yet completed.
+    pub(crate) fn plan_commit_delay(&mut self, round: &Round) {
+        let Some(sync_latency) = self.sync_latency.if_slow() else {
+            return;
+        };
+        let queue = self.shared.queue.lock();
+        let bytes: usize = round.frames.iter().map(|f| body_bytes(&f.body).len()).sum();
+        if bytes + queue.bytes <= DELAYED_BYTES_MAX {
+            self.commit_delay
+                .on_sync(Instant::now(), sync_latency, round.sync_waiters, queue.waiters);
+        }
+    }
+
     /// Whether the last write used direct I/O, so that a marker should be delayed.
     fn is_tail_uncached(&self) -> bool {
         self.current.as_ref().is_some_and(|c| c.tail.is_uncached())
@@ -139,6 +155,15 @@ impl Writer {
         let mut may_linger = !has_waited && self.is_tail_uncached();
         let mut queue = self.shared.queue.lock();
         loop {
+            if queue.waiters > 0
+                && !queue.has_maintenance()
+                && let Some(target) = self.commit_delay.wait_for(Instant::now(), queue.waiters)
+            {
+                queue.awaited = target.waiters;
+                let _timed_out = self.shared.wake.wait_until(&mut queue, target.deadline);
+                queue.awaited = 0;
+                continue;
+            }
             if !queue.is_idle() {
                 return Work::take(&mut queue);
             }

@@ -1,5 +1,6 @@
-//! The parts of group commit: the main loop, rounds and their layout, inline commits, and retries.
+//! The parts of group commit: the main loop, rounds and their layout, the commit delay, inline commits, and retries.
 
+pub(super) mod commit_delay;
 pub(super) mod inline_commit;
 pub(super) mod layout;
 pub(super) mod linking;

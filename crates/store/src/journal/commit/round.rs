@@ -12,6 +12,8 @@ use crate::journal::{AppendError, Completion, Pending};
 pub(crate) struct Round {
     pub(crate) frames: Vec<Entry>,
     pub(crate) needs_sync: bool,
+    /// Number of messages and commands that wait for the sync.
+    pub(crate) sync_waiters: u64,
     /// Whether the round has a replica's hard state, which is always synced.
     pub(crate) has_vote: bool,
     /// The appends to complete, in order, each with whether its entry is in `frames`.
@@ -43,6 +45,7 @@ impl Round {
         let is_written = !is_messages || !item.refused.load(Ordering::Acquire);
         if is_written {
             self.needs_sync |= !item.relaxed;
+            self.sync_waiters += item.waiters();
             self.has_vote |= item
                 .replica
                 .as_ref()

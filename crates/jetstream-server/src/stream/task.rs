@@ -20,6 +20,7 @@ pub(crate) mod proposals;
 pub(crate) mod pulls;
 pub(crate) mod reads;
 mod replication;
+mod timer;
 mod upkeep;
 
 use std::collections::VecDeque;
@@ -31,7 +32,6 @@ use natterjack_broker::router::deferred::leaderless::REPEATED_PULL;
 use natterjack_broker::router::message::no_responders;
 use natterjack_jetstream::{Effects as _, Incoming, Now, StreamGroup, has_api_level};
 use natterjack_jsapi::ack::{AckSubject, parse_pull};
-use natterjack_net::clock;
 use natterjack_net::spawn::{BLOCKING_BYTES_MIN, run_blocking};
 use tokio::time::timeout;
 
@@ -48,6 +48,7 @@ use self::proposals::Proposals;
 use self::pulls::Pulls;
 use self::reads::{Consistency, Read, Reads};
 pub(crate) use self::replication::Replication;
+use self::timer::Timer;
 use self::upkeep::{Upkeep, register_store_waker};
 use super::Stream;
 use super::dead_letters::DeadLetterInbox;
@@ -124,6 +125,7 @@ impl StreamTask {
     pub(crate) async fn run(mut self) {
         let mut spare = Inbox::default();
         let mut backlog = VecDeque::new();
+        let mut timer = Timer::new();
         loop {
             // While the store is overloaded, messages stay in the inbox, which throttles their publishers.
             if self.proposals.is_idle() && self.cx.group.store().is_behind() {
@@ -152,19 +154,22 @@ impl StreamTask {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let now = clock::mono();
             let due = [
                 self.cx.deadline_ns(time::now()),
                 self.reads.deadline_ns(),
                 Some(self.policies.due_at),
                 self.consumer_groups.deadline_ns(&self.cx),
             ];
-            let due = due.into_iter().flatten().min().unwrap_or(u64::MAX);
-            let wait = Duration::from_nanos(due.min(self.upkeep.due_at).saturating_sub(now));
-            // May wake slightly late: stream timers have nanosecond resolution, Tokio's have milliseconds.
-            let _timed_out = timeout(wait, self.cx.stream.inbox.wait_for_items()).await;
+            let due = due.into_iter().flatten().fold(self.upkeep.due_at, u64::min);
+            tokio::select! {
+                biased;
+                () = self.cx.stream.inbox.wait_for_items() => {}
+                () = timer.until(due) => {}
+            }
             // With concurrent publishers, let the other ready connections add their messages to the same entry.
-            if self.cx.group.unapplied_bytes() > 0 && self.cx.stream.inbox.peek(Inbox::is_small_batch) {
+            if self.cx.stream.backlog.unapplied.bytes() > 0
+                && self.cx.stream.inbox.peek(Inbox::is_small_batch)
+            {
                 tokio::task::yield_now().await;
             }
         }

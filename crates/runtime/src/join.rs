@@ -32,8 +32,9 @@ impl<T> Future for JoinHandle<T> {
 /// Spawns `task`. It has been dropped by the time its handle completes.
 pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     let (sender, receiver) = oneshot::channel();
-    crate::spawn(AssertUnwindSafe(task).catch_unwind().map(|output| {
+    let task = AssertUnwindSafe(task).catch_unwind().map(|output| {
         let _detached = sender.send(output.map_err(|_| JoinError::Panicked));
-    }));
+    });
+    crate::executor::spawn_caught(task.boxed());
     JoinHandle(receiver)
 }

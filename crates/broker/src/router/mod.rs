@@ -24,8 +24,7 @@ use natterjack_proto::encode;
 use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
 use crate::conn::{CloseReason, Conn};
-use crate::link::api_interest::is_meta_request;
-use crate::link::api_interest::{API, API_IS_WATCHED};
+use crate::link::api_interest::{API, API_IS_WATCHED, is_meta_request};
 use crate::link::gateway::link::Gateway;
 use crate::link::leaf::link::Leaf;
 use crate::link::route::link::Route;

@@ -7,8 +7,7 @@ use futures_util::future::{join_all, join3};
 use natterjack_cluster::leadership::{self, successors};
 use natterjack_jsapi::stream::Placement;
 use natterjack_jsapi::{ApiError, errors};
-use natterjack_peers::Member;
-use natterjack_peers::Peer;
+use natterjack_peers::{Member, Peer};
 use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 

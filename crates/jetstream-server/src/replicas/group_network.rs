@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use natterjack_cluster::driver::{MemberEvent, Network, Registration, Sink};
-use natterjack_peers::Member;
-use natterjack_peers::{Peers, Topic};
+use natterjack_peers::{Member, Peers, Topic};
 use natterjack_raft::member::{AppliedState, Inbox, JournalLog, ServerId, Start};
 use natterjack_runtime::colocate;
 

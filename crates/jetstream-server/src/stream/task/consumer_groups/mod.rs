@@ -13,8 +13,7 @@ use natterjack_cluster::driver::{
     ConsumerBase, ConsumerStartup, MemberEvent, RaftDriver, Started, consumer_group_number,
 };
 use natterjack_jetstream::{GroupAction, GroupEvent, GroupKey, Now};
-use natterjack_peers::Member;
-use natterjack_peers::{Peers, Topic};
+use natterjack_peers::{Member, Peers, Topic};
 use natterjack_raft::member::{ProposalId, ServerId};
 use natterjack_store::EntryBody;
 

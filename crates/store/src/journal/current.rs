@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::commit::layout::Layout;
 use super::commit::linking::{Linking, bulk_bytes};
 use super::commit::tail::TailPage;
+use super::files::FRAMES_AT;
 use super::files::contents::FileContents;
 use super::files::fill_rate::FillRate;
 use super::frame::Seed;
@@ -78,7 +79,7 @@ impl CurrentFile {
     /// zeros of a step, so small steps shorten the tail latency. Each also makes a sync write metadata, so large rounds
     /// need large steps to keep their throughput.
     pub(super) fn growth_step(&self, bytes: u64) -> u64 {
-        let average = (self.at + bytes) / (self.rounds + 1);
+        let average = (self.at - FRAMES_AT + bytes) / (self.rounds + 1);
         (average * STEP_ROUNDS)
             .clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
             .next_power_of_two()

@@ -22,7 +22,8 @@ impl Timer {
 
     /// Completes at monotonic time `due_ns`, or up to a millisecond later.
     pub(super) fn until(&mut self, due_ns: u64) -> Pin<&mut Sleep> {
-        if due_ns != self.due_ns {
+        // An overdue deadline waits for the next tick again, so that the task cannot spin on it.
+        if due_ns != self.due_ns || self.sleep.is_elapsed() {
             let wait = Duration::from_nanos(due_ns.saturating_sub(clock::mono()));
             self.sleep.as_mut().reset(tokio::time::Instant::now() + wait);
             self.due_ns = due_ns;

@@ -276,9 +276,11 @@ impl Node {
 }
 
 async fn leader(nodes: &[Node]) -> usize {
+    // A new leader subscribes to the stream's subjects just after its role changes.
     let leads = |node: &Node| {
         node.stream()
             .is_some_and(|s| matches!(s.role(), Role::Leader { .. }))
+            && node.account().account.has_interest(b"s.a", None)
     };
     wait_until("a leader", || async { nodes.iter().position(leads) }).await
 }

@@ -33,7 +33,7 @@ const CALL_KIB_MIN: usize = 16;
 /// What became of an incoming frame.
 enum Received {
     Accepted,
-    /// It completed a call for which [`CALL_BUDGET_KIB`] has no room.
+    /// It is the last frame of a call that exceeds [`CALL_BUDGET_KIB`] and must be refused.
     OverBudget,
 }
 

@@ -2,21 +2,21 @@
 //!
 //! Without it, publishers that wait for each acknowledgement return just after the next sync has begun, so each of
 //! their messages takes two syncs. With it they share one. The delay is counted from the end of the last sync, so a
-//! lone message never waits. If the publishers do not return in time, the delay is tried less and less often.
+//! message on an idle journal never waits. If the expected messages do not arrive in time, the delay backs off.
 
 use std::time::{Duration, Instant};
 
-/// The delay is at most half of a sync, and at most this long.
+/// Upper bound of the commit delay, which is otherwise half the average sync latency.
 const DELAY_MAX: Duration = Duration::from_millis(5);
-/// Maximum number of rounds without a delay between two attempts.
+/// Maximum backoff: the number of syncs that skip the commit delay after it has timed out repeatedly.
 const BACKOFF_MAX: u32 = 64;
 
 /// The messages and commands that the next round waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Those that were queued during the last sync, and as many as it completed.
+    /// Number that ends the delay: those queued during the last sync, plus one for each that it acknowledged.
     pub(crate) waiters: u64,
-    /// Fewer than this many at the deadline mean that the delay was useless.
+    /// With fewer than this many at the deadline, the delay backs off.
     waiters_min: u64,
     pub(crate) deadline: Instant,
 }
@@ -25,14 +25,14 @@ pub(crate) struct Target {
 #[derive(Debug, Default)]
 pub(crate) struct CommitDelay {
     target: Option<Target>,
-    /// Rounds to go without a delay after the next useless one.
+    /// Number of syncs that skip the delay after its next timeout.
     backoff: u32,
-    /// Rounds left without a delay.
+    /// Number of syncs that still skip the delay.
     skipped: u32,
 }
 
 impl CommitDelay {
-    /// Records a sync that ended at `now` and `completed` messages and commands, while `queued` others arrived.
+    /// Records a sync that ended at `now`. It made `completed` messages and commands durable; `queued` arrived meanwhile.
     pub(crate) fn on_sync(&mut self, now: Instant, sync_latency: Duration, completed: u64, queued: u64) {
         self.target = (self.skipped == 0).then(|| Target {
             waiters: queued + completed,
@@ -66,7 +66,7 @@ mod tests {
     const SYNC: Duration = Duration::from_millis(2);
 
     /// Commits messages that arrive at the sorted times in `arrivals`, for a second. If there is a `turnaround`, each
-    /// publisher sends its next message that long after its acknowledgement. Returns the mean latency in syncs.
+    /// publisher sends its next message that long after its acknowledgement. Returns the mean latency / [`SYNC`].
     fn mean_latency(mut arrivals: Vec<Duration>, turnaround: Option<Duration>) -> f64 {
         let (start, mut now, mut delay) = (Instant::now(), Duration::ZERO, CommitDelay::default());
         let (mut total, mut count) = (Duration::ZERO, 0);

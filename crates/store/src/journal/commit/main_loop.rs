@@ -111,7 +111,8 @@ impl Writer {
         }
     }
 
-    /// Lets the next round wait for the publishers of `round`, which is synced but not yet completed.
+    /// Sets the commit delay of the next group commit. Must run after `round` is synced and before it is acknowledged, so
+    /// that the next messages of its publishers are not counted twice.
     pub(crate) fn plan_commit_delay(&mut self, round: &Round) {
         let Some(sync_latency) = self.sync_latency.if_slow() else {
             return;

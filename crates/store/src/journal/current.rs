@@ -5,21 +5,24 @@ use std::sync::Arc;
 
 use super::commit::layout::Layout;
 use super::commit::linking::{Linking, bulk_bytes};
+use super::commit::round::Size;
 use super::commit::tail::TailPage;
 use super::files::FRAMES_AT;
 use super::files::contents::FileContents;
 use super::files::fill_rate::FillRate;
-use super::frame::Seed;
+use super::frame::{BODY_AT, Seed};
 use super::reader::FrameReader;
 use super::writer::Entry;
 use crate::crypto::Sealer;
 use crate::disk::direct::DirectWriter;
-use crate::disk::{DiskFile, ZEROS, page_remainder};
+use crate::disk::{DIRECT_BYTES, DiskFile, ZEROS, page_remainder};
 
 /// A growth step holds at least this many average rounds.
 const STEP_ROUNDS: u64 = 64;
 const STEP_BYTES_MIN: u64 = 256 * 1024;
 const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Maximum bytes per sync for which rounds are padded. Padding then takes at most a third of a page.
+const PADDED_BYTES_MAX: u64 = DIRECT_BYTES as u64 / 2;
 
 pub(super) struct CurrentFile {
     pub(super) id: u64,
@@ -27,6 +30,8 @@ pub(super) struct CurrentFile {
     pub(super) sealer: Option<Sealer>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) at: u64,
+    /// Offset at which the last round that was synced at once ends.
+    pub(super) synced_end: u64,
     /// Number of rounds written.
     pub(super) rounds: u64,
     pub(super) fill_rate: FillRate,
@@ -61,14 +66,34 @@ impl CurrentFile {
             .write(direct_writer, file, self.at, &frames, total, direct)
     }
 
-    /// Records the round `entries` that was appended. `file_bytes` is set if it was written with direct I/O.
-    pub(super) fn record_round(&mut self, entries: &[Entry], layout: &Layout, file_bytes: Option<u64>) {
+    /// Whether to pad a small synced round of `bytes` to the end of its page. If as much is written for the next sync as
+    /// for this one, and it does not fit there, that sync would write two pages instead of one. The last `spare` bytes
+    /// of the file stay free.
+    pub(super) fn should_pad(&self, bytes: u64, spare: u64) -> bool {
+        let end = self.at + bytes;
+        let (per_sync, rest) = (end - self.synced_end, page_remainder(end) as u64);
+        self.sealer.is_none()
+            && per_sync <= PADDED_BYTES_MAX
+            && (BODY_AT as u64..per_sync).contains(&rest)
+            && end + rest + spare <= self.reserved
+    }
+
+    /// Records the round `entries` that was appended to a file of `file_bytes`.
+    pub(super) fn record_round(&mut self, entries: &[Entry], layout: &Layout, size: Size, file_bytes: u64) {
         if let Some(linking) = &mut self.linking {
             linking.record(entries, layout, self.at);
         }
         self.at += layout.total;
         self.rounds += 1;
-        self.bulk += file_bytes.map_or(0, |file_bytes| bulk_bytes(entries, file_bytes));
+        if size != Size::Unsynced {
+            self.synced_end = self.at;
+        }
+        if size.is_direct() {
+            self.bulk += bulk_bytes(entries, file_bytes);
+        }
+        if size == Size::Large {
+            self.large += layout.total;
+        }
         let frames = layout.entries.iter().zip(entries);
         for (frame, _) in frames.filter(|(_, entry)| entry.replica.is_none()) {
             self.contents.record(frame);

@@ -107,7 +107,8 @@ impl Pending {
     fn waiters(&self) -> u64 {
         match &self.body {
             _ if self.relaxed => 0,
-            EntryBody::Messages(batch) => batch.count.into(),
+            // A round without waiters is not synced.
+            EntryBody::Messages(batch) => batch.count.max(1).into(),
             EntryBody::Command(_) => 1,
         }
     }

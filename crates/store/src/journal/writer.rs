@@ -152,7 +152,7 @@ impl Writer {
         for item in pending {
             round.push(item);
         }
-        let must_sync = round.has_vote || round.needs_sync && self.settings.sync == SyncMode::Always;
+        let must_sync = round.has_vote || round.sync_waiters > 0 && self.settings.sync == SyncMode::Always;
         let outcome = match self.write_round(&round.frames, must_sync) {
             Err(AppendError::Full) if round.can_retry_without_messages() => {
                 round.refuse_messages();
@@ -214,7 +214,7 @@ impl Writer {
         // Do this before starting another file, since the LSNs of refused frames are reused.
         self.zero_failed_write()?;
         let size = match total as u64 {
-            _ if !must_sync => Size::Small,
+            _ if !must_sync => Size::Unsynced,
             total if total >= self.settings.file_bytes / LARGE_ROUND_DIVISOR => Size::Large,
             MEDIUM_BYTES_MIN.. => Size::Medium,
             _ => Size::Small,
@@ -234,7 +234,7 @@ impl Writer {
 
     /// Appends `frames` to the current file.
     pub(super) fn append_frames(&mut self, frames: &[Entry], size: Size) -> io::Result<()> {
-        let (large, direct) = (size == Size::Large, size != Size::Small);
+        let command_bytes = self.command_bytes();
         let (hard_states, released) = (&self.hard_states, &self.released);
         let released_lsn = |group| match released.get(&group) {
             Some(lsn) if hard_states.contains(group) => lsn.0,
@@ -250,15 +250,22 @@ impl Writer {
             lsn: self.next_lsn,
             synced: self.synced,
             released: &released_lsn,
-            large,
+            large: size == Size::Large,
         };
-        let layout = Layout::new(&context, frames).map_err(io::Error::other)?;
-        if let Err(error) = current.append(&mut self.direct_writer, layout.parts(), layout.total, direct) {
+        let mut layout = Layout::new(&context, frames).map_err(io::Error::other)?;
+        if size == Size::Small && current.should_pad(layout.total, command_bytes) {
+            layout.fill_page(&context).map_err(io::Error::other)?;
+        }
+        if let Err(error) = current.append(
+            &mut self.direct_writer,
+            layout.parts(),
+            layout.total,
+            size.is_direct(),
+        ) {
             current.dirty_bytes = current.dirty_bytes.max(layout.total);
             return Err(error);
         }
-        current.record_round(frames, &layout, direct.then_some(self.settings.file_bytes));
-        current.large += if large { layout.total } else { 0 };
+        current.record_round(frames, &layout, size, self.settings.file_bytes);
         let (file_bytes, clock) = (self.settings.file_bytes, || {
             (!self.settings.is_stepped).then(Instant::now)
         });
@@ -399,6 +406,7 @@ impl Writer {
             seed: created.seed,
             file: created.file,
             at: FRAMES_AT,
+            synced_end: FRAMES_AT,
             rounds: 0,
             fill_rate: FillRate::default(),
             large: 0,
@@ -589,8 +597,8 @@ mod tests {
         Journal::start(Arc::new(OsDisk), dir, settings, None, start).unwrap()
     }
 
-    /// Writes `rounds` of `round_bytes` each, and returns the lengths of the journal's files.
-    fn file_lengths(file_bytes: u64, rounds: u64, round_bytes: usize) -> Vec<u64> {
+    /// Writes `rounds` of `round_bytes` ones each, and returns the contents of the journal's files.
+    fn file_contents(file_bytes: u64, rounds: u64, round_bytes: usize) -> Vec<Vec<u8>> {
         let folder = tempfile::tempdir().unwrap();
         let journal = journal(folder.path().to_owned(), file_bytes);
         for n in 1..=rounds {
@@ -611,8 +619,24 @@ mod tests {
         drop(journal);
         let names = OsDisk.list(folder.path()).unwrap();
         let ids = names.iter().filter(|name| files::id_of(name).is_some());
-        ids.map(|name| folder.path().join(name).metadata().unwrap().len())
+        ids.map(|name| std::fs::read(folder.path().join(name)).unwrap())
             .collect()
+    }
+
+    fn file_lengths(file_bytes: u64, rounds: u64, round_bytes: usize) -> Vec<u64> {
+        let files = file_contents(file_bytes, rounds, round_bytes);
+        files.iter().map(|file| file.len() as u64).collect()
+    }
+
+    #[test]
+    fn steady_small_rounds_do_not_cross_a_page_boundary() {
+        let crossings = |round_bytes| {
+            let file = file_contents(16 << 20, 30, round_bytes).remove(0);
+            let boundaries = (4096..file.len()).step_by(4096);
+            boundaries.filter(|at| file[at - 8..at + 8] == [1; 16]).count()
+        };
+        assert_eq!(crossings(1104), 0);
+        assert!(crossings(2504) > 10, "padding would waste too much of the file");
     }
 
     #[test]

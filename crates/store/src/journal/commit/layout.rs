@@ -67,6 +67,7 @@ impl Layout {
             }
             let plain = body_bytes(&entry.body);
             if context.large && context.sealer.is_none() && is_zero_copy(plain) {
+                // The body then has the same alignment in the file as in memory, and needs no copy.
                 out.fill_page(context)?;
             }
             let frame = Frame {
@@ -102,9 +103,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Pads to the next page boundary with a marker frame, so that the next body has the same alignment in the file as
-    /// in memory and can be written without a copy.
-    fn fill_page(&mut self, context: &FrameContext<'_>) -> Result<(), AppendError> {
+    /// Pads to the next page boundary with a marker frame. Not for encrypted files.
+    pub(crate) fn fill_page(&mut self, context: &FrameContext<'_>) -> Result<(), AppendError> {
         let gap = match page_remainder(context.at + self.total) {
             0 => return Ok(()),
             rest if rest < BODY_AT => rest + DIRECT_BYTES,

@@ -118,8 +118,7 @@ impl Writer {
             return;
         };
         let queue = self.shared.queue.lock();
-        let bytes: usize = round.frames.iter().map(|f| body_bytes(&f.body).len()).sum();
-        if bytes + queue.bytes <= DELAYED_BYTES_MAX {
+        if round.bytes + queue.bytes <= DELAYED_BYTES_MAX {
             self.commit_delay
                 .on_sync(Instant::now(), sync_latency, round.sync_waiters, queue.waiters);
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::layout::body_bytes;
 use crate::batch::EntryBody;
 use crate::journal::writer::Entry;
 use crate::journal::{AppendError, Completion, Pending};
@@ -11,24 +12,33 @@ use crate::journal::{AppendError, Completion, Pending};
 #[derive(Default)]
 pub(crate) struct Round {
     pub(crate) frames: Vec<Entry>,
-    pub(crate) needs_sync: bool,
     /// Number of messages and commands that wait for the sync.
     pub(crate) sync_waiters: u64,
+    /// Bytes of the bodies that were added.
+    pub(crate) bytes: usize,
     /// Whether the round has a replica's hard state, which is always synced.
     pub(crate) has_vote: bool,
     /// The appends to complete, in order, each with whether its entry is in `frames`.
     waiters: Vec<Waiter>,
 }
 
-/// Size of a round, which decides how it is written. A round that is not synced at once counts as small.
+/// Size of a round, which decides how it is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Size {
-    /// Written through the page cache.
+    /// Of any size, but not synced at once. Written through the page cache.
+    Unsynced,
+    /// Written through the page cache, and possibly padded to the end of its page.
     Small,
     /// Written with direct I/O.
     Medium,
     /// Written with direct I/O, with large bodies aligned so that they need no copy.
     Large,
+}
+
+impl Size {
+    pub(crate) const fn is_direct(self) -> bool {
+        matches!(self, Self::Medium | Self::Large)
+    }
 }
 
 pub(crate) struct Waiter {
@@ -44,8 +54,8 @@ impl Round {
         let is_messages = !is_command(&item.body) && item.replica.is_none();
         let is_written = !is_messages || !item.refused.load(Ordering::Acquire);
         if is_written {
-            self.needs_sync |= !item.relaxed;
             self.sync_waiters += item.waiters();
+            self.bytes += body_bytes(&item.body).len();
             self.has_vote |= item
                 .replica
                 .as_ref()

@@ -44,11 +44,7 @@ pub async fn colocate<F: Future>(main: F) -> F::Output {
 
 /// Spawns `task` into the current group, or as a tokio task outside [`colocate`]. A panic ends only that task.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    spawn_caught(AssertUnwindSafe(task).catch_unwind().map(drop).boxed());
-}
-
-/// Like [`spawn`], for a task that catches its own panics.
-pub(crate) fn spawn_caught(task: Task) {
+    let task = AssertUnwindSafe(task).catch_unwind().map(drop).boxed();
     match CURRENT.try_with(Arc::clone) {
         Ok(scheduler) => scheduler.state.lock().spawned.push(task),
         Err(_) => drop(tokio::spawn(task)),

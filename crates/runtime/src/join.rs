@@ -35,6 +35,7 @@ pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 's
     let task = AssertUnwindSafe(task).catch_unwind().map(|output| {
         let _detached = sender.send(output.map_err(|_| JoinError::Panicked));
     });
-    crate::executor::spawn_caught(task.boxed());
+    // Dropping the task or its unread output can panic too, which the executor catches.
+    crate::executor::spawn(task);
     JoinHandle(receiver)
 }

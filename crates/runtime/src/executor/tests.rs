@@ -57,6 +57,21 @@ async fn a_panic_ends_only_its_task() {
 }
 
 #[tokio::test]
+async fn a_panic_while_dropping_an_unread_output_ends_no_other_task() {
+    struct PanicsOnDrop;
+    impl Drop for PanicsOnDrop {
+        fn drop(&mut self) {
+            panic!("on purpose");
+        }
+    }
+    let main = async {
+        drop(join::spawn(async { PanicsOnDrop }));
+        join::spawn(async { 7 }).await
+    };
+    assert_eq!(colocate(main).await, Ok(7));
+}
+
+#[tokio::test]
 async fn a_group_that_is_always_ready_lets_other_tasks_run() {
     let main = async {
         spawn(poll_fn(|context| {

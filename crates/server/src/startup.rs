@@ -40,7 +40,7 @@ impl Listeners {
 
 pub(crate) fn runtime() -> io::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.on_thread_unpark(storage::inline_commit::mark_worker_idle);
+    storage::inline_commit::install_hooks(&mut builder);
     builder.enable_all().build()
 }
 

@@ -87,6 +87,15 @@ impl fmt::Debug for InlineWriter {
 }
 
 impl InlineWriter {
+    /// Number of queued messages and commands that wait for a sync; 0 while the journal thread is in charge.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiters(&self) -> u64 {
+        let Some(writer) = self.0.upgrade() else { return 0 };
+        let writer = writer.try_lock();
+        writer.map_or(0, |writer| writer.shared.queue.lock().waiters)
+    }
+
     /// Writes, syncs and completes the queued entries on this thread, unless the journal thread has taken over.
     pub fn write(&self) {
         let Some(writer) = self.0.upgrade() else { return };

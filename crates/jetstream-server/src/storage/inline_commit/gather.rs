@@ -1,0 +1,151 @@
+//! Decides when an inline round starts. Publishers that wait for each acknowledgement return one after another, so a
+//! round that started with the first would leave the rest to further syncs. The worker therefore keeps polling its
+//! sockets while entries arrive. A lone publisher never waits.
+
+/// Number of polls without a new entry after which a round starts. A message takes two to get from its socket to the
+/// journal, since a busy stream yields too.
+const QUIET_POLLS: u32 = 4;
+/// Time after which a round is cut short.
+const GATHER_NS_MAX: u64 = 400_000;
+/// Number of messages and commands at which a round is cut short. More would save little, and stall a client's window.
+const WAITERS_MAX: u64 = 32;
+/// Number of rounds after a shared one in which several publishers are still expected.
+const SHARED_ROUNDS: u32 = 8;
+/// Added to the overload score by a round that was cut short. Any other round takes one off.
+const OVERLOAD_STEP: u32 = 4;
+/// Score from which the load is heavy.
+const OVERLOAD_MIN: u32 = 3 * OVERLOAD_STEP;
+/// Maximum score, and so about the number of rounds that it takes to recover.
+const OVERLOAD_MAX: u32 = 64;
+
+/// The load that the recent rounds have shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    /// One publisher at a time.
+    Single,
+    /// Several publishers, and the worker runs out of work before each round.
+    Light,
+    /// More than one worker should handle.
+    Heavy,
+}
+
+/// The round that is being gathered.
+#[derive(Debug, Clone, Copy)]
+struct OpenRound {
+    deadline_ns: u64,
+    waiters: u64,
+    /// Number of polls since the last new entry.
+    quiet_polls: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Gatherer {
+    open: Option<OpenRound>,
+    /// Number of rounds in which several publishers are still expected.
+    shared_rounds: u32,
+    overload: u32,
+}
+
+impl Gatherer {
+    /// Called with the number of messages and commands that wait for a sync. Returns the load once their round should
+    /// start, and `None` while the worker should poll again.
+    pub(super) fn poll(&mut self, now_ns: u64, waiters: u64) -> Option<Load> {
+        let mut round = self.open.take().unwrap_or(OpenRound {
+            deadline_ns: now_ns + GATHER_NS_MAX,
+            waiters: 0,
+            quiet_polls: 0,
+        });
+        round.quiet_polls = if waiters > round.waiters {
+            0
+        } else {
+            round.quiet_polls + 1
+        };
+        round.waiters = waiters;
+        if now_ns >= round.deadline_ns || waiters >= WAITERS_MAX {
+            self.overload = (self.overload + OVERLOAD_STEP).min(OVERLOAD_MAX);
+        } else if waiters == 0 {
+            // A round without a sync says nothing about the publishers.
+            return Some(self.load());
+        } else if self.shared_rounds == 0 || round.quiet_polls >= QUIET_POLLS {
+            self.overload = self.overload.saturating_sub(1);
+        } else {
+            self.open = Some(round);
+            return None;
+        }
+        self.shared_rounds = if waiters > 1 {
+            SHARED_ROUNDS
+        } else {
+            self.shared_rounds.saturating_sub(1)
+        };
+        Some(self.load())
+    }
+
+    const fn load(&self) -> Load {
+        match (self.overload, self.shared_rounds) {
+            (OVERLOAD_MIN.., _) => Load::Heavy,
+            (_, 0) => Load::Single,
+            _ => Load::Light,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const QUICK_POLL_NS: u64 = 5_000;
+
+    /// Gathers a round whose waiters grow by one with each poll, from `first` to `last`. Returns the waiters at its start,
+    /// the number of polls, and the load.
+    fn round(gatherer: &mut Gatherer, first: u64, last: u64, poll_ns: u64) -> (u64, u64, Load) {
+        let poll = |polls: u64| {
+            let waiters = (first + polls).min(last);
+            Some((waiters, polls, gatherer.poll(polls * poll_ns, waiters)?))
+        };
+        (0..1000).find_map(poll).unwrap()
+    }
+
+    fn after_shared_round() -> Gatherer {
+        let mut gatherer = Gatherer::default();
+        assert_eq!(gatherer.poll(0, 2), Some(Load::Light));
+        gatherer
+    }
+
+    #[test]
+    fn returning_publishers_share_a_round() {
+        assert_eq!(
+            round(&mut after_shared_round(), 1, 8, QUICK_POLL_NS),
+            (8, 11, Load::Light)
+        );
+    }
+
+    #[test]
+    fn a_lone_publisher_soon_stops_waiting() {
+        let mut gatherer = after_shared_round();
+        for _ in 0..SHARED_ROUNDS {
+            round(&mut gatherer, 1, 1, QUICK_POLL_NS);
+        }
+        assert_eq!(gatherer.poll(0, 1), Some(Load::Single));
+    }
+
+    #[test]
+    fn rounds_without_waiters_or_with_a_full_window_start_at_once() {
+        assert!(after_shared_round().poll(0, 0).is_some());
+        assert!(after_shared_round().poll(0, 256).is_some());
+    }
+
+    #[test]
+    fn a_busy_worker_cuts_rounds_short_and_reports_a_heavy_load_until_it_recovers() {
+        let mut gatherer = after_shared_round();
+        let busy = [(); 3].map(|()| round(&mut gatherer, 2, 2, GATHER_NS_MAX));
+        assert_eq!(
+            busy,
+            [(2, 1, Load::Light), (2, 1, Load::Light), (2, 1, Load::Heavy)]
+        );
+        for _ in 0..1000 {
+            round(&mut gatherer, 64, 64, QUICK_POLL_NS);
+        }
+        let is_heavy = |_: &u32| round(&mut gatherer, 1, 8, QUICK_POLL_NS).2 == Load::Heavy;
+        assert!((50..60).contains(&(0..1000).take_while(is_heavy).count()));
+    }
+}

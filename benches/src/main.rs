@@ -23,6 +23,9 @@ struct Arguments {
     /// Delay every sync of both servers by this time, such as 1ms or 500us. Needs strace.
     #[arg(long, value_name = "TIME", value_parser = SyncDelay::parse)]
     sync_delay: Option<SyncDelay>,
+    /// Shut the servers down after each case instead of killing them, so that instrumented builds write their profiles.
+    #[arg(long)]
+    shut_down: bool,
     /// Seconds of load in each case.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
@@ -70,6 +73,7 @@ fn main() -> Result<()> {
         path: path.clone(),
         sync_delay: arguments.sync_delay,
         syncs_always,
+        shuts_down: arguments.shut_down,
     };
     let ours = program(&arguments.ours, false);
     let peer = arguments.peer.as_ref();

@@ -16,6 +16,8 @@ pub struct Program {
     pub sync_delay: Option<SyncDelay>,
     /// Whether it runs with `sync_interval: always`, in the cases that do not set an interval.
     pub syncs_always: bool,
+    /// Whether it is shut down after a case instead of killed, so that an instrumented build writes its profile.
+    pub shuts_down: bool,
 }
 
 impl Program {

@@ -21,8 +21,17 @@ pub struct Server {
     inner: natterjack_launcher::Server,
     /// The other servers of its cluster.
     others: Vec<Self>,
+    shuts_down: bool,
     /// The client address.
     pub address: SocketAddr,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if self.shuts_down {
+            let _already_stopped = self.terminate();
+        }
+    }
 }
 
 impl Server {
@@ -36,7 +45,7 @@ impl Server {
             start_timeout: START_TIMEOUT,
             ..program.launcher(jetstream, config)
         };
-        Self::when_ready(launcher.spawn()?)
+        Self::when_ready(launcher.spawn()?, program.shuts_down)
     }
 
     /// Starts a JetStream cluster of three, and waits for a meta leader. Clients connect to the first server.
@@ -100,11 +109,12 @@ impl Server {
         std::iter::once(self).chain(&self.others)
     }
 
-    fn when_ready(mut inner: natterjack_launcher::Server) -> Result<Self> {
+    fn when_ready(mut inner: natterjack_launcher::Server, shuts_down: bool) -> Result<Self> {
         inner.wait_until_ready()?;
         Ok(Self {
             address: inner.address()?,
             others: Vec::new(),
+            shuts_down,
             inner,
         })
     }
@@ -116,6 +126,7 @@ impl Server {
     pub fn beside(&self, config: &str) -> Result<Self> {
         let program = Program {
             path: self.inner.launcher.program.clone(),
+            shuts_down: self.shuts_down,
             ..Program::default()
         };
         Self::start(&program, false, config)
@@ -143,7 +154,7 @@ impl Server {
     /// # Errors
     /// It does not start again.
     pub fn kill_and_start(&self) -> Result<Self> {
-        Self::when_ready(self.inner.respawn()?)
+        Self::when_ready(self.inner.respawn()?, self.shuts_down)
     }
 
     /// Sends `SIGTERM` and waits for the exit.

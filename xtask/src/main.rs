@@ -71,11 +71,7 @@ enum Task {
     /// Simulated clusters under faults by seed; `--seed 7 --trace` replays one
     Sim(sim::Arguments),
     /// Tarball, Debian package and container folder, below `target/dist`
-    Dist {
-        /// Also run the README's first message with each package, and with `cargo install --git`
-        #[arg(long)]
-        check: bool,
-    },
+    Dist(dist::Arguments),
     /// Type-check server, CLI and libraries for macOS and for musl, both on aarch64
     Cross,
     /// The tests that need only Rust
@@ -111,7 +107,7 @@ fn run(task: &Task) -> anyhow::Result<Outcome> {
         Task::Codegen { check } => codegen::run(&workspace, *check)?,
         Task::ClusterTest(arguments) => cluster::test(&workspace, arguments)?,
         Task::Sim(arguments) => sim::run_seeds(&workspace, arguments)?,
-        Task::Dist { check } => dist::run_all(&workspace, *check)?,
+        Task::Dist(arguments) => dist::run_all(&workspace, arguments)?,
         Task::Cross => cross::run(&workspace, &[cross::MACOS, cross::MUSL])?,
         Task::Test => return Ok(checks::test(&workspace)),
         Task::Verify => return Ok(checks::verify(&workspace)),

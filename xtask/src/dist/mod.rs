@@ -5,6 +5,7 @@ mod check;
 mod debian;
 mod licences;
 mod manual;
+mod pgo;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -55,8 +56,19 @@ struct Parts {
     compression: Compression,
 }
 
-/// Builds everything. With `check`, also tries each package and an installation from git.
-pub(crate) fn run_all(workspace: &Workspace, check: bool) -> Result<Outcome> {
+/// Options of `cargo xtask dist`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Also run the README's first message with each package, and with `cargo install --git`
+    #[arg(long)]
+    check: bool,
+    /// Skip profile-guided optimisation: a quicker build of a slower server
+    #[arg(long)]
+    no_pgo: bool,
+}
+
+/// Builds and packs everything.
+pub(crate) fn run_all(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
     ensure!(
         cfg!(target_os = "linux"),
         "packages are built on Linux only: use `cargo install` here"
@@ -65,14 +77,14 @@ pub(crate) fn run_all(workspace: &Workspace, check: bool) -> Result<Outcome> {
     if folder.exists() {
         std::fs::remove_dir_all(&folder)?;
     }
-    let built = build(workspace)?;
+    let built = build(workspace, !arguments.no_pgo)?;
     let programs = ["natterjack-server", "natterjack"].map(|name| built.join(name));
     let made = pack(workspace, &folder, programs, Compression::On)?;
     for name in &made {
         say(format_args!("target/dist/{name}"));
     }
     say("target/dist/container: docker build -t natterjack target/dist/container");
-    if check {
+    if arguments.check {
         check::packages(workspace, &folder, &made)?;
         check::install_from_git(workspace)?;
     }
@@ -80,19 +92,28 @@ pub(crate) fn run_all(workspace: &Workspace, check: bool) -> Result<Outcome> {
 }
 
 /// Builds the programs, and returns their folder.
-fn build(workspace: &Workspace) -> Result<PathBuf> {
-    let host = host()?;
-    let build = ["build", "--release", "--locked", "--bins", "--target", &host];
+fn build(workspace: &Workspace, with_pgo: bool) -> Result<PathBuf> {
+    let profile = with_pgo.then(|| pgo::profile(workspace)).transpose()?;
+    let option = profile.map(|profile| format!("profile-use={}", profile.display()));
+    let mut build = static_build(workspace, option.as_deref())?;
+    ensure!(run(build.arg("--bins"))?, "the programs cannot be built");
+    Ok(std::path::absolute(workspace.target())?
+        .join(host()?)
+        .join("release"))
+}
+
+/// The command for a release build with one more codegen `option`. Statically linked programs run in an empty container and
+/// on any distribution.
+fn static_build(workspace: &Workspace, option: Option<&str>) -> Result<Command> {
+    let options = std::iter::once("target-feature=+crt-static").chain(option);
+    let flags: Vec<&str> = options.flat_map(|option| ["-C", option]).collect();
+    let build = ["build", "--release", "--locked", "--target", &host()?];
     let mut build = command(workspace, "cargo", &build);
-    // Statically linked programs run in an empty container and on any distribution.
+    // The packages decide the features, and so the symbol names: a profile only matches a build of the same packages.
     build
         .args(PACKAGES.iter().flat_map(|package| ["-p", package]))
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .env("RUSTFLAGS", "-C target-feature=+crt-static");
-    ensure!(run(&mut build)?, "the programs cannot be built");
-    Ok(std::path::absolute(workspace.target())?
-        .join(&host)
-        .join("release"))
+        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
+    Ok(build)
 }
 
 /// The target of this machine, such as `x86_64-unknown-linux-gnu`.

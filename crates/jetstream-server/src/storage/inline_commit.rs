@@ -85,6 +85,7 @@ pub(crate) fn start(store: &Store) {
             }
             committer.write();
             if load == Load::Light {
+                // A worker that gathers may never park, although it runs out of work.
                 mark_worker_idle();
             }
         }

@@ -1,6 +1,6 @@
 //! Decides when an inline round starts. Publishers that wait for each acknowledgement return one after another, so a
 //! round that started with the first would leave the rest to further syncs. The worker therefore keeps polling its
-//! sockets while entries arrive. A lone publisher never waits.
+//! sockets while entries arrive. A lone publisher does not wait, except just after others.
 
 /// Number of polls without a new entry after which a round starts. A message takes two to get from its socket to the
 /// journal, since a busy stream yields too.

@@ -55,7 +55,8 @@ pub(super) fn profile(workspace: &Workspace) -> Result<PathBuf> {
     Ok(profile)
 }
 
-/// Builds the instrumented server below `folder`, so that it does not evict the optimised build, and returns its path.
+/// Builds the instrumented server and returns its path. `folder` is a separate target directory, since different
+/// compiler flags would overwrite the optimised build.
 fn instrumented(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
     let mut build = static_build(workspace, Some("profile-generate"))?;
     build

@@ -21,7 +21,7 @@ use crate::disk::{DIRECT_BYTES, DiskFile, ZEROS, page_remainder};
 const STEP_ROUNDS: u64 = 64;
 const STEP_BYTES_MIN: u64 = 256 * 1024;
 const STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Maximum bytes per sync for which rounds are padded. Padding then takes at most a third of a page.
+/// Group commits larger than this are not padded to a page boundary. That limits padding to about a third of the file.
 const PADDED_BYTES_MAX: u64 = DIRECT_BYTES as u64 / 2;
 
 pub(super) struct CurrentFile {

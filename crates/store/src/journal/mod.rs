@@ -107,7 +107,7 @@ impl Pending {
     fn waiters(&self) -> u64 {
         match &self.body {
             _ if self.relaxed => 0,
-            // A round without waiters is not synced.
+            // Count an empty batch too: the writer only syncs if there are waiters.
             EntryBody::Messages(batch) => batch.count.max(1).into(),
             EntryBody::Command(_) => 1,
         }

@@ -1,17 +1,17 @@
-//! Decides when an inline round starts. Publishers that wait for each acknowledgement return one after another, so a
-//! round that started with the first would leave the rest to further syncs. The worker therefore keeps polling its
-//! sockets while entries arrive. A lone publisher does not wait, except just after others.
+//! Decides when an inline group commit (a round) starts. Synchronous publishers send their next messages one after
+//! another, so committing the first at once would cost the rest further syncs. The worker therefore keeps polling its
+//! sockets while entries arrive, but only if a recent round had more than one message.
 
 /// Number of polls without a new entry after which a round starts. A message takes two to get from its socket to the
 /// journal, since a busy stream yields too.
 const QUIET_POLLS: u32 = 4;
-/// Time after which a round is cut short.
+/// Longest time that a round waits for more entries.
 const GATHER_NS_MAX: u64 = 400_000;
-/// Number of messages and commands at which a round is cut short. More would save little, and stall a client's window.
+/// Number of messages and commands at which a round starts at once. More would save little, and stall async publishers.
 const WAITERS_MAX: u64 = 32;
-/// Number of rounds after a shared one in which several publishers are still expected.
+/// Number of rounds that wait for more entries after a round with several messages.
 const SHARED_ROUNDS: u32 = 8;
-/// Added to the overload score by a round that was cut short. Any other round takes one off.
+/// Added to the overload score when a round hits its time or size limit. Other synced rounds subtract one.
 const OVERLOAD_STEP: u32 = 4;
 /// Score from which the load is heavy.
 const OVERLOAD_MIN: u32 = 3 * OVERLOAD_STEP;
@@ -47,8 +47,8 @@ pub(super) struct Gatherer {
 }
 
 impl Gatherer {
-    /// Called with the number of messages and commands that wait for a sync. Returns the load once their round should
-    /// start, and `None` while the worker should poll again.
+    /// Returns `None` to keep waiting for entries, or the current [`Load`] to commit now. `waiters` is the number of
+    /// queued messages and commands that need a sync.
     pub(super) fn poll(&mut self, now_ns: u64, waiters: u64) -> Option<Load> {
         let mut round = self.open.take().unwrap_or(OpenRound {
             deadline_ns: now_ns + GATHER_NS_MAX,

@@ -1,9 +1,9 @@
-//! Standby: while one worker easily handles a few waiting publishers, the others stay out of its way.
+//! Standby: under a light publish load, all Tokio workers but one sleep, so that tasks stay on one thread.
 //!
 //! Tokio wakes a parked worker whenever two tasks are ready, and an idle worker takes over the sockets during each sync.
 //! For tasks of a few microseconds, those wake-ups and the moves between cores cost more than the work. Tokio has no
-//! setting for this, so a worker that has run out of tasks blocks in a task instead of parking. One worker always
-//! remains, and the others return once it stops extending the standby, because it is busy or stalled.
+//! setting for this, so a worker that has run out of tasks blocks in a task instead of parking. One worker stays
+//! active and extends the standby with each commit. If it is overloaded or stalls, the standby expires.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -41,7 +41,7 @@ impl Standby {
         remaining.map(Duration::from_nanos)
     }
 
-    /// Puts the calling worker on standby, if there is one and another worker remains.
+    /// Puts the calling worker on standby, if the standby has not expired and another worker stays active.
     pub(super) fn before_park(self: &Arc<Self>) {
         if self.remaining().is_none() {
             return;

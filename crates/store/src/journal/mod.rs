@@ -362,7 +362,10 @@ impl Journal {
     /// Offers small rounds to `committer` from now on, unless another committer is already registered.
     pub(crate) fn enable_inline_commit(&self, committer: Box<dyn InlineCommitter>) -> InlineWriter {
         let _already_set = self.shared.committer.set(committer);
-        InlineWriter(Weak::clone(&self.inline_writer))
+        InlineWriter {
+            writer: Weak::clone(&self.inline_writer),
+            shared: Arc::downgrade(&self.shared),
+        }
     }
 
     /// Locations of records in linkable files.

@@ -78,11 +78,14 @@ impl SyncLatency {
 }
 
 /// Handle with which an [`InlineCommitter`] writes rounds. Does nothing once the store is closed.
-pub struct InlineWriter(pub(in crate::journal) Weak<Mutex<Writer>>);
+pub struct InlineWriter {
+    pub(in crate::journal) writer: Weak<Mutex<Writer>>,
+    pub(in crate::journal) shared: Weak<Shared>,
+}
 
 impl fmt::Debug for InlineWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Rounds").finish_non_exhaustive()
+        f.debug_struct("InlineWriter").finish_non_exhaustive()
     }
 }
 
@@ -91,14 +94,18 @@ impl InlineWriter {
     #[doc(hidden)]
     #[must_use]
     pub fn waiters(&self) -> u64 {
-        let Some(writer) = self.0.upgrade() else { return 0 };
-        let writer = writer.try_lock();
-        writer.map_or(0, |writer| writer.shared.queue.lock().waiters)
+        let Some(shared) = self.shared.upgrade() else {
+            return 0;
+        };
+        let queue = shared.queue.lock();
+        if queue.inline.is_enabled { queue.waiters } else { 0 }
     }
 
     /// Writes, syncs and completes the queued entries on this thread, unless the journal thread has taken over.
     pub fn write(&self) {
-        let Some(writer) = self.0.upgrade() else { return };
+        let Some(writer) = self.writer.upgrade() else {
+            return;
+        };
         let Some(mut writer) = writer.try_lock() else {
             return;
         };
@@ -247,7 +254,7 @@ mod tests {
         let log = store.group(GroupId(1)).unwrap();
         let (since, mut count, mut inline, mut broken) = (Instant::now(), 0, 0, 0);
         while inline < 50 || broken < 3 {
-            assert!(since.elapsed() < DEADLINE, "{inline} lent, {broken} taken over");
+            assert!(since.elapsed() < DEADLINE, "{inline} inline, {broken} taken over");
             let is_large = count % 7 == 0;
             let done = append(&log, count, if is_large { 2 * BYTES_MAX } else { 8 });
             let is_offered = offered.try_recv().is_ok();

@@ -19,6 +19,8 @@ pub(crate) struct Arguments {
 
 /// The case that measures the store beside the bare disk, without any server.
 const STORE: &str = "store";
+const GENERATOR: &str = "natterjack-benches";
+const SERVER: &str = "natterjack-server";
 
 /// Builds the programs and runs the cases. With `--ours`, measures that server instead of building one.
 pub(crate) fn bench(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
@@ -26,12 +28,12 @@ pub(crate) fn bench(workspace: &Workspace, arguments: &Arguments) -> Result<Outc
         let store = ["bench", "-p", "natterjack-store", "--bench", "ratio"];
         return Ok(Outcome::of_step(run(&mut command(workspace, "cargo", &store))?));
     }
-    let mut generator = command(workspace, generator(workspace)?, &[]);
-    if !arguments.given.iter().any(|word| word.starts_with("--ours")) {
-        build(workspace, "minimal-server")?;
-        generator
-            .arg("--ours")
-            .arg(build(workspace, "natterjack-server")?);
+    let needs_server = !arguments.given.iter().any(|word| word.starts_with("--ours"));
+    let server = needs_server.then_some(SERVER);
+    let folder = build(workspace, [GENERATOR, "minimal-server"].into_iter().chain(server))?;
+    let mut generator = command(workspace, folder.join(GENERATOR), &[]);
+    if needs_server {
+        generator.arg("--ours").arg(folder.join(SERVER));
     }
     generator
         .args(&arguments.given)
@@ -42,16 +44,18 @@ pub(crate) fn bench(workspace: &Workspace, arguments: &Arguments) -> Result<Outc
 
 /// Builds the load generator, and returns its path.
 pub(crate) fn generator(workspace: &Workspace) -> Result<PathBuf> {
-    build(workspace, "natterjack-benches")
+    Ok(build(workspace, [GENERATOR])?.join(GENERATOR))
 }
 
-/// Makes a release build of `program`, and returns its path.
-fn build(workspace: &Workspace, program: &str) -> Result<PathBuf> {
+/// Makes release builds of `programs`, and returns their folder.
+fn build<'a>(workspace: &Workspace, programs: impl IntoIterator<Item = &'a str>) -> Result<PathBuf> {
     // With both packages selected, their programs share the builds of all dependencies.
-    let packages = ["-p", "natterjack-server", "-p", "natterjack-benches"];
-    let mut build = command(workspace, "cargo", &["build", "--release", "--bin", program]);
-    ensure!(run(build.args(packages))?, "{program} cannot be built");
-    Ok(std::path::absolute(
-        workspace.target().join("release").join(program),
-    )?)
+    let mut build = command(
+        workspace,
+        "cargo",
+        &["build", "--release", "-p", SERVER, "-p", GENERATOR],
+    );
+    build.args(programs.into_iter().flat_map(|program| ["--bin", program]));
+    ensure!(run(&mut build)?, "the release build failed");
+    Ok(std::path::absolute(workspace.target().join("release"))?)
 }

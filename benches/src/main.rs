@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use natterjack_benches::{Case, Load, Program, Row, Sample, Server, SyncDelay, all_cases, json, table};
 
@@ -48,6 +48,17 @@ fn say(text: &str) {
     let _nobody_reads = out.flush();
 }
 
+/// Returns the cases that start with one of `prefixes`, or all if there is none. A prefix without a case is an error.
+fn select(prefixes: &[String]) -> Result<Vec<&'static Case>> {
+    for prefix in prefixes {
+        let is_known = all_cases().any(|case| case.name.starts_with(prefix));
+        ensure!(is_known, "no case starts with \"{prefix}\"");
+    }
+    let is_wanted =
+        |case: &&Case| prefixes.is_empty() || prefixes.iter().any(|prefix| case.name.starts_with(prefix));
+    Ok(all_cases().filter(is_wanted).collect())
+}
+
 fn run(program: &Program, case: &Case, load: &Load) -> Result<Sample> {
     let server = if case.is_replicated {
         Server::start_three(program, case.config)?
@@ -78,11 +89,8 @@ fn main() -> Result<()> {
     let ours = program(&arguments.ours, false);
     let peer = arguments.peer.as_ref();
     let peer = peer.map(|path| program(path, arguments.peer_sync_always));
-    let wanted = |case: &&Case| {
-        arguments.cases.is_empty() || arguments.cases.iter().any(|c| case.name.starts_with(c.as_str()))
-    };
     let mut rows = Vec::new();
-    for case in all_cases().filter(wanted) {
+    for case in select(&arguments.cases)? {
         let mut row = Row::new(case.name);
         for _ in 0..arguments.rounds.max(1) {
             row.ours.push(run(&ours, case, &load)?);
@@ -98,4 +106,17 @@ fn main() -> Result<()> {
         std::fs::write(path, json(&rows).to_string())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelt_case_is_an_error() {
+        let count = |prefixes: [&str; 2]| select(&prefixes.map(str::to_owned)).map(|cases| cases.len());
+        assert_eq!(count(["disk/1x", "disk/1x4k"]).unwrap(), 2);
+        let error = count(["disk/", "shape/"]).unwrap_err();
+        assert_eq!(error.to_string(), "no case starts with \"shape/\"");
+    }
 }

@@ -95,7 +95,7 @@ pub(crate) struct Connection {
     socket: TcpStream,
     pub(crate) input: Vec<u8>,
     pub(crate) output: Vec<u8>,
-    /// The subject of each subscription without a trailing wildcard, and its id.
+    /// Subject prefix and sid of each subscription. The prefix is the subject with any trailing `*` removed.
     subscriptions: Vec<(String, String)>,
 }
 
@@ -124,7 +124,7 @@ impl Connection {
             .subscriptions
             .iter()
             .find(|(prefix, _)| inbox.starts_with(prefix));
-        // Followers have no subscriptions.
+        // A follower's connection has no subscriptions, and the follower ignores the sid.
         let sid = subscription.map_or("0", |(_, sid)| sid);
         let space = if reply.is_empty() { "" } else { " " };
         let mut message = Vec::with_capacity(payload.len() + LINE_BYTES);
@@ -136,7 +136,7 @@ impl Connection {
         Ok(message)
     }
 
-    /// Queues such a message at once.
+    /// Queues a message without waiting for a sync.
     pub(crate) fn send(&mut self, inbox: &str, reply: &str, payload: &[u8]) -> Result<()> {
         let message = self.message(inbox, reply, payload)?;
         self.output.extend_from_slice(&message);

@@ -1,4 +1,4 @@
-//! A zero-filled file that is overwritten in a circle, so that no sync has to allocate space or write metadata.
+//! A zero-filled file that is written as a ring buffer, so that no sync has to allocate space or write metadata.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -17,7 +17,7 @@ impl Journal {
     pub(crate) fn create(folder: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(folder)?;
         let mut file = File::create(folder.join("log"))?;
-        // Larger writes would create larger folios, which each sync would write whole.
+        // One page per write, or the page cache would use larger folios and each sync would write a whole one.
         for _ in 0..FILE_BYTES / PAGE_BYTES {
             file.write_all(&[0; PAGE_BYTES])?;
         }

@@ -1,5 +1,5 @@
 //! The event loop. In a cluster, followers forward publishes to the leader, which replicates each round to the first
-//! follower while it syncs. That is a quorum of three, so the other follower stores nothing.
+//! follower while it syncs. Those two are a quorum, so the third server stores nothing.
 
 use std::io::ErrorKind;
 use std::mem::take;
@@ -16,13 +16,13 @@ use crate::journal::Journal;
 const LISTENER: Token = Token(usize::MAX);
 const INFO: &[u8] = b"INFO {\"version\":\"2.15.0\",\"proto\":1,\"headers\":true,\"max_payload\":1048576}\r\n";
 const PUB_ACK: &[u8] = br#"{"stream":"S","seq":1}"#;
-/// Passes as the info of a stream and of a consumer.
+/// The response to every API request. Clients accept it as both stream info and consumer info.
 const API_RESPONSE: &[u8] = br#"{"name":"c","stream_name":"S","config":{"name":"S"},"state":{}}"#;
 const ACK_SUBJECT: &str = "$JS.ACK.S.c.1.1.1.1.0";
 /// What a pull for one message receives.
 const JOB: &[u8] = &[0; 512];
 
-/// Indexes of connections, and what each receives.
+/// Encoded messages, each with the index of the connection to send it on.
 type Output = Vec<(usize, Vec<u8>)>;
 
 /// Messages that are synced together, and the output that waits for that.
@@ -44,7 +44,8 @@ pub(crate) struct Server {
     leader: Option<usize>,
     /// Index of the connection to the first follower, on the leader.
     follower: Option<usize>,
-    /// Index and inbox of the connection that has pulled a batch. It receives every message from then on.
+    /// Connection index and reply subject of the latest pull request for several messages. All new messages are
+    /// delivered there, whatever its batch size.
     consumer: Option<(usize, String)>,
 }
 
